@@ -131,10 +131,18 @@ export class LoadResults {
     this.#localResults.set(recordName(namespace, key), { result, stamp, untilMs: nowMs + LOCAL_RESULT_MS })
   }
 
+  /**
+   * Callers may share a load without the primary for so long, and its result. The time counts from the beginning of the
+   * load, because this member does not hear of changes since then.
+   */
+  isShared(stamp: number): boolean {
+    return this.#deps.meshClock.now() - stampMs(stamp) < LOCAL_RESULT_MS
+  }
+
   /** The result of a load without the primary, if it is not older than `seenStamp`. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     const known = this.#localResultOf(namespace, key)
-    if (known === undefined || known.stamp < seenStamp) return undefined
+    if (known === undefined || known.stamp < seenStamp || !this.isShared(known.stamp)) return undefined
     const { result, stamp } = known
     if (this.#deps.store.tombstoneOver({ namespace, key, lifetime: result.keep }, stamp) !== undefined) return undefined
     const { code, bytes, failure, negative, keep } = result

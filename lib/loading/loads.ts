@@ -122,7 +122,8 @@ export class Loads {
       respond(localResult)
       return undefined
     }
-    const running = singleFlight.findLocal(namespace, encodedKey)
+    const latest = singleFlight.findLocal(namespace, encodedKey)
+    const running = latest !== undefined && this.#results.isShared(latest.stamp) ? latest : undefined
     const read = { type: 'read', namespace, key: encodedKey, mode: 'load', freshness } as const
     if (running === undefined && this.#results.answerInPause(read, respond)) return undefined
     const load = running ?? singleFlight.beginLocal(namespace, encodedKey, clock.monotonic())
@@ -135,7 +136,7 @@ export class Loads {
     return () => waiter.withdraw()
   }
 
-  /** The result of such a load in the last 2 s, unless the caller has seen a newer version. */
+  /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     return this.#results.localResult(namespace, key, seenStamp)
   }

@@ -4,7 +4,7 @@
  */
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { mesh, products, times, watch, withProducts } from './story.ts'
+import { keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const ORIGIN_MS = 5
 
@@ -49,4 +49,35 @@ describe.each(FAULTS)('while a member %s', (_, beginFault) => {
     expect(p99Ms).toBeLessThan(200)
     expect(slowestMs).toBeLessThan(1_000)
   })
+})
+
+it('a slow load that began before a delete does not answer reads after it', async () => {
+  let row = 'old'
+  const t: Cluster = await withProducts(3, 645, {
+    backups: 0,
+    load: async () => {
+      const loaded = row
+      await t.sleep('2500ms')
+      return loaded
+    }
+  })
+  const [primary, reader, writer] = [0, 1, 2]
+  const key = keyOf(t, primary)
+  const cutOff = (): void => {
+    t.cut([primary], [reader])
+    t.disconnect(primary, reader)
+  }
+  // A process that has just started would wait longer for the others.
+  await t.run('5s')
+  cutOff()
+  const early = watch(t, products(t, reader).get(key))
+  await t.run('400ms')
+  t.heal()
+  row = 'new'
+  await t.until(products(t, writer).delete(key))
+  await t.run('1900ms')
+  cutOff()
+  const late = watch(t, products(t, reader).get(key))
+  await t.run('5s')
+  expect([early.value, late.value]).toEqual(['old', 'new'])
 })
