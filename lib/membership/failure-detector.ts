@@ -223,6 +223,8 @@ export class FailureDetector {
 
   #inquiryEnded(peerState: PeerState, isHeardByOthers: boolean, nowMs: number): void {
     peerState.inquiry = undefined
+    // The silence counts from when nobody hears the peer. One of the others may only have lost its link for a moment.
+    if (peerState.isHeardByOthers === true && !isHeardByOthers) peerState.silentSinceMs = nowMs
     peerState.isHeardByOthers = isHeardByOthers
     this.#judge(peerState, nowMs)
   }

@@ -165,6 +165,23 @@ describe('a member that does not answer', () => {
     expect(t.status('a')).toBe('alive')
   })
 
+  it('is dead 3 s after others have heard it last, however long the own link has been silent', () => {
+    const t = withSilent('b')
+    const answerProbe = (effects: readonly Effect[], heard: boolean): boolean => {
+      const isProbed = receivers(effects, 'probe').length > 0
+      if (isProbed) t.message('b', { type: 'probed', peer: 'a', heard })
+      return isProbed
+    }
+    for (const heard of [true, true, true, false]) t.until(effects => answerProbe(effects, heard))
+    expect(t.status('a')).toBe('alive')
+    const tookMs = t.until(effects => {
+      answerProbe(effects, false)
+      return t.status('a') === 'dead'
+    })
+    expect(tookMs).toBeGreaterThanOrEqual(3_000)
+    expect(tookMs).toBeLessThan(4_000)
+  })
+
   it('does not stay alive because of an answer from a member that was not asked', () => {
     const t = withSilent('b', 'c', 'd', 'e')
     const asked: string[] = []
