@@ -40,6 +40,8 @@ export class ViewSync {
   /** Members that have not synced since this member became uncertain. */
   #unsynced = new Set<PeerId>()
   #isLeftBehind = false
+  /** The last view that this member could trust before it became uncertain. */
+  #trusted: View | undefined
 
   constructor(memberTable: MemberTable) {
     this.#memberTable = memberTable
@@ -85,6 +87,7 @@ export class ViewSync {
   /** The others may have removed this member from their views. `view`: the last one that it can trust. */
   becomeUncertain(nowMs: number, view: View): void {
     this.#memberTable.uncertainSinceMs = nowMs
+    this.#trusted = view
     const linked = this.#memberTable.linked()
     // Answers to questions from before the stall are as old as the stall.
     for (const peerState of linked) this.end(peerState, true)
@@ -212,8 +215,13 @@ export class ViewSync {
   /** One certain peer is enough. */
   #synced({ peer }: PeerState, isCertain: boolean): void {
     this.#unsynced.delete(peer)
-    if (isCertain) this.#becomeCertain()
     if (!this.isInDoubt) return
+    if (isCertain) {
+      // A process that has started since does not know whether the others have declared this member dead.
+      const isNew = this.#trusted?.get(peer)?.instanceId !== this.#memberTable.view.get(peer)?.instanceId
+      if (isNew) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
+      return this.#becomeCertain()
+    }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
     if (next !== undefined) next.isSyncWanted = true
   }

@@ -37,6 +37,14 @@ describe('a member that stalled for 2.5 s', () => {
     expect(only(t.message('c', digest(effects, 'c', true)), 'certain')).toEqual([])
   })
 
+  it('counts as declared dead if that peer has started since, and so cannot know', () => {
+    const { t } = asleep(5_000, 'a', 'b')
+    const started = t.linkUp('a', { instanceId: 2, incarnation: 9 })
+    const effects = t.agrees('a', started)
+    expect(effects.map(({ type }) => type)).toEqual(['viewSyncEnded', 'declaredDead', 'certain'])
+    expect(only(effects, 'declaredDead')).toEqual([{ type: 'declaredDead', wasAsleep: true }])
+  })
+
   it('stays certain after a shorter stall', () => {
     const { t, effects } = asleep(2_400, 'a', 'b')
     expect(t.isCertain).toBe(true)
