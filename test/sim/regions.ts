@@ -167,11 +167,12 @@ class RegionHistory implements History {
       )
     )
     for (const index of isDone ? this.#live() : []) {
-      const read = this.#rowsAt(index).get(key, { from: 'primary' })
+      const read = this.#rowsAt(index).getEntry(key, { from: 'primary' })
       // Errors are expected while members crash.
-      const value = await this.#t.until(read.catch(() => undefined))
-      if (value !== undefined && value !== this.#rows.get(key))
-        throw new Error(`flush waits for all regions: member ${index} reads ${value} for ${key}`)
+      const entry = await this.#t.until(read.catch(() => undefined))
+      // If the reply of the primary is lost, a backup answers, which may be behind.
+      if (entry !== undefined && entry.from !== 'backup' && entry.value !== this.#rows.get(key))
+        throw new Error(`flush waits for all regions: member ${index} reads ${entry.value} for ${key}`)
     }
   }
 

@@ -241,6 +241,8 @@ export class Trouble {
 
   #start(member: number): void {
     this.#losses.memberStarted(this.#cluster.now)
+    // If all others stand still, the new process finds nobody, and begins an empty mesh.
+    if (!this.#all().some(index => this.#cluster.canReach(index, index))) this.#losses.memberLost(this.#cluster.now)
     this.#leaving.delete(member)
     // A process that is cut off may make versions before it meets the others, and then its clock cannot go back.
     const isWrong = this.#knobs.wrongClocks && this.#clockRandom.float() < 0.5 && !this.isSeparated
