@@ -16,6 +16,8 @@ const changed = uncommitted.length > 0 ? uncommitted : git('diff', '--name-only'
 
 const tests = changed.flatMap(file => {
   if (file.endsWith('.test.ts')) return [file]
+  const [, feature] = /^lib\/features\/([\w-]+)\//.exec(file) ?? []
+  if (feature !== undefined) return [`test/features/${feature}/`]
   const [, folder] = /^lib\/([\w-]+)\//.exec(file) ?? []
   if (folder === undefined) return []
   const unitTests = existsSync(`test/unit/${folder}`) ? [`test/unit/${folder}/`] : []

@@ -16,9 +16,9 @@ import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } fro
 import { awaited } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
 import { seeds } from './discovery/sources.ts'
+import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/thread/threaded-member.ts'
 import type { Ports } from './member/build-context.ts'
 import { LocalMember } from './member/local-member.ts'
-import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './member/threaded-member.ts'
 import type { DiscoverySource, Remake } from './ports/discovery.ts'
 import { type Logger, noLog } from './ports/runtime.ts'
 
@@ -185,7 +185,7 @@ async function portsOf(settings: MeshSettings): Promise<Ports> {
 async function persistenceOf({ name, persist, weight }: MeshSettings): Promise<Ports['persistence']> {
   if (persist === undefined || weight === 0) return undefined
   const [{ Persistence }, { nodeDisk }] = await Promise.all([
-    import('./persist/persistence.ts'),
+    import('./features/persist/persistence.ts'),
     import('./adapters/disk/node-disk.ts')
   ])
   return modules => new Persistence({ ...modules, disk: nodeDisk(persist, name) })

@@ -3,8 +3,8 @@
 import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
 import { madeAgain, startMember } from './create.ts'
+import type { ThreadAnswers, ThreadNews } from './features/thread/threaded-member.ts'
 import type { LocalMember } from './member/local-member.ts'
-import type { ThreadAnswers, ThreadNews } from './member/threaded-member.ts'
 import { noLog } from './ports/runtime.ts'
 
 const HEALTH_EVERY_MS = 500

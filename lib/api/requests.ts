@@ -10,9 +10,9 @@ import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import { defaultCodec } from '../codec/values.ts'
+import { COMMAND_NAMES, type CommandName } from '../features/structures/commands.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
-import { COMMAND_NAMES, type CommandName } from '../structures/commands.ts'
 import {
   type CacheDefinition,
   keepTermsOf,

@@ -1,8 +1,8 @@
-/** Topics: the interface that an application uses, and the class behind it. `topics/topics.ts` sends the messages. */
+/** Topics: the interface that an application uses, and the class behind it. `features/topics` sends the messages. */
 import { MeshError } from '../base/errors.ts'
 import { defaultCodec } from '../codec/values.ts'
+import type { Topics } from '../features/topics/topics.ts'
 import { TOPIC_MESSAGE_BYTES_MAX } from '../rpc/gossip-messages.ts'
-import type { Topics } from '../topics/topics.ts'
 import type { Topology } from '../topology/topology.ts'
 import { type Member, memberOf } from './member.ts'
 import { checkText, refuse } from './validate.ts'

@@ -4,11 +4,11 @@
  */
 import { decodeTags, NO_TAGS } from '../codec/tags.ts'
 import { defaultCodec } from '../codec/values.ts'
-import type { ExistsFilters } from '../exists-filter/filters.ts'
+import type { ExistsFilters } from '../features/exists-filter/filters.ts'
+import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { backOffText } from '../loading/load-results.ts'
 import type { SingleFlight } from '../loading/single-flight.ts'
-import type { WriteBehind } from '../loading/write-behind.ts'
 import type { KeyHistory } from '../observe/key-history.ts'
 import type { OriginGates } from '../origin-limit/gate.ts'
 import { notPrimary } from '../primary/read-handler.ts'

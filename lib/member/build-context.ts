@@ -3,12 +3,12 @@
  * every other module gets.
  */
 import type { MeshSettings } from '../api/mesh-options.ts'
+import type { Persistence, PersistenceDeps } from '../features/persist/persistence.ts'
 import { Membership } from '../membership/membership.ts'
 import { Protocol } from '../membership/protocol.ts'
 import { CacheEventBus } from '../observe/cache-events.ts'
 import { ThrottledLog } from '../observe/log.ts'
 import { Stats } from '../observe/stats.ts'
-import type { Persistence, PersistenceDeps } from '../persist/persistence.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { buildTable } from '../placement/partition-table.ts'
 import type { PubSub } from '../ports/pubsub.ts'

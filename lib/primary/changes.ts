@@ -3,8 +3,11 @@
  * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
  */
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
+import { FencingTokens, type FencingTokensDeps } from '../features/origin-writes/fencing-tokens.ts'
+import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
+import { LiveValues } from '../features/structures/live-values.ts'
+import { run, type Written } from '../features/structures/run.ts'
 import type { Loads } from '../loading/loads.ts'
-import type { WriteBehind } from '../loading/write-behind.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import type { Change, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
 import {
@@ -18,10 +21,7 @@ import {
 } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import { LiveValues } from '../structures/live-values.ts'
-import { run, type Written } from '../structures/run.ts'
 import type { Context } from '../topology/context.ts'
-import { FencingTokens, type FencingTokensDeps } from './fencing-tokens.ts'
 import { RowVersions } from './row-versions.ts'
 
 const NO_BYTES = new Uint8Array(0)

@@ -3,10 +3,10 @@
  * and remote callers alike.
  */
 import { decodeKey } from '../codec/keys.ts'
-import type { ExistsFilters } from '../exists-filter/filters.ts'
+import type { ExistsFilters } from '../features/exists-filter/filters.ts'
+import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
-import type { WriteBehind } from '../loading/write-behind.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import type { PeerId } from '../ports/transport.ts'

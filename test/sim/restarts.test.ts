@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { DiskFollower } from '../../lib/persist/disk-follower.ts'
+import { DiskFollower } from '../../lib/features/persist/disk-follower.ts'
 import { plant } from '../plant.ts'
 import { runRestarts } from './restarts.ts'
 

@@ -1,0 +1,218 @@
+/**
+ * `cache.exists`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
+ *
+ *   fill   read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
+ *   add    add the keys to the filters of their partitions
+ *   clear  delete the filters
+ *
+ * The filters are values of a cache. A change waits for all backups. Behind a split, members may miss it. So it counts
+ * only when the mesh is complete, and is made again until then.
+ */
+
+import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeoutMs } from '../../api/call-options.ts'
+import { pause, unlessAborted } from '../../base/async.ts'
+import { MeshError } from '../../base/errors.ts'
+import { encodeKey, type Key } from '../../codec/keys.ts'
+import { PARTITIONS } from '../../placement/hash.ts'
+import type { Clock, Logger, Random } from '../../ports/runtime.ts'
+import type { MeshClock } from '../../store/version.ts'
+import type { CacheDefinition } from '../../topology/cache-definition.ts'
+import type { Topology } from '../../topology/topology.ts'
+import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED, withKeys } from './bloom-filter.ts'
+import { type ExistsFilters, filterKeyOf } from './filters.ts'
+import { GRACE_MS } from './quorum.ts'
+
+export interface Exists<K extends Key = string> {
+  /**
+   * Replaces the filter with a new one of these keys. The old filter stays in use until the new one is complete. Keys
+   * that are added meanwhile are in both.
+   *
+   * `timeout` limits the wait for other members, once before the first key and once after the last. Default '30s'.
+   *
+   * @example await products.exists.fill(allIds)
+   */
+  fill(keys: Iterable<K> | AsyncIterable<K>, options?: CallOptions): Promise<void>
+  /**
+   * Adds keys that exist from now on: an array, or one text key. Add a key when its row is stored, and before you give
+   * the key to anybody.
+   *
+   * Resolves when no member denies these keys any more. If it fails, call it again. The default `timeout` is two and a
+   * half times that of the mesh, and 5 s more.
+   *
+   * @example await products.exists.add(newId)
+   */
+  add(keys: (K & string) | readonly K[], options?: CallOptions): Promise<void>
+  /**
+   * Removes the filter from all members, so that every key is loaded.
+   *
+   * @example await products.exists.clear()
+   */
+  clear(options?: CallOptions): Promise<void>
+}
+
+type Change = (before: PartitionFilter) => PartitionFilter
+
+/** The cache with the filters of all caches. */
+interface FilterCache {
+  update(key: Key, fn: (before: unknown) => unknown, options: CallOptions): Promise<unknown>
+  clear(options: CallOptions & { readonly prefix: Key }): Promise<void>
+}
+
+export interface ExistsDeps {
+  readonly filterCache: () => FilterCache
+  readonly filters: Pick<ExistsFilters, 'isComplete'>
+  readonly clock: Clock
+  readonly meshClock: MeshClock
+  readonly random: Random
+  readonly log: Logger
+  readonly timeoutMs: number
+  readonly definition: () => CacheDefinition
+  readonly topology: Pick<Topology, 'checkServing' | 'partitionOf'>
+}
+
+const FILL_TIMEOUT_MS = 30_000
+/** After this many keys, some milliseconds of work, other work gets a turn. */
+const KEYS_PER_TURN = 4_096
+const CHANGES_AT_ONCE = 256
+/** The pause before a change is made again. */
+const RETRY_MS = 250
+/** With more keys than that, the filter lets clearly more of the others through. */
+const KEYS_FACTOR_MAX = 1.5
+
+export class ExistsHandle implements Exists<Key> {
+  readonly #name: string
+  readonly #deps: ExistsDeps
+
+  constructor(name: string, deps: ExistsDeps) {
+    this.#name = name
+    this.#deps = deps
+  }
+
+  async fill(keys: Iterable<Key> | AsyncIterable<Key>, options?: CallOptions): Promise<void> {
+    const definition = this.#beginCall('fill', options)
+    checkIterable(keys, 'exists.fill', this.#name)
+    const timeoutMs = callTimeoutMs(options) ?? FILL_TIMEOUT_MS
+    await unlessAborted(options?.signal, async () => {
+      await this.#whenComplete(timeoutMs)
+      const filters = await this.#filtersOf(definition, keys, options?.signal)
+      const changes = filters.map((filter, partition): [number, Change] => [
+        partition,
+        before => joined(filter, before)
+      ])
+      await this.#change(definition, changes, timeoutMs)
+    })
+  }
+
+  async add(keys: string | readonly Key[], options?: CallOptions): Promise<void> {
+    const definition = this.#beginCall('add', options)
+    const atMs = this.#deps.meshClock.now()
+    const byPartition = new Map<number, { key: string; atMs: number }[]>()
+    for (const key of this.#encoded(keys)) {
+      const partition = this.#deps.topology.partitionOf(definition.namespace, key)
+      byPartition.set(partition, [...(byPartition.get(partition) ?? []), { key, atMs }])
+    }
+    const changes = [...byPartition].map(([partition, added]): [number, Change] => [
+      partition,
+      before => withKeys(before, added)
+    ])
+    const timeoutMs = callTimeoutMs(options) ?? this.#writeTimeoutMs
+    await unlessAborted(options?.signal, () => this.#change(definition, changes, timeoutMs))
+  }
+
+  async clear(options?: CallOptions): Promise<void> {
+    const { namespace } = this.#beginCall('clear', options)
+    const timeout = callTimeoutMs(options) ?? this.#writeTimeoutMs
+    await this.#deps.filterCache().clear({ prefix: [namespace], timeout, signal: options?.signal })
+  }
+
+  /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */
+  get #writeTimeoutMs(): number {
+    return writeTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
+  }
+
+  /** Makes a change in each of these partitions, until all members must know of it. */
+  async #change(
+    { namespace }: CacheDefinition,
+    changes: readonly (readonly [number, Change])[],
+    timeoutMs: number
+  ): Promise<void> {
+    const { clock, filters, filterCache } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    const change = ([partition, fn]: readonly [number, Change]): Promise<unknown> => {
+      const changed = (before: unknown): PartitionFilter => fn((before as PartitionFilter | undefined) ?? UNFILLED)
+      const timeout = Math.max(1, endMs - clock.monotonic())
+      return filterCache().update(filterKeyOf(namespace, partition), changed, { timeout })
+    }
+    do {
+      await this.#whenComplete(endMs - clock.monotonic())
+      try {
+        for (let from = 0; from < changes.length; from += CHANGES_AT_ONCE)
+          await Promise.all(changes.slice(from, from + CHANGES_AT_ONCE).map(change))
+      } catch (error) {
+        throw unconfirmed(this.#name, (error as Error).message, error)
+      }
+    } while (!filters.isComplete())
+  }
+
+  async #whenComplete(timeoutMs: number): Promise<void> {
+    const { clock, filters } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    while (!filters.isComplete()) {
+      if (clock.monotonic() + RETRY_MS > endMs)
+        throw unconfirmed(this.#name, 'some were lost, and may go on behind a split')
+      await pause(clock, RETRY_MS)
+    }
+  }
+
+  /** A filter for each partition. */
+  async #filtersOf(
+    { namespace, existsKeys, existsFalsePositives }: CacheDefinition,
+    keys: Iterable<Key> | AsyncIterable<Key>,
+    signal: AbortSignal | undefined
+  ): Promise<PartitionFilter[]> {
+    const { clock, meshClock, random, topology } = this.#deps
+    const fill = { salt: random.integer(SALT_LIMIT), filledAtMs: meshClock.now() }
+    const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(existsKeys, existsFalsePositives, fill))
+    let count = 0
+    for await (const key of keys) {
+      signal?.throwIfAborted()
+      const encoded = encodeKey(key, this.#name)
+      fillIn(filters[topology.partitionOf(namespace, encoded)] as (typeof filters)[0], encoded)
+      if (++count % KEYS_PER_TURN === 0) await new Promise<void>(resolve => clock.defer(resolve))
+    }
+    signal?.throwIfAborted()
+    if (count > existsKeys * KEYS_FACTOR_MAX) this.#warnOfKeys(count, existsKeys)
+    return filters
+  }
+
+  #warnOfKeys(count: number, planned: number): void {
+    this.#deps.log.warn(
+      { cache: this.#name, code: 'CACHEMESH_FILTER_FULL' },
+      `the exists filter of cache ${this.#name} has ${count} keys instead of ${planned}, so it lets more unknown keys through. Raise exists.keys.`
+    )
+  }
+
+  #beginCall(call: 'fill' | 'add' | 'clear', options: unknown): CacheDefinition {
+    this.#deps.topology.checkServing()
+    checkCall(options, `exists.${call}`, 'cache', this.#name)
+    const definition = this.#deps.definition()
+    if (definition.existsKeys > 0) return definition
+    throw new MeshError(
+      'ERR_MESH_OPTION',
+      `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with exists: { keys: 1_000_000 }, about the number of keys that exist.`,
+      { cache: this.#name }
+    )
+  }
+
+  /** An array is always a list of keys. So a key that is itself an array must be inside a list. */
+  #encoded(keys: string | readonly Key[]): string[] {
+    const list = Array.isArray(keys) ? (keys as readonly Key[]) : [keys as string]
+    return list.map(key => encodeKey(key, this.#name))
+  }
+}
+
+/** A change of a filter can always be made again, whatever its first outcome was. */
+function unconfirmed(cache: string, why: string, cause?: unknown): MeshError {
+  const text = `Not all members know which keys exist in cache '${cache}', so they may deny new ones: ${why}. Try again.`
+  return new MeshError('ERR_MESH_UNAVAILABLE', text, { cache, retryable: true, cause })
+}

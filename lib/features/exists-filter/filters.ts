@@ -1,0 +1,68 @@
+/**
+ * The exists filters, as the primary of a key asks them before it loads the key. Each partition of a cache has a record
+ * with its filter, in a cache of their own. `exists-handle.ts` writes it.
+ *
+ *   exists.add, exists.fill ─▶ update the record of the partition, with all backups ─▶ the primary reads it here
+ *
+ * So a stable mesh never denies a key after its `add`, for the same reason as it never returns an old value. A split
+ * needs more (`quorum.ts`), because each side has its own records.
+ */
+import { encodeKey, type Key } from '../../codec/keys.ts'
+import { defaultCodec } from '../../codec/values.ts'
+import type { View } from '../../membership/view.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import { FILTERS } from '../../placement/partitioner.ts'
+import type { Store } from '../../store/store.ts'
+import type { Context } from '../../topology/context.ts'
+import { mayExist, type PartitionFilter } from './bloom-filter.ts'
+import { FilterQuorum } from './quorum.ts'
+
+export interface ExistsFiltersDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox'> {
+  readonly store: Pick<Store, 'valueInPlace'>
+  readonly partitions: Pick<Partitions, 'isSyncing' | 'mayBeOld'>
+  /** False while another region may have added keys of which this one has not heard. */
+  readonly knowsOtherRegions: () => boolean
+}
+
+export class ExistsFilters {
+  readonly #deps: ExistsFiltersDeps
+  readonly #quorum = new FilterQuorum()
+
+  constructor(deps: ExistsFiltersDeps) {
+    this.#deps = deps
+    const { clock, links, outbox } = deps
+    links.up.on(({ peer }) => {
+      const members = this.#quorum.lost
+      if (members.length > 0) outbox.post(peer, 0, { type: 'lost', members })
+    })
+    links.listen(['lost'], (_, { members }) => this.#quorum.addLost(members, clock.monotonic()))
+  }
+
+  viewChanged(after: View): void {
+    this.#quorum.update(after.dataMembers(), id => after.get(id)?.status, this.#deps.clock.monotonic())
+  }
+
+  /** False while members on the other side of a split may not hear of a change. */
+  isComplete(): boolean {
+    const { clock, topology } = this.#deps
+    return this.#quorum.isComplete(clock.monotonic()) && topology.isCertain() && !topology.isAnySilent()
+  }
+
+  /** False only for a key that does not exist. Only the primary of the key can tell. */
+  mayExist(namespace: string, key: string): boolean {
+    const { store, partitions, topology, clock, meshClock, stats, knowsOtherRegions } = this.#deps
+    const partition = topology.partitionOf(namespace, key)
+    const found = store.valueInPlace(FILTERS, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
+    if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
+    if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
+    if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
+    if (!knowsOtherRegions()) return true
+    stats.loadsDeniedTotal++
+    return false
+  }
+}
+
+export function filterKeyOf(namespace: string, partition: number): Key {
+  return [namespace, partition]
+}

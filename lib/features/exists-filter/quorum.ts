@@ -1,0 +1,80 @@
+/**
+ * Decides when a filter may deny keys, and when an added key is safe. Lost members make that difficult. One may have
+ * crashed, or may go on behind a split, and nothing shows which:
+ *
+ *   here ─ says that it leaves ─▶ departed
+ *     └─── is declared dead ────▶ lost ─ GRACE_MS later ─▶ departed; if it is alive, it has noticed the split too
+ *
+ * So no member denies a key for `GRACE_MS` after a loss (PROTOCOL F10). After that,
+ * the majority goes on without the lost ones. The minority denies nothing and confirms no `add`, until the others are
+ * back. If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two
+ * would switch the filter off, and not just half of them.
+ *
+ * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member
+ * denies a key, while both sides exchange their records.
+ *
+ * Not promised: that this holds if a member needs more than `GRACE_MS` to notice a split. The same goes for two splits
+ * so close together that the members count different ones as lost.
+ */
+import type { MemberRecord } from '../../membership/view.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import { LOST_MAX } from '../../rpc/origin-messages.ts'
+
+/** Within this time, a member that cannot be reached has left every view. */
+export const GRACE_MS = 5_000
+const JOIN_MS = 1_000
+
+type Listed = Pick<MemberRecord, 'id' | 'status'>
+
+export class FilterQuorum {
+  #present: ReadonlySet<PeerId> = new Set()
+  readonly #lostAtMs = new Map<PeerId, number>()
+  #joinedAtMs = Number.NEGATIVE_INFINITY
+
+  /** The members that were lost, and may go on behind a split. */
+  get lost(): readonly PeerId[] {
+    return [...this.#lostAtMs.keys()]
+  }
+
+  /** `statusOf` tells how a member has left the view. */
+  update(dataMembers: readonly Listed[], statusOf: (id: PeerId) => Listed['status'] | undefined, nowMs: number): void {
+    const before = this.#present
+    this.#present = new Set(dataMembers.map(({ id }) => id))
+    // The others are not lost: they have said that they leave, or have weight 0 now.
+    this.addLost(
+      [...before].filter(id => statusOf(id) === 'dead'),
+      nowMs
+    )
+    for (const id of this.#present) {
+      // A restarted member is here too, and the process before it is certainly dead.
+      this.#lostAtMs.delete(id)
+      if (!before.has(id)) this.#joinedAtMs = nowMs
+    }
+  }
+
+  /** A member that joins during a split hears from the others which members they have lost. */
+  addLost(ids: readonly PeerId[], nowMs: number): void {
+    for (const id of ids) if (!this.#present.has(id) && this.#lostAtMs.size < LOST_MAX) this.#lostAtMs.set(id, nowMs)
+  }
+
+  /** No member that may be alive is missing, so every member will hear of a change. */
+  isComplete(nowMs: number): boolean {
+    const wasLostLately = [...this.#lostAtMs.values()].some(atMs => nowMs - atMs < GRACE_MS)
+    if (!wasLostLately && this.#isMajority()) this.#lostAtMs.clear()
+    return this.#lostAtMs.size === 0
+  }
+
+  mayDeny(nowMs: number): boolean {
+    return this.isComplete(nowMs) && nowMs - this.#joinedAtMs >= JOIN_MS
+  }
+
+  #isMajority(): boolean {
+    const [present, lost] = [this.#present.size, this.#lostAtMs.size]
+    if (present !== lost) return present > lost
+    return lowest(this.#present) < lowest(this.#lostAtMs.keys())
+  }
+}
+
+function lowest(ids: Iterable<PeerId>): PeerId {
+  return [...ids].sort()[0] ?? ''
+}

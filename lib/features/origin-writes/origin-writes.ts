@@ -1,0 +1,166 @@
+/**
+ * Writes of caches with a `store`: stored in the origin first, or later (PROTOCOL F7, F8).
+ *
+ *   through: fencing token from the primary ─▶ `store`, in this process ─▶ cached with the token ─▶ answer
+ *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_STORE
+ *              └─ the version differs ─▶ false, nothing was stored
+ *   behind:  cached at the primary ─▶ answer; the primary stores it later, or this member if the primary has no `store`
+ *
+ * If this process has not declared a `store`, the write goes to the cache alone.
+ *
+ * A failed `store` leaves the key empty. A database may throw after its commit, and then the old value would be served
+ * until its TTL ends. An empty key only costs a load.
+ *
+ * If the value is stored and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
+ * the primary, and the key is left empty.
+ */
+import { pause } from '../../base/async.ts'
+import { isMeshError, MeshError } from '../../base/errors.ts'
+import { overloaded } from '../../client/call-errors.ts'
+import type { OnWritten, WriteClient } from '../../client/write.ts'
+import { decodeKey } from '../../codec/keys.ts'
+import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
+import type { CacheDefinition } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+import type { PendingWrite, WriteBehind } from './write-behind.ts'
+import { startStore } from './write-behind.ts'
+
+/** The pause before a writer asks again for a token of a busy key. */
+const BUSY_PAUSE_MS_MIN = 5
+const BUSY_PAUSE_MS_MAX = 100
+/** The reply to a comparison if the key has another version. */
+const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0, taken: false }
+
+export interface OriginWritesDeps
+  extends Pick<Context, 'clock' | 'random' | 'stats' | 'log' | 'topology' | 'timeoutMs' | 'tracing'> {
+  readonly writeClient: WriteClient
+  readonly behind: WriteBehind
+}
+
+type Write = ChangeOf<'write' | 'remove' | 'compareAndSet'>
+type IssuedToken = MessageOf<'tokenIssued'>
+
+export class OriginWrites {
+  readonly #deps: OriginWritesDeps
+
+  constructor(deps: OriginWritesDeps) {
+    this.#deps = deps
+  }
+
+  run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
+    if (definition.store === undefined) return this.#deps.writeClient.run(definition, write, timeoutMs)
+    return definition.writeBehind === undefined
+      ? this.#through(definition, write, timeoutMs)
+      : this.#behind(definition, write, timeoutMs)
+  }
+
+  /**
+   * Tells the new primary of a value that this member has stored late. The new primary may have loaded the old value.
+   * Undefined if this member is still primary.
+   */
+  tellStored({ namespace, key, partition, stamp }: PendingWrite): Promise<void> | undefined {
+    const { writeClient, topology, timeoutMs, log } = this.#deps
+    if (topology.primaryOf(partition) === topology.self) return undefined
+    const notice = { type: 'originStored', namespace, key, stamp } as const
+    return writeClient.run({ name: namespace }, notice, timeoutMs).then(
+      () => {},
+      (err: unknown) => {
+        const message =
+          'a value was stored late, and the primary of its key could not be told: it may still serve the old value'
+        log.warn({ err, code: 'CACHEMESH_STORED_UNTOLD' }, message)
+      }
+    )
+  }
+
+  async #behind<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
+    const { behind, topology, writeClient } = this.#deps
+    const { namespace, key } = write
+    const bytes = bytesOf(write)
+    // Checked before the write, because the primary may leave the storing to this member.
+    if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) throw overloaded(definition)
+    // Also called if too few backups have the write, because the origin must get what the primary has.
+    const onWritten: OnWritten = ({ taken, stamp }) => {
+      if (taken) return
+      const partition = topology.partitionOf(namespace, key)
+      behind.take({ namespace, key, partition, bytes, stamp })
+    }
+    return writeClient.run(definition, { ...write, origin: 'behind' }, timeoutMs, onWritten)
+  }
+
+  async #through<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
+    const { clock, writeClient } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
+    const issued = await this.#takeToken(definition, write, leftMs)
+    // Only a comparison can get no token.
+    if (issued === undefined) return DIFFERS as never
+    const guarded = { ...write, origin: 'through', fencingToken: issued.fencingToken } as const
+    const stored = { key: write.key, bytes: bytesOf(write), stamp: issued.stamp }
+    const storeMs = Math.min(definition.storeTimeoutMs, leftMs())
+    const storeError = await startStore(this.#deps, definition, stored, storeMs).failed
+    if (storeError !== undefined) {
+      await this.#leaveEmpty(definition, guarded, leftMs())
+      throw storeError
+    }
+    try {
+      return await writeClient.run(definition, guarded, leftMs())
+    } catch (error) {
+      throw unconfirmed(definition, error, write.type !== 'compareAndSet')
+    }
+  }
+
+  /** Undefined if the key had another version. */
+  async #takeToken(definition: CacheDefinition, write: Write, leftMs: () => number): Promise<IssuedToken | undefined> {
+    const { writeClient, random, clock } = this.#deps
+    for (let attempts = 0; leftMs() > 1; attempts++) {
+      const issued = await writeClient.run(definition, tokenRequest(write, leftMs()), leftMs())
+      if (issued.state === 'open') return issued
+      if (issued.state === 'differs') return undefined
+      if (issued.state === 'full') throw overloaded(definition)
+      const pauseMs = Math.min(BUSY_PAUSE_MS_MIN * 2 ** attempts, BUSY_PAUSE_MS_MAX) * (0.5 + random.float() / 2)
+      await pause(clock, Math.min(pauseMs, leftMs()))
+    }
+    throw keyIsBusy(definition, write.key)
+  }
+
+  /** If this fails too, the token expires at the primary, with the same effect. */
+  async #leaveEmpty(definition: CacheDefinition, write: Write, leftMs: number): Promise<void> {
+    const { namespace, key, backups, backupAcks, origin, fencingToken } = write
+    const target = { namespace, key, backups, backupAcks, origin, fencingToken }
+    try {
+      await this.#deps.writeClient.run(definition, { type: 'remove', ...target, ...OUTRIGHT }, leftMs)
+    } catch (error) {
+      if (!isMeshError(error)) throw error
+    }
+  }
+}
+
+function bytesOf(write: Write): Uint8Array | undefined {
+  return write.type === 'remove' ? undefined : write.bytes
+}
+
+function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {
+  const { namespace, key } = write
+  const request = { type: 'issueToken', namespace, key, lifeMs } as const
+  if (write.type !== 'compareAndSet') return { ...request, exclusive: false, expectedStamp: 0 }
+  return { ...request, exclusive: true, expectedStamp: write.expectedStamp }
+}
+
+function keyIsBusy({ name }: CacheDefinition, key: string): MeshError {
+  return new MeshError(
+    'ERR_MESH_CONFLICT',
+    `Other writers were storing this key until the write to cache '${name}' timed out. Nothing was changed. Try again, or raise timeout.`,
+    { cache: name, key: String(decodeKey(key)) }
+  )
+}
+
+/** The origin has the value, so no error may say that nothing was done. */
+function unconfirmed({ name }: CacheDefinition, cause: unknown, isRepeatable: boolean): unknown {
+  // This error says already that the write was made.
+  if (!isMeshError(cause) || cause.code === 'ERR_MESH_BACKUPS') return cause
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `The store of cache '${name}' has taken the write, but the cache has not confirmed it: ${cause.message}`,
+    { cache: name, member: cause.member, cause, outcome: 'unknown', retryable: isRepeatable }
+  )
+}

@@ -1,0 +1,381 @@
+/**
+ * The writes that the origin does not have yet: only the latest one of each key (PROTOCOL F8).
+ *
+ *   taken ─▶ waiting (delay) ─▶ due ─▶ storing ─▶ stored ─▶ removed from the queue
+ *              ▲                         ├─ a newer write was taken meanwhile ─▶ waiting
+ *              └─ after a pause ◀────────┴─ failed ─▶ for longer than retryFor: given up, counted and logged
+ *
+ * The primary queues the writes of a key, because it orders them. If it has no `store`, the writer does this. The queue
+ * copies the bytes, because the record may be evicted, expire or move. Only one call of `store` runs for a key at a
+ * time, so newer values are stored later.
+ *
+ * A load would bring back the old value of the origin. So it waits until the write is stored, and that write has no
+ * delay any more. When a partition moves, its waiting writes are stored at once. Then the new primary is told, because
+ * it may have loaded an old value.
+ *
+ * The queue is limited in keys and bytes. Beyond that, writes of other keys are refused.
+ *
+ * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
+ * if the key moves. The call of the previous primary may end after that of the new one.
+ */
+import { MeshError } from '../../base/errors.ts'
+import { decodeKey } from '../../codec/keys.ts'
+import type { Stats } from '../../observe/stats.ts'
+import type { Cancel, Clock } from '../../ports/runtime.ts'
+import { type Tracing, traced } from '../../ports/tracing.ts'
+import { versionText } from '../../store/version.ts'
+import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+
+const RETRY_MS_MIN = 100
+const RETRY_MS_MAX = 30_000
+/** A member that leaves has no time to wait until the origin recovers. */
+const RETRY_LEAVING_MS_MAX = 500
+
+export type WriteBehindDeps = Pick<
+  Context,
+  'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'
+>
+
+export interface PendingWrite {
+  readonly namespace: string
+  readonly key: string
+  readonly partition: number
+  /** Undefined for a delete. */
+  readonly bytes: Uint8Array | undefined
+  readonly stamp: number
+}
+
+class QueuedWrite {
+  write: PendingWrite
+  state: 'waiting' | 'due' | 'storing' = 'waiting'
+  /** When the latest value was queued. */
+  queuedAtMs: number
+  failures = 0
+  /** The write that is being stored. `write` may be newer. */
+  storing: PendingWrite | undefined
+  disarm: Cancel = () => {}
+  call: StoreCall | undefined
+  /** Loads that wait until the write is stored. */
+  readonly readers = new Set<() => void>()
+
+  constructor(write: PendingWrite, queuedAtMs: number) {
+    this.write = write
+    this.queuedAtMs = queuedAtMs
+  }
+}
+
+/** The queued writes of one cache. */
+interface CacheQueue {
+  readonly byKey: Map<string, QueuedWrite>
+  /** In the order in which they are stored. */
+  readonly due: Set<QueuedWrite>
+  bytes: number
+  storing: number
+}
+
+export class WriteBehind {
+  /** Called after each stored write. It tells the new primary if the key has moved, and otherwise returns undefined. */
+  onStored: (write: PendingWrite) => Promise<void> | undefined = () => undefined
+  readonly #deps: WriteBehindDeps
+  readonly #queues = new Map<string, CacheQueue>()
+  #size = 0
+  #isLeaving = false
+  #isStopped = false
+
+  constructor(deps: WriteBehindDeps) {
+    this.#deps = deps
+  }
+
+  /** Keys with a queued write. */
+  get size(): number {
+    return this.#size
+  }
+
+  /** Whether a write can be queued. It is also true if this member does not store the cache. */
+  hasRoom(namespace: string, key: string, bytes: number): boolean {
+    const terms = this.#termsOf(namespace)
+    const queue = this.#queues.get(namespace)
+    if (terms === undefined) return true
+    if (this.#isStopped) return false
+    if (queue === undefined) return true
+    const known = queue.byKey.get(key)
+    const after = queue.bytes + bytes - (known?.write.bytes?.length ?? 0)
+    // A single value always fits, or a large one could never be stored.
+    const fits = after <= terms.pendingBytesMax || queue.byKey.size === (known === undefined ? 0 : 1)
+    const hasRoom = fits && (known !== undefined || queue.byKey.size < terms.pendingMax)
+    if (!hasRoom) this.#deps.stats.storesRefusedTotal++
+    return hasRoom
+  }
+
+  /** False if this member has no write-behind for the cache. */
+  take(write: PendingWrite): boolean {
+    const terms = this.#termsOf(write.namespace)
+    if (terms === undefined) return false
+    if (this.#isStopped) {
+      this.#lost(1, 'values were written after this member had left')
+      return true
+    }
+    const queue = this.#queueOf(write.namespace)
+    // The bytes may be a view of a frame, and would keep all of it in memory.
+    const copy = { ...write, bytes: write.bytes?.slice() }
+    const known = queue.byKey.get(write.key)
+    if (known === undefined) {
+      const queued = new QueuedWrite(copy, this.#deps.clock.monotonic())
+      queue.byKey.set(write.key, queued)
+      this.#size++
+      this.#schedule(queue, queued, this.#isLeaving ? 0 : terms.delayMs)
+    } else {
+      if (copy.stamp <= known.write.stamp) return true
+      queue.bytes -= known.write.bytes?.length ?? 0
+      known.write = copy
+      known.queuedAtMs = this.#deps.clock.monotonic()
+    }
+    queue.bytes += copy.bytes?.length ?? 0
+    return true
+  }
+
+  isPending(namespace: string, key: string): boolean {
+    return this.#queues.get(namespace)?.byKey.has(key) === true
+  }
+
+  /**
+   * Calls `onStored` when the write has left the queue, or when the key has moved. The write is stored without a delay.
+   * The returned function cancels the callback. It is undefined if no write is queued.
+   */
+  whenStored(namespace: string, key: string, onStored: () => void): (() => void) | undefined {
+    const queue = this.#queues.get(namespace)
+    const queued = queue?.byKey.get(key)
+    if (queue === undefined || queued === undefined) return undefined
+    const onEnd = (): void => onStored()
+    queued.readers.add(onEnd)
+    this.#storeSoon(queue, queued)
+    return () => queued.readers.delete(onEnd)
+  }
+
+  /**
+   * The partitions have other primaries. Waiting writes are stored at once, and waiting loads ask the new primaries.
+   */
+  lose(isLost: (partition: number) => boolean): void {
+    for (const queue of this.#queues.values()) {
+      for (const queued of [...queue.byKey.values()]) {
+        if (!isLost(queued.write.partition)) continue
+        this.#storeSoon(queue, queued)
+        release(queued)
+      }
+    }
+  }
+
+  /** Stores waiting writes now, and later ones without a delay. */
+  beginLeaving(): void {
+    this.#isLeaving = true
+    for (const queue of this.#queues.values()) {
+      for (const queued of [...queue.byKey.values()]) {
+        if (queued.state !== 'waiting') continue
+        this.#makeDue(queue, queued)
+      }
+    }
+  }
+
+  /** This member has left. Queued writes are lost, counted and logged. */
+  stop(): void {
+    this.#lost(this.#size, `${this.#size} values were not stored before this member left`)
+    this.#isStopped = true
+    for (const queue of this.#queues.values()) {
+      for (const queued of queue.byKey.values()) {
+        queued.disarm()
+        queued.call?.abort()
+        release(queued)
+      }
+      queue.due.clear()
+    }
+    this.#queues.clear()
+    this.#size = 0
+  }
+
+  #termsOf(namespace: string): BehindTerms | undefined {
+    const definition = this.#deps.catalog.definition(namespace)
+    return definition?.store === undefined ? undefined : definition.writeBehind
+  }
+
+  #queueOf(namespace: string): CacheQueue {
+    const known = this.#queues.get(namespace)
+    if (known !== undefined) return known
+    const queue: CacheQueue = { byKey: new Map(), due: new Set(), bytes: 0, storing: 0 }
+    this.#queues.set(namespace, queue)
+    return queue
+  }
+
+  #schedule(queue: CacheQueue, queued: QueuedWrite, ms: number): void {
+    queued.state = 'waiting'
+    queued.disarm = this.#deps.clock.after(ms, () => this.#makeDue(queue, queued))
+  }
+
+  /** Ends the delay of a write. A pause after a failure stays, to spare an origin that is down. */
+  #storeSoon(queue: CacheQueue, queued: QueuedWrite): void {
+    if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queue, queued)
+  }
+
+  #makeDue(queue: CacheQueue, queued: QueuedWrite): void {
+    queued.disarm()
+    queued.state = 'due'
+    queue.due.add(queued)
+    this.#storeNext(queue)
+  }
+
+  #storeNext(queue: CacheQueue): void {
+    for (const queued of queue.due) {
+      const definition = this.#deps.catalog.definition(queued.write.namespace)
+      if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
+      queue.due.delete(queued)
+      queue.storing++
+      void this.#store(queue, queued, definition)
+    }
+  }
+
+  async #store(queue: CacheQueue, queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
+    const { write } = queued
+    queued.state = 'storing'
+    queued.storing = write
+    queued.call = this.#deps.detach(() => startStore(this.#deps, definition, write, definition.storeTimeoutMs))
+    const failed = await queued.call.failed
+    queued.call = undefined
+    queued.storing = undefined
+    queue.storing--
+    this.#storeNext(queue)
+    if (failed === undefined) await this.onStored(write)
+    // This member has left meanwhile, and `stop` has counted the write as lost.
+    if (this.#queues.get(write.namespace) !== queue) return
+    if (failed === undefined) this.#stored(queue, queued, write, definition)
+    else this.#failed(queue, queued, failed, definition)
+  }
+
+  #stored(queue: CacheQueue, queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
+    queued.failures = 0
+    if (queued.write === write) return this.#remove(queue, queued)
+    const isUrgent = this.#isLeaving || queued.readers.size > 0
+    this.#schedule(queue, queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
+  }
+
+  #failed(queue: CacheQueue, queued: QueuedWrite, error: Error, definition: CacheDefinition): void {
+    const { throttledLog, clock } = this.#deps
+    queued.failures++
+    throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
+    const { retryForMs } = definition.writeBehind as BehindTerms
+    if (clock.monotonic() - queued.queuedAtMs < retryForMs)
+      return this.#schedule(queue, queued, this.#pauseMs(queued.failures))
+    this.#remove(queue, queued)
+    this.#lost(1, `values of cache '${definition.name}' were given up after retryFor`)
+  }
+
+  /** The pause doubles each time, less a random share. So writes that failed together are not repeated together. */
+  #pauseMs(failures: number): number {
+    const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : RETRY_MS_MAX
+    return Math.min(pauseMsMax, RETRY_MS_MIN * 2 ** Math.min(failures - 1, 20)) * (1 - this.#deps.random.float() / 2)
+  }
+
+  #remove(queue: CacheQueue, queued: QueuedWrite): void {
+    queue.byKey.delete(queued.write.key)
+    queue.bytes -= queued.write.bytes?.length ?? 0
+    this.#size--
+    release(queued)
+  }
+
+  #lost(count: number, why: string): void {
+    if (count === 0) return
+    const { stats, throttledLog } = this.#deps
+    stats.storesLostTotal += count
+    const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
+    throttledLog.warn(line, `${why}: the origin does not have them`)
+  }
+}
+
+function release(queued: QueuedWrite): void {
+  const readers = [...queued.readers]
+  queued.readers.clear()
+  for (const reader of readers) reader()
+}
+
+export interface StoreCallDeps {
+  readonly clock: Clock
+  readonly stats: Stats
+  readonly tracing: Pick<Tracing, 'store'>
+}
+
+/** A write for the origin. */
+export interface StoreRequest {
+  readonly key: string
+  /** Undefined for a delete. */
+  readonly bytes: Uint8Array | undefined
+  readonly stamp: number
+}
+
+/** `failed` never rejects. It is undefined if the origin has stored the write. */
+export interface StoreCall {
+  readonly failed: Promise<MeshError | undefined>
+  readonly abort: () => void
+}
+
+/**
+ * Calls the `store` of a cache once. An error becomes the result, and is never thrown.
+ *
+ * `store` gets a value that is decoded from the cached bytes. The caller may have changed its own object since, and the
+ * origin would get another value than the cache.
+ *
+ * Not promised: that a `store` which failed has not written. A database may commit and then lose the connection, and an
+ * aborted call may still run.
+ */
+export function startStore(
+  deps: StoreCallDeps,
+  definition: CacheDefinition,
+  write: StoreRequest,
+  timeoutMs: number
+): StoreCall {
+  const aborter = new AbortController()
+  deps.stats.storesTotal++
+  const call = async (): Promise<void> => {
+    const key = decodeKey(write.key)
+    const target = { cache: definition.name, key: String(key) }
+    const value = write.bytes === undefined ? undefined : definition.codec.decode(write.bytes, target)
+    const store = definition.store as StoreFunction
+    await store(key, value, { signal: aborter.signal, version: versionText(write) })
+  }
+  const failed = new Promise<MeshError | undefined>(resolve => {
+    const end = (error: MeshError | undefined): void => {
+      disarm()
+      aborter.signal.removeEventListener('abort', onAbort)
+      resolve(error)
+    }
+    const onAbort = (): void => end(abortedError(definition, aborter.signal.reason))
+    const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
+    aborter.signal.addEventListener('abort', onAbort, { once: true })
+    traced(deps.tracing.store, () => ({ cache: definition.name, key: String(decodeKey(write.key)) }), call).then(
+      () => end(undefined),
+      (cause: unknown) => end(failedError(definition, cause))
+    )
+  })
+  return {
+    failed: failed.then(error => {
+      if (error !== undefined) deps.stats.storesFailedTotal++
+      return error
+    }),
+    abort: () => aborter.abort(new Error('this member leaves and does not wait for the origin any more'))
+  }
+}
+
+function timeoutReason({ name }: CacheDefinition, timeoutMs: number): Error {
+  return new Error(`the store of cache '${name}' did not settle within ${Math.round(timeoutMs)} ms and was aborted`)
+}
+
+function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
+  return new MeshError(
+    'ERR_MESH_STORE',
+    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise storeTimeout, or make the store honour its signal.`,
+    { cache: name, cause, outcome: 'unknown' }
+  )
+}
+
+function failedError({ name }: CacheDefinition, cause: unknown): MeshError {
+  const reason = cause instanceof Error ? cause.message : String(cause)
+  return new MeshError('ERR_MESH_STORE', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
+}

@@ -1,0 +1,190 @@
+/**
+ * The disk as a follower of this member: what do the files lack?
+ *
+ * Nothing waits in a queue, and no write knows of the disk. For each partition there is the position up to which the files
+ * have its log. The records behind it are all that they lack, so several changes of one key are written once. A slow disk
+ * only lags behind.
+ *
+ *   position of the files ─┬─ the log has grown ──────▶ the records behind the position
+ *                          └─ it has another past ────▶ the whole partition again
+ *
+ * A new file gets all partitions once more, a few at a time. Until it has them, the older files count too.
+ *
+ * A cache with `persist: false` is left out. So is one that no member has declared yet, because it may be such a cache.
+ * Then the files do not have the whole log, and say so.
+ */
+import { forkOf } from '../../partition/history.ts'
+import type { LogState } from '../../partition/partition.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import type { WriteLog } from '../../partition/write-log.ts'
+import { PARTITIONS } from '../../placement/hash.ts'
+import { entryBytes } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
+import type { Store } from '../../store/store.ts'
+import type { Topology } from '../../topology/topology.ts'
+import type { DiskFrame, DiskPart } from './frame.ts'
+
+/** The event loop is busy for a millisecond or two with so much. */
+const FRAME_BYTES_MAX = 96 * 1024
+const PARTS_MAX = 1_024
+/** With more dropped records than this, the whole partition is written again. */
+const DROPPED_MAX = 64
+/** A partition that the files must get as a whole. */
+const NOTHING = -1
+const NONE: readonly never[] = []
+
+export interface DiskFollowerDeps {
+  readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince'>
+  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped'>
+  readonly writeLog: Pick<WriteLog, 'writesOf'>
+  readonly topology: Pick<Topology, 'state'>
+  /** Undefined if no member has declared the cache. */
+  readonly isPersisted: (namespace: string) => boolean | undefined
+}
+
+export class DiskFollower {
+  readonly #deps: DiskFollowerDeps
+  readonly #positions = new Float64Array(PARTITIONS).fill(NOTHING)
+  /** The last state of each log that was written. */
+  readonly #logs: (LogState | undefined)[] = []
+  readonly #dropped = new Map<number, RecordKey[]>()
+  /** Partitions that the latest file has from the beginning. */
+  readonly #isInFile = new Uint8Array(PARTITIONS)
+  #isFileComplete = false
+  /** Partitions with records of caches that no member has declared. */
+  readonly #isPartial = new Uint8Array(PARTITIONS)
+  #tombstones = Number.NEGATIVE_INFINITY
+  #next = 0
+
+  constructor(deps: DiskFollowerDeps) {
+    this.#deps = deps
+    deps.partitions.dropped.on(({ partition, namespace, key }) => this.#noteDropped(partition, { namespace, key }))
+  }
+
+  /** Everything that is here has come from the files. */
+  restored(): void {
+    for (let partition = 0; partition < PARTITIONS; partition++) {
+      const log = this.#deps.partitions.logOf(partition)
+      if (log.history.length === 0) continue
+      this.#positions[partition] = this.#deps.store.lastPosition(partition)
+      this.#logs[partition] = log
+    }
+  }
+
+  /** A new file begins. It needs everything once. */
+  fileBegan(): void {
+    this.#isFileComplete = false
+    this.#isInFile.fill(0)
+    this.#tombstones = Number.NEGATIVE_INFINITY
+  }
+
+  /** The files are gone, or have too much. */
+  writeAllAgain(): void {
+    this.#positions.fill(NOTHING)
+    this.fileBegan()
+  }
+
+  /** The changes since the last call, as a view of the store. Undefined if there are none. */
+  changes(): Pick<DiskFrame, 'tombstones' | 'parts'> | undefined {
+    const { tombstones: added, laid } = this.#deps.store.rangeTombstonesSince(this.#tombstones)
+    this.#tombstones = laid
+    // Their names may be as private as the values.
+    const tombstones = added.filter(({ namespace }) => this.#deps.isPersisted(namespace) !== false)
+    const parts = this.#parts(partition => this.#hasChanged(partition))
+    return parts.length + tombstones.length === 0 ? undefined : { tombstones, parts }
+  }
+
+  /** Partitions that are only in older files. Undefined if there are none. */
+  rest(): readonly DiskPart[] | undefined {
+    if (this.#isFileComplete) return undefined
+    const parts = this.#parts(partition => {
+      if (this.#isInFile[partition] === 1) return false
+      this.#isInFile[partition] = 1
+      if (this.#deps.store.lastPosition(partition) > 0) this.#positions[partition] = NOTHING
+      return this.#hasChanged(partition)
+    })
+    this.#isFileComplete = parts.length === 0
+    return this.#isFileComplete ? undefined : parts
+  }
+
+  #hasChanged(partition: number): boolean {
+    const { store, partitions, topology } = this.#deps
+    const last = store.lastPosition(partition)
+    // If only the files have it, they must hear that it is gone. But they keep what a leaving member gives to others,
+    // because those may have no disk.
+    if (last === 0 && (topology.state === 'leaving' || (this.#positions[partition] as number) <= 0)) return false
+    const isSame =
+      this.#positions[partition] === last && this.#logs[partition]?.history === partitions.historyOf(partition)
+    return !isSame || this.#dropped.has(partition)
+  }
+
+  /** Begins where the last frame ended, so that each partition gets its turn. */
+  #parts(isWanted: (partition: number) => boolean): DiskPart[] {
+    const parts: DiskPart[] = []
+    let bytes = 0
+    for (let seen = 0; seen < PARTITIONS; seen++) {
+      if (bytes >= FRAME_BYTES_MAX || parts.length === PARTS_MAX) break
+      const partition = this.#next
+      this.#next = (partition + 1) % PARTITIONS
+      if (!isWanted(partition)) continue
+      const part = this.#partOf(partition, FRAME_BYTES_MAX - bytes)
+      parts.push(part)
+      bytes += part.entries.reduce((sum, { record }) => sum + entryBytes(record), 0)
+    }
+    return parts
+  }
+
+  #partOf(partition: number, bytesMax: number): DiskPart {
+    const { store, partitions, writeLog } = this.#deps
+    const log = partitions.logOf(partition)
+    const known = this.#logs[partition]
+    const position = this.#positions[partition] as number
+    const isWhole = position === NOTHING || known === undefined || !goesOn(log, known, position)
+    if (isWhole) {
+      this.#isPartial[partition] = 0
+      this.#isInFile[partition] = 1
+    }
+    const after = isWhole ? 0 : position
+    const query = { partition, rank: 0, after, below: 0, from: after, inPlace: true }
+    const { changes, isComplete } = store.changesIn(query, bytesMax)
+    const entries = changes
+      .filter(({ record }) => this.#isWritten(partition, record))
+      .map(({ position, record }) => ({ position, record, writes: writeLog.writesOf(record, after) }))
+    const dropped = this.#dropped.get(partition) ?? NONE
+    if (dropped.length > 0) this.#dropped.delete(partition)
+    this.#positions[partition] = isComplete ? store.lastPosition(partition) : (changes.at(-1)?.position ?? after)
+    const hasOnlyGrown = !isWhole && log.history === known.history && log.gone === known.gone && entries.length > 0
+    if (hasOnlyGrown && this.#isPartial[partition] === 0)
+      return { partition, isWhole, dropped, entries, isComplete, log: undefined }
+    this.#logs[partition] = log
+    return { partition, isWhole, dropped, entries, isComplete, log: this.#claimOf(partition, log) }
+  }
+
+  #isWritten(partition: number, { namespace }: RecordKey): boolean {
+    const isPersisted = this.#deps.isPersisted(namespace)
+    if (isPersisted === undefined) this.#isPartial[partition] = 1
+    return isPersisted === true
+  }
+
+  /** Without a history, the log counts as written apart from all others, and nobody relies on it. */
+  #claimOf(partition: number, log: LogState): LogState {
+    return this.#isPartial[partition] === 1 ? { ...log, history: [], upTo: 0 } : log
+  }
+
+  #noteDropped(partition: number, record: RecordKey): void {
+    if (this.#deps.isPersisted(record.namespace) !== true) return
+    const dropped = this.#dropped.get(partition) ?? []
+    this.#dropped.set(partition, dropped)
+    if (dropped.length < DROPPED_MAX) dropped.push(record)
+    else {
+      this.#positions[partition] = NOTHING
+      dropped.length = 0
+    }
+  }
+}
+
+/** The log has only grown since then, perhaps under another primary. The files have it up to this position. */
+function goesOn(log: LogState, known: LogState, position: number): boolean {
+  if (log.depth !== known.depth) return false
+  return log.history === known.history || forkOf(log, { history: known.history, upTo: position }) >= position
+}

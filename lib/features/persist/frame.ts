@@ -1,0 +1,63 @@
+/**
+ * The frames in the files of a member. Each one has what has changed since the one before.
+ *
+ *     wire version u8 · placement · mesh clock · seat · members · range tombstones · parts of logs
+ *
+ * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
+ * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
+ */
+import { ByteReader, ByteWriter } from '../../base/bytes.ts'
+import { count, type Fields, flag, listOf, name, object, optional, peerText, real } from '../../rpc/fields.ts'
+import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
+import { entry, logState, tombstone } from '../../rpc/partition-messages.ts'
+
+const LIST_MAX = 65_536
+
+const FRAME = {
+  placement: real,
+  /** When the frame was made, by the mesh clock. */
+  atMs: real,
+  /** Since when the mesh had served without a break. */
+  servesSinceMs: real,
+  /** The member whose partitions this one had. */
+  seat: peerText,
+  /** The number of members with files that the mesh had. */
+  members: count,
+  tombstones: listOf(tombstone, LIST_MAX, 'tombstones'),
+  parts: listOf(
+    object({
+      partition: count,
+      /** Older frames do not count for this partition any more. */
+      isWhole: flag,
+      dropped: listOf(object(name), LIST_MAX, 'dropped'),
+      entries: listOf(entry, LIST_MAX, 'entries'),
+      /** False if more entries follow. */
+      isComplete: flag,
+      /** Undefined if the log has only grown by these entries. */
+      log: optional(object(logState))
+    }),
+    LIST_MAX,
+    'parts'
+  )
+}
+const FIELDS = object(FRAME)
+
+export type DiskFrame = Fields<typeof FRAME>
+export type DiskPart = DiskFrame['parts'][number]
+
+/** `memory` is used if the frame fits into it. */
+export function writeDiskFrame(frame: DiskFrame, memory: Uint8Array): Uint8Array {
+  const to = new ByteWriter(memory)
+  to.u8(WIRE_VERSION)
+  FIELDS.write(to, frame)
+  return to.finish()
+}
+
+/** Throws `Malformed`. */
+export function readDiskFrame(bytes: Uint8Array): DiskFrame {
+  const from = new ByteReader(bytes)
+  readVersion(from, WIRE_VERSION_MIN)
+  const frame = FIELDS.read(from)
+  from.end('a frame')
+  return frame
+}

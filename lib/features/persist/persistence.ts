@@ -1,0 +1,206 @@
+/**
+ * Brings the records of this member back when it starts, and keeps them on its disk from then on (`writer.ts`).
+ *
+ *   join ─┬─ a mesh has gone on without this member ─▶ its files are void
+ *         └─ nobody serves ─▶ read the files ─▶ wait for the others ─▶ all take their partitions together
+ *
+ * A member that comes back is like one that stood still since its last frame. Its logs have their histories and their
+ * positions. So a new primary learns what each of them is worth, as after a split (`partition/partition.ts`).
+ *
+ * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
+ * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
+ */
+import { waitUntil } from '../../base/async.ts'
+import { Malformed } from '../../base/bytes.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import type { WriteLog } from '../../partition/write-log.ts'
+import { DamagedFile, type Disk } from '../../ports/disk.ts'
+import { ALL_CACHES } from '../../store/range-tombstones.ts'
+import type { Store } from '../../store/store.ts'
+import { isCounter } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+import { placementHashOf } from '../../topology/partition-map.ts'
+import { DiskFollower } from './disk-follower.ts'
+import { type DiskFrame, readDiskFrame } from './frame.ts'
+import { Replay } from './replay.ts'
+import { countWithFiles, DiskWriter } from './writer.ts'
+
+/** Files of another container may belong to a running process. One that writes nothing for so long has ended. */
+const OPEN_MS_MAX = 3_500
+/** After its start, a member waits this long for those that were here with it. */
+const OTHERS_MS_MAX = 5_000
+const DISK_MS_MAX = 10_000
+
+export interface PersistenceDeps
+  extends Pick<Context, 'self' | 'mesh' | 'clock' | 'meshClock' | 'topology' | 'versions' | 'log'> {
+  readonly store: Store
+  readonly partitions: Partitions
+  readonly writeLog: WriteLog
+  readonly disk: Disk
+}
+
+/** Files that count: their last frame, and their size. */
+interface Restored {
+  readonly last: DiskFrame
+  readonly bytes: number
+}
+
+export class Persistence {
+  readonly #deps: PersistenceDeps
+  readonly #placement: number
+  readonly #follower: DiskFollower
+  readonly #writer: DiskWriter
+  readonly #startedMs: number
+  /** Caches whose records came from the files. No member has declared them yet. */
+  readonly #undeclared = new Set<string>()
+
+  constructor(deps: PersistenceDeps) {
+    this.#deps = deps
+    const { mesh, clock, store, versions } = deps
+    const placement = placementHashOf(mesh)
+    const follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#isPersisted(namespace) })
+    this.#placement = placement
+    this.#follower = follower
+    this.#writer = new DiskWriter({ ...deps, placement, follower })
+    this.#startedMs = clock.monotonic()
+    deps.partitions.beginReading()
+    versions.learned.on(({ namespace, persist }) => {
+      const isWritten = this.#undeclared.delete(namespace)
+      if (isWritten === persist || store.usageOf(namespace).records === 0) return
+      if (persist) follower.writeAllAgain()
+      else this.#writer.beginFile()
+    })
+  }
+
+  /** Bytes of the files. */
+  get bytes(): number {
+    return this.#writer.bytes
+  }
+
+  get lagMs(): number {
+    return this.#writer.lagMs
+  }
+
+  /** Undefined if no member has declared the cache. */
+  #isPersisted(namespace: string): boolean | undefined {
+    if (namespace === ALL_CACHES || this.#undeclared.has(namespace) || isCounter(namespace)) return true
+    return this.#deps.versions.isPersisted(namespace)
+  }
+
+  /**
+   * The member has joined. Resolves when it may take its partitions. If its files count, the result is the seat that it
+   * had. So its records are where they belong, and need not move.
+   */
+  async restore(): Promise<string | undefined> {
+    const { disk, clock, topology, partitions } = this.#deps
+    let restored: Restored | undefined
+    partitions.isReturning = true
+    try {
+      const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
+      restored = left && (await this.#read(left))
+      await this.#inTime(disk.begin())
+    } catch (error) {
+      this.#writer.broke(error)
+    }
+    partitions.endReading()
+    const last = restored?.last
+    this.#writer.start(last, restored?.bytes)
+    const areOthersHere = (): boolean => countWithFiles(topology) >= (last?.members ?? 0) || topology.isServed()
+    await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
+    partitions.isReturning = false
+    if (last !== undefined) this.#cameBack(last.members)
+    return last?.seat
+  }
+
+  /** Some values may only be on the disks of processes that are still missing. */
+  #cameBack(members: number): void {
+    const { topology, log } = this.#deps
+    topology.losses.cameBack(members)
+    const missing = members - countWithFiles(topology)
+    if (missing <= 0) return
+    log.warn(
+      { code: 'CACHEMESH_NOT_BACK' },
+      `${missing} of ${members} processes are not back from the disk. Values that only they had are missing until then. For a minute, changes that depend on such a value are refused, so that they do not begin it anew. If there are fewer processes now, ignore this.`
+    )
+  }
+
+  /** The files keep the records that this member hands over to others. */
+  close(): Promise<void> {
+    return this.#writer.close()
+  }
+
+  /** A network disk may hang, and the application must start all the same. */
+  #inTime<T>(work: Promise<T>): Promise<T> {
+    return new Promise((resolve, reject) => {
+      const tooLate = (): void => reject(new Error(`the disk has not answered within ${DISK_MS_MAX} ms`))
+      const cancel = this.#deps.clock.after(DISK_MS_MAX, tooLate)
+      work.then(resolve, reject).finally(cancel)
+    })
+  }
+
+  /** Undefined if the files do not count. */
+  async #read(left: AsyncIterable<Uint8Array>): Promise<Restored | undefined> {
+    const { disk, log } = this.#deps
+    const replay = new Replay(this.#deps)
+    try {
+      const restored = await this.#replay(left, replay)
+      if (restored !== undefined) {
+        await replay.end(restored.last.atMs)
+        this.#know(replay.namespaces)
+        return restored
+      }
+      replay.undo()
+      await this.#inTime(disk.discard())
+    } catch (error) {
+      replay.undo()
+      if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
+      await this.#inTime(disk.discard({ setAside: true }))
+      log.warn(
+        { code: 'CACHEMESH_FILES' },
+        `this member starts without its files, because ${error.message}; they were set aside, and you may delete them`
+      )
+    }
+    return undefined
+  }
+
+  /** Undefined if the mesh has gone on without this member. */
+  async #replay(left: AsyncIterable<Uint8Array>, replay: Replay): Promise<Restored | undefined> {
+    const { clock, topology } = this.#deps
+    let restored: Restored | undefined
+    for await (const frame of this.#eachInTime(left)) {
+      const last = readDiskFrame(frame)
+      if (last.placement !== this.#placement) throw new DamagedFile('they belong to another mesh')
+      // Without a mesh that serves, both may be `Infinity`.
+      if (topology.isServed() && last.servesSinceMs === topology.servesSinceMs()) return undefined
+      replay.apply(last)
+      restored = { last, bytes: (restored?.bytes ?? 0) + frame.length }
+      // Reading a file gives no turn to others.
+      await new Promise<void>(resolve => clock.defer(resolve))
+    }
+    return restored
+  }
+
+  /** Ends the iteration in each case, because that closes the file. */
+  async *#eachInTime(frames: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
+    const iterator = frames[Symbol.asyncIterator]()
+    try {
+      for (
+        let next = await this.#inTime(iterator.next());
+        next.done !== true;
+        next = await this.#inTime(iterator.next())
+      )
+        yield next.value
+    } finally {
+      await this.#inTime(Promise.resolve(iterator.return?.()))
+    }
+  }
+
+  #know(namespaces: ReadonlySet<string>): void {
+    this.#follower.restored()
+    for (const namespace of namespaces) {
+      const isPersisted = this.#deps.versions.isPersisted(namespace)
+      if (isPersisted === undefined) this.#undeclared.add(namespace)
+      else if (!isPersisted) this.#writer.beginFile()
+    }
+  }
+}

@@ -1,0 +1,106 @@
+/**
+ * Brings the files of a member back into its store.
+ *
+ * The store lives through its past once more: each frame is applied at the time when it was written. So a value that a
+ * tombstone had replaced stays gone, even if the tombstone is over by now.
+ */
+import { pause } from '../../base/async.ts'
+import { EMPTY_LOG, type Entry, type LogState, withPartition } from '../../partition/partition.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import type { WriteLog } from '../../partition/write-log.ts'
+import { DamagedFile } from '../../ports/disk.ts'
+import type { Store } from '../../store/store.ts'
+import type { Context } from '../../topology/context.ts'
+import type { DiskFrame, DiskPart } from './frame.ts'
+
+/** The last second before the end may be missing here, and another member may have it. */
+const CLOCK_AHEAD_MS = 2_000
+
+export interface ReplayDeps extends Pick<Context, 'clock' | 'meshClock'> {
+  readonly store: Store
+  readonly partitions: Partitions
+  readonly writeLog: WriteLog
+}
+
+export class Replay {
+  readonly namespaces = new Set<string>()
+  readonly #deps: ReplayDeps
+  /** The state of each log that is here in full. A part that is whole replaces all of it. */
+  readonly #logs = new Map<number, LogState>()
+
+  constructor(deps: ReplayDeps) {
+    this.#deps = deps
+    // There may be less memory than before.
+    deps.partitions.givenUp.on(partition => this.#logs.delete(partition))
+  }
+
+  apply({ atMs, tombstones, parts }: DiskFrame): void {
+    const { store } = this.#deps
+    for (const part of parts) this.#applyPart(part, atMs)
+    store.mergeRangeTombstones(tombstones, atMs)
+    store.expire(atMs)
+  }
+
+  #applyPart({ partition, isWhole, dropped, entries, isComplete, log }: DiskPart, atMs: number): void {
+    const { store } = this.#deps
+    if (isWhole) {
+      this.#cut(partition)
+      this.#logs.set(partition, EMPTY_LOG)
+    }
+    if (!this.#logs.has(partition)) return
+    for (const { namespace, key } of dropped) store.drop(namespace, key)
+    for (const entry of withPartition(entries, partition)) this.#follow(entry, atMs)
+    const before = this.#logs.get(partition)
+    // There has been no room.
+    if (before === undefined) return
+    const last = entries.at(-1)
+    const upTo = isComplete ? (log?.upTo ?? last?.position ?? before.upTo) : before.upTo
+    const stamp = Math.max(before.stamp, log?.stamp ?? 0, last?.record.stamp ?? 0)
+    this.#logs.set(partition, { ...before, ...log, upTo, stamp, gone: laterOf(before.gone, log?.gone) })
+  }
+
+  #follow({ position, record, writes }: Entry, atMs: number): void {
+    const { store, meshClock, writeLog } = this.#deps
+    const { partition, namespace, stamp, expiresAtMs } = record
+    this.namespaces.add(namespace)
+    for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
+    if (!store.follow({ position, record }, atMs)) {
+      this.#cut(partition)
+      this.#logs.delete(partition)
+    }
+    const log = this.#logs.get(partition)
+    // The record is over by now, and another member may still have an older one of the key.
+    if (log !== undefined && expiresAtMs <= meshClock.now())
+      this.#logs.set(partition, { ...log, gone: laterOf(log.gone, { position, stamp }) })
+  }
+
+  /** The logs count from now on, as those of a member that has stood still. */
+  async end(atMs: number): Promise<void> {
+    const { store, clock, meshClock, partitions } = this.#deps
+    // New versions must be above those in the files, even if the clock of this machine was set back.
+    const aheadMs = atMs + CLOCK_AHEAD_MS
+    if (aheadMs > meshClock.now() && !meshClock.hear(aheadMs))
+      throw new DamagedFile('they are from the future by the clock of this machine')
+    // Range tombstones must remove their records before they end.
+    while (store.isBehind) {
+      store.expire(atMs)
+      await pause(clock, 0)
+    }
+    for (const [partition, log] of this.#logs) partitions.restored(partition, log)
+    this.#logs.clear()
+  }
+
+  undo(): void {
+    for (const partition of this.#deps.store.heldPartitions()) this.#cut(partition)
+    this.#logs.clear()
+  }
+
+  #cut(partition: number): void {
+    this.#deps.store.cut(partition, 0)
+    this.#deps.writeLog.cut(partition, 0)
+  }
+}
+
+function laterOf(a: LogState['gone'], b = a): LogState['gone'] {
+  return { position: Math.max(a.position, b.position), stamp: Math.max(a.stamp, b.stamp) }
+}

@@ -1,0 +1,228 @@
+/**
+ * Writes to the disk what the files lack.
+ *
+ *   a file begins ─▶ changes, two to three times a second ─▶ it has everything that is in older files ─▶ those go
+ *        ▲                                                                                                  │
+ *        └───────────────── it is much larger than the records ─────────────────────────────────────────────┘
+ *
+ * No caller waits for the disk. If it is slow, the files lag behind. If it is full or broken, they go, and one warning says
+ * so. They are written anew when they fit. Otherwise they would fill the disk each time, and other programs would fail.
+ */
+import { pause } from '../../base/async.ts'
+import { type Disk, FilesTaken } from '../../ports/disk.ts'
+import type { Store } from '../../store/store.ts'
+import type { Context } from '../../topology/context.ts'
+import type { Topology } from '../../topology/topology.ts'
+import type { DiskFollower } from './disk-follower.ts'
+import { type DiskFrame, writeDiskFrame } from './frame.ts'
+
+const MB = 1024 * 1024
+/** Keys that change more often are written once in this time. */
+const WRITE_EVERY_MS = 400
+/** A member without changes tells that it is still here. */
+const MARK_EVERY_MS = 1_000
+/** The pause before the next frame if there is much to write. */
+const SOON_MS = 1
+/** The same for frames that only repeat what older files have. */
+const REPEAT_EVERY_MS = 5
+/** After its start, a member leaves the older files as they are for this time. */
+const REST_MS = 30_000
+/** Nearly all frames fit into so much. */
+const FRAME_BYTES = 128 * 1024
+/** A frame of this length is probably not the last one. */
+const FULL_BYTES = 24 * 1024
+/** Frames without a pause. The disk writes each of them in another thread, so the event loop turns meanwhile. */
+const FRAMES_MAX = 16
+/** A broken disk is tried again after this time. */
+const RETRY_MS = 60_000
+/** A new file begins when the files have so many bytes more than twice the records. */
+const WASTE_BYTES_MAX = 16 * MB
+/** The highest number of members counts for so long. */
+const MEMBERS_MS = 60_000
+const CLOSE_MS_MAX = 1_000
+const NO_CHANGES = { tombstones: [], parts: [] } as const
+
+export interface WriterDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology' | 'log'> {
+  readonly store: Pick<Store, 'bytes'>
+  readonly disk: Disk
+  readonly follower: DiskFollower
+  readonly placement: number
+}
+
+export class DiskWriter {
+  readonly #deps: WriterDeps
+  readonly #startedMs: number
+  /** The member whose partitions this one has. */
+  #seat: string
+  /** The number of members in the mesh. */
+  #members = { count: 0, atMs: 0 }
+  #fileBytes = 0
+  #olderBytes = 0
+  /** When the files had everything. */
+  #completeMs = 0
+  #writtenMs = 0
+  /** One frame is written at a time. */
+  readonly #memory = new Uint8Array(FRAME_BYTES)
+  #mustBeginFile = false
+  /** Files that are not `kept` must be written anew: at once if somebody has taken them, and otherwise after a pause. */
+  #state: 'kept' | 'taken' | 'broken' = 'kept'
+  #isClosing = false
+  #writing: Promise<void> = Promise.resolve()
+  #endPause = (): void => {}
+
+  constructor(deps: WriterDeps) {
+    this.#deps = deps
+    this.#startedMs = deps.clock.monotonic()
+    this.#seat = deps.self
+  }
+
+  /** Bytes of the files. */
+  get bytes(): number {
+    return this.#fileBytes + this.#olderBytes
+  }
+
+  /** The age of the oldest change that the files may lack. */
+  get lagMs(): number {
+    return this.#deps.clock.monotonic() - this.#completeMs
+  }
+
+  /** The first file has begun. `last` is the last frame of the older ones, if the member has come back with them. */
+  start(last?: DiskFrame, olderBytes = 0): void {
+    if (last !== undefined) {
+      this.#seat = last.seat
+      this.#members = { count: last.members, atMs: this.#startedMs }
+    }
+    this.#olderBytes = olderBytes
+    this.#writing = this.#write()
+  }
+
+  /** The files have something that must not be there. */
+  beginFile(): void {
+    this.#mustBeginFile = true
+  }
+
+  /** Writes what is missing, and ends. */
+  async close(): Promise<void> {
+    this.#isClosing = true
+    this.#endPause()
+    await Promise.race([this.#writing, pause(this.#deps.clock, CLOSE_MS_MAX)])
+  }
+
+  /** Half of the files would bring old values back, so all of them go. */
+  broke(error: unknown): void {
+    const { disk, log } = this.#deps
+    const reason = error instanceof Error ? error.message : error
+    if (this.#state !== 'broken')
+      log.warn(
+        { code: 'CACHEMESH_DISK', err: error },
+        `this member cannot write its files in ${disk.folder}, and removes them: ${reason}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there`
+      )
+    this.#state = 'broken'
+    // If the disk is gone, so are the files.
+    void disk.discard().catch(() => {})
+    this.#fileBytes = 0
+    this.#olderBytes = 0
+  }
+
+  async #write(): Promise<void> {
+    const { clock, disk } = this.#deps
+    for (let pauseMs = 0, isLast = false; !isLast; ) {
+      const ms = this.#state === 'broken' ? RETRY_MS : pauseMs
+      await new Promise<void>(resolve => {
+        this.#endPause = resolve
+        clock.after(this.#isClosing ? 0 : ms, resolve)
+      })
+      isLast = this.#isClosing
+      try {
+        if (this.#state !== 'kept') await this.#beginAgain()
+        pauseMs = await this.#writeNext(isLast)
+        if (isLast) await disk.close()
+      } catch (error) {
+        if (error instanceof FilesTaken) this.#state = 'taken'
+        else this.broke(error)
+      }
+    }
+  }
+
+  async #beginAgain(): Promise<void> {
+    const { disk, follower } = this.#deps
+    await disk.discard()
+    if ((await disk.freeBytes()) < this.#bytesMax) throw new Error('the disk is too small')
+    await disk.begin()
+    follower.writeAllAgain()
+    this.#fileBytes = 0
+    this.#olderBytes = 0
+    this.#state = 'kept'
+  }
+
+  /** The files grow up to this size. They reach it while everything is written to a new one. */
+  get #bytesMax(): number {
+    return 3 * this.#deps.store.bytes + WASTE_BYTES_MAX
+  }
+
+  /** Returns the time until the next call. */
+  async #writeNext(isLast: boolean): Promise<number> {
+    const { clock, disk } = this.#deps
+    const nowMs = clock.monotonic()
+    const hasAll = await this.#writeChanges(isLast ? Number.POSITIVE_INFINITY : FRAMES_MAX)
+    if (isLast || nowMs - this.#writtenMs >= MARK_EVERY_MS) await this.#append(NO_CHANGES)
+    if (this.#writtenMs >= nowMs) await disk.sync()
+    if (!hasAll) return SOON_MS
+    this.#completeMs = nowMs
+    // A member that has just started has more urgent work.
+    const mayRepeat = nowMs - this.#startedMs > REST_MS
+    return mayRepeat && (await this.#repeat()) ? REPEAT_EVERY_MS : WRITE_EVERY_MS
+  }
+
+  /** False if there is more. */
+  async #writeChanges(framesMax: number): Promise<boolean> {
+    for (let frames = 0; frames < framesMax; frames++) {
+      const changes = this.#deps.follower.changes()
+      if (changes === undefined || (await this.#append(changes)) < FULL_BYTES) return true
+    }
+    return false
+  }
+
+  /** The latest file gets what only older ones have, and then they go. False if there is nothing to do. */
+  async #repeat(): Promise<boolean> {
+    const { disk, store, follower } = this.#deps
+    const parts = follower.rest()
+    if (parts !== undefined) await this.#append({ tombstones: [], parts })
+    else if (this.#olderBytes > 0) {
+      await disk.sync()
+      await disk.dropOlder()
+      this.#olderBytes = 0
+    } else if (this.#mustBeginFile || this.#fileBytes > 2 * store.bytes + WASTE_BYTES_MAX) {
+      this.#mustBeginFile = false
+      await disk.begin()
+      this.#olderBytes = this.#fileBytes
+      this.#fileBytes = 0
+      follower.fileBegan()
+    } else return false
+    return true
+  }
+
+  async #append(changes: Pick<DiskFrame, 'tombstones' | 'parts'>): Promise<number> {
+    const { placement, meshClock, clock, disk, topology } = this.#deps
+    const times = { atMs: meshClock.now(), servesSinceMs: topology.servesSinceMs() }
+    const facts = { placement, ...times, seat: this.#seat, members: this.#countMembers() }
+    const frame = writeDiskFrame({ ...facts, ...changes }, this.#memory)
+    await disk.append(frame)
+    this.#fileBytes += frame.length
+    this.#writtenMs = clock.monotonic()
+    return frame.length
+  }
+
+  /** Members that end together leave one after the other, and all of them will be back. So the highest number counts. */
+  #countMembers(): number {
+    const { clock, topology } = this.#deps
+    const [count, nowMs] = [countWithFiles(topology), clock.monotonic()]
+    if (count >= this.#members.count || nowMs - this.#members.atMs > MEMBERS_MS) this.#members = { count, atMs: nowMs }
+    return this.#members.count
+  }
+}
+
+/** The members that have keys, or will have some after their start. The others have no files. */
+export function countWithFiles(topology: Pick<Topology, 'members'>): number {
+  return topology.members().filter(({ nextWeight }) => nextWeight > 0).length
+}

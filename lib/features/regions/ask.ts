@@ -1,0 +1,107 @@
+/** Reads a value in another region, at both ends. It comes with the time that it has left, because clocks may differ. */
+import { NO_TAGS } from '../../codec/tags.ts'
+import type { LoadResult } from '../../loading/run-loader.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { Primary } from '../../primary/primary.ts'
+import { CallFailed, type Client } from '../../rpc/client.ts'
+import type { MessageOf, Reply } from '../../rpc/messages.ts'
+import type { Respond } from '../../rpc/server.ts'
+import { keepTermsOf } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+
+/** The way there and back. After that, this region loads by itself. */
+const ANSWER_MS_MAX = 500
+const LOAD_MS_MAX = 10_000
+
+type Value = MessageOf<'regionValue'>['value']
+export type ForeignValue = NonNullable<Value>
+
+export interface Question {
+  readonly request: MessageOf<'regionRead'>
+  /** A region may not have heard of the latest change in this one. */
+  readonly isOutdated: (region: string, value: ForeignValue) => boolean
+  /** `result` is undefined if no region has the value. */
+  readonly onEnd: (result: LoadResult | undefined) => void
+}
+
+/** Asks one contact after the other. */
+export function askInTurn(
+  deps: Pick<Context, 'client' | 'catalog'>,
+  [next, ...others]: readonly (readonly [region: string, contact: PeerId])[],
+  question: Question
+): Cancel {
+  const { request, isOutdated, onEnd } = question
+  if (next === undefined) {
+    onEnd(undefined)
+    return () => {}
+  }
+  const [region, contact] = next
+  const { client } = deps
+  let cancel: Cancel = () => {}
+  const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs: LOAD_MS_MAX }, reply => {
+    const value = reply instanceof CallFailed || reply.type !== 'regionValue' ? undefined : reply.value
+    if (value === undefined || isOutdated(region, value)) cancel = askInTurn(deps, others, question)
+    else onEnd(resultFrom(deps, request.namespace, value))
+  })
+  cancel = () => client.cancel(call)
+  return () => cancel()
+}
+
+function resultFrom({ catalog }: Pick<Context, 'catalog'>, namespace: string, value: ForeignValue): LoadResult {
+  const { bytes, negative, ttlMs, tags } = value
+  const definition = catalog.definition(namespace)
+  const keep = keepTermsOf(definition, tags)
+  return {
+    code: 'value',
+    failure: '',
+    bytes,
+    negative,
+    ttlMs,
+    keep,
+    backups: definition?.backups ?? 1,
+    isForeign: true
+  }
+}
+
+export interface AnswerDeps extends Pick<Context, 'self' | 'server' | 'meshClock' | 'topology' | 'outbox'> {
+  readonly client: Client
+  readonly primary: Pick<Primary, 'loads'>
+}
+
+/** Reads the value for another region, at the primary in this one. */
+export function readFor(
+  deps: AnswerDeps,
+  { namespace, key, mayLoad }: MessageOf<'regionRead'>,
+  respond: Respond
+): Cancel | undefined {
+  const { self, client, server, topology } = deps
+  const mode = mayLoad ? 'load' : 'stored'
+  const read = { type: 'read', namespace, key, mode, freshness: 'fresh', nearReads: 0 } as const
+  const primary = topology.primaryOfKey(namespace, key)
+  const onReply = (reply: Reply | CallFailed): void => {
+    if (!(reply instanceof CallFailed) && reply.type === 'waiting') return
+    respond({ type: 'regionValue', value: reply instanceof CallFailed ? undefined : valueIn(deps, primary, reply) })
+  }
+  if (primary === undefined) onReply({ type: 'absent' })
+  if (primary === undefined) return undefined
+  if (mayLoad) respond({ type: 'waiting' })
+  if (primary === self) return server.serve(self, read, onReply)
+  const call = client.begin(primary, read, { timeoutMs: ANSWER_MS_MAX, loadMs: LOAD_MS_MAX }, onReply)
+  return () => client.cancel(call)
+}
+
+function valueIn({ self, meshClock, outbox, primary }: AnswerDeps, asked: PeerId | undefined, reply: Reply): Value {
+  if (reply.type === 'lease' && asked !== undefined) {
+    // The primary has no loader, and asks this member to load. Other callers must not wait for that.
+    const notice = { type: 'releaseLease', lease: reply.lease, instanceId: reply.instanceId } as const
+    if (asked === self) primary.loads.leaseReleased(self, notice)
+    else outbox.post(asked, 0, notice)
+  }
+  const hasValue = reply.type === 'hit' || (reply.type === 'loaded' && reply.code === 'value')
+  if (!hasValue) return undefined
+  const { stamp, bytes, negative, expiresAtMs } = reply
+  // A value that was changed during its load is for the callers only, and has no time left.
+  const ttlMs = Math.max(0, expiresAtMs - meshClock.now())
+  return { stamp, bytes, negative, ttlMs, tags: (reply.type === 'hit' ? reply.details?.tags : reply.tags) ?? NO_TAGS }
+}

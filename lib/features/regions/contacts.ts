@@ -1,0 +1,125 @@
+/**
+ * The links of this member to other regions. One in each region is enough, and it may come from either side. Its other end
+ * is any member there, the *contact*, which passes changes on (`gateway.ts`). So the regions need no links between all
+ * their members, and none knows who is primary in another one.
+ *
+ * Contacts are in no view. Nobody pings them, and gossip does not reach them. So a bad path between two regions changes
+ * nothing inside of them.
+ */
+import { expandRange } from '../../discovery/sources.ts'
+import type { DiscoverySource } from '../../ports/discovery.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import type { PeerId, Transport } from '../../ports/transport.ts'
+import type { Context } from '../../topology/context.ts'
+
+const TICK_MS = 2_000
+/** A contact sends a frame at least every two seconds. */
+const SILENT_MS_MAX = 5_000
+/** The time between two frames, and that of the way. */
+const AWAKE_MS_MAX = TICK_MS + 500
+const FIND_MS_MAX = 2_000
+/** Twice as long as changes take after a cut. */
+const STEADY_MS = 10_000
+
+export interface ContactsDeps extends Pick<Context, 'clock' | 'random' | 'links' | 'outbox' | 'log'> {
+  readonly transport: Transport
+  /** Where to look for members of each other region. */
+  readonly sources: ReadonlyMap<string, readonly DiscoverySource[]>
+}
+
+export class Contacts {
+  readonly #deps: ContactsDeps
+  readonly #regions = new Map<PeerId, string>()
+  readonly #upAtMs = new Map<PeerId, number>()
+  #cancelTick: Cancel = () => {}
+  #isRunning = false
+
+  constructor(deps: ContactsDeps) {
+    this.#deps = deps
+    deps.links.contactUp.on(({ peer, region }) => {
+      this.#regions.set(peer, region)
+      this.#upAtMs.set(peer, deps.clock.monotonic())
+    })
+    deps.links.contactDown.on(peer => {
+      this.#regions.delete(peer)
+      this.#upAtMs.delete(peer)
+      if (this.#isRunning) this.#search()
+    })
+  }
+
+  start(): void {
+    this.#isRunning = true
+    this.#tick()
+  }
+
+  stop(): void {
+    this.#isRunning = false
+    this.#cancelTick()
+  }
+
+  /** A member of the region to which changes can be sent. */
+  in(region: string): PeerId | undefined {
+    for (const [peer, its] of this.#regions) if (its === region) return peer
+    return undefined
+  }
+
+  /** The same, but only if it has been heard of a moment ago. A read must not wait for a region that is cut off. */
+  awakeIn(region: string): PeerId | undefined {
+    const { clock, links } = this.#deps
+    const contact = this.in(region)
+    const isAwake = contact !== undefined && clock.monotonic() - links.lastFrameAtMs(contact) < AWAKE_MS_MAX
+    return isAwake ? contact : undefined
+  }
+
+  /** The region had the time to tell what it has changed during a cut. */
+  isSteadyIn(region: string): boolean {
+    const contact = this.awakeIn(region)
+    return contact !== undefined && this.#deps.clock.monotonic() - (this.#upAtMs.get(contact) ?? 0) > STEADY_MS
+  }
+
+  /** The contact has not answered. Another one takes its place. */
+  drop(contact: PeerId): void {
+    this.#deps.transport.close(contact, 'silent for too long')
+  }
+
+  #tick(): void {
+    const { clock, links, outbox } = this.#deps
+    for (const contact of this.#regions.keys())
+      if (clock.monotonic() - links.lastFrameAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
+      else outbox.beat(contact)
+    this.#search()
+    this.#cancelTick = clock.after(TICK_MS, () => this.#tick())
+  }
+
+  #search(): void {
+    for (const region of this.#deps.sources.keys()) if (this.in(region) === undefined) void this.#dialOneIn(region)
+  }
+
+  /** Any member will do. So each one picks by chance, and they spread over the region. A dial that hangs blocks no other. */
+  async #dialOneIn(region: string): Promise<void> {
+    const { random, transport, log } = this.#deps
+    try {
+      const found = await this.#addressesIn(region)
+      const address = found[random.integer(Math.max(1, found.length))]
+      if (address !== undefined) await transport.connect(address, { anew: true })
+    } catch (err) {
+      // The next tick tries again, and `regions.ts` warns if it takes long.
+      log.debug({ err, region }, 'this member has no link to another region')
+    }
+  }
+
+  async #addressesIn(region: string): Promise<string[]> {
+    const { clock, sources } = this.#deps
+    const deadline = new AbortController()
+    let cancel: Cancel = () => {}
+    const late = new Promise<never>((_, reject) => {
+      cancel = clock.after(FIND_MS_MAX, () => {
+        deadline.abort()
+        reject(new Error('discovery has not answered in time'))
+      })
+    })
+    const find = async (source: DiscoverySource) => source.find({ signal: deadline.signal })
+    const found = await Promise.race([late, Promise.all((sources.get(region) ?? []).map(find))]).finally(cancel)
+    return found.flat().flatMap(expandRange)
+  }
+}

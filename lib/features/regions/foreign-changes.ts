@@ -1,0 +1,143 @@
+/**
+ * Makes the changes of other regions, at the primary in this one (PROTOCOL R1).
+ *
+ * Most caches only drop their value, and the next read loads it. With `regions: 'copy'`, the value comes with the change.
+ * Then the later version wins, or what `merge` makes of both, as after a split.
+ */
+import { encodeTags, isTag } from '../../codec/tags.ts'
+import { WAY_MS_MAX } from '../../partition/log.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import type { Mark } from '../../primary/changes.ts'
+import type { Primary } from '../../primary/primary.ts'
+import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
+import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
+import type { RangeTombstone } from '../../store/range-tombstones.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Store } from '../../store/store.ts'
+import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
+import { keepTermsOf } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+
+/** Replicas of a database lag behind by less. */
+export const REPLICA_MS_MAX = 10_000
+
+export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes'][number]
+
+export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock'> {
+  readonly region: string
+  readonly store: Pick<Store, 'record' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
+  readonly primary: Pick<Primary, 'perform' | 'loads'>
+  readonly partitions: Pick<Partitions, 'mergeValues'>
+  /**
+   * The application has just started, and may still declare caches. Only then this member knows whether to merge two values.
+   */
+  readonly awaitsCaches: () => boolean
+  /** The region has not heard of this record. */
+  readonly isUntoldTo: (region: string, record: StoredRecord) => boolean
+}
+
+export class ForeignChanges {
+  readonly #deps: ForeignChangesDeps
+
+  constructor(deps: ForeignChangesDeps) {
+    this.#deps = deps
+  }
+
+  /** Returns the number of backups that must hear of it. Undefined if the other region must send it again. */
+  make(change: ForeignChange, region: string): number | undefined {
+    const { store, catalog, versions } = this.#deps
+    const { namespace, key } = change
+    const own = store.record(namespace, key)
+    const definition = catalog.definition(namespace)
+    const backups = own?.backups ?? definition?.backups ?? change.value?.backups ?? 1
+    // Nobody loads a cache that is not declared yet. So it can take what comes.
+    if ((versions.regionsOf(namespace) ?? 'copy') !== 'copy')
+      return this.#drop(change, own, backups, region) ? backups : 0
+    if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
+    if (own !== undefined && this.#isToMerge(own, change, region)) {
+      // If both regions merged, their results would meet again. This one waits until the other has its value.
+      if (region < this.#deps.region) return undefined
+      if (this.#merge(own, change)) return backups
+    }
+    this.#copy(change, own, backups)
+    return backups
+  }
+
+  /** Both regions have written a value, and neither knew of the other one. */
+  #isToMerge(own: StoredRecord, change: ForeignChange, region: string): boolean {
+    if (this.#deps.catalog.definition(change.namespace)?.merge === undefined) return false
+    return this.#isOtherValue(own, change) && this.#deps.isUntoldTo(region, own)
+  }
+
+  #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
+    return own?.kind === 'value' && own.news === 'change' && own.stamp !== stamp && value !== undefined
+  }
+
+  #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
+    const { bytes, ttlMs, tags } = value as NonNullable<ForeignChange['value']>
+    const keep = keepTermsOf(this.#deps.catalog.definition(own.namespace), tags)
+    const expiry = expiryFrom(this.#deps.meshClock.now(), ttlMs, keep)
+    return this.#deps.partitions.mergeValues(own, { ...own, bytes, stamp, ...expiry })
+  }
+
+  /** The value here is old. False if this region has changed the key later. */
+  #drop(
+    { namespace, key, stamp }: ForeignChange,
+    own: StoredRecord | undefined,
+    backups: number,
+    region: string
+  ): boolean {
+    const { store, primary } = this.#deps
+    const isLater = own !== undefined && own.stamp >= stamp
+    if (isLater && own.news === 'change') return false
+    // The value is gone already. But a load that runs may have read the old row.
+    if (isLater && own.kind === 'tombstone') primary.loads.changed(namespace, key)
+    else {
+      // Others must still hear of a change that is replaced here. Under the stamp of the later one, it does not end that one.
+      const isNews = store.isUntold(namespace, key)
+      const mark = { news: isNews ? 'successor' : undefined, stamp: isNews && !isLater ? stamp : undefined } as const
+      this.#remove({ namespace, key }, backups, { region, ...mark })
+    }
+    return true
+  }
+
+  /** The later version stays. */
+  #copy({ namespace, key, stamp, value }: ForeignChange, own: StoredRecord | undefined, backups: number): void {
+    if (own !== undefined && own.stamp > stamp) return
+    // A touched value has the same version, and a later expiry.
+    if (own?.stamp === stamp && !this.#lastsLonger(value, own)) return
+    // A region that has not heard of the change here gets this value in its place.
+    const mark = { news: this.#deps.store.isUntold(namespace, key) ? 'change' : undefined, stamp } as const
+    if (value === undefined) return this.#remove({ namespace, key }, backups, mark)
+    const { bytes, ttlMs, tags } = value
+    const keep = keepTermsOf(this.#deps.catalog.definition(namespace), tags)
+    const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
+    if (this.#deps.primary.perform(write, mark).type === 'tooLarge') this.#remove({ namespace, key }, backups, mark)
+  }
+
+  #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
+    return value !== undefined && this.#deps.meshClock.now() + value.ttlMs > freshUntil(own) + WAY_MS_MAX
+  }
+
+  #remove(target: Pick<ForeignChange, 'namespace' | 'key'>, backups: number, mark: Mark): void {
+    const remove: Change = { type: 'remove', ...target, backups, backupAcks: 0, ...OUTRIGHT, ...CACHE_ONLY }
+    this.#deps.primary.perform(remove, mark)
+  }
+
+  /**
+   * A part of a cache was cleared, or tags. Old rows may be loaded here for some time after that, so the tombstone gets a
+   * later stamp, and covers them too. Copies are not loaded: the later version wins. Several members tell of one clear.
+   */
+  clear({ stamp, ...clear }: RangeTombstone): void {
+    const { store, meshClock, versions } = this.#deps
+    const { kind, namespace, text: key } = clear
+    // No member accepts such a tag from its application.
+    if (kind === 'tag' && !isTag(key)) return
+    const lifetime = kind === 'tag' ? { tags: encodeTags([key], 'a tag') } : undefined
+    const known = store.tombstoneOver({ namespace, key, lifetime }, stamp)
+    if (known !== undefined && (known.foreignStamp === stamp || known.stamp > stamp + CLOCKS_APART_STAMPS)) return
+    const coveredStamp = versions.regionsOf(namespace) === 'copy' ? stamp : stamp + stampOf(REPLICA_MS_MAX)
+    const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
+    store.addRangeTombstone({ ...clear, ...own })
+  }
+}

@@ -1,0 +1,112 @@
+/**
+ * Takes in the changes of other regions. The contact passes each part on to the primary in its own region, with the same
+ * message. The primary makes the change, and answers when a backup has it. A change that only the primary has would be lost
+ * with it, and never sent again.
+ */
+
+import type { Partitions } from '../../partition/partitions.ts'
+import { PARTITIONS } from '../../placement/hash.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import { CallFailed } from '../../rpc/client.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
+import type { Store } from '../../store/store.ts'
+import type { Context } from '../../topology/context.ts'
+import { type AnswerDeps, readFor } from './ask.ts'
+import type { ForeignChange, ForeignChanges } from './foreign-changes.ts'
+
+/** A backup that has nothing by then is full or dead, and nobody waits for it. */
+const BACKUP_MS_MAX = 1_000
+
+type Part = MessageOf<'regionChanges'>['parts'][number]
+
+export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
+  readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
+  readonly partitions: Pick<Partitions, 'isTaken' | 'confirm' | 'tellOfTombstones'>
+  readonly changes: ForeignChanges
+  /** Whether this region has heard of all changes in the others, except for one of them. */
+  readonly knowsAllBut: (region: string | undefined) => boolean
+}
+
+export class Gateway {
+  readonly #deps: GatewayDeps
+
+  constructor(deps: GatewayDeps) {
+    this.#deps = deps
+    const { server, links, changes, partitions } = deps
+    server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
+      for (const tombstone of tombstones) changes.clear(tombstone)
+      if (tombstones.length > 0) partitions.tellOfTombstones()
+      const mayPassOn = links.regionOf(peer) !== undefined
+      void this.#take(region, parts, mayPassOn).then(held => respond({ type: 'regionChanged', held }))
+      return undefined
+    })
+    server.handle('regionRead', (peer, request, respond) => {
+      if (request.mayLoad || deps.knowsAllBut(links.regionOf(peer))) return readFor(deps, request, respond)
+      respond({ type: 'regionValue', value: undefined })
+      return undefined
+    })
+  }
+
+  /** Whether this region has each part. */
+  async #take(region: string, parts: readonly Part[], mayPassOn: boolean): Promise<boolean[]> {
+    const { self, topology } = this.#deps
+    const places = new Map<PeerId | undefined, number[]>()
+    for (const [place, { partition }] of parts.entries()) {
+      const primary = partition < PARTITIONS ? topology.primaryOf(partition) : undefined
+      places.set(primary, [...(places.get(primary) ?? []), place])
+    }
+    const held = parts.map(() => false)
+    const takeFor = async ([primary, its]: [PeerId | undefined, number[]]): Promise<void> => {
+      const own = its.map(place => parts[place] as Part)
+      const answers =
+        primary === self ? await this.#change(region, own) : mayPassOn ? await this.#passOn(primary, region, own) : []
+      for (const [i, place] of its.entries()) held[place] = answers[i] === true
+    }
+    await Promise.all([...places].map(takeFor))
+    return held
+  }
+
+  #passOn(primary: PeerId | undefined, region: string, parts: readonly Part[]): Promise<readonly boolean[]> {
+    const { client, timeoutMs } = this.#deps
+    const message = { type: 'regionChanges', region, parts, tombstones: [] } as const
+    return new Promise(resolve => {
+      if (primary === undefined) return resolve([])
+      client.begin(primary, message, { timeoutMs }, reply =>
+        resolve(reply instanceof CallFailed || reply.type !== 'regionChanged' ? [] : reply.held)
+      )
+    })
+  }
+
+  #change(region: string, parts: readonly Part[]): Promise<boolean[]> {
+    const { partitions } = this.#deps
+    return Promise.all(parts.map(part => (partitions.isTaken(part.partition) ? this.#changePart(region, part) : false)))
+  }
+
+  #changePart(region: string, { partition, isWhole, changes }: Part): Promise<boolean> {
+    const { store, partitions, changes: foreign, meshClock } = this.#deps
+    const unknown = { stamp: meshClock.stamp(), value: undefined }
+    let backups = 0
+    let isHeld = true
+    const make = (change: ForeignChange): void => {
+      const needed = foreign.make(change, region)
+      isHeld &&= needed !== undefined
+      backups = Math.max(backups, needed ?? 0)
+    }
+    // The other region has forgotten some changes. Only what this one has written meanwhile is known to be new.
+    if (isWhole)
+      for (const { namespace, key } of store.namesIn(partition, 0))
+        if (!store.isUntold(namespace, key)) make({ ...unknown, namespace, key })
+    for (const change of changes) make(change)
+    if (!isHeld) return Promise.resolve(false)
+    const write = { namespace: '', key: '', backups, backupAcks: 1, position: this.#deps.store.lastPosition(partition) }
+    return new Promise(resolve =>
+      partitions.confirm(
+        partition,
+        write,
+        BACKUP_MS_MAX,
+        ({ end }) => resolve(end !== 'moved'),
+        () => {}
+      )
+    )
+  }
+}

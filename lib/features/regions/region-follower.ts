@@ -1,0 +1,403 @@
+/**
+ * Another region as a follower of this member: which changes has it not heard of?
+ *
+ * Nothing waits in a queue, and no write waits for the region. For each partition there is the position up to which the
+ * region has its log. The changes behind it are all that the region lacks, so several changes of one key are sent once. A
+ * region that is slow or cut off only lags behind.
+ *
+ *   log has grown ─▶ noted ─▶ a few milliseconds ─▶ batch ─▶ held there by a primary and its backup ─▶ position
+ *                      ▲                              └─ refused, late or lost ─┐
+ *                      └────────────────────────────────────────────────────────┘
+ *
+ * Only the primary tells the region. It also tells the other members its positions, so the next primary goes on from there
+ * (PROTOCOL R2). Records without `news` are passed over: they were loaded, or came from another region.
+ */
+import { NO_TAGS } from '../../codec/tags.ts'
+import { forkOf, type History } from '../../partition/history.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import { PARTITIONS } from '../../placement/hash.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import { CallFailed } from '../../rpc/client.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
+import type { RegionMode } from '../../rpc/region-messages.ts'
+import { freshUntil } from '../../store/lifetime.ts'
+import type { RangeTombstone } from '../../store/range-tombstones.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Store } from '../../store/store.ts'
+import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
+import type { Context } from '../../topology/context.ts'
+import type { Contacts } from './contacts.ts'
+
+/** A single change leaves at once. Further ones of this time share a message, which costs a system call at each end. */
+const GATHER_MS = 20
+/** So many messages are on their way at once. With one at a time, a change would wait for the round trip before it. */
+const BATCHES_MAX = 32
+const BATCH_PARTS_MAX = 256
+const BATCH_BYTES_MAX = 64 * 1024
+/** A change without its key and value. */
+const CHANGE_BYTES = 40
+const ANSWER_MS_MAX = 3_000
+/** Beyond that, one tombstone for the whole cache takes the place of many. */
+const CLEARS_MAX = 1_024
+const RETRY_MS = 200
+/** The members of a region that starts name times that are closer to each other. */
+const ONE_START_MS = 1_000
+/** A member with files has written a change by then (`persist`). */
+const UNWRITTEN_MS_MAX = 2_000
+
+type Part = MessageOf<'regionChanges'>['parts'][number]
+type Position = MessageOf<'regionPositions'>['positions'][number]
+
+/** Range and tag tombstones that the region has not heard of. They may last longer than those in the store. */
+interface Clears {
+  /** When the first of them was made. */
+  readonly sinceMs: number
+  readonly tombstones: readonly RangeTombstone[]
+}
+
+const NO_CLEARS: Clears = { sinceMs: Number.POSITIVE_INFINITY, tombstones: [] }
+
+interface PartUnderWay {
+  readonly part: Part
+  /** The region has the log up to here when it has the part. */
+  readonly position: number
+  readonly history: History
+}
+
+export interface RegionFollowerDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'topology' | 'stats' | 'log'> {
+  readonly ownRegion: string
+  readonly region: string
+  readonly contacts: Contacts
+  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince'>
+  readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
+  /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
+  readonly modeOf: (namespace: string) => RegionMode | undefined
+}
+
+export class RegionFollower {
+  readonly #deps: RegionFollowerDeps
+  /** How far the region has each log, and the history of the log at that time. */
+  readonly #positions = new Float64Array(PARTITIONS)
+  readonly #histories: (History | undefined)[] = []
+  /** Partitions that may have changes for the region. */
+  readonly #grown = new Set<number>()
+  readonly #underWay = new Set<number>()
+  /** Partitions of which a change was dropped. Their records cannot be trusted there. */
+  readonly #forgotten = new Set<number>()
+  /** Partitions whose position the other members have not heard of. */
+  readonly #unannounced = new Set<number>()
+  /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
+  #sinceMs = 0
+  /** Caches whose changes were passed over, because no member has declared them yet. */
+  readonly #undeclared = new Set<string>()
+  /** When the region last confirmed anything, by the mesh clock. */
+  #heardMs: number
+  #clears = NO_CLEARS
+  readonly #clearsUnderWay = new Set<Clears>()
+  #batches = 0
+  /** When the last message left. */
+  #sentMs = 0
+  #isScheduled = false
+  /** The last time at which the region had everything. */
+  #levelMs: number
+
+  constructor(deps: RegionFollowerDeps) {
+    this.#deps = deps
+    this.#levelMs = deps.clock.monotonic()
+    this.#heardMs = deps.meshClock.now()
+  }
+
+  get region(): string {
+    return this.#deps.region
+  }
+
+  get sinceMs(): number {
+    return this.#sinceMs
+  }
+
+  /**
+   * The region serves since then. If it has served before, it has started anew and lost what it had. Its members may differ
+   * a little about one start. Then some changes are told twice.
+   */
+  servesSince(sinceMs: number): void {
+    if (sinceMs <= this.#sinceMs || !Number.isFinite(sinceMs)) return
+    const { log, region } = this.#deps
+    if (this.#sinceMs > 0 && sinceMs - this.#sinceMs > ONE_START_MS)
+      log.info(
+        { region },
+        `the region '${region}' has started anew, so it gets all changes and copies again; there is nothing to do`
+      )
+    this.#sinceMs = sinceMs
+    this.#clearAgain()
+    this.#tellAgain()
+  }
+
+  #tellAgain(): void {
+    this.#noteIfLevel()
+    this.#positions.fill(0)
+    this.#histories.length = 0
+    this.look()
+  }
+
+  /** A region that comes back with files may lack the clears of its last moments, also its own. */
+  #clearAgain(): void {
+    const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
+    const { tombstones } = this.#deps.store.rangeTombstonesSince()
+    const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
+    if (lost.length > 0) this.#addClears({ sinceMs: this.#deps.clock.monotonic(), tombstones: lost })
+  }
+
+  /** Partitions with changes that the region has not confirmed. */
+  get waiting(): number {
+    return this.#grown.size + this.#underWay.size + this.#clears.tombstones.length + this.#clearsUnderWay.size
+  }
+
+  /** The age of the oldest change that the region may not have heard of. */
+  get lagMs(): number {
+    this.#noteIfLevel()
+    return this.#deps.clock.monotonic() - this.#levelMs
+  }
+
+  #noteIfLevel(): void {
+    const { clock, contacts, region } = this.#deps
+    if (this.waiting === 0 && contacts.in(region) !== undefined) this.#levelMs = clock.monotonic()
+  }
+
+  grown(partition: number): void {
+    // The answer to the part under way will show that there is more.
+    if (this.#underWay.has(partition)) return
+    this.#noteIfLevel()
+    this.#grown.add(partition)
+    this.#schedule()
+  }
+
+  cleared(tombstone: RangeTombstone): void {
+    this.#addClears({ sinceMs: this.#deps.clock.monotonic(), tombstones: [tombstone] })
+    this.#schedule()
+  }
+
+  #addClears({ sinceMs, tombstones }: Clears): void {
+    const all = [...this.#clears.tombstones, ...tombstones]
+    this.#clears = {
+      sinceMs: Math.min(sinceMs, this.#clears.sinceMs),
+      tombstones: all.length > CLEARS_MAX ? widened(all) : all
+    }
+  }
+
+  forgotten(partition: number): void {
+    this.#forgotten.add(partition)
+    this.grown(partition)
+  }
+
+  isUntold(partition: number, position: number): boolean {
+    return position > this.#positionOf(partition)
+  }
+
+  /** Whether the region has these positions of the logs, and all clears up to that time. */
+  hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
+    for (const { sinceMs } of [this.#clears, ...this.#clearsUnderWay]) if (sinceMs <= atMs) return false
+    for (const [partition, position] of positions) if (this.isUntold(partition, position)) return false
+    return true
+  }
+
+  /** Finds what no signal has told: records that were merged or came with the partition, and an end of a cut. */
+  look(): void {
+    const { topology, store } = this.#deps
+    for (const partition of topology.table().partitionsOf(topology.self))
+      if (store.lastPosition(partition) > this.#positionOf(partition)) this.grown(partition)
+    if (this.waiting > 0) this.#schedule()
+    else this.#noteIfLevel()
+  }
+
+  // ── positions ──
+
+  /** A new primary may have lost the end of the log, and given the same positions to other changes. */
+  #positionOf(partition: number): number {
+    const { partitions } = this.#deps
+    const history = this.#histories[partition]
+    if (history !== undefined && partitions.isTaken(partition) && history !== partitions.historyOf(partition)) {
+      const upTo = this.#positions[partition] as number
+      this.#setPosition(partition, forkOf(partitions.logOf(partition), { history, upTo }))
+    }
+    return this.#positions[partition] as number
+  }
+
+  #setPosition(partition: number, position: number, history = this.#deps.partitions.historyOf(partition)): void {
+    this.#positions[partition] = position
+    this.#histories[partition] = history
+    this.#unannounced.add(partition)
+  }
+
+  /** The positions of this primary that have changed since the last call, or all of them. */
+  positions(isForNewcomer = false): readonly Position[] {
+    const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
+    const positions: Position[] = []
+    for (const partition of all) {
+      const position = this.#positionOf(partition)
+      if (position === 0 || !this.#deps.partitions.isTaken(partition)) continue
+      // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
+      const epoch = this.#deps.partitions.historyOf(partition).findLast(({ from }) => from < position)
+      if (epoch !== undefined) positions.push({ partition, epoch: epoch.stamp, member: epoch.member, position })
+    }
+    if (!isForNewcomer) this.#unannounced.clear()
+    return positions
+  }
+
+  /** The primary of these partitions has told its positions. They count for the region that serves since `sinceMs`. */
+  heard(sinceMs: number, positions: readonly Position[]): void {
+    const { partitions } = this.#deps
+    this.servesSince(sinceMs)
+    if (sinceMs < this.#sinceMs) return
+    for (const { partition, epoch: stamp, member, position } of positions) {
+      if (partition >= PARTITIONS) continue
+      const history = [{ stamp, member, apartFrom: 0, from: 0 }]
+      if (partitions.isTaken(partition)) {
+        const known = forkOf(partitions.logOf(partition), { history, upTo: position })
+        if (known > this.#positionOf(partition)) this.#setPosition(partition, known)
+      } else {
+        this.#positions[partition] = position
+        this.#histories[partition] = history
+      }
+    }
+  }
+
+  // ── batches ──
+
+  #schedule(): void {
+    if (this.#isScheduled) return
+    this.#isScheduled = true
+    const { clock } = this.#deps
+    clock.after(Math.max(0, this.#sentMs + GATHER_MS - clock.monotonic()), () => {
+      this.#isScheduled = false
+      while (this.#batches < BATCHES_MAX && this.#sendNext());
+    })
+  }
+
+  /** False if there is nothing to send, or no way. */
+  #sendNext(): boolean {
+    const { contacts, region } = this.#deps
+    const contact = contacts.in(region)
+    if (contact === undefined) return false
+    const parts = this.#takeParts()
+    const clears = this.#clears
+    if (parts.length + clears.tombstones.length === 0) return false
+    this.#clears = NO_CLEARS
+    if (clears.tombstones.length > 0) this.#clearsUnderWay.add(clears)
+    const message = {
+      type: 'regionChanges',
+      region: this.#deps.ownRegion,
+      parts: parts.map(({ part }) => part),
+      tombstones: clears.tombstones
+    } as const
+    const sinceMs = this.#sinceMs
+    this.#batches++
+    this.#sentMs = this.#deps.clock.monotonic()
+    this.#deps.client.begin(contact, message, { timeoutMs: ANSWER_MS_MAX }, reply => {
+      this.#batches--
+      const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
+      this.#clearsUnderWay.delete(clears)
+      if (isAnswer) this.#heardMs = this.#deps.meshClock.now()
+      else this.#failed(contact, reply, clears)
+      // A region that has started anew meanwhile gets these parts again, with those before them.
+      this.#answered(parts, isAnswer && sinceMs === this.#sinceMs ? reply.held : [])
+    })
+    return true
+  }
+
+  #failed(contact: PeerId, reply: unknown, clears: Clears): void {
+    this.#addClears(clears)
+    if (reply instanceof CallFailed && reply.end === 'timeout') this.#deps.contacts.drop(contact)
+  }
+
+  #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
+    const refused = parts.filter((_, place) => held[place] !== true)
+    for (const [place, { part, position, history }] of parts.entries()) {
+      const { partition } = part
+      if (held[place] !== true) continue
+      this.#underWay.delete(partition)
+      this.#setPosition(partition, position, history)
+      if (this.isUntold(partition, this.#deps.store.lastPosition(partition)) || this.#forgotten.has(partition))
+        this.#grown.add(partition)
+    }
+    if (refused.length > 0)
+      this.#deps.clock.after(RETRY_MS, () => {
+        for (const { part } of refused) {
+          this.#underWay.delete(part.partition)
+          this.#grown.add(part.partition)
+          if (part.isWhole) this.#forgotten.add(part.partition)
+        }
+        this.#schedule()
+      })
+    if (this.#grown.size > 0) this.#schedule()
+  }
+
+  /** One part of a partition is on its way at a time. So positions only rise. */
+  #takeParts(): PartUnderWay[] {
+    const { partitions, stats } = this.#deps
+    const parts: PartUnderWay[] = []
+    let bytes = 0
+    for (const partition of this.#grown) {
+      if (parts.length === BATCH_PARTS_MAX || bytes > BATCH_BYTES_MAX) break
+      this.#grown.delete(partition)
+      const next = partitions.isTaken(partition) ? this.#partOf(partition, BATCH_BYTES_MAX) : undefined
+      if (next === undefined) continue
+      this.#underWay.add(partition)
+      parts.push(next)
+      stats.regionChangesSentTotal += next.part.changes.length
+      for (const { key, value } of next.part.changes) bytes += key.length + (value?.bytes.length ?? 0) + CHANGE_BYTES
+    }
+    return parts
+  }
+
+  /** Undefined if the region needs to hear nothing of the partition. */
+  #partOf(partition: number, bytesMax: number): PartUnderWay | undefined {
+    const { store, partitions } = this.#deps
+    const history = partitions.historyOf(partition)
+    const after = this.#positionOf(partition)
+    const query = { partition, rank: 0, after, below: 0, from: after, inPlace: true }
+    const { changes: all, isComplete } = store.changesIn(query, bytesMax)
+    const position = isComplete ? store.lastPosition(partition) : (all.at(-1)?.position ?? after)
+    const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
+    const isWhole = this.#forgotten.delete(partition)
+    if (changes.length > 0 || isWhole) return { part: { partition, isWhole, changes }, position, history }
+    this.#setPosition(partition, position)
+    if (!isComplete) this.#grown.add(partition)
+    return undefined
+  }
+
+  #isToTell({ namespace, stamp, news }: StoredRecord): boolean {
+    const mode = this.#deps.modeOf(namespace)
+    // The region may have had this copy before it started anew, and may have written it itself.
+    const isLost = mode === 'copy' && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
+    if (news === undefined && !isLost) return false
+    if (mode === undefined) this.#undeclared.add(namespace)
+    return mode !== undefined && mode !== 'none'
+  }
+
+  /** The files of this member had changes of the cache, and were read before the application declared it. */
+  declared(namespace: string): void {
+    if (this.#undeclared.delete(namespace)) this.#tellAgain()
+  }
+
+  #changeOf(record: StoredRecord): Part['changes'][number] {
+    const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
+    // A loaded value may be an older row than the other region has.
+    const isCopied =
+      kind === 'value' && !negative && record.news !== 'successor' && this.#deps.modeOf(namespace) === 'copy'
+    const ttlMs = isCopied ? freshUntil(record) - this.#deps.meshClock.now() : 0
+    const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
+    return { namespace, key, stamp, value }
+  }
+}
+
+/** They cover more than the given ones, and only older values. */
+function widened(tombstones: readonly RangeTombstone[]): RangeTombstone[] {
+  const byCache = new Map<string, RangeTombstone>()
+  for (const tombstone of tombstones) {
+    const kind = tombstone.kind === 'prefix' ? 'prefix' : 'tagged'
+    const name = `${kind} ${tombstone.namespace}`
+    if (tombstone.stamp > (byCache.get(name)?.stamp ?? 0)) byCache.set(name, { ...tombstone, kind, text: '' })
+  }
+  return [...byCache.values()]
+}

@@ -1,0 +1,98 @@
+/**
+ * The start of a region, at both ends (PROTOCOL R8). A region whose processes all ended has lost what it was told, and no
+ * other one notices that. So each member that starts tells the others since when its region serves, and asks for the rest.
+ *
+ *   here ── serves since 9:14 ─▶ contact there ─▶ all members there: 9:14 is new, so tell everything again
+ *     ◀── everything is told ──────────┘
+ *
+ * Until then, a value that is missing here may exist there. A write that began it anew would be the later one, and replace
+ * it in all regions. So members are not ready yet, and primaries refuse such writes. A region that can reach no other one
+ * starts alone.
+ */
+import { waitUntil } from '../../base/async.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import { CallFailed } from '../../rpc/client.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
+import type { Context } from '../../topology/context.ts'
+import type { Contacts } from './contacts.ts'
+import type { RegionFlush } from './flush.ts'
+import type { RegionFollower } from './region-follower.ts'
+
+/** The other region answers by then, even if it has not told everything. */
+const TELL_MS_MAX = 2_000
+const ANSWER_MS_MAX = 3_000
+/** A region without a contact for so long cannot be reached. */
+const ALONE_MS = 5_000
+/** No write is refused for longer after the start, as after a loss of replicas (PROTOCOL Q8). */
+const UNTOLD_MS_MAX = 60_000
+
+export interface RegionStartDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'links' | 'topology'> {
+  readonly contacts: Pick<Contacts, 'in'>
+  readonly followers: readonly RegionFollower[]
+  readonly flush: Pick<RegionFlush, 'missing'>
+}
+
+export class RegionStart {
+  readonly #deps: RegionStartDeps
+  /** The regions that may have more to tell, and when this member last had a contact there. */
+  readonly #untold = new Map<RegionFollower, number>()
+  readonly #asked = new Set<RegionFollower>()
+
+  constructor(deps: RegionStartDeps) {
+    this.#deps = deps
+    const { links, server, topology, flush, followers } = deps
+    for (const follower of followers) this.#untold.set(follower, Number.POSITIVE_INFINITY)
+    server.handle('regionStarted', (peer, { sinceMs }, respond) => {
+      const region = links.regionOf(peer) ?? ''
+      void flush.missing([{ region, sinceMs }], TELL_MS_MAX).then(missing => {
+        const isTold = missing.length === 0 && topology.dataMembers().length > 0
+        respond({ type: 'regionTold', isTold, sinceMs: topology.servesSinceMs() })
+      })
+      return undefined
+    })
+  }
+
+  /**
+   * Resolves when this member may take partitions. The first one of a region takes over the clock of another region before
+   * that. Otherwise this start may seem to be earlier than the last one.
+   */
+  start(): Promise<void> {
+    const { clock, contacts, topology } = this.#deps
+    const beganMs = clock.monotonic()
+    for (const follower of this.#untold.keys()) this.#untold.set(follower, beganMs)
+    const hasContact = (): boolean => [...this.#untold.keys()].some(({ region }) => contacts.in(region) !== undefined)
+    return waitUntil(clock, beganMs + ALONE_MS, () => topology.isServed() || hasContact())
+  }
+
+  /** Asks all regions that may have more to tell. */
+  look(): void {
+    const { clock, contacts, topology } = this.#deps
+    for (const follower of this.#untold.keys()) {
+      const contact = contacts.in(follower.region)
+      if (contact === undefined) continue
+      this.#untold.set(follower, clock.monotonic())
+      const sinceMs = topology.servesSinceMs()
+      if (Number.isFinite(sinceMs) && !this.#asked.has(follower)) void this.#ask(follower, contact, sinceMs)
+    }
+  }
+
+  async #ask(follower: RegionFollower, contact: PeerId, sinceMs: number): Promise<void> {
+    this.#asked.add(follower)
+    const request = { type: 'regionStarted', sinceMs } as const
+    const reply = await this.#deps.client.ask(contact, request, { timeoutMs: ANSWER_MS_MAX })
+    this.#asked.delete(follower)
+    if (reply instanceof CallFailed || reply.type !== 'regionTold') return
+    follower.servesSince(reply.sinceMs)
+    if (reply.isTold) this.#untold.delete(follower)
+  }
+
+  /** A region that may still tell this one a missing value, and for how long a write has to wait for that at most. */
+  untold(): Omit<MessageOf<'regionUntold'>, 'type'> | undefined {
+    if (this.#untold.size === 0) return undefined
+    const { clock, meshClock, topology } = this.#deps
+    const leftMs = Math.min(UNTOLD_MS_MAX, topology.servesSinceMs() + UNTOLD_MS_MAX - meshClock.now())
+    const reachable = [...this.#untold].find(([, reachedMs]) => clock.monotonic() - reachedMs < ALONE_MS)
+    return reachable === undefined || leftMs <= 0 ? undefined : { region: reachable[0].region, leftMs }
+  }
+}

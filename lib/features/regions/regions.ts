@@ -1,0 +1,260 @@
+/**
+ * Several regions, each with a mesh of its own. A change in one of them makes the values in all others old.
+ *
+ *   write ─▶ primary here ─▶ follower ─▶ contact there ─▶ primary there: the value is gone, and the next read loads it
+ *
+ * No change goes in circles, because the primary there marks nothing as news of its own region.
+ */
+import { waitUntil } from '../../base/async.ts'
+import type { LoadResult } from '../../loading/run-loader.ts'
+import type { Partitions } from '../../partition/partitions.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { Primary } from '../../primary/primary.ts'
+import type { RegionMode } from '../../rpc/region-messages.ts'
+import type { TombstoneTarget } from '../../store/range-tombstones.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
+import type { Store } from '../../store/store.ts'
+import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
+import { isCounter } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+import { askInTurn, type ForeignValue } from './ask.ts'
+import { Contacts, type ContactsDeps } from './contacts.ts'
+import { RegionFlush } from './flush.ts'
+import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
+import { Gateway, type GatewayDeps } from './gateway.ts'
+import { RegionFollower } from './region-follower.ts'
+import { RegionStart } from './region-start.ts'
+
+const TICK_MS = 1_000
+/** After a crash, the next primary tells the changes of this time again. */
+const ANNOUNCE_TICKS = 5
+/** A shorter break is nothing that an operator has to know. */
+const LAG_MS_MAX = 30_000
+/** An application declares its caches this soon after its start. */
+const DECLARED_MS_MAX = 5_000
+/** The application starts by then, whatever the other regions have to tell. */
+const READY_MS_MAX = 10_000
+
+export interface RegionsDeps
+  extends ContactsDeps,
+    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut'>,
+    Context {
+  readonly primary: Primary
+  readonly store: Store
+  readonly partitions: Partitions
+}
+
+export class Regions {
+  readonly #deps: RegionsDeps
+  readonly #contacts: Contacts
+  readonly #followers: readonly RegionFollower[]
+  readonly #flush: RegionFlush
+  readonly #start: RegionStart
+  /** Regions that have lagged behind for so long that a warning was logged. */
+  readonly #late = new Set<string>()
+  /** The application has declared its caches by then. */
+  #declaredByMs = Number.POSITIVE_INFINITY
+  #hasAwaitedCaches = false
+  #cancelTick: Cancel = () => {}
+  #ticks = 0
+
+  constructor(deps: RegionsDeps) {
+    this.#deps = deps
+    const isUntoldTo = (region: string, { namespace, key, partition }: StoredRecord): boolean =>
+      this.#followerOf(region)?.isUntold(partition, deps.store.positionOf(namespace, key)) === true
+    const awaitsCaches = (): boolean => {
+      this.#hasAwaitedCaches = true
+      return deps.clock.monotonic() < this.#declaredByMs
+    }
+    const knowsAllBut = (asker: string | undefined): boolean =>
+      this.#followers.every(({ region }) => region === asker || this.#contacts.isSteadyIn(region))
+    new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, isUntoldTo, awaitsCaches }) })
+    const contacts = new Contacts(deps)
+    const modeOf = (namespace: string): RegionMode | undefined =>
+      isCounter(namespace) ? 'none' : deps.versions.regionsOf(namespace)
+    this.#contacts = contacts
+    this.#followers = [...deps.sources.keys()].map(
+      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf })
+    )
+    this.#flush = new RegionFlush({ ...deps, followers: this.#followers })
+    this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.#flush })
+    if (this.#followers.length > 0) this.#follow()
+  }
+
+  #follow(): void {
+    const { store, partitions, links, versions } = this.#deps
+    const followers = this.#followers
+    versions.learned.on(({ namespace }) => {
+      for (const follower of followers) follower.declared(namespace)
+    })
+    store.removalHooks.isUntold = (partition, position) => followers.some(one => one.isUntold(partition, position))
+    store.removalHooks.forgotten = partition => {
+      for (const follower of followers) follower.forgotten(partition)
+    }
+    store.tombstoneAdded.on(tombstone => {
+      const isNews = tombstone.foreignStamp === undefined && this.#isShared(tombstone.namespace)
+      if (isNews) for (const follower of followers) follower.cleared(tombstone)
+    })
+    partitions.logGrown.on(partition => {
+      for (const follower of followers) follower.grown(partition)
+    })
+    links.contactUp.on(() => this.#look())
+    links.up.on(({ peer }) => this.#tellPositions([peer], true))
+    links.listen(['regionPositions'], (_, { region, sinceMs, positions }) =>
+      this.#followerOf(region)?.heard(sinceMs, positions)
+    )
+  }
+
+  #followerOf(region: string): RegionFollower | undefined {
+    return this.#followers.find(follower => follower.region === region)
+  }
+
+  /** Resolves when this member may take partitions. */
+  start(): Promise<void> {
+    this.#contacts.start()
+    this.#tick()
+    return this.#start.start()
+  }
+
+  stop(): void {
+    this.#cancelTick()
+    this.#contacts.stop()
+  }
+
+  /** The age of the oldest change that another region may not have heard of. */
+  get lagMs(): number {
+    return Math.max(0, ...this.#followers.map(({ lagMs }) => lagMs))
+  }
+
+  get lags(): Record<string, { readonly lagMs: number }> {
+    return Object.fromEntries(this.#followers.map(({ region, lagMs }) => [region, { lagMs }]))
+  }
+
+  /** Partitions with changes that another region has not confirmed. */
+  get waiting(): number {
+    return this.#followers.reduce((sum, { waiting }) => sum + waiting, 0)
+  }
+
+  /**
+   * False while another region may have added keys of which this one has not heard. If three regions add keys at once, one
+   * may lose some (`foreign-changes.ts`), so that is never certain.
+   */
+  get knowsOthers(): boolean {
+    const [other, third] = this.#followers
+    if (other === undefined) return true
+    return third === undefined && this.#contacts.isSteadyIn(other.region) && this.#start.untold() === undefined
+  }
+
+  /** Another region may still have to tell this value, because this one has started a moment ago. */
+  untold(namespace: string): ReturnType<RegionStart['untold']> {
+    return this.#deps.versions.regionsOf(namespace) === 'copy' ? this.#start.untold() : undefined
+  }
+
+  /** Resolves when the other regions have told this one everything, or cannot go on without the application. */
+  async told(): Promise<void> {
+    const { clock } = this.#deps
+    const isTold = (): boolean => this.#hasAwaitedCaches || this.#start.untold() === undefined
+    await waitUntil(clock, clock.monotonic() + READY_MS_MAX, isTold)
+    this.#declaredByMs = clock.monotonic() + DECLARED_MS_MAX
+  }
+
+  /** Rejects if another region has not heard of everything in time. `acked` backups in this region have it. */
+  flush(cache: string, acked: number, timeoutMs: number): Promise<void> {
+    return this.#flush.run(cache, acked, timeoutMs)
+  }
+
+  /**
+   * A replica of the database may lag behind a change in another region. If that region could not be asked for the row, the
+   * value is loaded again soon.
+   */
+  rowMsMax(target: TombstoneTarget): number {
+    if (this.#followers.length === 0) return Number.POSITIVE_INFINITY
+    const { store, meshClock } = this.#deps
+    const sinceStamp = stampOf(meshClock.now() - REPLICA_MS_MAX)
+    const record = store.record(target.namespace, target.key)
+    const isDoubtful =
+      store.tombstoneOver(target, sinceStamp)?.foreignStamp !== undefined ||
+      (changedIn(record) !== undefined && (record?.stamp ?? 0) > sinceStamp)
+    return isDoubtful ? REPLICA_MS_MAX : Number.POSITIVE_INFINITY
+  }
+
+  /**
+   * Asks another region for a value (PROTOCOL R6). `onEnd` gets undefined if there is none. Undefined if this region should
+   * load it itself.
+   */
+  ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
+    if (this.#followers.length === 0 || !this.#isShared(namespace)) return undefined
+    const { store, meshClock, versions } = this.#deps
+    const record = store.record(namespace, key)
+    const stamp = record?.stamp ?? 0
+    // The origin of this region may be a replica that lags behind.
+    const changer = changedIn(record)
+    const isRecent = changer !== undefined && meshClock.now() - stampMs(stamp) < REPLICA_MS_MAX
+    if (!isRecent && (versions.regionsOf(namespace) ?? 'invalidate') === 'invalidate') return undefined
+    const regions = isRecent ? [changer] : this.#followers.map(({ region }) => region)
+    const contacts = regions.flatMap(region => {
+      const contact = this.#contacts.awakeIn(region)
+      return contact === undefined ? [] : [[region, contact] as const]
+    })
+    const isOutdated = (region: string, value: ForeignValue): boolean => {
+      const certainStamp = value.stamp - CLOCKS_APART_STAMPS
+      const isCleared = store.tombstoneOver({ namespace, key, lifetime: value }, certainStamp) !== undefined
+      return isCleared || (region !== changer && stamp > certainStamp)
+    }
+    const request = { type: 'regionRead', namespace, key, mayLoad: isRecent } as const
+    return contacts.length === 0 ? undefined : askInTurn(this.#deps, contacts, { request, isOutdated, onEnd })
+  }
+
+  /** Partitions have another primary. It must know how much of them the other regions have. */
+  handedOver(): void {
+    this.#tellPositions(this.#deps.links.peers())
+    this.#look()
+  }
+
+  #look(): void {
+    this.#start.look()
+    for (const follower of this.#followers) follower.look()
+  }
+
+  #tick(): void {
+    this.#look()
+    if (this.#ticks++ % ANNOUNCE_TICKS === 0) this.#tellPositions(this.#deps.links.peers())
+    for (const follower of this.#followers) this.#warn(follower)
+    this.#cancelTick = this.#deps.clock.after(TICK_MS, () => this.#tick())
+  }
+
+  #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
+    for (const follower of this.#followers) {
+      const positions = follower.positions(areNewcomers)
+      if (positions.length === 0) continue
+      const { region, sinceMs } = follower
+      const message = { type: 'regionPositions', region, sinceMs, positions } as const
+      for (const peer of peers) this.#deps.outbox.post(peer, 0, message)
+    }
+  }
+
+  #warn({ region, lagMs }: RegionFollower): void {
+    const isLate = lagMs > LAG_MS_MAX
+    if (isLate === this.#late.has(region)) return
+    const { log } = this.#deps
+    if (isLate) {
+      this.#late.add(region)
+      const message = `the region '${region}' has not heard of changes for ${LAG_MS_MAX / 1_000} s, so its caches may have old values; it gets all changes when it can be reached again`
+      log.warn({ code: 'CACHEMESH_REGION_LATE', region }, message)
+    } else {
+      this.#late.delete(region)
+      log.info({ region }, `the region '${region}' has heard of all changes`)
+    }
+  }
+
+  #isShared(namespace: string): boolean {
+    return !isCounter(namespace) && this.#deps.versions.regionsOf(namespace) !== 'none'
+  }
+}
+
+/** The region that has changed the key. Its tombstone here names it. */
+function changedIn(record: StoredRecord | undefined): string | undefined {
+  return record?.kind === 'tombstone' && record.bytes.length > 0 ? new TextDecoder().decode(record.bytes) : undefined
+}

@@ -1,0 +1,156 @@
+/**
+ * Hashes, sets, sorted sets and lists as values of Node:
+ *
+ *   hash         a Map from field to value     new Map([['price', Buffer.from('4.50')]])
+ *   set          a Set of members              new Set(['ada', 'bob'])
+ *   sorted set   a Map from member to score    new Map([['ada', 42]])
+ *   list         an array of Buffers           [Buffer.from('first')]
+ *
+ * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are texts,
+ * so that Node finds them. A command returns edits, and never changes the value itself.
+ */
+import { type Edit, edit } from '../../codec/edits.ts'
+import type { Random } from '../../ports/runtime.ts'
+import {
+  bytesOf,
+  type Command,
+  type CommandReply,
+  type Held,
+  integerOf,
+  type Outcome,
+  Refusal,
+  SYNTAX_ERROR,
+  WRONG_TYPE,
+  wordOf
+} from './outcome.ts'
+
+interface Structures {
+  readonly hash: ReadonlyMap<string, unknown>
+  readonly set: ReadonlySet<string>
+  readonly zset: ReadonlyMap<string, number>
+  readonly list: readonly Uint8Array[]
+}
+/** The types of values, in the words of Redis. */
+export type Kind = keyof Structures | 'string'
+
+const EMPTY: { readonly [K in keyof Structures]: () => Structures[K] } = {
+  hash: () => new Map(),
+  set: () => new Set(),
+  zset: () => new Map(),
+  list: () => []
+}
+/**
+ * A value is decoded and sent as a whole, and other keys wait meanwhile. With so many parts, that takes less than a tenth
+ * of a second. A field and its value are two parts, and so are a member and its score.
+ */
+const PARTS_MAX = 2 ** 16
+
+/** The first part decides. A structure without parts does not exist in Redis. */
+export function kindOf(value: unknown): Kind {
+  if (value instanceof Set) return 'set'
+  if (value instanceof Map) return typeof value.values().next().value === 'number' ? 'zset' : 'hash'
+  return Array.isArray(value) && value[0] instanceof Uint8Array ? 'list' : 'string'
+}
+
+/** The parts of a value, which must be of this type. A missing value has none. */
+export function partsOf<K extends keyof Structures>(kind: K, held: Held | undefined): Structures[K] {
+  if (held === undefined) return EMPTY[kind]()
+  if (kindOf(held.value) === kind) return held.value as Structures[K]
+  throw new Refusal(WRONG_TYPE)
+}
+
+/** The outcome of edits, which begin with an empty structure if there is no value. */
+export function edited(
+  kind: keyof Structures,
+  held: Held | undefined,
+  edits: readonly Edit[]
+): Pick<Outcome, 'change'> {
+  if (edits.length === 0) return {}
+  if (held !== undefined) return { change: { edits, lifetime: 'kept' } }
+  const value = EMPTY[kind]()
+  changeParts(value, edits)
+  return { change: { value, lifetime: 'kept' } }
+}
+
+/** Changes the value itself. It throws if there would be too many parts, and then nobody may use the value any more. */
+export function changeParts(value: unknown, edits: readonly Edit[]): void {
+  const before = countOfParts(value)
+  edit(value, edits)
+  const after = countOfParts(value)
+  if (after > PARTS_MAX && after > before)
+    throw new Refusal(`ERR a value may have ${PARTS_MAX} parts, and this one would have more. Use several keys.`)
+}
+
+function countOfParts(value: unknown): number {
+  if (value instanceof Map) return 2 * value.size
+  return value instanceof Set ? value.size : (value as unknown[]).length
+}
+
+/** The edits that delete those of the names that exist. */
+export function namesIn(parts: { has(name: string): boolean }, given: readonly Buffer[]): Edit[] {
+  return [...new Set(given.map(nameOf))].filter(name => parts.has(name)).map(name => [name])
+}
+
+/** An argument is a part of a message, and would hold all of it. */
+export function copied(given: Buffer | undefined): Buffer {
+  return Buffer.from(given as Buffer)
+}
+
+/** A copy that may be changed. */
+export function copyOf(value: unknown): unknown {
+  if (value instanceof Map) return new Map(value)
+  return value instanceof Set ? new Set(value) : [...(value as unknown[])]
+}
+
+export function isEmpty(value: unknown): boolean {
+  return countOfParts(value) === 0
+}
+
+/** A name that is no text begins with a zero character. Its bytes follow in Latin-1. */
+export function nameOf(given: Buffer | undefined): string {
+  const text = String(given)
+  return /^\0|\ufffd/.test(text) ? `\0${given?.toString('latin1')}` : text
+}
+
+export function bytesOfName(name: string): Buffer {
+  // Node may have stored other names.
+  if (typeof name !== 'string') return bytesOf(name)
+  return name.startsWith('\0') ? Buffer.from(name.slice(1), 'latin1') : Buffer.from(name)
+}
+
+/** The shortest text for this number. */
+export function textOfScore(score: number): string {
+  return String(score).replace('Infinity', 'inf')
+}
+
+/**
+ * `HRANDFIELD` and its relatives. Without a count they return one name, or null. `option` is the word that asks for the
+ * values too.
+ */
+export function randomParts(kind: 'hash' | 'set' | 'zset', option?: string): Command {
+  return ([count, word, ...more], held, { random }) => {
+    const wanted = count === undefined ? 1 : integerOf(count)
+    if (more.length > 0 || (word !== undefined && wordOf(word) !== option)) throw new Refusal(SYNTAX_ERROR)
+    const chosen = chosenFrom([...partsOf(kind, held).entries()], wanted, random)
+    const replies = chosen.map(([name, value]): CommandReply => {
+      if (word === undefined) return bytesOfName(name)
+      return [bytesOfName(name), typeof value === 'number' ? textOfScore(value) : bytesOf(value)]
+    })
+    return { reply: count === undefined ? (replies[0] ?? null) : replies }
+  }
+}
+
+/** Chooses by chance. A negative count may choose a part several times. */
+export function chosenFrom<T>(parts: readonly T[], count: number, random: Pick<Random, 'integer'>): T[] {
+  if (count < -PARTS_MAX) throw new Refusal('ERR value is out of range')
+  if (count < 0 && parts.length > 0)
+    return Array.from({ length: -count }, () => parts[random.integer(parts.length)] as T)
+  const left = [...parts]
+  const chosen: T[] = []
+  while (chosen.length < count && left.length > 0) {
+    const [part] = left.splice(random.integer(left.length), 1, left.at(-1) as T)
+    left.pop()
+    chosen.push(part as T)
+  }
+  return chosen
+}

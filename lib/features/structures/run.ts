@@ -1,0 +1,141 @@
+/**
+ * Runs commands on a stored value, or on one of this process.
+ *
+ *   bytes ─▶ decoded, or still here from the last command ─▶ command ─▶ edits ─▶ written behind the bytes
+ *
+ * So a small change of a large hash neither decodes nor encodes all of it.
+ */
+import { isMeshError } from '../../base/errors.ts'
+import type { Edit } from '../../codec/edits.ts'
+import { GrowingValue } from '../../codec/growing-value.ts'
+import { defaultCodec, encodeEdited } from '../../codec/values.ts'
+import { outcomeOf } from './commands.ts'
+import { type Change, type CommandReply, type Held, type Lifetime, Refusal, type Terms } from './outcome.ts'
+import { changeParts, copyOf, isEmpty, kindOf } from './parts.ts'
+import { reorder } from './sorted-sets.ts'
+
+/** A decoded value. Commands change it, so nobody else may hold it. */
+export interface LiveValue {
+  readonly value: unknown
+  /** Undefined if this member has not encoded the value. */
+  readonly growing?: GrowingValue
+}
+
+/** The value before a command. */
+interface HeldBytes {
+  readonly bytes: Uint8Array
+  readonly expiresAt: number
+  /** The value as the last command has left it. */
+  readonly live?: LiveValue | undefined
+}
+
+/** If a command changes only the lifetime, the bytes are the same object as before. */
+export interface Written {
+  readonly bytes: Uint8Array
+  readonly lifetime: Lifetime
+}
+
+interface EncodedOutcome {
+  readonly reply: Uint8Array
+  /** In the words of Redis. Empty if the command was not refused. */
+  readonly refusal: string
+  readonly change?: undefined | 'delete' | Written
+  /** The value for the next command. */
+  readonly live?: LiveValue | undefined
+}
+
+const AT = { cache: 'commands', key: '' }
+const NO_REPLY = new Uint8Array(0)
+/** A message carries no more. */
+const REPLY_BYTES_MAX = 15 * 1024 ** 2
+/** A refusal may quote an argument. */
+const REFUSAL_LENGTH_MAX = 256
+
+/** The value before a command. It is decoded when somebody asks for it. */
+class Before implements Held {
+  readonly expiresAt: number
+  readonly #bytes: Uint8Array
+  live: LiveValue | undefined
+
+  constructor({ bytes, expiresAt, live }: HeldBytes) {
+    this.expiresAt = expiresAt
+    this.#bytes = bytes
+    this.live = live
+  }
+
+  get value(): unknown {
+    this.live ??= { value: defaultCodec.decode(this.#bytes) }
+    return this.live.value
+  }
+}
+
+/** Runs a command on an encoded value. */
+export function run(
+  name: string,
+  given: readonly Uint8Array[],
+  held: HeldBytes | undefined,
+  terms: Terms
+): EncodedOutcome {
+  const before = held && new Before(held)
+  try {
+    const { reply, change } = outcomeOf(name, given, before, terms)
+    const bytes = defaultCodec.encode(reply, AT)
+    if (bytes.length > REPLY_BYTES_MAX) throw new Refusal('ERR the reply is too long. Ask for fewer parts.')
+    const after =
+      typeof change === 'object' ? written(change, held, before?.live, terms) : { change, live: before?.live }
+    return { reply: bytes, refusal: '', ...after }
+  } catch (error) {
+    // The bytes of a value may belong to the codec of an application, and a structure may be too large for any value.
+    const isOfValue = isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')
+    if (!(error instanceof Refusal) && !isOfValue) throw error
+    return { reply: NO_REPLY, refusal: error.message.slice(0, REFUSAL_LENGTH_MAX) }
+  }
+}
+
+/** The bytes after a command. */
+function written(
+  { value, edits, lifetime }: Change,
+  held: HeldBytes | undefined,
+  live: LiveValue | undefined,
+  { bytesMax }: Terms
+): Pick<EncodedOutcome, 'change' | 'live'> {
+  if (value !== undefined) return whole(value, defaultCodec.encode(value, AT), lifetime)
+  const { bytes } = held as HeldBytes
+  if (edits === undefined) return { change: { bytes, lifetime }, live }
+  const { value: edited, growing } = live as LiveValue
+  changeInPlace(edited, edits)
+  if (isEmpty(edited)) return { change: 'delete' }
+  const fits = growing?.add(edits) === true && growing.bytes.length <= bytesMax
+  return fits ? { change: { bytes: growing.bytes, lifetime }, live } : whole(edited, encodeEdited(edited), lifetime)
+}
+
+function whole(value: unknown, bytes: Uint8Array, lifetime: Lifetime): Pick<EncodedOutcome, 'change' | 'live'> {
+  if (kindOf(value) === 'string') return { change: { bytes, lifetime } }
+  const growing = new GrowingValue(bytes)
+  return { change: { bytes: growing.bytes, lifetime }, live: { value, growing } }
+}
+
+function changeInPlace(value: unknown, edits: readonly Edit[]): void {
+  reorder(value, edits)
+  changeParts(value, edits)
+}
+
+/** Runs a command on a value of this process. Returns the value after it. `ttlMs` is for a new value. */
+export function step(
+  name: string,
+  given: readonly Uint8Array[],
+  held: Held | undefined,
+  terms: Terms,
+  ttlMs: number
+): { readonly reply: CommandReply; readonly after: Held | undefined } {
+  const { reply, change } = outcomeOf(name, given, held, terms)
+  if (change === undefined) return { reply, after: held }
+  if (change === 'delete') return { reply, after: undefined }
+  const { edits, lifetime } = change
+  const value = edits === undefined ? (change.value ?? held?.value) : copyOf(held?.value)
+  if (edits !== undefined) changeInPlace(value, edits)
+  if (edits !== undefined && isEmpty(value)) return { reply, after: undefined }
+  const kept = lifetime === 'kept' ? held?.expiresAt : undefined
+  const expiresAt = typeof lifetime === 'number' ? lifetime : (kept ?? terms.now + ttlMs)
+  return { reply, after: { value, expiresAt } }
+}

@@ -1,0 +1,124 @@
+/**
+ * The member of an application whose keys have a thread of their own (`thread: true`):
+ *
+ *     application                         thread (`data-thread.ts`)
+ *     Mesh, Cache, loaders, near copies   keys and backups
+ *     member of weight 0   ── a link ──   member
+ *
+ * Both are ordinary members, and the mesh does not know that they belong together. This file only adds what the
+ * application expects of its process as a whole: it starts and leaves with its keys, and its health is that of both.
+ */
+import { type Health, healthOfBoth, type Verdict } from '../../api/health.ts'
+import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
+import type { MeshSettings } from '../../api/mesh-options.ts'
+import { pause, unlessAborted } from '../../base/async.ts'
+import type { Ports } from '../../member/build-context.ts'
+import { LocalMember } from '../../member/local-member.ts'
+import type { Remaining } from '../../observe/stats.ts'
+import type { DiscoverySource, Remake } from '../../ports/discovery.ts'
+import type { Thread } from '../../ports/thread.ts'
+import type { Address, PeerId } from '../../ports/transport.ts'
+
+/** This member has so long to finish its calls, however long the keys took to move. */
+const LEAVE_MS_MIN = 50
+/** The thread closes its links within this time after its deadline. */
+const CLOSE_MS_MAX = 3_000
+const FINE: Verdict = { ok: true, reasons: [] }
+
+/** The questions of the application, which the thread answers. */
+export type ThreadAnswers = {
+  /** `application` has the addresses of its member. `sources` of this package are made again in the thread. */
+  join(init: {
+    readonly settings: Omit<MeshSettings, 'log' | 'sources' | 'regions'>
+    readonly sources: readonly Remake[]
+    readonly regions: readonly (readonly [string, readonly Remake[]])[]
+    readonly application: readonly Address[]
+  }): Promise<{ readonly id: PeerId; readonly health: Health }>
+  ready(options: ReadyOptions): Promise<void>
+  leave(options: { readonly deadline: number }): Promise<Remaining>
+}
+
+export interface ThreadNews {
+  readonly health?: Health
+  readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
+}
+
+export class ThreadedMember extends LocalMember {
+  readonly #thread: Thread<ThreadAnswers>
+  /** Undefined until the thread has joined. */
+  #threadHealth: Health | undefined
+  #isLeaving = false
+
+  constructor(ports: Ports, settings: MeshSettings, thread: Thread<ThreadAnswers>) {
+    super(ports, settings)
+    this.#thread = thread
+    void thread.ended.then(reason => this.#threadEnded(reason))
+    this.modules.catalog.declared.on(({ name, merge }) => {
+      if (merge === undefined) return
+      const message = `the cache '${name}' has the option merge, and a thread with keys (thread: true) does not have it. The guide about busy applications says what to do.`
+      this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, message)
+    })
+  }
+
+  /** The thread finds the mesh through this member. It also announces itself, because this one may be busy later. */
+  async startThread({ log: _, sources: all, regions: others, ...settings }: MeshSettings): Promise<void> {
+    const remakesOf = (sources: readonly DiscoverySource[]): Remake[] => sources.flatMap(({ remake }) => remake ?? [])
+    const sources = remakesOf(all)
+    const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
+    const application = this.modules.membership.self.addresses
+    const { id, health } = await this.#thread.ask('join', { settings, sources, regions, application })
+    this.modules.membership.companion = id
+    this.#threadHealth = health
+  }
+
+  hear({ health = this.#threadHealth, line }: ThreadNews): void {
+    this.#threadHealth = health
+    if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
+  }
+
+  override get state(): Mesh['state'] {
+    return this.#isLeaving && super.state === 'ready' ? 'leaving' : super.state
+  }
+
+  override health(): Health {
+    const health = super.health()
+    return this.#threadHealth === undefined ? health : healthOfBoth(health, this.#threadHealth)
+  }
+
+  override async ready(options: ReadyOptions = {}): Promise<void> {
+    const { warm = 0, timeout, signal } = options
+    const keysReady = async (): Promise<void> => (warm > 0 ? this.#thread.ask('ready', { warm, timeout }) : undefined)
+    await Promise.all([super.ready(options), unlessAborted(signal, keysReady)])
+  }
+
+  /**
+   * The thread leaves first, and this member still serves its callers through the others. If there are none, its last
+   * calls need the thread.
+   */
+  protected override async leaveWithin(deadlineMs: number): Promise<Remaining> {
+    const { clock, topology } = this.modules
+    const untilMs = clock.monotonic() + deadlineMs
+    const leftMs = (): number => Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic())
+    this.#isLeaving = true
+    const before = topology.dataMembers().length < 2 ? await super.leaveWithin(leftMs()) : undefined
+    const handedOver = await this.#threadLeaves(leftMs())
+    const own = before ?? (await super.leaveWithin(leftMs()))
+    return handedOver ?? own
+  }
+
+  /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
+  async #threadLeaves(deadline: number): Promise<Remaining | undefined> {
+    const leaving = this.#thread.ask('leave', { deadline }).catch(() => undefined)
+    const tooLate = pause(this.modules.clock, deadline + CLOSE_MS_MAX).then(() => undefined)
+    const handedOver = await Promise.race([leaving, tooLate])
+    await this.#thread.stop()
+    return handedOver
+  }
+
+  #threadEnded({ message }: Error): void {
+    if (this.#threadHealth === undefined || this.state !== 'ready') return
+    const reason = `${message}. This process has lost its keys, and only uses those of others. Restart it soon.`
+    this.#threadHealth = { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
+    this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, reason)
+  }
+}

@@ -1,0 +1,254 @@
+/**
+ * Publish and subscribe: messages of applications, sent by gossip and delivered at most once.
+ *
+ *   publish ─▶ waits until the end of the turn ─▶ a batch of one topic ─┬▶ gossip ─▶ publisher known? batch new?
+ *                 │                                                     │              └─▶ listeners in other members
+ *                 └─ too many wait: dropped, counted                    └▶ listeners in this member
+ *
+ * A member also delivers its own messages, in a later turn and decoded like all others. So an application behaves the
+ * same in one process as in five. A listener that does not want them checks `from.self`.
+ *
+ * Each listener gets the member record of the publisher, not only a name. So the receiver must have this very process
+ * in its view. It may have left, but not be dead. The name is not proved: any process with the secret of the mesh can
+ * write any publisher into its gossip.
+ *
+ * Not promised: that a message arrives. One that is overtaken by a later one of its publisher is dropped. A member gets
+ * only messages that are published while it listens. Members that have just joined may not be in its view yet.
+ */
+
+import { MeshError } from '../../base/errors.ts'
+import { defaultCodec } from '../../codec/values.ts'
+import type { MemberRecord } from '../../membership/view.ts'
+import { Emitter } from '../../observe/events.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import { Gossip } from '../../rpc/gossip.ts'
+import { type Published, readPublished, TOPIC_MESSAGES_MAX, writePublished } from '../../rpc/gossip-messages.ts'
+import type { Context } from '../../topology/context.ts'
+
+/** The pause after each batch: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
+const PAUSE_MS = 3
+const BYTES_PER_MS = 8 * 1024
+/** Processes whose last batch is remembered. Beyond that, the quietest is forgotten. */
+const PUBLISHERS_MAX = 1_024
+/** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
+export const LISTENED_MAX = 128
+
+export interface TopicsDeps
+  extends Pick<
+    Context,
+    'self' | 'instanceId' | 'mesh' | 'clock' | 'detach' | 'log' | 'pubsub' | 'stats' | 'throttledLog' | 'topology'
+  > {}
+
+type OnMessage = (message: unknown, from: MemberRecord) => unknown
+
+/** A topic with listeners in this member. */
+interface Listened {
+  readonly events: Emitter<Record<string, { readonly bytes: Uint8Array; readonly from: MemberRecord }>>
+  readonly stop: Cancel
+  listeners: number
+}
+
+export class Topics {
+  readonly #deps: TopicsDeps
+  readonly #outgoing = new Outgoing()
+  readonly #listened = new Map<string, Listened>()
+  /** The number of the last batch of each process. Gossip may double a batch, or deliver it late. */
+  readonly #lastNumbers = new Map<string, number>()
+  #number = 0
+  /** Numbers the messages of this member. A new listener does not get those that were published before it. */
+  readonly #publishNumbers = new WeakMap<Uint8Array, number>()
+  #published = 0
+  /** A batch will be sent soon, or the pause after the last one is not over. */
+  #isSending = false
+  #isStopped = false
+  #cancelPause: Cancel = () => {}
+
+  constructor(deps: TopicsDeps) {
+    this.#deps = deps
+  }
+
+  publish(topic: string, message: Uint8Array): void {
+    const { stats, clock } = this.#deps
+    this.#publishNumbers.set(message, ++this.#published)
+    if (this.#isStopped || !this.#outgoing.add(topic, message)) {
+      stats.topicMessagesDroppedTotal++
+      return
+    }
+    if (this.#isSending) return
+    this.#isSending = true
+    clock.defer(() => this.#sendNext())
+  }
+
+  /** Each listener gets a copy of its own. The returned function ends the subscription. */
+  listen(topic: string, onMessage: OnMessage): Cancel {
+    const listened = this.#listened.get(topic) ?? this.#beginListening(topic)
+    listened.listeners++
+    const since = this.#published
+    const stop = listened.events.on(topicEvent(topic), ({ bytes, from }) => {
+      if ((this.#publishNumbers.get(bytes) ?? Infinity) <= since) return
+      const read = this.#read(topic, bytes)
+      return read === undefined ? undefined : onMessage(read.message, from)
+    })
+    let isSubscribed = true
+    return () => {
+      if (!isSubscribed) return
+      isSubscribed = false
+      stop()
+      if (--listened.listeners > 0) return
+      listened.stop()
+      this.#listened.delete(topic)
+    }
+  }
+
+  /** Sends all waiting messages at once, and receives none from now on. */
+  stop(): void {
+    this.#isStopped = true
+    this.#cancelPause()
+    for (let batch = this.#outgoing.next(); batch !== undefined; batch = this.#outgoing.next())
+      this.#send(batch.topic, batch.messages)
+    for (const { stop } of this.#listened.values()) stop()
+  }
+
+  #beginListening(topic: string): Listened {
+    if (this.#listened.size >= LISTENED_MAX) {
+      throw new MeshError(
+        'ERR_MESH_OPTION',
+        `This member listens to ${LISTENED_MAX} topics already, which is the limit, so it cannot listen to '${topic}'. Use fewer topics, and tell messages apart by their content.`
+      )
+    }
+    const listened: Listened = {
+      events: new Emitter(this.#deps.log),
+      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, published)),
+      listeners: 0
+    }
+    this.#listened.set(topic, listened)
+    return listened
+  }
+
+  #sendNext(): void {
+    const batch = this.#outgoing.next()
+    if (batch === undefined) {
+      this.#isSending = false
+      return
+    }
+    // The timer is set before the batch is delivered, because a listener may publish or call `stop`.
+    const pauseMs = Math.max(PAUSE_MS, batch.bytes / BYTES_PER_MS)
+    this.#cancelPause = this.#deps.clock.after(pauseMs, () => this.#sendNext())
+    this.#send(batch.topic, batch.messages)
+  }
+
+  #send(topic: string, messages: readonly Uint8Array[]): void {
+    const { self, instanceId, topology } = this.#deps
+    this.#gossipOf(topic).tell({ publisher: self, instanceId, number: ++this.#number, messages })
+    const record = topology.recordOf(self)
+    if (record !== undefined) this.#deliver(topic, messages, record)
+  }
+
+  #receive(topic: string, published: Published): void {
+    const { publisher, instanceId, messages } = published
+    const record = this.#deps.topology.recordOf(publisher)
+    if (record === undefined || record.instanceId !== instanceId || record.status === 'dead') return
+    if (this.#isNew(published)) this.#deliver(topic, messages, record)
+  }
+
+  /** False if this batch or a later one of the same process has arrived before. */
+  #isNew({ publisher, instanceId, number }: Published): boolean {
+    const name = `${publisher} ${instanceId}`
+    const numbers = this.#lastNumbers
+    if (number <= (numbers.get(name) ?? 0)) return false
+    numbers.delete(name)
+    numbers.set(name, number)
+    if (numbers.size > PUBLISHERS_MAX) numbers.delete(numbers.keys().next().value as string)
+    return true
+  }
+
+  /** Listeners run outside any request context. Otherwise they would see that of the first publisher in this turn. */
+  #deliver(topic: string, messages: readonly Uint8Array[], from: MemberRecord): void {
+    const events = this.#listened.get(topic)?.events
+    if (events === undefined) return
+    this.#deps.detach(() => {
+      for (const bytes of messages) events.emit(topicEvent(topic), { bytes, from })
+    })
+  }
+
+  #read(topic: string, bytes: Uint8Array): { readonly message: unknown } | undefined {
+    const { stats, throttledLog } = this.#deps
+    try {
+      return { message: defaultCodec.decode(bytes, { topic }) }
+    } catch (error) {
+      stats.linksRefusedTotal++
+      const complaint = { err: error, type: 'message of a topic', code: 'CACHEMESH_GOSSIP_REFUSED' }
+      throttledLog.warn(complaint, `refused a message of topic '${topic}' that cannot be decoded`)
+      return undefined
+    }
+  }
+
+  #gossipOf(topic: string): Gossip<Published> {
+    return new Gossip({ name: `topic/${topic}`, write: writePublished, read: readPublished }, this.#deps)
+  }
+}
+
+function topicEvent(topic: string): string {
+  return `topic ${topic}`
+}
+
+/** Messages of all topics that may wait in one member. */
+export const WAITING_MAX = 4_096
+export const WAITING_BYTES_MAX = 4 * 1024 ** 2
+/** Bytes in one batch. A single message may be as large. */
+export const TOGETHER_BYTES_MAX = 64 * 1024
+
+export interface Batch {
+  readonly topic: string
+  readonly messages: readonly Uint8Array[]
+  readonly bytes: number
+}
+
+/**
+ * The queue of messages to send. The topics take turns, and each turn sends one batch of one topic.
+ *
+ * Gossip carries some hundreds of messages a second, and each goes to every listener. So the queue is bounded. If it is
+ * full, a new message is refused, and its publisher never waits.
+ */
+export class Outgoing {
+  /** By topic. The first topic is next. */
+  readonly #waiting = new Map<string, Uint8Array[]>()
+  #count = 0
+  #bytes = 0
+
+  /** Returns false if the queue is full. */
+  add(topic: string, message: Uint8Array): boolean {
+    if (this.#count >= WAITING_MAX || this.#bytes + message.length > WAITING_BYTES_MAX) return false
+    const waiting = this.#waiting.get(topic)
+    if (waiting === undefined) this.#waiting.set(topic, [message])
+    else waiting.push(message)
+    this.#count++
+    this.#bytes += message.length
+    return true
+  }
+
+  /** Takes the next batch; undefined if no message waits. */
+  next(): Batch | undefined {
+    const [first] = this.#waiting
+    if (first === undefined) return undefined
+    const [topic, waiting] = first
+    const { count, bytes } = together(waiting)
+    const messages = waiting.splice(0, count)
+    this.#waiting.delete(topic)
+    if (waiting.length > 0) this.#waiting.set(topic, waiting)
+    this.#count -= count
+    this.#bytes -= bytes
+    return { topic, messages, bytes }
+  }
+}
+
+/** The messages that fit into one batch, and at least one. */
+function together(waiting: readonly Uint8Array[]): { count: number; bytes: number } {
+  let [count, bytes] = [0, 0]
+  for (const { length } of waiting) {
+    if (count > 0 && (count === TOPIC_MESSAGES_MAX || bytes + length > TOGETHER_BYTES_MAX)) break
+    count++
+    bytes += length
+  }
+  return { count, bytes }
+}

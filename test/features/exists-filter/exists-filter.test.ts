@@ -1,0 +1,367 @@
+/** The exists filter. It keeps missing keys from the origin, and never denies a key that exists. */
+import { describe, expect, it } from 'vitest'
+import type { LoadingCache } from '../../../lib/api/cache.ts'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
+import { errorOf, formed, keyOf, mesh, orOurError, replicasOf, times, watch } from '../../scenario/story.ts'
+
+const KEY_COUNT = 20_000
+const existingKey = (i: number): string => `product:${i}`
+const missingKey = (i: number): string => `nowhere:${i}`
+
+/** A mesh, and the keys that it has loaded from the origin. */
+interface OriginMesh {
+  readonly t: Cluster
+  readonly loaded: string[]
+}
+
+function declare(loaded: string[], options: object = {}): (member: Mesh) => void {
+  const load = async (key: string): Promise<string | undefined> => {
+    loaded.push(key)
+    return key.startsWith('nowhere') ? undefined : `row of ${key}`
+  }
+  // A missing key is not remembered, so each `get` asks the filter again.
+  return member =>
+    void member.cache('products', { ttl: '1h', negativeTtl: 0, exists: { keys: KEY_COUNT }, load, ...options })
+}
+
+async function startMesh(size: number, o: Partial<ClusterOptions> & { cache?: object } = {}): Promise<OriginMesh> {
+  const loaded: string[] = []
+  const { cache, ...rest } = o
+  const t = await formed(size, { seed: 1300 + size, start: declare(loaded, cache), ...rest })
+  return { t, loaded }
+}
+
+type Products = LoadingCache<string | undefined>
+const products = (t: Cluster, index: number): Products => mesh(t, index).cache('products') as unknown as Products
+
+/** Reads these keys in one member. Returns how many of them have reached the origin. */
+async function countLoaded({ t, loaded }: OriginMesh, index: number, keys: readonly string[]): Promise<number> {
+  const before = loaded.length
+  for (let from = 0; from < keys.length; from += 2_000)
+    await t.until(products(t, index).getMany(keys.slice(from, from + 2_000)))
+  return loaded.length - before
+}
+
+/**
+ * Clears the cache and reads these keys in one member. Returns those without a value. An existing key has none only if
+ * it is denied.
+ */
+async function withoutValue(t: Cluster, index: number, keys: readonly string[]): Promise<string[]> {
+  await t.until(products(t, index).clear())
+  const rows = await t.until(products(t, index).getMany(keys))
+  return keys.filter((_, i) => rows[i] === undefined)
+}
+
+describe('an exists filter', () => {
+  it('lets at most 1.5 % of the missing keys through to the origin, and all existing keys', {
+    tags: ['long']
+  }, async () => {
+    const setup = await startMesh(4)
+    await setup.t.until(products(setup.t, 1).exists.fill(times(KEY_COUNT, existingKey)))
+    let reached = 0
+    for (const index of [0, 1, 2, 3]) {
+      const missing = times(1_250, i => missingKey(i * 4 + index))
+      reached += await countLoaded(setup, index, missing)
+    }
+    const stats = setup.t.meshes.map(member => member.stats())
+    expect(reached).toBeLessThanOrEqual(75)
+    expect(stats.reduce((sum, { loadsDeniedTotal }) => sum + loadsDeniedTotal, 0)).toBe(5_000 - reached)
+    expect(await countLoaded(setup, 2, times(KEY_COUNT, existingKey))).toBe(KEY_COUNT)
+  })
+
+  it('stops only the declared loader, not `getOrSet` or reads of stored values', async () => {
+    const setup = await startMesh(3)
+    const { t, loaded } = setup
+    await t.until(products(t, 0).exists.fill(['known']))
+    expect(await t.until(products(t, 1).get('nowhere'))).toBeUndefined()
+    expect(await t.until(products(t, 1).getEntry('nowhere'))).toBeUndefined()
+    expect(await t.until(products(t, 1).getOrSet('made', () => 'here'))).toBe('here')
+    await t.until(products(t, 1).set('stored', 'value'))
+    expect(await t.until(products(t, 2).get('stored'))).toBe('value')
+    expect(loaded).toEqual([])
+  })
+
+  it('denies nothing before it is filled or after it is cleared, and needs the option `exists`', async () => {
+    const setup = await startMesh(3)
+    expect(await countLoaded(setup, 0, times(50, missingKey))).toBe(50)
+    await setup.t.until(products(setup.t, 0).exists.fill(['known']))
+    expect(await countLoaded(setup, 1, times(50, missingKey))).toBeLessThan(5)
+    await setup.t.until(products(setup.t, 2).exists.clear())
+    expect(await countLoaded(setup, 1, times(50, missingKey))).toBe(50)
+    const bare = await startMesh(2, { cache: { exists: undefined } })
+    const error = await errorOf(bare.t, products(bare.t, 0).exists.add('k'))
+    expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('without exists') })
+  })
+
+  it('has an added key in every member as soon as the `add` is confirmed', { tags: ['long'] }, async () => {
+    const setup = await startMesh(5)
+    const { t } = setup
+    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    for (const [round, by] of [3, 0, 4].entries()) {
+      const fresh = times(200, i => `fresh:${round}:${i}`)
+      expect(await countLoaded(setup, 1, fresh)).toBeLessThan(10)
+      await t.until(products(t, by).exists.add(fresh))
+      for (const index of times(5, i => i)) expect(await withoutValue(t, index, fresh)).toEqual([])
+    }
+  })
+
+  it('denies old keys after a new `fill` without them', { tags: ['long'] }, async () => {
+    const setup = await startMesh(4)
+    const { t } = setup
+    const [oldKeys, newKeys] = [times(1_000, existingKey), times(1_000, i => existingKey(i + 500))]
+    await t.until(products(t, 0).exists.fill(oldKeys))
+    await t.until(products(t, 3).exists.fill(newKeys))
+    for (const index of [0, 1, 2, 3]) {
+      expect((await withoutValue(t, index, oldKeys.slice(0, 500))).length).toBeGreaterThan(480)
+      expect(await withoutValue(t, index, newKeys)).toEqual([])
+    }
+  })
+
+  it('takes in keys that are added during a `fill`, and the old filter counts until its end', async () => {
+    const setup = await startMesh(3)
+    const { t } = setup
+    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    async function* slowly(): AsyncGenerator<string> {
+      for (let i = 0; i < 10; i++) {
+        yield existingKey(i)
+        await t.sleep('1s')
+      }
+    }
+    const rebuild = watch(t, products(t, 1).exists.fill(slowly()))
+    await t.run('5s')
+    expect((await withoutValue(t, 2, times(100, missingKey))).length).toBeGreaterThan(90)
+    await t.until(products(t, 2).exists.add(['late']))
+    await t.run('10s')
+    expect(rebuild.state).toBe('fulfilled')
+    for (const index of [0, 1, 2]) expect(await withoutValue(t, index, ['late', existingKey(9)])).toEqual([])
+    const replacedKeys = times(50, i => existingKey(i + 50))
+    expect((await withoutValue(t, 0, replacedKeys)).length).toBeGreaterThan(40)
+  })
+
+  it('has the keys of the `fill` that began last, even if another one ends later', async () => {
+    const { t } = await startMesh(3)
+    async function* slowly(): AsyncGenerator<string> {
+      yield 'first'
+      await t.sleep('5s')
+    }
+    const first = watch(t, products(t, 0).exists.fill(slowly()))
+    await t.run('1s')
+    await t.until(products(t, 1).exists.fill(['second']))
+    await t.run('10s')
+    expect(first.state).toBe('fulfilled')
+    expect(await withoutValue(t, 2, ['first', 'second'])).toEqual(['first'])
+  })
+
+  it('is copied to a member that joins, with the keys that are added meanwhile', { tags: ['long'] }, async () => {
+    const setup = await startMesh(4, { cache: { exists: { keys: 400_000 } } })
+    const { t } = setup
+    await t.until(products(t, 0).exists.fill(times(2_000, existingKey)))
+    t.crash(3)
+    await t.run('20s')
+    t.restart(3)
+    const added: string[] = []
+    for (let i = 0; i < 200; i++) {
+      added.push(`fresh:${i}`)
+      const add = watch(t, products(t, i % 3).exists.add(`fresh:${i}`))
+      await t.run('5ms')
+      if (i % 20 === 0) await t.until(add.promise)
+    }
+    await t.run('3s')
+    for (const index of [0, 3])
+      expect(await withoutValue(t, index, [...added, ...times(2_000, existingKey)])).toEqual([])
+    expect((await withoutValue(t, 3, times(500, missingKey))).length).toBeGreaterThan(480)
+    expect(mesh(t, 3).stats().loadsDeniedTotal).toBeGreaterThan(0)
+  })
+
+  it('reaches all members although links are lost again and again', { tags: ['long'] }, async () => {
+    const { t } = await startMesh(3, { cache: { exists: { keys: 1_000_000 } }, seed: 77 })
+    const rebuild = watch(t, products(t, 0).exists.fill(times(3_000, existingKey)))
+    for (let i = 0; rebuild.state === 'pending' && i < 2_000; i++) {
+      if (i < 40) t.disconnect(0, 1 + (i % 2))
+      await t.run('7ms')
+    }
+    expect(rebuild.state).toBe('fulfilled')
+    for (const index of [0, 1, 2]) expect(await withoutValue(t, index, times(3_000, existingKey))).toEqual([])
+    await t.run('5s')
+    expect((await withoutValue(t, 1, times(500, missingKey))).length).toBeGreaterThan(480)
+  })
+
+  it('denies nothing for five seconds after a crash, and then goes on', async () => {
+    const setup = await startMesh(4)
+    const { t } = setup
+    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    const uncachedKey = missingKey(replicasOf(t, times(100, missingKey)).findIndex(primary => primary !== 3))
+    t.crash(3)
+    await t.run('1s')
+    expect(await countLoaded(setup, 0, [uncachedKey])).toBe(1)
+    await t.run('10s')
+    expect(await countLoaded(setup, 0, times(200, missingKey))).toBeLessThan(10)
+  })
+})
+
+describe('`exists.add`', () => {
+  it('fails if a member does not answer, and succeeds when the member is back', async () => {
+    const { t } = await startMesh(3)
+    await t.until(products(t, 0).exists.fill(['known']))
+    t.pause(2)
+    const key = keyOf(t, 2)
+    const error = await errorOf(t, products(t, 0).exists.add(key, { timeout: '500ms' }))
+    expect(error).toMatchObject({ retryable: true })
+    t.resume(2)
+    await t.run('3s')
+    await t.until(products(t, 0).exists.add(key))
+    await t.run('3s')
+    for (const index of [0, 1, 2]) expect(await withoutValue(t, index, [key])).toEqual([])
+  })
+
+  it('refuses invalid keys and options, as `fill` and `clear` do', async () => {
+    const { t } = await startMesh(1)
+    expect(await errorOf(t, products(t, 0).exists.add(['fine', 7 as never]))).toMatchObject({ code: 'ERR_MESH_KEY' })
+    expect(await errorOf(t, products(t, 0).exists.add('k', 5 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
+    expect(await errorOf(t, products(t, 0).exists.fill(7 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
+    const misspelt = products(t, 0).exists.clear({ prefix: 'a' } as never)
+    expect(await errorOf(t, misspelt)).toMatchObject({ code: 'ERR_MESH_OPTION' })
+  })
+})
+
+describe('`exists.fill`', () => {
+  it('changes nothing and frees its memory if it is aborted or cannot read the keys', async () => {
+    const { t } = await startMesh(2)
+    await t.until(products(t, 0).exists.fill(['known']))
+    const stop = new AbortController()
+    async function* endless(): AsyncGenerator<string> {
+      for (let i = 0; ; i++) {
+        yield existingKey(i)
+        await t.sleep('100ms')
+      }
+    }
+    const aborted = watch(t, products(t, 0).exists.fill(endless(), { signal: stop.signal }))
+    await t.run('1s')
+    stop.abort(new Error('enough'))
+    await t.run('1s')
+    expect(aborted.error).toMatchObject({ message: 'enough' })
+    function* failing(): Generator<string> {
+      yield existingKey(1)
+      throw new Error('the table is locked')
+    }
+    const failed = products(t, 0).exists.fill(failing())
+    expect(await errorOf(t, failed)).toMatchObject({ message: 'the table is locked' })
+    expect(await withoutValue(t, 1, ['known', existingKey(1)])).toEqual([existingKey(1)])
+  })
+
+  it('works in a member without keys', async () => {
+    const loaded: string[] = []
+    const t = cluster(3, {
+      seed: 1350,
+      start: declare(loaded),
+      options: index => ({ weight: index === 0 ? 0 : 1 })
+    })
+    await t.run('10s')
+    await t.until(products(t, 0).exists.fill(['known']))
+    await t.until(products(t, 0).exists.add('added'))
+    expect(await withoutValue(t, 0, ['known', 'added', 'unknown'])).toEqual(['unknown'])
+    await t.until(products(t, 0).exists.clear())
+    expect(await withoutValue(t, 0, ['known', 'added'])).toEqual([])
+  })
+
+  it('warns if there are far more keys than planned', async () => {
+    const warnings: string[] = []
+    const t = await formed(2, {
+      seed: 1351,
+      start: member => {
+        declare([], { exists: { keys: 1_000 } })(member)
+        member.on('warning', ({ code }) => warnings.push(code))
+      }
+    })
+    await t.until(products(t, 0).exists.fill(times(2_000, existingKey)))
+    expect(warnings).toEqual(['CACHEMESH_FILTER_FULL'])
+  })
+})
+
+it('an exists filter in a split denies no key whose `add` is confirmed, during the split and after it', {
+  tags: ['long']
+}, async () => {
+  const setup = await startMesh(5, { seed: 1362 })
+  const { t } = setup
+  const [inMinority, inMajority] = [0, 2]
+  const allMembers = [0, 1, 2, 3, 4]
+  await t.until(products(t, 0).exists.fill(times(500, existingKey)))
+  t.cut([0, 1], [2, 3, 4])
+  // Both sides add keys from the first moment on, before any member knows of the split.
+  const adds: { key: string; add: ReturnType<typeof watch<void>> }[] = []
+  const wrong: string[] = []
+  for (let i = 0; i < 60; i++) {
+    for (const by of [inMajority, inMinority]) {
+      const key = `fresh:${i}:${by}`
+      adds.push({ key, add: watch(t, products(t, by).exists.add(key)) })
+    }
+    await t.run('250ms')
+    for (const { key, add } of adds.slice(-10)) {
+      if (add.state !== 'fulfilled') continue
+      const values = await t.until(Promise.all(allMembers.map(index => products(t, index).get(key))))
+      for (const [index, value] of values.entries())
+        if (value === undefined) wrong.push(`member ${index} denies ${key}`)
+    }
+  }
+  expect(wrong).toEqual([])
+  await t.run('15s')
+  expect(adds.filter(({ add }) => add.state === 'pending')).toEqual([])
+  // The filter of the majority works on. In the minority it denies nothing, and each `add` fails.
+  expect(adds.slice(-2).map(({ add }) => add.state)).toEqual(['fulfilled', 'rejected'])
+  // Some partitions had both copies of their filter in the minority. They deny nothing here.
+  expect(await countLoaded(setup, inMajority, times(300, missingKey))).toBeLessThan(60)
+  expect(await countLoaded(setup, inMinority, times(300, missingKey))).toBe(300)
+  // A `fill` in the minority fails before it takes the first key, so it replaces no filter.
+  let taken = 0
+  function* counted(): Generator<string> {
+    taken++
+    yield existingKey(0)
+  }
+  const rebuild = products(t, inMinority).exists.fill(counted(), { timeout: '2s' })
+  expect(await errorOf(t, rebuild)).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', retryable: true })
+  expect(taken).toBe(0)
+  t.heal()
+  for (let i = 0; i < 40; i++) {
+    await t.run('250ms')
+    const done = adds.filter(({ add }) => add.state === 'fulfilled').map(({ key }) => key)
+    for (const index of allMembers) {
+      await t.until(orOurError(products(t, index).clear({ timeout: '10s' })))
+      const rows = await t.until(products(t, index).getMany(done))
+      expect(done.filter((_, k) => rows[k] === undefined)).toEqual([])
+    }
+  }
+  const addedKeys = adds.filter(({ add }) => add.state === 'fulfilled').map(({ key }) => key)
+  for (const index of allMembers) {
+    expect(await withoutValue(t, index, addedKeys)).toEqual([])
+    const unreadKeys = times(300, i => missingKey(1_000 + index * 300 + i))
+    expect(await countLoaded(setup, index, unreadKeys)).toBeLessThan(15)
+  }
+})
+
+it('two meshes that meet use the later `fill`, and deny no key that was added in either of them', {
+  tags: ['long']
+}, async () => {
+  const loaded: string[] = []
+  const t = cluster(4, { seed: 1370, start: declare(loaded) })
+  t.cut([0, 1], [2, 3])
+  await t.run('10s')
+  await t.until(products(t, 0).exists.fill(times(500, existingKey)))
+  await t.run('2s')
+  await t.until(products(t, 3).exists.fill(times(500, existingKey)))
+  await t.until(products(t, 1).exists.add('only:here'))
+  await t.until(products(t, 2).exists.add('only:there'))
+  t.heal()
+  while (t.meshes.some(({ members }) => members.length < 4)) await t.run('1ms')
+  for (let i = 0; i < 60; i++) {
+    for (const index of [0, 1, 2, 3])
+      expect(await t.until(products(t, index).getMany(['only:here', 'only:there']))).not.toContain(undefined)
+    await t.until(products(t, 0).clear({ timeout: '5s' }))
+    await t.run('50ms')
+  }
+  await t.run('5s')
+  for (const index of [0, 1, 2, 3]) {
+    expect(await withoutValue(t, index, ['only:here', 'only:there', ...times(500, existingKey)])).toEqual([])
+    expect((await withoutValue(t, index, times(200, missingKey))).length).toBeGreaterThan(190)
+  }
+})

@@ -1,0 +1,103 @@
+/** The queue of write-behind, as far as `write-behind.test.ts` cannot see it. */
+import { beforeEach, expect, it } from 'vitest'
+import { cacheDefinition, type WriteBehindOptions } from '../../../lib/api/cache-options.ts'
+import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
+import { ThrottledLog } from '../../../lib/observe/log.ts'
+import { Stats } from '../../../lib/observe/stats.ts'
+import { noLog } from '../../../lib/ports/runtime.ts'
+import { noTracing } from '../../../lib/ports/tracing.ts'
+import { seededRandom } from '../../../lib/sim/world.ts'
+import { CacheCatalog } from '../../../lib/topology/cache-definition.ts'
+import { ManualClock } from '../../unit/rpc/manual-clock.ts'
+
+let clock: ManualClock
+let behind: WriteBehind
+/** The calls of `store` in their order. `end` settles one of them. */
+let calls: { key: string; value: unknown; end: (error?: Error) => Promise<void> }[]
+let stamp: number
+
+const nextTurn = async (): Promise<void> => new Promise(resolve => setImmediate(resolve))
+
+function declare(terms: WriteBehindOptions = {}): void {
+  const store = (key: string, value: unknown) =>
+    new Promise<void>((resolve, reject) => {
+      const end = (error?: Error): Promise<void> => {
+        if (error === undefined) resolve()
+        else reject(error)
+        return nextTurn()
+      }
+      calls.push({ key, value, end })
+    })
+  const catalog = new CacheCatalog()
+  catalog.declare(cacheDefinition('c', { ttl: '1h', writeBehind: { delay: 100, ...terms }, store } as never))
+  const random = seededRandom(1)
+  const stats = new Stats()
+  const throttledLog = new ThrottledLog({ clock, log: noLog, stats })
+  const context = { clock, random, catalog, stats, throttledLog, tracing: noTracing }
+  behind = new WriteBehind({ ...context, detach: fn => fn() })
+}
+
+beforeEach(() => {
+  clock = new ManualClock()
+  calls = []
+  stamp = 0
+})
+
+const { namespace, codec } = cacheDefinition('c', { ttl: '1h' })
+const encode = (value: unknown): Uint8Array => codec.encode(value, { cache: 'c', key: 'a' })
+
+function take(key: string, bytes: Uint8Array, ownStamp = ++stamp): void {
+  behind.take({ namespace, key: `s${key}`, partition: 1, bytes, stamp: ownStamp })
+}
+
+async function pass(ms: number): Promise<void> {
+  clock.pass(ms)
+  await nextTurn()
+}
+
+it('a write has its own copy of the bytes, and is not replaced by an older one that comes late', async () => {
+  declare()
+  const bytes = encode('newer')
+  take('a', bytes, 9)
+  bytes.fill(0)
+  take('a', encode('older'), 8)
+  await pass(100)
+  expect(calls).toMatchObject([{ key: 'a', value: 'newer' }])
+})
+
+it('a write waits while as many calls run as `concurrency` allows', async () => {
+  declare({ concurrency: 2 })
+  for (const key of ['a', 'b', 'c', 'd']) take(key, encode(1))
+  await pass(100)
+  expect(calls).toHaveLength(2)
+  await calls[0]?.end()
+  expect(calls.map(({ key }) => key)).toEqual(['a', 'b', 'c'])
+})
+
+it('the queue has room for `maxPendingBytes`, and always for a single value', async () => {
+  declare({ maxPendingBytes: 1_000 })
+  const hasRoom = (key: string, bytes: number): boolean => behind.hasRoom(namespace, `s${key}`, bytes)
+  expect(hasRoom('a', 5_000)).toBe(true)
+  take('a', encode('x'.repeat(5_000)))
+  expect([hasRoom('b', 1), hasRoom('a', 6_000)]).toEqual([false, true])
+  take('a', encode('x'.repeat(500)))
+  expect([hasRoom('b', 400), hasRoom('b', 600)]).toEqual([true, false])
+  await pass(100)
+  await calls[0]?.end()
+  expect(hasRoom('b', 600)).toBe(true)
+})
+
+it('the pause doubles with each failure in a row, less a random share', async () => {
+  declare()
+  take('a', encode(1))
+  const timesMs: number[] = []
+  for (let i = 0; i < 6; i++) {
+    while (calls.length === i) await pass(1)
+    timesMs.push(clock.nowMs)
+    await calls[i]?.end(new Error('origin is down'))
+  }
+  for (const [i, ms] of timesMs.slice(1).entries()) {
+    const pauseMs = ms - (timesMs[i] as number)
+    expect([pauseMs >= 50 * 2 ** i, pauseMs <= 100 * 2 ** i]).toEqual([true, true])
+  }
+})

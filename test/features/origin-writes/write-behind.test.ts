@@ -1,0 +1,419 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { describe, expect, it, vi } from 'vitest'
+import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
+import type { MeshError } from '../../../lib/base/errors.ts'
+import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
+import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { Rows } from '../../scenario/rows.ts'
+import {
+  errorOf,
+  formed,
+  keyOf,
+  keysOf,
+  mesh,
+  orOurError,
+  primaryOfKey,
+  products,
+  times,
+  watch
+} from '../../scenario/story.ts'
+import { withSeeds } from '../../seeds.ts'
+
+interface StartOptions
+  extends Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists' | 'writeBehind'>> {
+  members?: number
+  /** Members that have declared the cache without a store. */
+  withoutStore?: readonly number[]
+  writeBehind?: WriteBehindOptions
+  faults?: ClusterOptions['faults']
+}
+
+async function startMesh(
+  seed: number,
+  options: StartOptions = {}
+): Promise<{ t: Cluster; origin: Rows; warnings: string[] }> {
+  const { members = 3, withoutStore = [], writeBehind = {}, faults = {}, ...rest } = options
+  const origin = new Rows()
+  const warnings: string[] = []
+  const t = await formed(members, {
+    seed,
+    faults,
+    start: (member, index) => {
+      member.on('warning', ({ code }) => warnings.push(`${index} ${code}`))
+      const store = { store: origin.store(index), writeBehind: { delay: '300ms', ...writeBehind } } as const
+      const declared = withoutStore.includes(index) ? {} : store
+      member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), ...declared, ...rest })
+    }
+  })
+  origin.within(t)
+  return { t, origin, warnings }
+}
+
+const stats = (t: Cluster, index: number) => mesh(t, index).stats()
+
+describe('write-behind', () => {
+  it('resolves when the cache has the value, and stores only the latest one later', async () => {
+    const { t, origin } = await startMesh(3000)
+    const key = keyOf(t, 0)
+    for (const value of [1, 2, 3]) await t.until(products(t, 1 + (value % 2)).set(key, value))
+    expect(origin.calls).toBe(0)
+    expect(await t.until(products(t, 2).get(key))).toBe(3)
+    expect([0, 1, 2].map(index => stats(t, index).storesPending)).toEqual([1, 0, 0])
+    await t.run('400ms')
+    expect(origin.stored).toMatchObject([{ key, value: 3, member: 0 }])
+    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesTotal: 1, storesLostTotal: 0 })
+  })
+
+  it('stores each kind of write, and undefined for a delete', async () => {
+    const { t, origin } = await startMesh(3001)
+    const cache = products(t, 1)
+    const version = await t.until(cache.set('a', 1))
+    await t.until(cache.compareAndSet('a', version, 2))
+    expect(await t.until(cache.compareAndSet('a', version, 9))).toBe(false)
+    await t.until(cache.update('b', now => ((now as number | undefined) ?? 0) + 1))
+    await t.until(cache.setMany([['c', 3]])) // biome-ignore format: short
+    await t.until(cache.delete('d'))
+    await t.until(cache.getOrSet('e', () => 5))
+    await t.run('1s')
+    expect(Object.fromEntries(origin.stored.map(({ key, value }) => [key, value]))).toEqual({
+      a: 2,
+      b: 1,
+      c: 3,
+      d: undefined
+    })
+  })
+
+  it('calls the store outside the async context of the write, with rising versions', async () => {
+    const requests = new AsyncLocalStorage<string>()
+    const seen: unknown[] = []
+    const { t } = await startMesh(3002, {
+      store: (_key, _value, { version }) => void seen.push(requests.getStore(), version)
+    })
+    const key = keyOf(t, 1)
+    const versions: string[] = []
+    for (const value of [1, 2]) {
+      versions.push(await t.until(requests.run('request', () => products(t, 1).set(key, value))))
+      await t.run('1s')
+    }
+    expect(seen).toEqual([undefined, versions[0], undefined, versions[1]])
+    expect((versions[0] as string) < (versions[1] as string)).toBe(true)
+  })
+
+  it('calls the store outside the async context of a read that waits for it', async () => {
+    const requests = new AsyncLocalStorage<string>()
+    const seen: unknown[] = []
+    const { t } = await startMesh(3007, { store: () => void seen.push(requests.getStore()) })
+    const key = keyOf(t, 1)
+    await t.until(products(t, 1).delete(key))
+    await t.until(requests.run('reader', () => products(t, 1).get(key)))
+    expect(seen).toEqual([undefined])
+  })
+
+  it('stores a write at most once if the writer sends it again', async () => {
+    const { t, origin } = await startMesh(3003, { faults: { delayMsMin: 10, delayMsMax: 10 } })
+    const key = keyOf(t, 0)
+    const writing = watch(t, products(t, 1).set(key, 'mine'))
+    await t.run('12ms')
+    t.disconnect(1, 0)
+    await t.run('250ms')
+    await t.until(products(t, 2).set(key, 'theirs'))
+    await t.run('4s')
+    expect(writing.state).toBe('fulfilled')
+    expect(stats(t, 0).writesDeduplicatedTotal).toBe(1)
+    expect(origin.valuesOf(key).at(-1)).toBe('theirs')
+    expect(origin.valuesOf(key).filter(value => value === 'mine').length).toBeLessThanOrEqual(1)
+  })
+
+  it('stores at the writer if the primary has not declared the store', { tags: ['long'] }, async () => {
+    const { t, origin } = await startMesh(3004, { withoutStore: [0] })
+    const [key, otherKey] = keysOf(t, 0, 2) as [string, string]
+    const version = await t.until(products(t, 1).set(key, 1))
+    await t.until(products(t, 2).delete(otherKey))
+    expect([0, 1, 2].map(index => stats(t, index).storesPending)).toEqual([0, 1, 1])
+    await t.run('1s')
+    expect(origin.stored).toHaveLength(2)
+    expect(origin.stored).toContainEqual(expect.objectContaining({ value: 1, member: 1 }))
+    expect(origin.stored).toContainEqual(expect.objectContaining({ value: undefined, member: 2 }))
+    expect(origin.stored.find(({ value }) => value === 1)?.version).toBe(version)
+    expect(await t.until(products(t, 2).get(key, { load: false }))).toBe(1)
+    // A member without a store writes to the cache only.
+    await t.until(products(t, 0).set('x', 1))
+    await t.run('1s')
+    expect(origin.rows.has('x')).toBe(false)
+  })
+
+  it('refuses a write that exceeds maxPending, and does not apply it', async () => {
+    const { t, origin } = await startMesh(3005, { members: 1, writeBehind: { maxPending: 3 } })
+    const cache = products(t, 0)
+    for (const key of ['a', 'b', 'c', 'a']) await t.until(cache.set(key, 1))
+    const error = (await errorOf(t, cache.set('d', 1))) as MeshError
+    expect(error).toMatchObject({ code: 'ERR_MESH_OVERLOADED', retryable: true })
+    expect(await t.until(cache.has('d'))).toBe(false)
+    expect(stats(t, 0).storesRefusedTotal).toBe(1)
+    await t.run('1s')
+    await t.until(cache.set('d', 1))
+    await t.run('1s')
+    expect(origin.rows.size).toBe(4)
+  })
+
+  it('refuses a write that exceeds maxPending of the primary', { tags: ['long'] }, async () => {
+    const { t } = await startMesh(3006, { writeBehind: { maxPending: 2, delay: '10s' } })
+    const keys = keysOf(t, 0, 3)
+    await t.until(products(t, 1).setMany(keys.slice(0, 2).map(key => [key, 1] as const)))
+    expect((await errorOf(t, products(t, 1).set(keys[2] as string, 1))).code).toBe('ERR_MESH_OVERLOADED')
+    expect(await t.until(products(t, 2).has(keys[2] as string))).toBe(false)
+  })
+})
+
+describe('a read of a pending write', () => {
+  it('does not return the old row if the new value was evicted', async () => {
+    const { t, origin } = await startMesh(3010, { members: 1, maxBytes: 4_000, writeBehind: { delay: '5s' } })
+    origin.rows.set('k', 'old')
+    await t.until(products(t, 0).set('k', 'new'))
+    for (let i = 0; i < 60; i++) await t.until(products(t, 0).set(`other ${i}`, 'x'.repeat(100)))
+    expect(await t.until(products(t, 0).get('k', { load: false }))).toBeUndefined()
+    expect(stats(t, 0).storesPending).toBe(61)
+    origin.beforeMs = () => 50
+    expect(await t.until(products(t, 0).get('k'))).toBe('new')
+    expect(origin.valuesOf('k')).toEqual(['new'])
+  })
+
+  it('does not return the old row after a delete, an expiry or a clear', { tags: ['long'] }, async () => {
+    const { t, origin } = await startMesh(3011, { writeBehind: { delay: '20s' } })
+    const [deleted, over, cleared] = keysOf(t, 0, 3) as [string, string, string]
+    for (const key of [deleted, over, cleared]) origin.rows.set(key, 'old')
+    await t.until(products(t, 1).set(over, 'new', { ttl: '1s' }))
+    await t.until(products(t, 1).set(cleared, 'new'))
+    await t.until(products(t, 1).clear())
+    await t.until(products(t, 1).delete(deleted))
+    await t.run('2s')
+    const read = [deleted, over, cleared].map(key => t.until(products(t, 2).get(key)))
+    expect(await Promise.all(read)).toEqual([undefined, 'new', 'new'])
+    expect(await t.until(products(t, 2).getMany([deleted, over, cleared]))).toEqual([undefined, 'new', 'new'])
+  })
+
+  it('asks the new primary if the key moves, or ends at its timeout', async () => {
+    const { t, origin } = await startMesh(3012, { members: 4, writeBehind: { delay: '60s' } })
+    const key = keyOf(t, 3)
+    t.crash(3)
+    await t.run('8s')
+    await t.until(products(t, primaryOfKey(t, key)).delete(key))
+    origin.rows.set(key, 'old')
+    origin.beforeMs = () => 3_000
+    const reading = watch(t, products(t, 1).get(key))
+    const timedOut = errorOf(t, products(t, 2).get(key, { timeout: '100ms' }))
+    expect((await timedOut).code).toBe('ERR_MESH_TIMEOUT')
+    t.restart(3)
+    await t.run('9s')
+    expect(reading.state).toBe('fulfilled')
+    expect(await t.until(products(t, 1).get(key))).toBeUndefined()
+  })
+})
+
+describe('an origin that is down', () => {
+  it('gets the latest value when it is back', async () => {
+    const { t, origin, warnings } = await startMesh(3020)
+    const key = keyOf(t, 0)
+    origin.fails = () => true
+    for (let i = 1; i <= 5; i++) {
+      await t.until(products(t, 1).set(key, i))
+      await t.run('5s')
+    }
+    expect(origin.rows.size).toBe(0)
+    expect(stats(t, 0).storesPending).toBe(1)
+    origin.fails = () => false
+    await t.run('31s')
+    expect(origin.valuesOf(key)).toEqual([5])
+    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 0 })
+    expect(warnings).toEqual(['0 CACHEMESH_STORE'])
+  })
+
+  it('gets no values after retryFor, and a warning reports the loss', { tags: ['long'] }, async () => {
+    const { t, origin, warnings } = await startMesh(3021, { writeBehind: { retryFor: '10s' } })
+    const keys = keysOf(t, 0, 20)
+    origin.fails = () => true
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
+    await t.run('60s')
+    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 20 })
+    expect(warnings).toContain('0 CACHEMESH_STORES_LOST')
+    expect(warnings.length).toBeLessThan(12)
+  })
+})
+
+describe('a member with pending writes', () => {
+  it('stores all of them before it leaves', async () => {
+    const { t, origin } = await startMesh(3030, { writeBehind: { delay: '60s' } })
+    const keys = times(200, i => `k${i}`)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, `of ${key}`] as const)))
+    origin.beforeMs = () => 20
+    origin.fails = () => t.random.float() < 0.1
+    const pending = stats(t, 0).storesPending
+    expect(pending).toBeGreaterThan(20)
+    await t.until(mesh(t, 0).leave())
+    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 0 })
+    expect(origin.rows.size).toBe(pending)
+    // Each read now returns the written value.
+    origin.fails = () => false
+    expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys.map(key => `of ${key}`))
+  })
+
+  it('stores them at once when it leaves, without the pause after a failure', async () => {
+    const { t, origin } = await startMesh(3034)
+    const key = keyOf(t, 0)
+    origin.fails = () => true
+    await t.until(products(t, 1).set(key, 1))
+    await t.run('25s')
+    origin.fails = () => false
+    const beganMs = t.now
+    await t.until(mesh(t, 0).leave())
+    expect(t.now - beganMs).toBeLessThan(1_000)
+    expect(origin.rows.get(key)).toBe(1)
+  })
+
+  it('stores them even if it is the only member, and refuses new writes', async () => {
+    const { t, origin } = await startMesh(3031, { members: 1, writeBehind: { delay: '60s' } })
+    const cache = products(t, 0)
+    await t.until(cache.set('k', 1))
+    origin.beforeMs = () => 500
+    const leaving = mesh(t, 0).leave()
+    expect((await errorOf(t, cache.set('late', 2, { timeout: '100ms' }))).code).toBe('ERR_MESH_UNAVAILABLE')
+    await t.until(leaving)
+    expect(Object.fromEntries(origin.rows)).toEqual({ k: 1 })
+    expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
+  })
+
+  it('warns of lost values if the origin does not answer before the deadline', async () => {
+    const { t, origin, warnings } = await startMesh(3032, { writeBehind: { delay: '60s' } })
+    const keys = keysOf(t, 0, 30)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
+    origin.beforeMs = () => 60_000
+    const beganMs = t.now
+    await t.until(mesh(t, 0).leave({ deadline: '2s' }))
+    expect(t.now - beganMs).toBeLessThan(3_000)
+    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: keys.length })
+    expect(warnings).toContain('0 CACHEMESH_STORES_LOST')
+  })
+
+  it('loses only these writes in a crash', async () => {
+    const { t, origin } = await startMesh(3033, { backups: 0, writeBehind: { delay: '1s' } })
+    const keys = times(100, i => `k${i}`)
+    const lost = keys.filter(key => primaryOfKey(t, key) === 0)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'stored'] as const)))
+    await t.run('2s')
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'newer'] as const)))
+    t.crash(0)
+    await t.run('9s')
+    for (const key of keys) expect(origin.rows.get(key)).toBe(lost.includes(key) ? 'stored' : 'newer')
+    t.restart(0)
+    await t.run('4s')
+    expect(await t.until(products(t, 0).get(lost[0] as string))).toBe('stored')
+  })
+})
+
+describe('a key that moves with a pending write', () => {
+  async function startMoving(seed: number, writeBehind: WriteBehindOptions = {}) {
+    const started = await startMesh(seed, { members: 4, writeBehind })
+    const { t } = started
+    const key = keyOf(t, 3)
+    t.crash(3)
+    await t.run('8s')
+    return { ...started, key, primary: primaryOfKey(t, key) }
+  }
+
+  it('is stored at once by the previous primary, before later values', async () => {
+    const { t, origin, key, primary } = await startMoving(3040, { delay: '20s' })
+    await t.until(products(t, primary).set(key, 'before'))
+    t.restart(3)
+    await t.run('2s')
+    expect(primaryOfKey(t, key)).toBe(3)
+    expect(origin.stored).toMatchObject([{ value: 'before', member: primary }])
+    await t.until(products(t, primary).set(key, 'after'))
+    await t.run('21s')
+    expect(origin.valuesOf(key)).toEqual(['before', 'after'])
+  })
+
+  it('has its new value even before the previous primary has stored it', async () => {
+    const { t, origin, key, primary } = await startMoving(3041, { delay: '60s' })
+    origin.rows.set(key, 'old')
+    await t.until(products(t, primary).set(key, 'new'))
+    origin.beforeMs = () => 3_000
+    t.restart(3)
+    await t.run('2500ms')
+    expect(primaryOfKey(t, key)).toBe(3)
+    // The new primary looks the key up at the previous one before it loads.
+    expect(await t.until(products(t, 1).get(key))).toBe('new')
+    await t.run('4s')
+    expect(origin.rows.get(key)).toBe('new')
+    expect(await t.until(products(t, 1).get(key))).toBe('new')
+  })
+
+  it('keeps the newer value in an origin that compares versions', async () => {
+    const { t, origin, key, primary } = await startMoving(3042, { delay: '500ms' })
+    origin.isCareful = true
+    origin.beforeMs = (_key, value) => (value === 'before' ? 9_000 : 0)
+    await t.until(products(t, primary).set(key, 'before'))
+    t.restart(3)
+    await t.run('2500ms')
+    await t.until(products(t, 1).set(key, 'after'))
+    await t.run('12s')
+    expect(origin.valuesOf(key)).toEqual(['after'])
+    expect(await t.until(products(t, 1).get(key))).toBe('after')
+  })
+})
+
+/** Runs random calls for a few keys with a faulty origin, evictions, and a member that leaves and joins again. */
+async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
+  const { t, origin } = await startMesh(seed, {
+    members: 4,
+    maxBytes: 3_000,
+    backups: 1,
+    writeBehind: { delay: '200ms' }
+  })
+  origin.isCareful = true
+  const dice = t.random.fork('writers')
+  const keys = times(8, i => `k${i}`)
+  origin.beforeMs = () => dice.float() * 60
+  origin.fails = () => dice.float() < 0.1
+  const all: Promise<unknown>[] = []
+  let leaving: Promise<unknown> = Promise.resolve()
+  for (let i = 0; i < 200; i++) {
+    const cache = products(t, dice.integer(3))
+    const key = keys[dice.integer(keys.length)] as string
+    const value = `${i} ${'x'.repeat(dice.integer(600))}`
+    const [set, get] = [() => cache.set(key, value), () => cache.get(key)]
+    const fill = (): Promise<unknown> => cache.set(`filler ${dice.integer(20)}`, 'x'.repeat(500))
+    const act = [set, set, get, get, fill, () => cache.delete(key)][dice.integer(6)] as () => Promise<unknown>
+    // Some of the calls may fail.
+    all.push(orOurError(act()))
+    if (i === 100) leaving = mesh(t, 3).leave()
+    if (i === 150) {
+      // The leaving member first hands over its records.
+      await t.until(leaving)
+      t.restart(3)
+    }
+    await t.run(dice.integer(40))
+  }
+  await t.until(Promise.all(all))
+  await t.run('60s')
+  const wrong: string[] = []
+  for (const key of keys) {
+    const value = await t.until(products(t, 0).get(key, { load: false }))
+    if (value !== undefined && value !== origin.rows.get(key)) wrong.push(`${key} is ${value}`)
+  }
+  if (t.meshes.some(member => member.stats().storesPending > 0)) wrong.push('a write is still pending')
+  return wrong
+}
+
+describe('a cache with write-behind', () => {
+  withSeeds('ends without values that differ from the origin', { from: 3100, count: 30 }, async seed => {
+    expect(await wrongValuesAfterChaos(seed)).toEqual([])
+  })
+
+  it('would end with such values if loads did not wait for pending writes', async () => {
+    const spy = vi.spyOn(WriteBehind.prototype, 'whenStored').mockReturnValue(undefined)
+    const wrong: string[] = []
+    for (let seed = 3100; seed < 3120 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))
+    expect(wrong.length).toBeGreaterThan(0)
+    spy.mockRestore()
+  })
+})

@@ -1,0 +1,447 @@
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { describe, expect, it, vi } from 'vitest'
+import type { CacheOptions } from '../../../lib/api/cache-options.ts'
+import type { MeshError } from '../../../lib/base/errors.ts'
+import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
+import type { Cluster } from '../../../lib/testing.ts'
+import { loseLinksTo } from '../../scenario/copied.ts'
+import { Rows } from '../../scenario/rows.ts'
+import {
+  errorOf,
+  formed,
+  keyOf,
+  keysOf,
+  mesh,
+  orOurError,
+  primaryOfKey,
+  products,
+  times,
+  watch
+} from '../../scenario/story.ts'
+import { withSeeds } from '../../seeds.ts'
+
+async function startMesh(
+  seed: number,
+  options: Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists'>> & {
+    members?: number
+    withoutStore?: readonly number[]
+  } = {}
+): Promise<{ t: Cluster; origin: Rows }> {
+  const { members = 3, withoutStore = [], ...rest } = options
+  const origin = new Rows()
+  const t = await formed(members, {
+    seed,
+    start: (member, index) => {
+      const store = withoutStore.includes(index) ? undefined : origin.store(index)
+      member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), store, ...rest })
+    }
+  })
+  origin.within(t)
+  return { t, origin }
+}
+
+const cached = (t: Cluster, key: string) => t.until(products(t, 0).get(key, { load: false }))
+const contestedStores = (t: Cluster): number =>
+  t.meshes.reduce((sum, member) => sum + member.stats().storesContestedTotal, 0)
+
+describe('write-through', () => {
+  it('resolves when origin and cache have the value, and calls the store of the caller', async () => {
+    const { t, origin } = await startMesh(2000)
+    for (const primary of [0, 1]) {
+      const key = keyOf(t, primary)
+      const version = await t.until(products(t, 1).set(key, { n: 1 }))
+      expect(origin.rows.get(key)).toEqual({ n: 1 })
+      expect(await t.until(products(t, 2).getEntry(key, { load: false }))).toMatchObject({ value: { n: 1 }, version })
+    }
+    expect(origin.stored.map(({ member }) => member)).toEqual([1, 1])
+    expect(mesh(t, 1).stats()).toMatchObject({ storesTotal: 2, storesFailedTotal: 0, storesContestedTotal: 0 })
+  })
+
+  it('stores each kind of write, but not touch, getOrSet and clear', async () => {
+    const { t, origin } = await startMesh(2001)
+    const cache = products(t, 1)
+    await t.until(cache.setMany([['a', 1], ['b', 2]])) // biome-ignore format: short
+    await t.until(cache.update('a', now => (now as number) + 10))
+    const version = await t.until(cache.set('c', 3))
+    expect(await t.until(cache.compareAndSet('c', version, 4))).not.toBe(false)
+    expect(await t.until(cache.compareAndSet('c', version, 5))).toBe(false)
+    expect(await t.until(cache.delete('b'))).toBe(true)
+    expect(await t.until(cache.deleteMany(['c', 'd']))).toEqual([true, false])
+    expect(['a', 'b', 'c', 'd'].map(key => origin.valuesOf(key))).toEqual([
+      [1, 11],
+      [2, undefined],
+      [3, 4, undefined],
+      [undefined]
+    ])
+    const calls = origin.calls
+    await t.until(cache.touch('a', '1m'))
+    await t.until(cache.getOrSet('e', () => 5))
+    await t.until(cache.clear())
+    expect(origin.calls).toBe(calls)
+  })
+
+  it('stores the value as it was at the call, with rising versions', async () => {
+    const { t, origin } = await startMesh(2002)
+    const row = { n: 1 }
+    const writing = products(t, 1).set('k', row)
+    row.n = 2
+    await t.until(writing)
+    await t.until(products(t, 2).set('k', row))
+    expect(origin.valuesOf('k')).toEqual([{ n: 1 }, { n: 2 }])
+    const [first, second] = origin.stored.map(({ version }) => version) as [string, string]
+    expect(first < second).toBe(true)
+  })
+
+  it('calls the store in the async context of the write', async () => {
+    const requests = new AsyncLocalStorage<string>()
+    const seen: unknown[] = []
+    const { t } = await startMesh(2003, { store: () => void seen.push(requests.getStore()) })
+    const key = keyOf(t, 0)
+    await t.until(requests.run('request 7', () => products(t, 1).set(key, 1)))
+    expect(seen).toEqual(['request 7'])
+  })
+
+  it('does not apply to a member that has not declared the store', async () => {
+    const { t, origin } = await startMesh(2004, { withoutStore: [2] })
+    await t.until(products(t, 2).set('k', 1))
+    expect(origin.calls).toBe(0)
+    expect(await cached(t, 'k')).toBe(1)
+  })
+
+  it('calls the store for 32 keys of a setMany at a time', async () => {
+    const { t, origin } = await startMesh(2005)
+    let running = 0
+    let runningMax = 0
+    origin.beforeMs = () => {
+      runningMax = Math.max(runningMax, ++running)
+      return 5
+    }
+    origin.afterMs = () => {
+      running--
+      return 0
+    }
+    await t.until(products(t, 1).setMany(times(100, i => [`k${i}`, i] as const)))
+    expect(origin.rows.size).toBe(100)
+    expect(runningMax).toBe(32)
+  })
+})
+
+describe('a store that fails', () => {
+  it.each(['before', 'after'] as const)(
+    'with an error %s its commit rejects the write, and drops the cached value',
+    async when => {
+      const { t, origin } = await startMesh(2010)
+      const key = keyOf(t, 0)
+      await t.until(products(t, 1).set(key, 'old'))
+      origin.fails = (_key, _value, at) => at === when
+      const error = (await errorOf(t, products(t, 1).set(key, 'new'))) as MeshError
+      expect(error).toMatchObject({ code: 'ERR_MESH_STORE', retryable: true, cache: 'products' })
+      expect((error.cause as Error).message).toContain('connection')
+      expect(error.outcome).toBeUndefined()
+      expect(await cached(t, key)).toBeUndefined()
+      expect(await t.until(products(t, 2).get(key))).toBe(when === 'before' ? 'old' : 'new')
+      expect(mesh(t, 1).stats()).toMatchObject({ storesTotal: 2, storesFailedTotal: 1 })
+    }
+  )
+
+  it('is aborted after storeTimeout, and the outcome is unknown', async () => {
+    const signals: AbortSignal[] = []
+    const { t } = await startMesh(2011, {
+      storeTimeout: '300ms',
+      store: (_key, _value, { signal }) => new Promise<void>(() => void signals.push(signal))
+    })
+    const beganMs = t.now
+    const error = (await errorOf(t, products(t, 1).set('k', 1))) as MeshError
+    expect(error).toMatchObject({ code: 'ERR_MESH_STORE', outcome: 'unknown', retryable: true })
+    expect(error.message).toContain('300 ms')
+    expect(t.now - beganMs).toBeLessThan(400)
+    expect(signals[0]?.aborted).toBe(true)
+  })
+
+  it('is not awaited longer than the timeout of the call', async () => {
+    const { t } = await startMesh(2012, { store: () => new Promise<void>(() => {}) })
+    const beganMs = t.now
+    expect((await errorOf(t, products(t, 1).set('k', 1, { timeout: '200ms' }))).code).toBe('ERR_MESH_STORE')
+    expect(t.now - beganMs).toBeLessThan(300)
+  })
+
+  it('in a compareAndSet does not block the next one', async () => {
+    const { t, origin } = await startMesh(2013)
+    origin.fails = () => true
+    expect((await errorOf(t, products(t, 1).compareAndSet('k', null, 1))).code).toBe('ERR_MESH_STORE')
+    origin.fails = () => false
+    expect(await t.until(products(t, 2).compareAndSet('k', null, 2))).not.toBe(false)
+    expect(origin.rows.get('k')).toBe(2)
+  })
+})
+
+describe('two writes of one key', () => {
+  it('leave the key empty if they overlap, and the next read loads it', async () => {
+    const { t, origin } = await startMesh(2020)
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).set(key, 'before'))
+    // The origin stores A first, but the cache hears of A last.
+    origin.beforeMs = (_key, value) => (value === 'A' ? 10 : 20)
+    origin.afterMs = (_key, value) => (value === 'A' ? 50 : 0)
+    await t.until(Promise.all([products(t, 1).set(key, 'A'), products(t, 2).set(key, 'B')]))
+    expect(origin.rows.get(key)).toBe('B')
+    expect(await cached(t, key)).toBeUndefined()
+    expect(contestedStores(t)).toBe(2)
+    expect(await t.until(products(t, 1).get(key))).toBe('B')
+  })
+
+  it('do not keep a value that was loaded meanwhile', async () => {
+    const { t, origin } = await startMesh(2022)
+    const key = keyOf(t, 0)
+    origin.beforeMs = (_key, value) => (value === 'A' ? 5 : 60)
+    const writes = Promise.all([products(t, 1).set(key, 'A'), products(t, 2).set(key, 'B')])
+    await t.run('20ms')
+    expect(await t.until(products(t, 1).get(key))).toBe('A')
+    await t.until(writes)
+    expect(await cached(t, key)).toBeUndefined()
+    expect(await t.until(products(t, 1).get(key))).toBe('B')
+  })
+
+  it('leave no value in the cache that one of them has deleted', async () => {
+    const { t, origin } = await startMesh(2023)
+    const key = keyOf(t, 0)
+    origin.beforeMs = (_key, value) => (value === undefined ? 20 : 10)
+    origin.afterMs = (_key, value) => (value === undefined ? 0 : 50)
+    await t.until(Promise.all([products(t, 1).set(key, 'A'), products(t, 2).delete(key)]))
+    expect(origin.rows.has(key)).toBe(false)
+    expect(await t.until(products(t, 1).get(key))).toBeUndefined()
+  })
+
+  it('keep the stored value if the other writer has no store', async () => {
+    const { t, origin } = await startMesh(2024, { withoutStore: [2] })
+    const key = keyOf(t, 0)
+    origin.beforeMs = () => 50
+    const writing = products(t, 1).set(key, 'stored')
+    await t.run('20ms')
+    await t.until(products(t, 2).set(key, 'cached only'))
+    await t.until(writing)
+    expect(await cached(t, key)).toBe('stored')
+  })
+})
+
+describe('compareAndSet or update', () => {
+  it('calls the store for only one of six callers with the same version', async () => {
+    const { t, origin } = await startMesh(2030)
+    const key = keyOf(t, 0)
+    const version = await t.until(products(t, 0).set(key, 0))
+    origin.beforeMs = () => 30
+    const compares = times(6, i => products(t, i % 3).compareAndSet(key, version, i + 1))
+    const done = (await t.until(Promise.all(compares))).filter(result => result !== false)
+    expect(done).toHaveLength(1)
+    expect(origin.calls).toBe(2)
+    expect(await cached(t, key)).toBe(origin.rows.get(key))
+  })
+
+  it('loses no change, even if only the origin had the old value', async () => {
+    const { t, origin } = await startMesh(2031)
+    const key = keyOf(t, 0)
+    origin.rows.set(key, 100)
+    origin.beforeMs = () => 3
+    const adding = times(9, i => products(t, i % 3).update(key, now => (now as number) + 1))
+    await t.until(Promise.all(adding))
+    expect(origin.rows.get(key)).toBe(109)
+    expect(await cached(t, key)).toBe(109)
+  })
+
+  it('is stored before a set that comes later', async () => {
+    const { t, origin } = await startMesh(2032)
+    const key = keyOf(t, 0)
+    const version = await t.until(products(t, 0).set(key, 'before'))
+    origin.beforeMs = (_key, value) => (value === 'slow' ? 100 : 1)
+    const compare = watch(t, products(t, 1).compareAndSet(key, version, 'slow'))
+    await t.run('10ms')
+    const set = watch(t, products(t, 2).set(key, 'set'))
+    await t.run('600ms')
+    expect(compare.value).not.toBe(false)
+    expect(set.state).toBe('fulfilled')
+    expect(origin.valuesOf(key)).toEqual(['before', 'slow', 'set'])
+    expect(await cached(t, key)).toBe('set')
+    expect(contestedStores(t)).toBe(0)
+  })
+
+  it('rejects with ERR_MESH_CONFLICT if another write blocks the key, and stores nothing', async () => {
+    const { t, origin } = await startMesh(2033)
+    const key = keyOf(t, 0)
+    origin.beforeMs = () => 5_000
+    const first = watch(t, products(t, 1).compareAndSet(key, null, 1))
+    await t.run('10ms')
+    const error = await errorOf(t, products(t, 2).compareAndSet(key, null, 2, { timeout: '400ms' }))
+    expect(error).toMatchObject({ code: 'ERR_MESH_CONFLICT', retryable: true })
+    await t.run('6s')
+    expect(first.state).toBe('fulfilled')
+    expect(origin.valuesOf(key)).toEqual([1])
+  })
+
+  it('keeps the running TTL', async () => {
+    const { t } = await startMesh(2034)
+    const version = await t.until(products(t, 1).set('k', 1, { ttl: '10s' }))
+    await t.run('2s')
+    await t.until(products(t, 1).compareAndSet('k', version, 2))
+    await t.run('7s')
+    expect(await cached(t, 'k')).toBe(2)
+    await t.run('2s')
+    expect(await cached(t, 'k')).toBeUndefined()
+  })
+})
+
+describe('during a write-through', () => {
+  it('a crash of the writer after the commit leaves no old value in the cache', async () => {
+    const { t, origin } = await startMesh(2040, { storeTimeout: '2s' })
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).set(key, 'old'))
+    origin.beforeMs = () => 10
+    origin.afterMs = () => 50
+    watch(t, products(t, 1).set(key, 'new'))
+    await t.run('30ms')
+    t.crash(1)
+    await t.run('13s')
+    expect(origin.rows.get(key)).toBe('new')
+    expect(await t.until(products(t, 2).get(key))).toBe('new')
+    expect(mesh(t, 0).stats().storesContestedTotal).toBe(1)
+  })
+
+  it('a new primary does not know the fencing token, and stores no value', async () => {
+    const { t, origin } = await startMesh(2041)
+    const key = keyOf(t, 0)
+    origin.beforeMs = () => 50
+    const writing = watch(t, products(t, 1).set(key, 'new'))
+    await t.run('20ms')
+    t.crash(0)
+    await t.run('8s')
+    expect(writing.state).toBe('fulfilled')
+    expect(await t.until(products(t, 2).get(key, { load: false }))).toBeUndefined()
+    expect(await t.until(products(t, 2).get(key))).toBe('new')
+  })
+
+  it('a joining primary may load the old row, but does not keep it', async () => {
+    const { t, origin } = await startMesh(2042, { members: 4 })
+    const key = keyOf(t, 3)
+    origin.rows.set(key, 'old')
+    t.crash(3)
+    await t.run('8s')
+    origin.beforeMs = () => 4_000
+    const writing = watch(t, products(t, 1).set(key, 'new'))
+    await t.run('50ms')
+    t.restart(3)
+    await t.run('3s')
+    expect(primaryOfKey(t, key)).toBe(3)
+    expect(await t.until(products(t, 2).get(key))).toBe('old')
+    await t.run('3s')
+    expect(writing.state).toBe('fulfilled')
+    expect(await t.until(products(t, 2).get(key))).toBe('new')
+  })
+
+  it('a lost link does not make the store run twice', async () => {
+    const { t, origin } = await startMesh(2043)
+    const key = keyOf(t, 0)
+    origin.beforeMs = () => 20
+    const writing = watch(t, products(t, 1).set(key, 'new'))
+    await t.run('10ms')
+    t.disconnect(1, 0)
+    await t.run('5s')
+    expect(writing.state).toBe('fulfilled')
+    expect(origin.valuesOf(key)).toEqual(['new'])
+    expect(await cached(t, key)).toBe('new')
+  })
+
+  it.each<[string, (t: Cluster) => void]>([
+    ['a stall of the primary', t => t.pause(0)],
+    ['a lasting loss of the link', t => loseLinksTo(t, 0)]
+  ])('%s makes the outcome unknown, because the origin has the value', async (_, fail) => {
+    const { t, origin } = await startMesh(2044, { members: 2 })
+    const [key, compared] = keysOf(t, 0, 2) as [string, string]
+    origin.beforeMs = () => 50
+    const writing = errorOf(t, products(t, 1).set(key, 'new', { timeout: '1s' }))
+    const comparing = errorOf(t, products(t, 1).compareAndSet(compared, null, 'new', { timeout: '1s' }))
+    await t.run('20ms')
+    fail(t)
+    expect(await writing).toMatchObject({ code: 'ERR_MESH_TIMEOUT', outcome: 'unknown', retryable: true })
+    const error = await comparing
+    expect(error).toMatchObject({ code: 'ERR_MESH_TIMEOUT', outcome: 'unknown', retryable: false })
+    expect(error.message).toContain('has taken the write')
+    expect([key, compared].map(each => origin.rows.get(each))).toEqual(['new', 'new'])
+  })
+
+  it('a mesh without a primary does not call the store', async () => {
+    const origin = new Rows()
+    const t = await formed(2, {
+      seed: 2045,
+      options: { weight: 0 },
+      start: (member, index) =>
+        member.cache<unknown>('products', { ttl: '1h', load: origin.load(), store: origin.store(index) })
+    })
+    origin.within(t)
+    const error = (await errorOf(t, products(t, 1).set('k', 1, { timeout: '1s' }))) as MeshError
+    expect(error).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', outcome: undefined })
+    expect(origin.calls).toBe(0)
+  })
+
+  it('a primary that stalls before it issues a fencing token prevents the call of the store', async () => {
+    const { t, origin } = await startMesh(2046)
+    const key = keyOf(t, 0)
+    t.pause(0)
+    const error = (await errorOf(t, products(t, 1).set(key, 1, { timeout: '500ms' }))) as MeshError
+    expect(error).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', outcome: undefined })
+    expect(origin.calls).toBe(0)
+  })
+})
+
+/** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
+async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
+  const { t, origin } = await startMesh(seed, { members: 4, storeTimeout: '1s' })
+  const dice = t.random.fork('writers')
+  const keys = [0, 1, 2].map(primary => keyOf(t, primary))
+  origin.beforeMs = () => dice.float() * 60
+  origin.afterMs = () => dice.float() * 40
+  origin.fails = () => dice.float() < 0.05
+  const all: Promise<unknown>[] = []
+  const wrong: string[] = []
+  const checkValues = async (): Promise<void> => {
+    for (const key of keys) {
+      const value = await cached(t, key)
+      if (value !== undefined && value !== origin.rows.get(key))
+        wrong.push(`${key} is ${value}, in the origin ${origin.rows.get(key)}`)
+    }
+  }
+  let last = 0
+  for (let i = 0; i < 150; i++) {
+    const cache = products(t, dice.integer(4))
+    const key = keys[dice.integer(3)] as string
+    const value = ++last
+    const [set, get] = [() => cache.set(key, value), () => cache.get(key)]
+    const update = (): Promise<unknown> => cache.update(key, () => value)
+    const act = [set, set, set, get, get, () => cache.delete(key), update][dice.integer(7)] as () => Promise<unknown>
+    // Some of the calls may fail.
+    all.push(orOurError(act()))
+    // Before the crash, the values are also checked whenever all calls have ended.
+    if (i % 10 === 9 && i < 100) await t.until(Promise.all(all)).then(checkValues)
+    if (i === 100) t.crash(3)
+    if (i === 120) t.restart(3)
+    await t.run(dice.integer(30))
+  }
+  await t.run('25s')
+  await checkValues()
+  return wrong
+}
+
+describe('a cache with write-through', () => {
+  withSeeds('ends without values that differ from the origin', { from: 2100, count: 12 }, async seed => {
+    expect(await wrongValuesAfterChaos(seed)).toEqual([])
+  })
+
+  it('would end with such values without fencing tokens', async () => {
+    const { close } = FencingTokens.prototype
+    const spy = vi.spyOn(FencingTokens.prototype, 'close').mockImplementation(function (this: FencingTokens, ...args) {
+      return close.apply(this, args) ?? { number: args[2], kept: undefined }
+    })
+    const wrong: string[] = []
+    for (let seed = 2100; seed < 2112 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))
+    expect(wrong.length).toBeGreaterThan(0)
+    spy.mockRestore()
+  })
+})

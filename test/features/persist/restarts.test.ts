@@ -1,0 +1,445 @@
+/** All processes end, and the values come back from their disks (`persist`). */
+import { describe, expect, it } from 'vitest'
+import type { CacheOptions } from '../../../lib/api/cache-options.ts'
+import type { Counter } from '../../../lib/api/counter.ts'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import { noLog } from '../../../lib/ports/runtime.ts'
+import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
+import { formed, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
+
+const KEYS = times(200, i => `key-${i}`)
+
+function onDisks(
+  size: number,
+  seed: number,
+  cache: Partial<CacheOptions<never, string>> = {},
+  options: MemberOptions = {}
+): Promise<Cluster> {
+  return withProducts(size, seed, cache, { options: { persist: 'cache', ...options } })
+}
+
+async function write(t: Cluster, value: string, keys = KEYS): Promise<void> {
+  await t.until(products<string>(t, 0).setMany(keys.map(key => [key, value] as const)))
+}
+
+/** How many keys have this value. */
+async function countOf(t: Cluster, value: string | undefined, keys = KEYS): Promise<number> {
+  const found = await t.until(products<string>(t, 0).getMany(keys))
+  return found.filter(one => one === value).length
+}
+
+function killAll(t: Cluster): void {
+  for (const index of t.meshes.keys()) t.crash(index)
+}
+
+async function startAll(t: Cluster, indices: Iterable<number> = t.meshes.keys()): Promise<void> {
+  for (const index of indices) t.restart(index)
+  await t.run('8s')
+}
+
+describe('after all processes were killed', () => {
+  it('all values are back, the changed ones with their last value, and deleted keys stay deleted', async () => {
+    const t = await onDisks(5, 9400)
+    await write(t, 'old')
+    await write(t, 'new', KEYS.slice(0, 50))
+    await t.until(products(t, 2).deleteMany(KEYS.slice(0, 10)))
+    await t.run('1s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'new')).toBe(40)
+    expect(await countOf(t, 'old')).toBe(150)
+  })
+
+  it('an add whose reply was lost counts once, although its caller sends it to the new processes again', async () => {
+    const size = 4
+    const options = (index: number): MemberOptions => (index === 3 ? { weight: 0 } : { persist: 'cache' })
+    const t = await formed(size, { seed: 9483, options })
+    const hits = (index: number): Counter => mesh(t, index).counter('hits', { ttl: '1h' })
+    const keys = KEYS.slice(0, 50)
+    await t.until(Promise.all(keys.map(key => hits(3).add(key))))
+    t.cutOneWay([0, 1, 2], [3])
+    const adds = keys.map(key => watch(t, hits(3).add(key)))
+    await t.run('700ms')
+    for (const index of [0, 1, 2]) t.crash(index)
+    t.heal()
+    for (const index of [0, 1, 2]) t.restart(index)
+    await t.run('10s')
+    expect(adds.filter(({ state }) => state === 'fulfilled').length).toBeGreaterThan(0)
+    expect(await t.until(Promise.all(keys.map(key => hits(0).get(key))))).toEqual(keys.map(() => 2))
+  })
+
+  it('nobody waits for a member that had no keys', async () => {
+    const warnings: string[] = []
+    const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
+    const options = (index: number): MemberOptions => (index === 3 ? { weight: 0, log } : { persist: 'cache', log })
+    const t = await withProducts(4, 9484, {}, { options })
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    await startAll(t, [0, 1, 2])
+    expect(warnings.filter(text => text.includes('not back'))).toEqual([])
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
+  it('what was written after a restart is back after the next one', async () => {
+    const t = await onDisks(3, 9480)
+    await write(t, 'old')
+    await t.run('1s')
+    for (const value of ['new', 'newer']) {
+      killAll(t)
+      await startAll(t)
+      await write(t, value, KEYS.slice(0, 100))
+      await t.until(products(t, 1).deleteMany(KEYS.slice(100, 120)))
+      await t.run('1s')
+    }
+    killAll(t)
+    await startAll(t)
+    expect([await countOf(t, 'newer'), await countOf(t, 'old'), await countOf(t, undefined)]).toEqual([100, 80, 20])
+  })
+
+  it('no old value comes from the files of a member that had given its copy up', async () => {
+    const t = await onDisks(4, 9482)
+    t.crash(3)
+    await write(t, 'old')
+    t.restart(3)
+    await t.run('10s')
+    await write(t, 'new')
+    await t.run('1s')
+    killAll(t)
+    for (const index of [1, 2, 3]) t.diskOf(index).removeFiles()
+    await startAll(t)
+    expect(await countOf(t, 'old')).toBe(0)
+    expect(await countOf(t, 'new')).toBeGreaterThan(0)
+  })
+
+  it('a clear deletes the values that members still read from their disks', async () => {
+    const t = await onDisks(3, 9481)
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    for (const index of t.meshes.keys()) t.restart(index)
+    await t.until(products(t, 0).clear())
+    await t.run('8s')
+    expect(await countOf(t, undefined)).toBe(KEYS.length)
+  })
+
+  it('a mesh of one process has its values too', async () => {
+    const t = await onDisks(1, 9401)
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
+  it('the values are complete, even if one process never comes back', async () => {
+    const t = await onDisks(4, 9402)
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    await startAll(t, [0, 1, 3])
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
+  it('no key is loaded that another process is about to bring', async () => {
+    const loaded: string[] = []
+    const load = async (key: string): Promise<string> => `${loaded.push(key)}`
+    const t = await onDisks(4, 9403, { load })
+    await t.until(products<string>(t, 0).getMany(KEYS))
+    await t.run('1s')
+    killAll(t)
+    loaded.length = 0
+    for (const index of [2, 0, 3, 1]) {
+      t.restart(index)
+      await t.run('700ms')
+    }
+    await t.until(products<string>(t, 2).getMany(KEYS))
+    expect(loaded).toEqual([])
+  })
+
+  it('a process that stands still while it reads its files loses nothing', async () => {
+    const t = await onDisks(3, 9410)
+    // Each batch is in frames of its own.
+    for (let i = 0; i < KEYS.length; i += 10) {
+      await write(t, 'value', KEYS.slice(i, i + 10))
+      await t.run('500ms')
+    }
+    await t.run('1s')
+    killAll(t)
+    for (const index of [0, 1, 2]) t.restart(index)
+    await t.run('200ms')
+    for (const index of [1, 2]) t.pause(index)
+    // The first one begins without them, and asks what they have.
+    await t.run('2600ms')
+    for (const index of [1, 2]) t.resume(index)
+    await t.run('10s')
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
+  it('the first process that is back begins no value anew that another one may have', async () => {
+    const t = await onDisks(4, 9411)
+    await write(t, 'old')
+    const hits = (by: number): Counter => mesh(t, by).counter('hits', { ttl: '1h' })
+    for (const key of KEYS) await t.until(hits(0).add(key, 5))
+    await t.run('1s')
+    killAll(t)
+    await startAll(t, [0])
+    const changed = KEYS.map(key => products<string>(t, 0).update(key, value => `${value ?? 'nothing'}+`))
+    const outcomes = await t.until(Promise.allSettled(changed))
+    const added = await t.until(Promise.allSettled(KEYS.map(key => hits(0).add(key))))
+    for (const all of [outcomes, added])
+      expect(new Set(all.map(({ status }) => status))).toEqual(new Set(['fulfilled', 'rejected']))
+    await startAll(t, [1, 2, 3])
+    const wanted = outcomes.map(({ status }) => (status === 'fulfilled' ? 'old+' : 'old'))
+    expect(await t.until(products<string>(t, 2).getMany(KEYS))).toEqual(wanted)
+    const counts = await t.until(Promise.all(KEYS.map(key => hits(2).get(key))))
+    expect(counts).toEqual(added.map(({ status }) => (status === 'fulfilled' ? 6 : 5)))
+    expect(await t.until(hits(1).add('new'))).toMatchObject({ value: 1 })
+  })
+
+  it('a value is gone if its TTL has passed meanwhile', async () => {
+    const t = await onDisks(2, 9404, { ttl: '10s' })
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    await t.run('10s')
+    await startAll(t)
+    expect(await countOf(t, undefined)).toBe(KEYS.length)
+  })
+
+  it('keys stay deleted, even if their tombstones are over', async () => {
+    const t = await onDisks(3, 9405, {}, { tombstoneTtl: '10s' })
+    await write(t, 'value')
+    await t.until(products(t, 0).deleteMany(KEYS.slice(0, 100)))
+    await t.run('1s')
+    killAll(t)
+    await t.run('1m')
+    await startAll(t)
+    expect(await countOf(t, 'value', KEYS.slice(0, 100))).toBe(0)
+    expect(await countOf(t, 'value', KEYS.slice(100))).toBe(100)
+  })
+
+  it('the values are complete, even if a process had given their partitions away, and tombstones are over', async () => {
+    const t = await onDisks(3, 9407, {}, { tombstoneTtl: '10s' })
+    t.crash(2)
+    await t.run('8s')
+    const deleted = times(2_000, i => `deleted-${i}`)
+    await write(t, 'value', [...KEYS, ...deleted])
+    await t.until(products(t, 0).deleteMany(deleted))
+    await t.run('2s')
+    t.restart(2)
+    await t.run('30s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+    expect(await countOf(t, 'value', deleted)).toBe(0)
+  })
+
+  it('a member with less memory than before keeps what fits', async () => {
+    const t = await onDisks(1, 9406, {}, { memory: '200kb' })
+    await write(t, 'x'.repeat(2_000))
+    const before = await countOf(t, 'x'.repeat(2_000))
+    await t.run('1s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'x'.repeat(2_000))).toBeGreaterThan(before / 2)
+  })
+})
+
+it('a process finds all values after all have left in turn', async () => {
+  const t = await onDisks(3, 9410)
+  await write(t, 'value')
+  for (const index of [1, 2, 0]) {
+    await t.until(mesh(t, index).leave())
+    t.crash(index)
+  }
+  await startAll(t)
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('a process finds all values after all have left in turn, even if the last one has a full disk', async () => {
+  const t = await onDisks(3, 9423)
+  t.diskOf(2).bytesMax = 1_000
+  await write(t, 'value')
+  await t.run('2s')
+  // So the others drop what they have given away, before they have written their last frame.
+  for (const index of [0, 1]) t.diskOf(index).delayMs = 200
+  for (const index of t.meshes.keys()) {
+    await t.until(mesh(t, index).leave())
+    t.crash(index)
+  }
+  await startAll(t)
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('changes that were made while all processes left are there too', async () => {
+  const t = await onDisks(3, 9417)
+  await write(t, 'old')
+  const leaving = t.meshes.map(member => member.leave())
+  await t.run('30ms')
+  const changes = KEYS.slice(0, 50).map(key => watch(t, products<string>(t, 0).set(key, 'new')))
+  await t.until(Promise.all(leaving))
+  await startAll(t)
+  const confirmed = KEYS.slice(0, 50).filter((_, i) => changes[i]?.state === 'fulfilled')
+  expect(await countOf(t, 'new', confirmed)).toBe(confirmed.length)
+})
+
+it('counters go on', async () => {
+  const start = (member: Mesh): unknown => member.counter('visits', { ttl: '1h' })
+  const t = await formed(2, { seed: 9418, start, options: { persist: 'cache' } })
+  const visits = (index: number): Counter => mesh(t, index).counter('visits', { ttl: '1h' })
+  await t.until(visits(0).add('home', 100))
+  await t.run('1s')
+  await startAll(t)
+  expect(await t.until(visits(1).get('home'))).toBe(100)
+})
+
+it('the files of a process are void if the mesh has gone on without it', async () => {
+  // The only tombstones die with member 1. Member 0 would bring the deleted values back.
+  const t = await onDisks(3, 9411, { backups: 0 })
+  // Its files have frames from before the mesh began.
+  await startAll(t)
+  const keys = keysOf(t, 0, 20)
+  await write(t, 'value', keys)
+  await t.run('2s')
+  t.crash(0)
+  await t.run('8s')
+  await t.until(products(t, 1).deleteMany(keys))
+  t.crash(1)
+  await t.run('8s')
+  await startAll(t, [0])
+  expect(await countOf(t, 'value', keys)).toBe(0)
+})
+
+it('files count, even if a process without files starts first, and takes up the time at which the old mesh began', async () => {
+  const t = await onDisks(3, 9412)
+  const beganMs = t.now
+  await write(t, 'value')
+  await t.run('10s')
+  killAll(t)
+  t.diskOf(2).removeFiles()
+  t.restart(2, { clockAheadMs: beganMs - t.now })
+  await t.run('4s')
+  expect(mesh(t, 2).stats().primaryPartitions).toBeGreaterThan(0)
+  await startAll(t, [0, 1])
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('a process that comes back into a running mesh closes its old files, and writes new ones', async () => {
+  const t = await onDisks(2, 9421)
+  await write(t, 'value')
+  await t.run('2s')
+  t.crash(0)
+  await t.run('5s')
+  t.restart(0)
+  await t.run('10s')
+  expect(mesh(t, 0).stats().diskBytes).toBeGreaterThan(0)
+})
+
+it('versions rise, even if the clock of the machine is behind after each restart', async () => {
+  const t = await onDisks(1, 9414)
+  const versions: string[] = []
+  for (let start = 0; start < 8; start++) {
+    versions.push(await t.until(products(t, 0).set('lamp', start)))
+    await t.run('1s')
+    t.restart(0)
+    await t.run('100ms')
+  }
+  expect(versions).toEqual([...versions].sort())
+})
+
+it('two members with the same files share the keys, and agree', async () => {
+  const t = await onDisks(2, 9415)
+  await write(t, 'value')
+  await t.run('2s')
+  killAll(t)
+  t.copyFiles(0, 1)
+  await startAll(t)
+  for (const member of t.meshes) expect(member.stats().primaryPartitions).toBeGreaterThan(1_500)
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('a loss of power takes only the changes of the last second', async () => {
+  const t = await onDisks(1, 9412)
+  await write(t, 'value')
+  await t.run('1s')
+  t.losePower(0)
+  await startAll(t)
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('nothing of a cache with persist: false comes back', async () => {
+  const t = await onDisks(2, 9413, { persist: false })
+  await write(t, 'secret')
+  await t.run('3s')
+  killAll(t)
+  await startAll(t)
+  expect(await countOf(t, undefined)).toBe(KEYS.length)
+})
+
+it('the files lose a cache that is declared again with persist: false', async () => {
+  let persist = true
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', persist })
+  const t = await formed(1, { seed: 9416, start, options: { persist: 'cache' } })
+  await write(t, 'secret')
+  await t.run('2s')
+  persist = false
+  await startAll(t)
+  expect(await countOf(t, 'secret')).toBe(KEYS.length)
+  await t.run('40s')
+  persist = true
+  await startAll(t)
+  expect(await countOf(t, undefined)).toBe(KEYS.length)
+})
+
+describe('a disk', () => {
+  /** The highest size of the files within this time. */
+  async function mostBytes(t: Cluster, seconds: number): Promise<number> {
+    let most = 0
+    for (let i = 0; i < seconds; i++) {
+      await t.run('1s')
+      most = Math.max(most, mesh(t, 0).stats().diskBytes)
+    }
+    return most
+  }
+
+  it('that is too small is filled once and not again, until there is room', async () => {
+    const warnings: string[] = []
+    const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
+    const t = await onDisks(1, 9419, {}, { log })
+    t.diskOf(0).bytesMax = 100_000
+    await write(t, 'x'.repeat(1_000))
+    await t.run('2s')
+    expect(await mostBytes(t, 180)).toBe(0)
+    expect(warnings).toEqual([
+      expect.stringMatching(/^this member cannot write its files in .*no space.* 17 MB are free/)
+    ])
+    t.diskOf(0).bytesMax = 20_000_000
+    expect(await mostBytes(t, 65)).toBeGreaterThan(200_000)
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'x'.repeat(1_000))).toBe(KEYS.length)
+  })
+
+  it('whose files are removed or taken over gets them again at once', async () => {
+    const t = await onDisks(1, 9422)
+    await write(t, 'value')
+    await t.run('2s')
+    t.diskOf(0).removeFiles()
+    await t.run('3s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
+  it('that hangs does not keep a member from its start', async () => {
+    const t = await onDisks(1, 9420)
+    await write(t, 'value')
+    await t.run('2s')
+    killAll(t)
+    t.diskOf(0).delayMs = 60_000
+    t.restart(0)
+    await t.run('30s')
+    expect(mesh(t, 0).health().ready.ok).toBe(true)
+  })
+})

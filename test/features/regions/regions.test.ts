@@ -1,0 +1,644 @@
+/** Two regions of three members each, 80 ms apart. Each has a mesh of its own, and both read the same database. */
+import { describe, expect, it } from 'vitest'
+import type { LoadingCache } from '../../../lib/api/cache.ts'
+import type { CacheOptions } from '../../../lib/api/cache-options.ts'
+import type { MeshEvents } from '../../../lib/api/mesh.ts'
+import type { Exists } from '../../../lib/features/exists-filter/exists-handle.ts'
+import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
+import { formed, mesh, primaryOfKey, products, times } from '../../scenario/story.ts'
+
+const EU = [0, 1, 2]
+const US = [3, 4, 5]
+const KEYS = times(60, i => `p${i}`)
+/** The way, and a few milliseconds in each region. */
+const NEWS_MS = 100
+
+interface Story {
+  readonly t: Cluster
+  readonly rows: Map<string, number>
+  /** Changes the rows in the database. */
+  write(keys: readonly string[], row: number): void
+  /** The rows that a member reads, each one once. */
+  read(index: number): Promise<unknown[]>
+}
+
+async function twoRegions(
+  seed: number,
+  options: Partial<CacheOptions<never, string>> = {},
+  ofMember: MemberOptions = {}
+): Promise<Story> {
+  const rows = new Map(KEYS.map(key => [key, 1]))
+  const load = (key: string): number | undefined => rows.get(key)
+  const t = await formed(6, {
+    seed,
+    start: member => member.cache('products', { ttl: '1d', load, ...options } as never),
+    options: index => ({ region: EU.includes(index) ? 'eu' : 'us', ...ofMember }),
+    faults: { betweenRegionsMs: 80 }
+  })
+  const write = (keys: readonly string[], row: number): void => {
+    for (const key of keys) rows.set(key, row)
+  }
+  const read = async (index: number): Promise<unknown[]> => {
+    const values = await t.until(Promise.all(KEYS.map(key => products(t, index).get(key))))
+    return [...new Set(values)]
+  }
+  return { t, rows, write, read }
+}
+
+describe('two regions', () => {
+  it('have a mesh each', async () => {
+    const { t } = await twoRegions(1)
+    const seen = [0, 3].map(index =>
+      mesh(t, index)
+        .members.map(({ id }) => id)
+        .sort()
+    )
+    expect(seen).toEqual([
+      ['member-0', 'member-1', 'member-2'],
+      ['member-3', 'member-4', 'member-5']
+    ])
+  })
+
+  it('hear of deletes and writes as soon as the news can be there', async () => {
+    const { t, write, read } = await twoRegions(2)
+    expect(await read(3)).toEqual([1])
+    write(KEYS, 2)
+    await t.until(
+      Promise.all(KEYS.map((key, i) => (i % 2 === 0 ? products(t, 0).set(key, 2) : products(t, 0).delete(key))))
+    )
+    await t.run(NEWS_MS)
+    expect(await read(4)).toEqual([2])
+  })
+
+  it('read whole values while the news arrives', async () => {
+    const { t, read } = await twoRegions(25)
+    await read(3)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    for (const endMs = t.now + 2 * NEWS_MS; t.now < endMs; await t.run(0.2))
+      expect(new Set(await t.until(products(t, 3).getMany(KEYS)))).toEqual(new Set([1]))
+  })
+
+  it('hear of a clear and of an invalidated tag', async () => {
+    const { t, write, read } = await twoRegions(3, { tags: () => ['all'] })
+    const clears = [
+      () => products(t, 3).clear(),
+      () => products(t, 0).clear({ prefix: 'p' }),
+      () => mesh(t, 0).invalidateTag('all')
+    ]
+    for (const [i, clear] of clears.entries()) {
+      await read(1)
+      await read(4)
+      write(KEYS, i + 2)
+      await t.until(clear())
+      await t.run(NEWS_MS + 20)
+      expect([await read(2), await read(5)]).toEqual([[i + 2], [i + 2]])
+    }
+  })
+
+  it('keep the later of two values that are written at once', async () => {
+    const { t } = await twoRegions(4)
+    await t.until(Promise.all([products(t, 0).set('p1', 2), products(t, 3).set('p1', 3)]))
+    await t.run(500)
+    const stored = await t.until(Promise.all([1, 4].map(index => products(t, index).get('p1', { load: false }))))
+    expect(stored.filter(value => value !== undefined)).toHaveLength(1)
+  })
+
+  it('have nothing to do with a cache that stays in its region', async () => {
+    const { t, write, read } = await twoRegions(5, { regions: false })
+    await read(3)
+    write(KEYS, 2)
+    await t.until(products(t, 0).clear())
+    await t.until(products(t, 0).delete('p1'))
+    await t.run(500)
+    expect(await read(3)).toEqual([1])
+  })
+})
+
+it('three regions hear of two clears that follow each other closely', async () => {
+  let row = 1
+  const t = await formed(3, {
+    seed: 41,
+    start: member => member.cache('products', { ttl: '1d', load: () => row }),
+    options: index => ({ region: `r${index}` }),
+    faults: { betweenRegionsMs: 80 }
+  })
+  // The clock of one region is ahead of the others by the time of the way.
+  for (const reader of [0, 1, 2]) {
+    const [first, second] = [(reader + 1) % 3, (reader + 2) % 3] as const
+    await t.run('20s')
+    await t.until(products(t, first).clear())
+    await t.run(NEWS_MS)
+    await t.until(products(t, reader).get('p1'))
+    row++
+    await t.until(products(t, second).clear())
+    await t.run(NEWS_MS)
+    expect(await t.until(products(t, reader).get('p1'))).toBe(row)
+  }
+})
+
+describe('a cut between two regions', () => {
+  it('stops nobody, and ends with equal values', async () => {
+    const { t, write, read } = await twoRegions(6)
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    const begunMs = t.now
+    for (const key of KEYS) await t.until(products(t, 0).delete(key))
+    expect((t.now - begunMs) / KEYS.length).toBeLessThan(10)
+    await t.run('10m')
+    expect([await read(0), await read(3)]).toEqual([[2], [1]])
+    t.heal()
+    await t.run('5s')
+    expect([await read(0), await read(3)]).toEqual([[2], [2]])
+  })
+
+  it('may last longer than tombstones and values', async () => {
+    const { t, write, read } = await twoRegions(7, {}, { tombstoneTtl: '10s' })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    const short = { ttl: '5s' } as const
+    await t.until(
+      Promise.all(KEYS.map((key, i) => (i % 2 === 0 ? products(t, 0).set(key, 2, short) : products(t, 0).delete(key))))
+    )
+    await t.run('5m')
+    t.heal()
+    await t.run('5s')
+    expect(await read(3)).toEqual([2])
+  })
+
+  it('may last longer than the tombstone of a clear', async () => {
+    const { t, write, read } = await twoRegions(11, {}, { tombstoneTtl: '10s' })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).clear())
+    await t.run('2m')
+    t.heal()
+    await t.run('5s')
+    expect(await read(3)).toEqual([2])
+  })
+
+  it('may cost the primary of a change', async () => {
+    const { t, write, read } = await twoRegions(8)
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(Promise.all(KEYS.map(key => products(t, 0).delete(key))))
+    // The next primary loads the value, so the deletes are hidden.
+    t.crash(primaryOfKey(t, 'p1'))
+    await t.run('5s')
+    await read(EU.find(index => t.isAlive(index)) as number)
+    t.heal()
+    await t.run('5s')
+    expect(await read(3)).toEqual([2])
+  })
+
+  it('is told to the operator, once', async () => {
+    const { t } = await twoRegions(9)
+    const warnings: MeshEvents['warning'][] = []
+    mesh(t, 0).on('warning', warning => void warnings.push(warning))
+    expect(mesh(t, 0).stats().regionLagMs).toBe(0)
+    t.cut(EU, US)
+    await t.run('2m')
+    expect(warnings.map(({ code }) => code)).toEqual(['CACHEMESH_REGION_LATE'])
+    expect(mesh(t, 0).stats().regionLagMs).toBeGreaterThan(110_000)
+    t.heal()
+    await t.run('5s')
+    expect(mesh(t, 0).stats().regionLagMs).toBe(0)
+  })
+})
+
+describe('a region that asks another one', () => {
+  /** The database of us is a replica. While it lags behind, `replica` has its rows. */
+  async function withReplica(seed: number) {
+    const rows = new Map(KEYS.map(key => [key, 1]))
+    const replica = new Map<string, number>()
+    const t = await formed(6, {
+      seed,
+      start: (member, index) => {
+        const load = (key: string): number => (US.includes(index) ? replica.get(key) : undefined) ?? rows.get(key) ?? 0
+        member.cache('products', { ttl: '1d', load, tags: () => ['all'] })
+      },
+      options: index => ({ region: EU.includes(index) ? 'eu' : 'us' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    const read = (index: number) => t.until(products(t, index).getMany(KEYS))
+    const change = (row: number): void => {
+      for (const key of KEYS) {
+        replica.set(key, row - 1)
+        rows.set(key, row)
+      }
+    }
+    return { t, replica, read, change }
+  }
+
+  it('loads no old row from a replica of the database that lags behind', async () => {
+    const { t, replica, read, change } = await withReplica(12)
+    await read(3)
+    change(2)
+    for (const key of KEYS) await t.until(products(t, 0).delete(key))
+    await t.run(NEWS_MS)
+    expect(new Set(await read(3))).toEqual(new Set([2]))
+    // The replica has caught up, and nobody asks the other region any more.
+    replica.clear()
+    await t.run('15s')
+    expect(new Set(await read(4))).toEqual(new Set([2]))
+  })
+
+  it('keeps an old row for ten seconds only after a clear or an invalidated tag', async () => {
+    const { t, replica, read, change } = await withReplica(23)
+    const clears = [() => products(t, 0).clear(), () => mesh(t, 0).invalidateTag('all')]
+    for (const [i, clear] of clears.entries()) {
+      await read(3)
+      change(i + 2)
+      await t.until(clear())
+      await t.run(NEWS_MS)
+      expect(new Set(await read(3))).toEqual(new Set([i + 1]))
+      replica.clear()
+      await t.run('11s')
+      expect(new Set(await read(4))).toEqual(new Set([i + 2]))
+    }
+  })
+
+  it('starts without a load, if it may fetch values', async () => {
+    const loads: string[] = []
+    const t = await formed(6, {
+      seed: 13,
+      start: (member, index) => {
+        const load = (key: string): string => {
+          loads.push(`${index < 3 ? 'eu' : 'us'} ${key}`)
+          return `row ${key}`
+        }
+        member.cache('products', { ttl: '1d', load, regions: 'fetch' })
+      },
+      options: index => ({ region: EU.includes(index) ? 'eu' : 'us' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    const keys = times(1_000, i => `cold${i}`)
+    await t.until(products(t, 0).getMany(keys))
+    expect(loads).toHaveLength(keys.length)
+    expect(await t.until(products(t, 3).getMany(keys))).toEqual(keys.map(key => `row ${key}`))
+    expect(loads).toHaveLength(keys.length)
+    // During a cut, it soon loads by itself.
+    t.cut(EU, US)
+    await t.run('6s')
+    const beganMs = t.now
+    await t.until(products(t, 3).get('new'))
+    expect([loads.at(-1), t.now - beganMs < 50]).toEqual(['us new', true])
+  })
+
+  it('takes no value from a region that is cut off from a third one', async () => {
+    let row = 1
+    const t = await formed(3, {
+      seed: 42,
+      start: member => member.cache('products', { ttl: '1d', load: () => row, regions: 'fetch' }),
+      options: index => ({ region: `r${index}`, tombstoneTtl: '10s' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    await t.until(products(t, 1).getMany(KEYS))
+    t.cut([1], [2])
+    row = 2
+    await t.until(products(t, 2).delete('p1'))
+    await t.until(products(t, 2).clear({ prefix: 'p2' }))
+    // Nothing is left of these changes in the first region.
+    await t.run('1m')
+    expect(await t.until(products(t, 0).getMany(['p1', 'p2']))).toEqual([2, 2])
+  })
+
+  it('can invalidate the tags of such values, also at a primary that has not declared the cache', async () => {
+    let row = 1
+    const t = await formed(6, {
+      seed: 27,
+      start: (member, index) => {
+        if (index !== 5) member.cache('products', { ttl: '1d', load: () => row, tags: () => ['all'], regions: 'fetch' })
+      },
+      options: index => ({ region: EU.includes(index) ? 'eu' : 'us' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    for (const index of [0, 3]) await t.until(products(t, index).getMany(KEYS))
+    row = 2
+    await t.until(mesh(t, 3).invalidateTag('all'))
+    await t.run(NEWS_MS)
+    expect(new Set(await t.until(products(t, 3).getMany(KEYS)))).toEqual(new Set([2]))
+  })
+})
+
+describe('flush with regions', () => {
+  it('waits until the other region has heard of every change', async () => {
+    const { t, write, read } = await twoRegions(19, { tags: () => ['all'] })
+    const changes = [
+      () => Promise.all(KEYS.map(key => products(t, 1).delete(key))),
+      () => products(t, 1).clear(),
+      () => mesh(t, 1).invalidateTag('all')
+    ]
+    for (const [i, change] of changes.entries()) {
+      await read(3)
+      write(KEYS, i + 2)
+      await t.until<unknown>(change())
+      const beganMs = t.now
+      await t.until(products(t, 1).flush({ regions: true }))
+      expect(t.now - beganMs).toBeLessThan(250)
+      expect(await read(3)).toEqual([i + 2])
+    }
+  })
+
+  it('names the region that has not heard of them', async () => {
+    const { t } = await twoRegions(20)
+    t.cut(EU, US)
+    await t.until(products(t, 0).set('p1', 2))
+    const failed = t.until(products(t, 0).flush({ regions: true, timeout: '2s' }))
+    await expect(failed).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', written: true, missing: ['us'] })
+    t.heal()
+    await t.until(products(t, 0).flush({ regions: true }))
+    expect(await t.until(products(t, 3).get('p1'))).toBe(2)
+  })
+
+  it('also waits for the changes of a primary that has crashed', async () => {
+    const { t, write, read } = await twoRegions(21, { backupAcks: 1 })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(Promise.all(KEYS.map(key => products(t, 0).set(key, 2))))
+    t.crash(1)
+    t.heal()
+    await t.until(
+      products(t, 0)
+        .flush({ regions: true, timeout: '20s' })
+        .catch(() => products(t, 0).flush({ regions: true }))
+    )
+    expect(await read(3)).toEqual([2])
+  })
+
+  it('has nothing to wait for in a mesh without regions', async () => {
+    const t = await formed(3, { seed: 22, start: member => member.cache('products', { ttl: '1h' }) })
+    await t.until(products(t, 0).set('a', 1))
+    expect(await t.until(products(t, 0).flush({ regions: true }))).toEqual({ acked: 1 })
+  })
+})
+
+function filterOf(t: Cluster, index: number): Exists {
+  return (products(t, index) as LoadingCache<unknown>).exists
+}
+
+describe('an exists filter', () => {
+  const deniedIn = (t: Cluster, region: readonly number[]): number =>
+    region.reduce((sum, index) => sum + mesh(t, index).stats().loadsDeniedTotal, 0)
+
+  it('is shared by two regions, and so are the keys that either adds', async () => {
+    const { t, rows } = await twoRegions(16, { exists: { keys: 100 }, negativeTtl: 0 })
+    await t.run('10s')
+    await t.until(filterOf(t, 0).fill(KEYS))
+    await t.run('1s')
+    for (const index of [1, 4]) expect(await t.until(products(t, index).get('new'))).toBeUndefined()
+    expect([deniedIn(t, EU), deniedIn(t, US)]).toEqual([1, 1])
+    const added = times(200, i => `new${i}`)
+    for (const key of added) rows.set(key, 1)
+    await t.until(Promise.all(added.map((key, i) => filterOf(t, i % 2 === 0 ? 0 : 3).add(key))))
+    await t.run('1s')
+    for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(added))).toEqual(added.map(() => 1))
+  })
+
+  it('denies no key while the other region may have added it', async () => {
+    const { t, rows } = await twoRegions(24, { exists: { keys: 100 }, negativeTtl: 0 })
+    await t.until(filterOf(t, 0).fill(KEYS))
+    await t.run('10s')
+    t.cut(EU, US)
+    rows.set('new', 1)
+    await t.until(filterOf(t, 0).add('new'))
+    await t.run('1m')
+    expect(await t.until(products(t, 3).get('new'))).toBe(1)
+    rows.set('newer', 1)
+    await t.until(filterOf(t, 0).add('newer'))
+    t.heal()
+    for (let i = 0; i < 20; i++) {
+      await t.run(500)
+      expect(await t.until(products(t, 3).get('newer'))).toBe(1)
+      await t.until(products(t, 3).delete('newer'))
+    }
+  })
+})
+
+describe('regions with copies', () => {
+  async function sessions(seed: number, merge: CacheOptions<string[], string>['merge'] = 'latest'): Promise<Cluster> {
+    return formed(6, {
+      seed,
+      start: member => member.cache<string[]>('products', { ttl: '1m', regions: 'copy', merge }),
+      options: index => ({ region: EU.includes(index) ? 'eu' : 'us' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+  }
+
+  it('have each value, and lose it together', async () => {
+    const t = await sessions(14)
+    await t.until(products(t, 0).set('ada', { cart: ['lamp'] }))
+    await t.run(NEWS_MS)
+    expect(await t.until(products(t, 3).get('ada'))).toEqual({ cart: ['lamp'] })
+    await t.run('50s')
+    await t.until(products(t, 4).touch('ada', '1m'))
+    await t.run('50s')
+    expect(await t.until(products(t, 1).get('ada'))).toEqual({ cart: ['lamp'] })
+    await t.until(products(t, 1).delete('ada'))
+    await t.run(NEWS_MS)
+    expect(await t.until(products(t, 5).get('ada'))).toBeUndefined()
+  })
+
+  it('agree on the later value after a cut', async () => {
+    const t = await sessions(15)
+    t.cut(EU, US)
+    await t.until(Promise.all(KEYS.map(key => products(t, 0).set(key, 'eu'))))
+    await t.run('2s')
+    await t.until(Promise.all(KEYS.slice(0, 30).map(key => products(t, 3).set(key, 'us'))))
+    t.heal()
+    await t.run('6s')
+    for (const index of [1, 4]) {
+      const values = await t.until(products(t, index).getMany(KEYS))
+      expect(values).toEqual(KEYS.map((_, i) => (i < 30 ? 'us' : 'eu')))
+    }
+  })
+
+  it('merge once what both have written during a cut', async () => {
+    const t = await sessions(17, (a, b) => [...new Set([...a.value, ...b.value])].sort())
+    const both = KEYS.slice(0, 30)
+    const writeIn = (index: number, keys: readonly string[], item: string): Promise<unknown> =>
+      t.until(Promise.all(keys.map(key => products(t, index).set(key, ['lamp', item]))))
+    await writeIn(0, KEYS, 'old')
+    await t.run('1s')
+    t.cut(EU, US)
+    await writeIn(0, both, 'eu')
+    await writeIn(3, KEYS, 'us')
+    t.heal()
+    await t.run('6s')
+    for (const index of [1, 4]) {
+      const values = await t.until(products(t, index).getMany(KEYS))
+      expect(values).toEqual(KEYS.map((_, i) => (i < 30 ? ['eu', 'lamp', 'us'] : ['lamp', 'us'])))
+    }
+    expect(t.meshes.reduce((sum, member) => sum + member.stats().mergesTotal, 0)).toBe(both.length)
+  })
+
+  it('lose no value to an earlier clear that they hear of late', async () => {
+    const t = await sessions(26)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
+    await t.run('1s')
+    t.cut(EU, US)
+    await t.until(products(t, 0).clear())
+    await t.run('20s')
+    await t.until(products(t, 0).setMany(KEYS.slice(0, 20).map(key => [key, 'eu'])))
+    await t.until(products(t, 3).setMany(KEYS.slice(20, 40).map(key => [key, 'us'])))
+    t.heal()
+    await t.run('6s')
+    const left = KEYS.map((_, i) => (i < 20 ? 'eu' : i < 40 ? 'us' : undefined))
+    for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
+  })
+
+  it('pass on the value of another region in place of their own', async () => {
+    const t = await formed(3, {
+      seed: 18,
+      start: member => member.cache('products', { ttl: '1m', regions: 'copy' }),
+      options: index => ({ region: `r${index}` }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    t.cut([2], [0, 1])
+    await t.until(Promise.all(KEYS.map(key => products(t, 0).set(key, 1))))
+    await t.run(NEWS_MS)
+    await t.until(Promise.all(KEYS.map(key => products(t, 1).set(key, 2))))
+    await t.run('10s')
+    t.heal()
+    t.cut([2], [1])
+    await t.run('6s')
+    t.cut([2], [0])
+    for (const index of [0, 1, 2]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(KEYS.map(() => 2))
+  })
+})
+
+describe('a region whose processes all ended', () => {
+  const carts = KEYS.map(key => [key, ['lamp', 'desk']] as const)
+  const addChair = (t: Cluster, index: number): Promise<unknown> =>
+    Promise.all(KEYS.map(key => products<string[]>(t, index).update(key, (cart = []) => [...cart, 'chair'])))
+
+  async function withCarts(seed: number, regions: readonly string[], ofMember: MemberOptions = {}): Promise<Cluster> {
+    const t = await formed(regions.length, {
+      seed,
+      // An application has no mesh before it is ready.
+      start: member => {
+        member.on('ready', () => member.cache('products', { ttl: '1d', regions: 'copy', backupAcks: 1 }))
+      },
+      options: index => ({ region: regions[index] as string, ...ofMember }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    return t
+  }
+  const twoAndTwo = ['eu', 'eu', 'us', 'us']
+
+  async function endAndStart(t: Cluster, members: readonly number[], awayMs = 1_000): Promise<void> {
+    for (const index of members) t.crash(index)
+    await t.run(awayMs)
+    for (const index of members) t.restart(index)
+  }
+
+  async function started(t: Cluster, members: readonly number[]): Promise<void> {
+    while (members.some(index => mesh(t, index).state !== 'ready')) await t.run(10)
+  }
+
+  /** The values of all keys, each one once. */
+  async function valuesIn(t: Cluster, index: number): Promise<unknown[]> {
+    const values = await t.until(products(t, index).getMany(KEYS))
+    return [...new Set(values.map(value => JSON.stringify(value)))].map(text => text && JSON.parse(text))
+  }
+
+  it('has all values again when its processes have started, also its own', async () => {
+    const t = await withCarts(31, twoAndTwo)
+    await t.until(products(t, 0).setMany(carts.slice(0, 30)))
+    await t.until(products(t, 2).setMany(carts.slice(30)))
+    await t.run('1s')
+    await endAndStart(t, [2, 3])
+    await started(t, [2, 3])
+    expect(await valuesIn(t, 2)).toEqual([['lamp', 'desk']])
+    await t.until(addChair(t, 3))
+    await t.run('1s')
+    for (const index of [0, 2]) expect(await valuesIn(t, index)).toEqual([['lamp', 'desk', 'chair']])
+  })
+
+  it('begins no value anew while another region is telling it', async () => {
+    const t = await withCarts(32, twoAndTwo)
+    await t.until(products(t, 0).setMany(carts))
+    await t.run('1s')
+    await endAndStart(t, [2, 3])
+    for (const index of [2, 3]) mesh(t, index).cache('products', { ttl: '1d', regions: 'copy', backupAcks: 1 })
+    const isAdded = async (key: string): Promise<boolean> => {
+      const add = products<string[]>(t, 2).update(key, (cart = []) => [...cart, 'chair'])
+      const code = await t.until(
+        add.then(
+          () => 'added',
+          error => error.code
+        )
+      )
+      if (code !== 'added') expect(code).toBe('ERR_MESH_UNAVAILABLE')
+      return code === 'added'
+    }
+    for (const key of KEYS) while (!(await isAdded(key))) await t.run(10)
+    await t.run('1s')
+    for (const index of [0, 2]) expect(await valuesIn(t, index)).toEqual([['lamp', 'desk', 'chair']])
+  })
+
+  it('gets what its files do not have', async () => {
+    const t = await withCarts(33, twoAndTwo, { persist: 'cache' })
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
+    await t.run('5s')
+    const [set, deleted] = [KEYS.slice(0, 20), KEYS.slice(20, 40)]
+    const setNew = products(t, 0).setMany(set.map(key => [key, 'new']))
+    await t.until(Promise.all([setNew, products(t, 2).deleteMany(deleted)]))
+    await t.run(NEWS_MS)
+    await t.until(Promise.all([0, 2].map(index => products(t, index).clear({ prefix: index === 0 ? 'p4' : 'p5' }))))
+    await t.run(NEWS_MS)
+    await endAndStart(t, [2, 3])
+    await started(t, [2, 3])
+    await t.run(NEWS_MS)
+    const left = KEYS.map(key => (set.includes(key) && !/^p[45]/.test(key) ? 'new' : undefined))
+    for (const index of [0, 2]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
+  })
+
+  it('is filled by a region that was itself filled before', async () => {
+    const t = await withCarts(34, ['eu', 'us', 'ap'])
+    for (const index of [0, 1, 2]) await t.until(products(t, index).setMany(carts.slice(20 * index, 20 * index + 20)))
+    await t.run('1s')
+    for (const index of [0, 1, 2]) {
+      await endAndStart(t, [index])
+      await started(t, [index])
+      for (const member of [0, 1, 2]) expect(await valuesIn(t, member)).toEqual([['lamp', 'desk']])
+    }
+  })
+
+  it('starts alone if it can reach no other one', async () => {
+    const t = await withCarts(35, twoAndTwo)
+    t.cut([0, 1], [2, 3])
+    await endAndStart(t, [2, 3])
+    const beganMs = t.now
+    await started(t, [2, 3])
+    expect(t.now - beganMs).toBeLessThan(10_000)
+    await t.until(addChair(t, 2))
+    expect(await valuesIn(t, 3)).toEqual([['chair']])
+  })
+
+  it('differs from one whose processes are replaced in turn, which gets nothing again', async () => {
+    const t = await withCarts(36, twoAndTwo)
+    await t.until(products(t, 0).setMany(carts))
+    await t.run('10s')
+    const sent = (): number => t.meshes.reduce((sum, member) => sum + member.stats().regionChangesSentTotal, 0)
+    const before = sent()
+    for (const index of [2, 3]) {
+      await t.until(mesh(t, index).leave())
+      t.restart(index)
+      await t.run('10s')
+    }
+    expect([sent() - before, await valuesIn(t, 2)]).toEqual([0, [['lamp', 'desk']]])
+  })
+})
+
+it('a mesh without regions has no contacts and sends nothing', async () => {
+  const t = await formed(3, { seed: 10, start: member => member.cache('products', { ttl: '1h' }) })
+  await t.until(products(t, 0).set('a', 1))
+  await t.run('5s')
+  const { regionChangesSentTotal, regionLagMs, regionPartitionsWaiting } = mesh(t, 0).stats()
+  expect([regionChangesSentTotal, regionLagMs, regionPartitionsWaiting]).toEqual([0, 0, 0])
+})

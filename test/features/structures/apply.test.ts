@@ -1,0 +1,180 @@
+/** `apply`: the primary of a key changes its value in one step, with a command that all members know. */
+import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../../lib/api/cache.ts'
+import type { Cluster } from '../../../lib/testing.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from '../../scenario/story.ts'
+
+const stock = (t: Cluster, index: number): Cache<unknown> => products(t, index)
+
+describe('apply', () => {
+  it('counts each call once, however many members call at once', async () => {
+    const t = await withProducts(3, 1400)
+    const sums = await t.until(Promise.all(times(300, i => stock(t, i % 3).apply('lamp', 'INCR'))))
+    expect(sums.sort((a, b) => a - b)).toEqual(times(300, i => i + 1))
+    expect(await t.until(stock(t, 1).get('lamp'))).toBe(300)
+  })
+
+  it('answers each of many calls at once, if some answers are large', async () => {
+    const t = await withProducts(2, 1412)
+    const sizes = [500_000, 5, 500_000, 500_000, 5]
+    const keys = keysOf(t, 0, sizes.length)
+    for (const [i, key] of keys.entries())
+      await t.until(stock(t, 1).apply(key, 'RPUSH', 'x'.repeat(sizes[i] as number), 'rest'))
+    const popped = await t.until(Promise.all(keys.map(key => stock(t, 1).apply(key, 'LPOP'))))
+    expect(popped.map(value => String(value).length)).toEqual(sizes)
+  })
+
+  it('begins with a number or a text of Node, and keeps its TTL', async () => {
+    const t = await withProducts(2, 1401)
+    await t.until(stock(t, 0).set('lamp', 5, { ttl: '10s' }))
+    await t.until(stock(t, 0).set('desk', '7'))
+    expect(await t.until(stock(t, 1).apply('lamp', 'DECRBY', 2))).toBe(3)
+    expect(await t.until(stock(t, 1).apply('desk', 'INCR'))).toBe(8)
+    await t.run('11s')
+    expect(await t.until(stock(t, 1).get('lamp'))).toBeUndefined()
+    expect(await t.until(stock(t, 1).get('desk'))).toBe(8)
+  })
+
+  it('makes a call once, even if its reply was lost with the primary', async () => {
+    const t = await withProducts(3, 1402, { backupAcks: 1 })
+    const key = keyOf(t, 0)
+    await t.until(stock(t, 1).apply(key, 'GETSET', 'first'))
+    // The backup has the write and its reply. The primary crashes before the caller has it.
+    const reply = stock(t, 1).apply(key, 'GETSET', 'second')
+    await t.run(1.5)
+    t.crash(0)
+    expect(String(await t.until(reply))).toBe('first')
+    expect(String(await t.until(stock(t, 2).get(key)))).toBe('second')
+  })
+
+  it('counts again if others went on without the primary that had counted', async () => {
+    const t = await withProducts(3, 1410, { backupAcks: 1 })
+    const key = keyOf(t, 0)
+    expect(await t.until(stock(t, 0).apply(key, 'INCR'))).toBe(1)
+    const frozen = stock(t, 0).apply(key, 'INCR')
+    t.pause(0)
+    await t.run('3s')
+    const others = times(3, () => stock(t, 1).apply(key, 'INCR'))
+    expect(await t.until(Promise.all(others))).toEqual([2, 3, 4])
+    t.resume(0)
+    expect(await t.until(frozen)).toBe(5)
+    expect(await t.until(stock(t, 2).get(key))).toBe(5)
+  })
+
+  it('loses no count while the primary leaves and another member joins', async () => {
+    const t = await withProducts(3, 1403)
+    const key = keyOf(t, 2)
+    let isOver = false
+    let calls = 0
+    const count = async (by: number): Promise<void> => {
+      for (; !isOver; calls++) {
+        await stock(t, by).apply(key, 'INCR')
+        await t.sleep(5)
+      }
+    }
+    const counting = Promise.all([count(0), count(1)])
+    await t.until(Promise.race([mesh(t, 2).leave(), counting]))
+    t.restart(2)
+    await t.until(Promise.race([t.sleep(3_000), counting]))
+    isOver = true
+    await t.until(counting)
+    expect(calls).toBeGreaterThan(500)
+    expect(await t.until(stock(t, 0).get(key))).toBe(calls)
+  })
+
+  it('changes a large hash in place, and the next primary goes on with it', async () => {
+    const t = await withProducts(3, 1408)
+    const key = keyOf(t, 2)
+    const fields = times(300, i => [`field ${i}`, i]).flat()
+    expect(await t.until(stock(t, 0).apply(key, 'HSET', ...fields))).toBe(300)
+    const count = async (by: number): Promise<void> => {
+      for (const _ of times(100, () => 0)) await stock(t, by).apply(key, 'HINCRBY', 'visits', 1)
+    }
+    const counting = Promise.all([count(0), count(1), mesh(t, 2).leave()])
+    await t.until(counting)
+    const hash = (await t.until(stock(t, 0).get(key))) as Map<string, Buffer>
+    expect([hash.size, String(hash.get('visits')), String(hash.get('field 299'))]).toEqual([301, '200', '299'])
+  })
+
+  it('releases a lock only for its holder', async () => {
+    const t = await withProducts(2, 1404)
+    const take = (by: number, token: string) => stock(t, by).apply('lock', 'SET', token, 'NX', 'PX', 5_000)
+    expect(await t.until(Promise.all([take(0, 'a'), take(1, 'b')]))).toContain('OK')
+    const holder = String(await t.until(stock(t, 0).get('lock')))
+    expect(await t.until(stock(t, 1).apply('lock', 'DELIFEQ', holder === 'a' ? 'b' : 'a'))).toBe(0)
+    expect(await t.until(take(1, 'c'))).toBeNull()
+    expect(await t.until(stock(t, 1).apply('lock', 'DELIFEQ', holder))).toBe(1)
+    expect(await t.until(take(1, 'c'))).toBe('OK')
+    await t.run('6s')
+    expect(await t.until(stock(t, 1).has('lock'))).toBe(false)
+  })
+
+  it('keeps the tags of a value if only its time changes', async () => {
+    const t = await withProducts(2, 1405)
+    await t.until(stock(t, 0).set('lamp', { price: 30 }, { tags: ['summer'] }))
+    expect(await t.until(stock(t, 1).apply('lamp', 'EXPIRE', 60))).toBe(1)
+    expect((await t.until(stock(t, 1).getEntry('lamp')))?.tags).toEqual(['summer'])
+    await t.until(stock(t, 1).invalidateTag('summer'))
+    expect(await t.until(stock(t, 0).has('lamp'))).toBe(false)
+  })
+
+  it('says what is wrong, and changes nothing', async () => {
+    const t = await withProducts(2, 1406)
+    await t.until(stock(t, 0).set('lamp', { price: 30 }))
+    const error = await errorOf(t, stock(t, 1).apply('lamp', 'INCR'))
+    expect([error.code, (error.cause as Error).message]).toEqual([
+      'ERR_MESH_VALUE',
+      'WRONGTYPE Operation against a key holding the wrong kind of value'
+    ])
+    expect(await t.until(stock(t, 0).get('lamp'))).toEqual({ price: 30 })
+    expect((await errorOf(t, stock(t, 1).apply('lamp', 'INC' as never))).message).toMatch(/to be one of GET, /)
+    expect((await errorOf(t, stock(t, 1).apply('lamp', 'INCRBY', {} as never))).message).toMatch(/text, a number or/)
+    const long = 'x'.repeat(5_000)
+    for (const by of [0, 1]) {
+      expect((await errorOf(t, stock(t, by).apply('lamp', 'EXPIRE', 1, long))).message).toMatch(
+        /Unsupported option x+\.$/
+      )
+      const large = times(3, () => new Uint8Array(6 * 1024 ** 2))
+      expect((await errorOf(t, stock(t, by).apply('lamp', 'HSET', ...large))).message).toMatch(/at most 15728640 bytes/)
+    }
+    expect((await errorOf(t, stock(t, 1).apply('new', 'SETRANGE', 2 ** 40, 'x'))).message).toMatch(/exceeds maximum/)
+  })
+
+  it('refuses caches whose values it cannot make', async () => {
+    const t = await formed(1, { seed: 1407 })
+    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
+    expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/without store, codec and tags.*update/)
+  })
+})
+
+describe('transaction', () => {
+  it('makes several commands take effect together, however many members call at once', async () => {
+    const t = await withProducts(3, 1410)
+    const visit = (by: number) =>
+      stock(t, by).transaction('ada', run => {
+        const visits = run('INCR')
+        if (visits === 1) run('EXPIRE', 10)
+        return visits
+      })
+    const visits = await t.until(Promise.all(times(30, i => visit(i % 3))))
+    expect(visits.sort((a, b) => a - b)).toEqual(times(30, i => i + 1))
+    await t.run('11s')
+    expect(await t.until(stock(t, 0).has('ada'))).toBe(false)
+  })
+
+  it('deletes a value, keeps its time and its tags, and writes nothing after an error', async () => {
+    const t = await withProducts(2, 1411)
+    await t.until(stock(t, 0).set('lamp', 5, { ttl: '10s', tags: ['summer'] }))
+    const change = stock(t, 1).transaction('lamp', run => [run('DECR'), String(run('GET')), run('TTL')])
+    expect(await t.until(change)).toEqual([4, '4', 10])
+    expect(await t.until(stock(t, 0).getEntry('lamp'))).toMatchObject({ value: 4, tags: ['summer'] })
+    const failing = stock(t, 1).transaction('lamp', run => {
+      run('DEL')
+      run('INCRBY', 'x')
+    })
+    expect((await errorOf(t, failing)).message).toMatch(/does not suit INCRBY.*not an integer/)
+    expect(await t.until(stock(t, 0).get('lamp'))).toBe(4)
+    expect(await t.until(stock(t, 1).transaction('lamp', run => run('DEL')))).toBe(1)
+    expect(await t.until(stock(t, 0).has('lamp'))).toBe(false)
+  })
+})

@@ -1,0 +1,85 @@
+/** A value that goes from command to command is the same as one that is decoded for each. */
+import { expect, it } from 'vitest'
+import { defaultCodec } from '../../../lib/codec/values.ts'
+import { COMMAND_NAMES } from '../../../lib/features/structures/commands.ts'
+import { type LiveValue, run, step } from '../../../lib/features/structures/run.ts'
+import { Dice } from '../../fuzz/dice.ts'
+
+const NAMES = ['a', 'b', 'c', 'd', 'e', '\0', 'é']
+const COMMANDS: Readonly<Record<string, (dice: Dice) => readonly string[]>> = {
+  HSET: dice => [name(dice), 'x'.repeat(dice.below(50))],
+  HDEL: dice => [name(dice), name(dice)],
+  HINCRBY: dice => [name(dice), '1'],
+  SADD: dice => [name(dice), name(dice)],
+  SPOP: () => ['2'],
+  ZADD: dice => [String(dice.below(5)), name(dice), '-0', name(dice)],
+  ZRANGE: () => ['0', '-1', 'WITHSCORES'],
+  ZREMRANGEBYRANK: () => ['0', '0'],
+  LPUSH: dice => Array.from({ length: dice.chance(0.005) ? 1_500 : 2 }, () => name(dice)),
+  RPUSH: dice => [name(dice)],
+  LREM: dice => ['0', name(dice)],
+  LTRIM: () => ['1', '5'],
+  LSET: dice => ['-1', name(dice)],
+  LINSERT: dice => ['AFTER', name(dice), name(dice)],
+  DEL: () => []
+}
+
+function name(dice: Dice): string {
+  return dice.pick(NAMES)
+}
+
+it('keeps the bytes equal to the value', () => {
+  const dice = new Dice('live values')
+  let bytes: Uint8Array | undefined
+  let live: LiveValue | undefined
+  let value: unknown
+  let edits = 0
+  for (let i = 0; i < 10_000; i++) {
+    const command = dice.pick(Object.keys(COMMANDS))
+    if (command === 'DEL' && dice.chance(0.98)) continue
+    const given = (COMMANDS[command] as (dice: Dice) => readonly string[])(dice).map(word => Buffer.from(word))
+    const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+    const expiresAt = Number.POSITIVE_INFINITY
+    const before = bytes && Buffer.from(bytes)
+    const result = run(command, given, bytes && { bytes, expiresAt, live }, terms)
+    expect(bytes && Buffer.from(bytes), 'the old bytes stay as they are').toEqual(before)
+    live = result.live
+    const { change } = result
+    if (result.refusal === '') {
+      const { reply, after } = step(command, given, value === undefined ? undefined : { value, expiresAt }, terms, 0)
+      expect(defaultCodec.decode(result.reply)).toEqual(reply)
+      value = after?.value
+    }
+    if (change === 'delete') bytes = undefined
+    else if (change !== undefined) {
+      if (live !== undefined && bytes?.buffer === change.bytes.buffer) edits++
+      bytes = change.bytes
+    }
+    expect(bytes && defaultCodec.decode(bytes)).toEqual(value)
+    // Now and then another member has changed the value, or a read has decoded it.
+    if (dice.chance(0.05)) live = undefined
+  }
+  expect(edits).toBeGreaterThan(100)
+})
+
+it.each([
+  [new Map<unknown, unknown>([[1, {}]])],
+  [
+    new Map<unknown, unknown>([
+      ['a', 1],
+      [{}, 'b']
+    ])
+  ],
+  [new Set([1, {}])],
+  [[Buffer.from('a'), {}, 'b']],
+  [new Map()],
+  [null]
+])('answers or refuses all commands on %j, which only Node can store', value => {
+  const bytes = defaultCodec.encode(value, { cache: '', key: '' })
+  const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+  for (const name of COMMAND_NAMES)
+    for (const words of [[], ['0'], ['0', '1'], ['a', '1'], ['0', '1', 'WITHSCORES'], ['AFTER', 'b', 'a']]) {
+      const given = words.map(word => Buffer.from(word))
+      expect(run(name, given, { bytes, expiresAt: 1 }, terms).refusal).toMatch(/^$|^[A-Z]+ /)
+    }
+})
