@@ -30,6 +30,11 @@ export interface PostgresOptions {
    * that they ask the database. At least '10s'. Default none: old rows stay until the database can be followed again.
    */
   readonly maxLag?: Duration | undefined
+  /**
+   * The name of the database in warnings and on the live page. Databases with the same tables and caches, such as shards,
+   * must have different names. Default 'PostgreSQL'.
+   */
+  readonly name?: string | undefined
 }
 
 /** The processes that do not read hear once a second how far the reader is. */
@@ -47,14 +52,15 @@ export interface Following {
  * is missing. If the database does not answer, it goes on trying in the background.
  */
 export async function followPostgres(mesh: Mesh, options: PostgresOptions): Promise<Following> {
-  const { connect, tables, maxLag = Number.POSITIVE_INFINITY } = options ?? {}
+  const { connect, tables, maxLag = Number.POSITIVE_INFINITY, name = 'PostgreSQL' } = options ?? {}
   if (typeof connect !== 'function') throw wrong('connect to be a function', connect)
   const followed = Object.entries(tables ?? {})
   if (followed.length === 0) throw wrong('tables to name at least one table', tables)
   const maxLagMs = typeof maxLag === 'number' ? maxLag : (msOf(maxLag) ?? 0)
   if (!(maxLagMs >= MAX_LAG_MS_MIN)) throw wrong("maxLag to be at least '10s'", maxLag)
+  if (typeof name !== 'string') throw wrong('name to be a text', name)
   const targets = followed.map(([table, each]) => [table, targetsOf(table, each)] as const)
-  const follower = new Follower(mesh, { connect, tables: new Map(targets), maxLagMs })
+  const follower = new Follower(mesh, { name, connect, tables: new Map(targets), maxLagMs })
   await follower.start()
   return follower
 }

@@ -111,16 +111,19 @@ export interface History {
 /** Lets writers and faults run for some time. The writers have ended when it resolves. */
 export async function runHistory(shop: Shop, ms: number): Promise<History> {
   const endMs = performance.now() + ms
+  let isOver = false
   const faults: string[] = []
   const kinds = [killReader, cutReader, crashServer]
   await Promise.all(shop.members.map(member => member.ask('keepReading', shop.ids)))
-  const writing = Array.from({ length: WRITERS }, () => write(shop, endMs))
-  for (let i = 0; performance.now() < endMs; i++) {
+  const writing = Array.from({ length: WRITERS }, () => write(shop, () => isOver))
+  // On a slow machine too, each kind of fault comes once.
+  for (let i = 0; i < kinds.length || performance.now() < endMs; i++) {
     await sleep(FAULT_EVERY_MS * Math.random())
     const fault = kinds[i % kinds.length] as (shop: Shop) => Promise<void>
     await fault(shop)
     faults.push(fault.name)
   }
+  isOver = true
   const commits = await Promise.all(writing)
   await Promise.all(shop.members.map(member => member.ask('keepReading', [])))
   const clears = await Promise.all(shop.members.map(member => member.ask('clears')))
@@ -144,15 +147,15 @@ async function crashServer({ server }: Shop): Promise<void> {
   await server.crash()
 }
 
-/** Changes random rows until the time is up. Returns the number of committed transactions. */
-async function write(shop: Shop, endMs: number): Promise<number> {
+/** Changes random rows until the history is over. Returns the number of committed transactions. */
+async function write(shop: Shop, isOver: () => boolean): Promise<number> {
   let commits = 0
-  while (performance.now() < endMs) {
+  while (!isOver()) {
     const client = new pg.Client(shop.server.url)
     client.on('error', () => {})
     try {
       await client.connect()
-      while (performance.now() < endMs) {
+      while (!isOver()) {
         await transaction(client, shop.ids)
         commits++
       }

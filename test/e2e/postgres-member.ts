@@ -1,12 +1,14 @@
 /** A member that caches rows of PostgreSQL, for `postgres-history.ts`. It takes its commands over IPC. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import pg from 'pg'
-import { createMesh, LoadError, type LoadingCache, type Mesh, PartialError } from '../../lib/index.ts'
+import { createMesh, isMeshError, LoadError, type LoadingCache, type Mesh, PartialError } from '../../lib/index.ts'
 import { type Following, followPostgres } from '../../lib/integrations/postgres.ts'
 import { obey } from './answers.ts'
 
 /** The value of a row, or null if there is none. */
 export type Rows = Readonly<Record<string, number | null>>
+
+const TRIES_MAX = 1_000
 
 let products: LoadingCache<number | null>
 let mesh: Mesh
@@ -72,15 +74,19 @@ const commands = {
 
 /** After a crash of the server, a key whose load has failed is not loaded again at once. */
 async function readAll(ids: readonly string[]): Promise<readonly (number | null)[]> {
-  for (;;) {
+  for (let tries = 1; ; tries++) {
     try {
       return await products.getMany(ids)
     } catch (error) {
       const failures = error instanceof PartialError ? [...error.errors.values()] : [error]
-      if (failures.some(failure => !(failure instanceof LoadError))) throw failures[0]
+      if (tries === TRIES_MAX || !failures.every(isOfDatabase)) throw failures[0]
       await sleep(100)
     }
   }
+}
+
+function isOfDatabase(failure: unknown): boolean {
+  return failure instanceof LoadError || (isMeshError(failure) && failure.code === 'ERR_MESH_BACKOFF')
 }
 
 export type PostgresCommands = typeof commands

@@ -11,7 +11,9 @@ import pg from 'pg'
 import postgres from 'postgres'
 import { afterAll, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { followPostgres } from '../../lib/integrations/postgres.ts'
+import { type Change, type Place, placeNow, readChanges } from '../../lib/integrations/postgres/changes.ts'
+import { Connection } from '../../lib/integrations/postgres/connection.ts'
+import { followPostgres, setupSql } from '../../lib/integrations/postgres.ts'
 import { runHistory, Shop } from './postgres-history.ts'
 import { POSTGRES_BIN } from './postgres-server.ts'
 import { until } from './processes.ts'
@@ -19,6 +21,8 @@ import { until } from './processes.ts'
 const run = promisify(execFile)
 const ROOT = resolve(import.meta.dirname, '../..')
 const HISTORY_MS = 20_000
+/** The rows of one transaction. They need more than one page. */
+const SALES = 1_200
 
 const WITHOUT = 'PostgreSQL is not installed. Write: apt-get install postgresql'
 
@@ -40,6 +44,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     // The latest changes may need a moment.
     await until('no cached row is old', async () => (await shop.oldRows()).length === 0)
   })
+
   it.each([
     ['pg', (url: string) => new pg.Client(url)],
     ['postgres', (url: string) => postgres(url, { max: 1 })]
@@ -67,6 +72,32 @@ describe('a shop whose prices are in PostgreSQL', () => {
     await following.stop()
     await mesh.leave()
   })
+
+  it('gives each change once to its reader, across pages and open transactions', async () => {
+    await shop.query(`CREATE TABLE sales (id int PRIMARY KEY); ${setupSql(['sales'])}`)
+    const connection = await Connection.open(() => new pg.Client(shop.server.url))
+    let place = await placeNow(connection)
+    const read = async (): Promise<number[]> => {
+      const changes: Change[] = []
+      place = (await readChanges(connection, place, async page => void changes.push(...page))) as Place
+      return changes.map(({ new_key }) => Number(new_key[0]))
+    }
+    const idsOf = (sale: number) => Array.from({ length: SALES }, (_, i) => sale * SALES + i)
+    const sell = async (sale: number) => {
+      const client = new pg.Client(shop.server.url)
+      await client.connect()
+      await client.query(`BEGIN; INSERT INTO sales SELECT unnest('{${idsOf(sale)}}'::int[])`)
+      return () => client.query('COMMIT').then(() => client.end())
+    }
+    const commits: (() => Promise<void>)[] = []
+    for (let sale = 0; sale < 6; sale++) commits.push(await sell(sale))
+    for (const sales of [[1, 3], [0, 4], [], [2, 5]]) {
+      for (const sale of sales) await commits[sale]?.()
+      expect(await read()).toEqual(sales.flatMap(idsOf))
+    }
+    connection.close()
+  })
+
   it.each(['pg', 'postgres'])('gets its triggers from the command line, by the package `%s`', async name => {
     const application = join(shop.server.dir, name)
     mkdirSync(join(application, 'node_modules'), { recursive: true })

@@ -42,29 +42,41 @@ export interface Change {
 // biome-ignore lint/suspicious/noExplicitAny: only the caller knows the columns
 export type Row = any
 
-// An answer is one text of JSON, because the clients turn other types into different values.
-const NOW = `'at', extract(epoch FROM clock_timestamp()), 'snapshot', pg_current_snapshot()::text`
+/** The changes of the transactions from `first` up to, and without, `end`. Those of `first` begin after `afterId`. */
+interface Span {
+  readonly first: bigint
+  readonly afterId: string
+  readonly end: bigint
+}
 
-const READ = `SELECT json_build_object(${NOW}, 'changes', (
-  SELECT coalesce(json_agg(change), '[]') FROM (
-    SELECT xid::text, id::text, source, old_key, new_key, old_row, new_row FROM cachemesh.changes
-    WHERE xid >= pg_snapshot_xmin($1::pg_snapshot) AND NOT pg_visible_in_snapshot(xid, $1::pg_snapshot)
-      AND (xid, id) > ($2::text::xid8, $3::text::bigint)
-    ORDER BY changes.xid, changes.id LIMIT ${PAGE}
+// An answer is one text of JSON, because the clients turn other types into different values.
+const AT = `'at', extract(epoch FROM clock_timestamp())`
+
+const NOW = `SELECT json_build_object(${AT}, 'snapshot', pg_current_snapshot()::text)::text AS answer`
+
+const READ = `SELECT json_build_object(${AT}, 'changes', (
+  SELECT coalesce(json_agg(change ORDER BY xid, id::bigint), '[]') FROM (
+    SELECT xid, id::text, source, old_key, new_key, old_row, new_row
+    FROM unnest($1::text::xid8[], $2::text::bigint[], $3::text::xid8[]) span (first_xid, after_id, end_xid), LATERAL (
+      SELECT * FROM cachemesh.changes WHERE (xid, id) > (first_xid, after_id) AND xid < end_xid ORDER BY xid, id LIMIT ${PAGE}
+    ) found
+    ORDER BY found.xid, found.id LIMIT ${PAGE}
   ) change
 ))::text AS answer`
 
-const REMOVE = `DELETE FROM cachemesh.changes WHERE (xid, id) IN (
-  SELECT xid, id FROM cachemesh.changes WHERE xid < pg_snapshot_xmin($1::pg_snapshot) ORDER BY xid, id LIMIT ${REMOVED_MAX}
-)`
+/** Changes from the future have come with a dump of another server. The order makes PostgreSQL use the index. */
+const REMOVE = `DELETE FROM cachemesh.changes WHERE ctid = ANY (ARRAY(
+  (SELECT ctid FROM cachemesh.changes WHERE xid < pg_snapshot_xmin($1::pg_snapshot) ORDER BY xid LIMIT ${REMOVED_MAX})
+  UNION ALL
+  (SELECT ctid FROM cachemesh.changes WHERE xid >= pg_snapshot_xmax(pg_current_snapshot()) ORDER BY xid LIMIT ${REMOVED_MAX})
+))`
 
 export async function placeNow(connection: Connection): Promise<Place> {
-  return answerOf(await connection.query(`SELECT json_build_object(${NOW})::text AS answer`))
+  return answerOf(await connection.query(NOW))
 }
 
 /**
- * Gives all changes since a place to `use`, page by page, and returns the place after them. Later pages see newer
- * commits than the first one. So the new place is that of the first page, and some changes come twice.
+ * Gives all changes since a place to `use`, page by page, and returns the place after them.
  *
  * Undefined: changes since that place may be gone. The place is too old, or the database was set back to a backup.
  */
@@ -73,24 +85,44 @@ export async function readChanges(
   since: Place,
   use: (changes: readonly Change[]) => Promise<void>
 ): Promise<Place | undefined> {
-  // Most of the time nothing has happened, and this small query is enough.
   const now = await placeNow(connection)
-  if (now.snapshot === since.snapshot && !isOld(since, now)) return now
-  let first: Place | undefined
-  let last: Pick<Change, 'xid' | 'id'> = { xid: '0', id: '0' }
-  for (;;) {
-    const rows = await connection.query(READ, since.snapshot, last.xid, last.id)
-    const { changes, ...place } = answerOf<Place & { changes: Change[] }>(rows)
-    first ??= place
-    if (isOld(since, place) || nextTransaction(place) < nextTransaction(since)) return undefined
-    if (changes.length > 0) await use(changes)
-    if (changes.length < PAGE) return first
-    last = changes.at(-1) as Change
+  if (isOld(since, now) || snapshotOf(now).next < snapshotOf(since).next) return undefined
+  // Most of the time no transaction has ended, and no second query is needed.
+  let spans = endedBetween(since, now)
+  while (spans.length > 0) {
+    const lists = (['first', 'afterId', 'end'] as const).map(field => `{${spans.map(span => span[field]).join()}}`)
+    const page = answerOf<{ at: number; changes: Change[] }>(await connection.query(READ, ...lists))
+    if (isOld(since, page)) return undefined
+    if (page.changes.length > 0) await use(page.changes)
+    spans = page.changes.length < PAGE ? [] : after(page.changes.at(-1) as Change, spans)
   }
+  return now
+}
+
+/** The transactions that have ended between two places, in their order. Open ones are left out, because they may be huge. */
+function endedBetween(since: Place, now: Place): Span[] {
+  const [before, later] = [snapshotOf(since), snapshotOf(now)]
+  const spans = before.open
+    .filter(xid => !later.open.includes(xid))
+    .map(xid => ({ first: xid, afterId: '0', end: xid + 1n }))
+  let first = before.next
+  for (const end of [...later.open.filter(xid => xid >= before.next), later.next]) {
+    if (first < end) spans.push({ first, afterId: '0', end })
+    first = end + 1n
+  }
+  return spans
+}
+
+/** The parts of the spans that come after a change. */
+function after({ xid, id }: Change, spans: readonly Span[]): Span[] {
+  const last = BigInt(xid)
+  return spans
+    .filter(({ end }) => end > last)
+    .map(span => (span.first > last ? span : { ...span, first: last, afterId: id }))
 }
 
 /** True if the changes before a place may be removed. */
-export function isOld(place: Place, now: Place): boolean {
+export function isOld(place: Place, now: Pick<Place, 'at'>): boolean {
   return now.at - place.at > KEPT_S
 }
 
@@ -99,9 +131,10 @@ export async function removeChanges(connection: Connection, before: Place): Prom
   await connection.query(REMOVE, before.snapshot)
 }
 
-/** A snapshot is written as `first open:next:all open`. */
-function nextTransaction({ snapshot }: Place): bigint {
-  return BigInt(snapshot.split(':')[1] as string)
+/** A snapshot is written as `first open:next:all open`. All transactions before `next` have ended, except the open ones. */
+function snapshotOf({ snapshot }: Place): { readonly next: bigint; readonly open: readonly bigint[] } {
+  const [, next = '', open = ''] = snapshot.split(':')
+  return { next: BigInt(next), open: open === '' ? [] : open.split(',').map(BigInt) }
 }
 
 function answerOf<T>(rows: readonly object[]): T {

@@ -38,7 +38,7 @@ export class Connection {
   }
 
   static async open(connect: () => PostgresClient | Promise<PostgresClient>): Promise<Connection> {
-    const client = await connect()
+    const client = await inTime(Promise.resolve(connect()))
     if (isSqlClient(client)) {
       return new Connection(
         (sql, params) => client.unsafe(sql, params),

@@ -10,6 +10,9 @@
  * The place is a value of the mesh, like those that it stands for. It is lost only with them, and then the caches are
  * cleared. Each new connection goes back by some seconds. The disk of a member, or the new server after a failover, may
  * lack the latest changes.
+ *
+ * A migration may drop or disable the triggers. So the reader looks at them each time it saves, and places are valid only
+ * with the triggers that they were read with.
  */
 import { createHash } from 'node:crypto'
 import { setTimeout } from 'node:timers/promises'
@@ -43,9 +46,12 @@ interface Shared {
   readonly lagMs: number
   /** The newest place comes first. */
   readonly places: readonly Place[]
+  /** The print of the triggers. */
+  readonly print: string
 }
 
 export interface FollowerOptions {
+  readonly name: string
   readonly connect: () => PostgresClient | Promise<PostgresClient>
   readonly tables: ReadonlyMap<string, readonly Target[]>
   readonly maxLagMs: number
@@ -55,6 +61,7 @@ interface Database {
   readonly connection: Connection
   /** In the order of the followed tables. */
   readonly triggers: readonly Trigger[]
+  readonly print: string
 }
 
 export class Follower {
@@ -77,7 +84,9 @@ export class Follower {
     this.#options = options
     this.#shared = mesh.cache(SHARED, { ttl: '1h', near: false, regions: false })
     const followed = [...options.tables].map(([table, targets]) => [table, targets.map(describe)])
-    this.#key = createHash('sha256').update(JSON.stringify(followed)).digest('base64url')
+    this.#key = createHash('sha256')
+      .update(JSON.stringify([options.name, followed]))
+      .digest('base64url')
   }
 
   /** For how long the mesh may not have heard of changes, in milliseconds. */
@@ -91,8 +100,8 @@ export class Follower {
       if (isMistake(error)) throw error
     })
     database?.connection.close()
-    const name = `PostgreSQL: ${[...this.#options.tables.keys()].join(', ')}`
-    const forget = this.#mesh.trackOrigin(name, () => this.lagMs)
+    const { name, tables } = this.#options
+    const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
     this.#running = Promise.all([this.#run(), this.#keepMaxLag()]).then(forget)
   }
 
@@ -147,7 +156,7 @@ export class Follower {
     return nowMs - this.#roundMs < SILENT_MS && this.#mesh.members.some(({ id }) => id === shared.reader)
   }
 
-  /** Reads until another member does. */
+  /** Reads until another member does, or until the triggers change. */
   async #read(): Promise<void> {
     const database = await this.#open()
     try {
@@ -155,12 +164,12 @@ export class Follower {
       this.#round = shared?.round ?? 0
       // The first save is due at once, so that the others need not try too.
       this.#roundMs = Number.NEGATIVE_INFINITY
-      let places: readonly Place[] = shared?.places ?? []
+      let places: readonly Place[] = shared?.print === database.print ? shared.places : []
       let place = places[1] ?? places[0]
       const drop = async (changes: readonly Change[]): Promise<void> => {
         await this.#drop(changes, database)
         // Millions of changes take a while. The others must not take this member for dead.
-        if (this.#isSaveDue) await this.#save(places)
+        if (this.#isSaveDue) await this.#save(places, database)
       }
       while (!this.#isOver) {
         const beganMs = performance.now()
@@ -170,7 +179,7 @@ export class Follower {
         this.#upToDate(beganMs)
         const isPlaceDue = places[0] === undefined || place.at - places[0].at >= PLACE_EVERY_S
         if (isPlaceDue) places = await withoutOld([place, ...places], database.connection)
-        if ((isPlaceDue || this.#isSaveDue) && !(await this.#save(places))) return
+        if ((isPlaceDue || this.#isSaveDue) && !(await this.#save(places, database))) return
         // A slow database gets a pause as long as its work.
         await this.#pause(Math.max(READ_EVERY_MS, performance.now() - beganMs))
       }
@@ -180,18 +189,22 @@ export class Follower {
   }
 
   async #open(): Promise<Database> {
-    const { connect, tables } = this.#options
-    const connection = await Connection.open(connect)
+    const connection = await Connection.open(this.#options.connect)
     try {
-      const triggers = await triggersOf(connection, [...tables.keys()])
-      for (const [i, [table, targets]] of [...tables].entries()) {
-        if (targets.some(needsRows) && !triggers[i]?.hasRows) throw withoutRows(table)
-      }
-      return { connection, triggers }
+      return await this.#lookAt(connection)
     } catch (error) {
       connection.close()
       throw error
     }
+  }
+
+  async #lookAt(connection: Connection): Promise<Database> {
+    const { tables } = this.#options
+    const triggers = await triggersOf(connection, [...tables.keys()])
+    for (const [i, [table, targets]] of [...tables].entries()) {
+      if (targets.some(needsRows) && !triggers[i]?.hasRows) throw withoutRows(table)
+    }
+    return { connection, triggers, print: triggers.map(({ print }) => print).join() }
   }
 
   /** Nobody knows which changes are missing. A load that has begun before is not stored. */
@@ -219,12 +232,13 @@ export class Follower {
     return performance.now() - this.#roundMs >= SAVE_EVERY_MS
   }
 
-  /** Returns false if another member has saved since this one has looked. */
-  async #save(places: readonly Place[]): Promise<boolean> {
+  /** Returns false if another member has saved since this one has looked, or if the triggers have changed. */
+  async #save(places: readonly Place[], { connection, print }: Database): Promise<boolean> {
+    if ((await this.#lookAt(connection)).print !== print) return false
     const shared = await this.#shared.get(this.#key)
     if (shared !== undefined && shared.round !== this.#round) return false
     this.#seen(this.#round + 1)
-    await this.#shared.set(this.#key, { reader: this.#mesh.id, round: this.#round, lagMs: this.lagMs, places })
+    await this.#shared.set(this.#key, { reader: this.#mesh.id, round: this.#round, lagMs: this.lagMs, places, print })
     return true
   }
 
@@ -245,7 +259,7 @@ export class Follower {
     const tables = [...this.#options.tables.keys()].join(', ')
     this.#mesh.warn(
       'CACHEMESH_POSTGRES_LATE',
-      `No changes were read from PostgreSQL since ${since}, so the mesh may answer with old rows of ${tables}. It tries again. The reason: ${reasonOf(error)}`
+      `No changes were read from ${this.#options.name} since ${since}, so the mesh may answer with old rows of ${tables}. It tries again. The reason: ${reasonOf(error)}`
     )
   }
 

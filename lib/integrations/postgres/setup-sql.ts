@@ -6,7 +6,7 @@
  * mesh asks for new changes instead.
  *
  * A trigger must never make a write fail. So it finds the columns of the primary key by name at run time. If a column
- * has gone, the key is null, and the reader clears the whole cache.
+ * has gone, or the row cannot become JSON, the key is null, and the reader clears the whole cache.
  */
 
 /**
@@ -29,31 +29,46 @@ CREATE TABLE IF NOT EXISTS cachemesh.changes (
   PRIMARY KEY (xid, id)
 );
 
+-- Long texts would fill the table, and no key or tag comes from them. JavaScript would round numbers from 2^53 on.
+CREATE OR REPLACE FUNCTION cachemesh.kept_of(whole jsonb) RETURNS jsonb LANGUAGE plpgsql STRICT AS $$
+BEGIN
+  RETURN jsonb_object_agg(key, CASE
+    WHEN jsonb_typeof(value) <> 'number' THEN value
+    WHEN abs(value::numeric) < 9007199254740992 THEN value
+    ELSE to_jsonb(value::text)
+  END) FROM jsonb_each(whole) WHERE pg_column_size(value) <= 1000;
+END $$;
+
 -- The arguments are the name of the table, whether to keep whole rows, and the columns of the primary key.
 CREATE OR REPLACE FUNCTION cachemesh.${NOTE_CHANGE}() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  old_row jsonb := to_jsonb(OLD);
-  new_row jsonb := to_jsonb(NEW);
+  old_row jsonb;
+  new_row jsonb;
   old_key text[];
   new_key text[];
 BEGIN
+  BEGIN
+    old_row := to_jsonb(OLD);
+    new_row := to_jsonb(NEW);
+  EXCEPTION WHEN data_exception OR program_limit_exceeded THEN
+    -- The write must succeed. A change without keys clears the whole cache.
+    old_row := NULL;
+  END;
   FOR i IN 2 .. TG_NARGS - 1 LOOP
     old_key := old_key || (old_row ->> TG_ARGV[i]);
     new_key := new_key || (new_row ->> TG_ARGV[i]);
   END LOOP;
   IF TG_ARGV[1] = 'rows' THEN
-    -- Long texts would fill the table, and no key or tag comes from them.
-    INSERT INTO cachemesh.changes (source, old_key, new_key, old_row, new_row) VALUES (
-      TG_ARGV[0], old_key, new_key,
-      (SELECT jsonb_object_agg(key, value) FROM jsonb_each(old_row) WHERE pg_column_size(value) <= 1000),
-      (SELECT jsonb_object_agg(key, value) FROM jsonb_each(new_row) WHERE pg_column_size(value) <= 1000)
-    );
+    INSERT INTO cachemesh.changes (source, old_key, new_key, old_row, new_row)
+    VALUES (TG_ARGV[0], old_key, new_key, cachemesh.kept_of(old_row), cachemesh.kept_of(new_row));
   ELSE
     INSERT INTO cachemesh.changes (source, old_key, new_key) VALUES (TG_ARGV[0], old_key, new_key);
   END IF;
   RETURN NULL;
 END $$;
+-- It runs with the rights of its owner, so no other user may put it on a table.
+REVOKE ALL ON FUNCTION cachemesh.${NOTE_CHANGE}() FROM PUBLIC;
 
 CREATE OR REPLACE FUNCTION cachemesh.follow(name text, kept text DEFAULT 'keys') RETURNS void
 LANGUAGE plpgsql SET client_min_messages = warning AS $$
@@ -63,22 +78,29 @@ DECLARE
   source text := (SELECT format('%I.%I', nspname, relname) FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
     WHERE pg_class.oid = followed);
   key_columns text;
-  arguments text;
+  note text;
 BEGIN
   IF followed IS NULL THEN
     RAISE EXCEPTION 'There is no table %. Check its name, and add the schema if it has one: shop.products.', name;
   END IF;
-  SELECT string_agg(quote_literal(attname), ', ' ORDER BY array_position(indkey::int2[], attnum)) INTO key_columns
-  FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
-  WHERE indrelid = followed AND indisprimary;
+  SELECT string_agg(quote_literal(attname), ', ' ORDER BY array_position(conkey, attnum)) INTO key_columns
+  FROM pg_constraint JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey)
+  WHERE conrelid = followed AND contype = 'p';
   IF key_columns IS NULL THEN
     RAISE EXCEPTION 'The table % has no primary key, so cachemesh cannot tell which row has changed. Add one: ALTER TABLE % ADD PRIMARY KEY (id).', followed, followed;
   END IF;
-  arguments := format('cachemesh.${NOTE_CHANGE}(%L, %L, %s)', source, kept, key_columns);
+  note := format('${NOTE_CHANGE}(%L, %L, %s)', source, kept, key_columns);
+  -- New triggers lock the table, and the mesh clears its caches for them.
+  IF (SELECT count(*) FROM pg_trigger WHERE tgrelid = followed AND tgenabled = 'A'
+    AND right(pg_get_triggerdef(oid), length(note)) = note) = 2 THEN
+    RETURN;
+  END IF;
   EXECUTE format('DROP TRIGGER IF EXISTS cachemesh_rows ON %s', followed);
   EXECUTE format('DROP TRIGGER IF EXISTS cachemesh_truncate ON %s', followed);
-  EXECUTE format('CREATE TRIGGER cachemesh_rows AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION %s', followed, arguments);
-  EXECUTE format('CREATE TRIGGER cachemesh_truncate AFTER TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION %s', followed, arguments);
+  EXECUTE format('CREATE TRIGGER cachemesh_rows AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW EXECUTE FUNCTION cachemesh.%s', followed, note);
+  EXECUTE format('CREATE TRIGGER cachemesh_truncate AFTER TRUNCATE ON %s FOR EACH STATEMENT EXECUTE FUNCTION cachemesh.%s', followed, note);
+  -- Logical replication and many imports switch the usual triggers off.
+  EXECUTE format('ALTER TABLE %s ENABLE ALWAYS TRIGGER cachemesh_rows, ENABLE ALWAYS TRIGGER cachemesh_truncate', followed);
 END $$;
 `
 

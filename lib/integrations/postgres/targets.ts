@@ -43,6 +43,8 @@ export function needsRows({ keys, tags }: Target): boolean {
   return keys !== undefined || tags !== undefined
 }
 
+/** `invalidateTag` takes no more. */
+const TAGS_AT_ONCE = 64
 const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
 /** Each of them gets one warning. */
@@ -82,11 +84,11 @@ async function dropRows(
 ): Promise<void> {
   const rows = changes.flatMap(({ old_row, new_row }) => [old_row, new_row].filter(row => row !== null))
   const changed = keys === undefined ? changes.flatMap(change => primaryKeysOf(change, keyTypes)) : rows.flatMap(keys)
-  const tagged = tags === undefined ? [] : rows.flatMap(tags)
+  const tagged = [...new Set(tags === undefined ? [] : rows.flatMap(tags))]
   // Many changes may concern one key.
   const distinct = new Map(changed.map(key => [JSON.stringify(key), key]))
   await Promise.all([...distinct.values()].map(key => cache.invalidate(key as never)))
-  if (tagged.length > 0) await cache.invalidateTag([...new Set(tagged)])
+  for (let i = 0; i < tagged.length; i += TAGS_AT_ONCE) await cache.invalidateTag(tagged.slice(i, i + TAGS_AT_ONCE))
 }
 
 /** After TRUNCATE, or if a column of the primary key has gone. */

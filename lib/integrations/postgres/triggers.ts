@@ -10,25 +10,32 @@ export interface Trigger {
   readonly hasRows: boolean
   /** The types of the columns of the primary key. */
   readonly keyTypes: readonly string[]
+  /** It changes when the triggers are made anew, disabled or enabled. Changes may be missing then. */
+  readonly print: string
 }
 
 interface Found {
   readonly table: string
   readonly exists: boolean
   readonly release: string | null
-  /** The arguments of the trigger, each with a zero byte at its end. */
-  readonly args: string | null
+  readonly print: string
+  readonly args: readonly string[]
   readonly types: Readonly<Record<string, string>> | null
 }
 
-const LOOK_UP = `SELECT json_agg(json_build_object(
-  'table', name, 'exists', relation IS NOT NULL, 'release', proname, 'args', encode(tgargs, 'escape'),
+// A trigger has its arguments as bytes, each with a zero byte at its end.
+const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
+  'table', name, 'exists', relation IS NOT NULL, 'release', proname,
+  'print', concat_ws(' ', of_rows.oid, of_rows.xmin, of_truncate.xmin),
+  'args', ARRAY(SELECT convert_from(decode(arg, 'escape'), getdatabaseencoding())
+    FROM unnest((string_to_array(encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]) arg),
   'types', (SELECT json_object_agg(attname, atttypid::regtype::text) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)
-))::text AS answer
-FROM json_array_elements_text($1::text::json) name
+) ORDER BY position)::text AS answer
+FROM json_array_elements_text($1::text::json) WITH ORDINALITY asked (name, position)
 CROSS JOIN LATERAL (SELECT coalesce(to_regclass(quote_ident(name)), to_regclass(name)) AS relation) found
-LEFT JOIN pg_trigger ON tgrelid = relation AND tgname = 'cachemesh_rows' AND tgenabled <> 'D'
-LEFT JOIN pg_proc ON pg_proc.oid = tgfoid`
+LEFT JOIN pg_trigger of_rows ON of_rows.tgrelid = relation AND of_rows.tgname = 'cachemesh_rows' AND of_rows.tgenabled IN ('A', 'O')
+LEFT JOIN pg_trigger of_truncate ON of_truncate.tgrelid = relation AND of_truncate.tgname = 'cachemesh_truncate' AND of_truncate.tgenabled IN ('A', 'O')
+LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_truncate.oid IS NOT NULL`
 
 /** The removal of nothing needs the same rights as that of old changes. */
 const TRY_RIGHTS = `DELETE FROM cachemesh.changes WHERE xid < '0'::xid8`
@@ -44,7 +51,7 @@ export async function triggersOf(connection: Connection, tables: readonly string
   return triggers
 }
 
-function triggerOf({ table, exists, release, args, types }: Found): Trigger {
+function triggerOf({ table, exists, release, print, args, types }: Found): Trigger {
   if (!exists)
     throw wrong(
       `There is no table '${table}' in this database. Check its name, and add its schema if it has one: 'shop.products'.`
@@ -58,8 +65,8 @@ function triggerOf({ table, exists, release, args, types }: Found): Trigger {
     throw wrong(
       `The trigger of the table '${table}' comes from another release of cachemesh: expected ${NOTE_CHANGE}, got ${release}. ${setup}`
     )
-  const [source = '', kept, ...columns] = (args ?? '').split('\\000').slice(0, -1)
-  return { source, hasRows: kept === 'rows', keyTypes: columns.map(column => types?.[column] ?? 'text') }
+  const [source = '', kept, ...columns] = args
+  return { source, hasRows: kept === 'rows', keyTypes: columns.map(column => types?.[column] ?? 'text'), print }
 }
 
 function explainDenial(error: { readonly code?: unknown }): never {

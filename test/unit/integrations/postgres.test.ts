@@ -2,10 +2,11 @@
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
-import { createMesh, type LoadingCache, type Mesh } from '../../../lib/index.ts'
-import { placeNow, readChanges } from '../../../lib/integrations/postgres/changes.ts'
+import { type Cache, createMesh, type LoadingCache, type Mesh } from '../../../lib/index.ts'
+import { placeNow, readChanges, removeChanges } from '../../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../../lib/integrations/postgres/connection.ts'
 import { setupSql } from '../../../lib/integrations/postgres/setup-sql.ts'
+import { triggersOf } from '../../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, type PostgresOptions } from '../../../lib/integrations/postgres.ts'
 
 class Signal {
@@ -16,6 +17,9 @@ class Signal {
 }
 
 type Product = { name: string; category: string }
+
+/** Only a missed change takes so long. */
+const WAIT_MS = 60_000
 
 let database: PGlite
 let mesh: Mesh
@@ -51,12 +55,15 @@ const follow = (tables: PostgresOptions['tables'] = { products }) =>
 
 const setUp = (...o: Parameters<typeof setupSql>) => database.exec(setupSql(...o))
 
-/** The change of a row is in the cache after this. Only a missed change never arrives. */
+/** The change of a row is in the cache after this. */
 const nameOf = (id: string, name: string | undefined) =>
-  vi.waitFor(async () => expect((await products.get(id))?.name).toBe(name), { timeout: 60_000, interval: 5 })
+  vi.waitFor(async () => expect((await products.get(id))?.name).toBe(name), { timeout: WAIT_MS, interval: 5 })
 
 const hasCleared = () =>
   new Promise<void>(resolve => void products.on('invalidate', event => 'clear' in event && resolve()))
+
+const isDropped = (cache: Pick<Cache<string>, 'has'>, key: string) =>
+  vi.waitFor(async () => expect(await cache.has(key)).toBe(false), WAIT_MS)
 
 /** Follows the tables, and waits until the reader has begun. It then clears the caches once. */
 async function followed(tables?: PostgresOptions['tables']): Promise<void> {
@@ -118,7 +125,7 @@ describe('a cache that follows a table', () => {
     await products.getMany(ids)
     await database.exec("UPDATE products SET name = 'new' WHERE category = 'many'")
     const old = async () => (await products.getMany(ids)).filter(row => row?.name !== 'new')
-    await vi.waitFor(async () => expect(await old()).toEqual([]), { timeout: 60_000 })
+    await vi.waitFor(async () => expect(await old()).toEqual([]), { timeout: WAIT_MS })
   })
 
   it('has list keys for a primary key of several columns, with the values that `pg` returns', async () => {
@@ -128,7 +135,7 @@ describe('a cache that follows a table', () => {
     await followed({ products, stock })
     await stock.set(['9007199254740993', 7, true], 'old')
     await database.exec('INSERT INTO stock VALUES (7, 9007199254740993, true)')
-    await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), 60_000)
+    await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), WAIT_MS)
     await database.exec('DROP TABLE stock')
   })
 
@@ -136,7 +143,80 @@ describe('a cache that follows a table', () => {
     await followed()
     await products.get('tea')
     await database.exec("ALTER TABLE products RENAME id TO code; UPDATE products SET name = 'x' WHERE code = 'lamp'")
-    await vi.waitFor(async () => expect(await products.has('tea')).toBe(false), 60_000)
+    await isDropped(products, 'tea')
+  })
+
+  it('clears the whole cache for a row that cannot become JSON, and lets its write succeed', async () => {
+    await database.exec('ALTER TABLE products ADD details json')
+    await followed()
+    await products.get('tea')
+    await database.exec(String.raw`UPDATE products SET details = '"\u0000"' WHERE id = 'lamp'`)
+    await isDropped(products, 'tea')
+  })
+
+  it('hears of a job that switches the usual triggers off, as logical replication does', async () => {
+    await followed()
+    await products.get('lamp')
+    await database.exec(`SET session_replication_role = replica;
+      UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; RESET session_replication_role`)
+    await nameOf('lamp', 'Bright lamp')
+  })
+
+  it.each([
+    ['disabled', 'ALTER TABLE products DISABLE TRIGGER USER', 'ALTER TABLE products ENABLE TRIGGER USER'],
+    ['dropped', 'DROP SCHEMA cachemesh CASCADE', setupSql(['products'])]
+  ])('is cleared if the triggers were %s for a while', async (_, before, after) => {
+    await followed()
+    await products.get('lamp')
+    await database.exec(`${before}; UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; ${after}`)
+    await nameOf('lamp', 'Bright lamp')
+  })
+
+  it('keeps its triggers if the SQL runs again, so that no deploy clears it', async () => {
+    const connection = await Connection.open(() => database)
+    const before = await triggersOf(connection, ['products'])
+    await setUp(['products'])
+    expect(await triggersOf(connection, ['products'])).toEqual(before)
+    await setUp(['products'], { rows: true })
+    expect(await triggersOf(connection, ['products'])).toMatchObject([{ hasRows: true }])
+  })
+})
+
+describe('a table is followed', () => {
+  it.each([
+    ['with any letters in its name', "Bücher\\'s", '(id int PRIMARY KEY, name text)'],
+    ['whose primary key includes another column', 'books', '(id int, name text, PRIMARY KEY (id) INCLUDE (name))']
+  ])('%s', async (_, table, columns) => {
+    await database.exec(`CREATE TABLE "${table}" ${columns}`)
+    await setUp(['products', table])
+    const books = mesh.cache<string>('books', { ttl: '1h' })
+    await followed({ products, [table]: books })
+    await books.set('7', 'old')
+    await database.exec(`INSERT INTO "${table}" VALUES (7, 'new')`)
+    await isDropped(books, '7')
+    await database.exec(`DROP TABLE "${table}"`)
+  })
+
+  it('with its own trigger, in whatever order the database finds the triggers', async () => {
+    const tables = Array.from({ length: 20 }, (_, i) => `table_${i}`)
+    // Each foreign key has four triggers. With so many of them, PostgreSQL joins in another order.
+    for (const table of tables)
+      await database.exec(
+        `CREATE TABLE ${table} (id int PRIMARY KEY ${', FOREIGN KEY (id) REFERENCES table_0'.repeat(20)})`
+      )
+    await setUp(tables)
+    const asked = tables.toReversed()
+    const found = await triggersOf(await Connection.open(() => database), asked)
+    await database.exec(`DROP TABLE ${tables.join()}`)
+    expect(found.map(({ source }) => source)).toEqual(asked.map(table => `public.${table}`))
+  })
+
+  it('in two databases with the same tables and caches, each from a place of its own', async () => {
+    await setUp(['products'])
+    for (const name of ['east', 'west'])
+      await followPostgres(mesh, { name, connect: () => database, tables: { products } })
+    const places = mesh.cache('cachemesh/postgres')
+    await vi.waitFor(async () => expect(await places.size()).toBe(2), WAIT_MS)
   })
 })
 
@@ -156,7 +236,19 @@ describe('a cache of lists', () => {
     await vi.waitFor(async () => {
       expect(await lists.hasMany(['light', 'wood', 'food'])).toEqual([false, false, true])
       expect(await pages.hasMany(['/light', '/wood', '/food'])).toEqual([false, false, true])
-    }, 60_000)
+    }, WAIT_MS)
+  })
+
+  it('drops hundreds of tags of one transaction, and gets large numbers exactly', async () => {
+    await database.exec('ALTER TABLE products ADD maker bigint')
+    await setUp(['products'], { rows: true })
+    const pages = mesh.cache<string>('pages', { ttl: '1h' })
+    await followed({ products: [products, { cache: pages, tags: row => [`maker:${row.maker}`] }] })
+    await pages.set('changed', 'old', { tags: ['maker:9007199254741191'] })
+    await pages.set('other', 'old', { tags: ['maker:7'] })
+    await database.exec("INSERT INTO products SELECT i, '', '', 9007199254740991 + i FROM generate_series(1, 200) i")
+    await isDropped(pages, 'changed')
+    expect(await pages.has('other')).toBe(true)
   })
 
   it('is cleared with a warning if `keys` returns something else', async () => {
@@ -167,7 +259,7 @@ describe('a cache of lists', () => {
     await followed({ products: [products, { cache: lists, keys: () => [42 as never] }] })
     await lists.set('light', 'old')
     await database.exec("UPDATE products SET name = 'x' WHERE id = 'lamp'")
-    await vi.waitFor(async () => expect(await lists.has('light')).toBe(false), 60_000)
+    await isDropped(lists, 'light')
     expect(warnings).toEqual([expect.stringMatching(/clears the whole cache 'lists'. Check the options keys and tags/)])
   })
 })
@@ -192,10 +284,10 @@ describe('a database that does not answer', () => {
     await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
     await nameOf('lamp', 'Bright lamp')
     expect(mesh.stats().originLagMs).toBeGreaterThan(4_000)
-    await vi.waitFor(() => expect(warnings).toHaveLength(1), 60_000)
+    await vi.waitFor(() => expect(warnings).toHaveLength(1), WAIT_MS)
     expect(warnings[0]).toMatch(/^No changes were read from PostgreSQL since 2.*Z, so.*old rows of products.*ECONNREF/)
     isAway = false
-    await vi.waitFor(() => expect(following.lagMs).toBeLessThan(1_000), 60_000)
+    await vi.waitFor(() => expect(following.lagMs).toBeLessThan(1_000), WAIT_MS)
     await following.stop()
     expect(mesh.stats().originLagMs).toBe(0)
   })
@@ -210,15 +302,27 @@ describe('a reader', () => {
     const later = (sql: string) => sql.replaceAll('clock_timestamp()', `clock_timestamp() + interval '${minutes} min'`)
     const connect = () => ({ query: (sql: string, params: never) => database.query<object>(later(sql), params) })
     await followPostgres(mesh, { connect, tables: { products } })
-    await vi.waitFor(() => expect(clears).toHaveLength(1), 60_000)
+    await vi.waitFor(() => expect(clears).toHaveLength(1), WAIT_MS)
     for (; minutes <= 16; minutes += 4) {
       await database.exec(`UPDATE products SET name = 'minute ${minutes}' WHERE id = 'lamp'`)
       await nameOf('lamp', `minute ${minutes}`)
     }
     const kept = async () => (await database.query('SELECT id FROM cachemesh.changes')).rows.length
-    await vi.waitFor(async () => expect(await kept()).toBeLessThan(5), 20_000)
+    await vi.waitFor(async () => expect(await kept()).toBeLessThan(5), WAIT_MS)
     expect(await kept()).toBeGreaterThan(1)
     expect(clears).toHaveLength(1)
+  })
+
+  it('skips and removes the changes that a dump has brought from another server', async () => {
+    await setUp(['products'])
+    const connection = await Connection.open(() => database)
+    const before = await placeNow(connection)
+    await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.products')")
+    const use = vi.fn(async () => {})
+    await readChanges(connection, before, use)
+    expect(use).not.toHaveBeenCalled()
+    await removeChanges(connection, before)
+    expect((await database.query('SELECT id FROM cachemesh.changes')).rows).toEqual([])
   })
 
   it('begins anew if its place is too old, or lies in the future of a restored database', async () => {
