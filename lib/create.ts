@@ -16,8 +16,10 @@ import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } fro
 import { awaited } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
 import { seeds } from './discovery/sources.ts'
+import { FEATURES } from './features/features.ts'
 import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/thread/threaded-member.ts'
 import type { Ports } from './member/build-context.ts'
+import type { MakeFeature } from './member/build-member.ts'
 import { LocalMember } from './member/local-member.ts'
 import type { DiscoverySource, Remake } from './ports/discovery.ts'
 import { type Logger, noLog } from './ports/runtime.ts'
@@ -147,7 +149,7 @@ async function start(given: MeshSettings): Promise<LocalMember> {
 }
 
 export async function startMember(settings: MeshSettings): Promise<LocalMember> {
-  const member = new LocalMember(await portsOf(settings), settings)
+  const member = new LocalMember(await portsOf(settings), settings, await featuresOf(settings))
   await member.start()
   return member
 }
@@ -160,7 +162,7 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
     // This member has a port of its own. If `listen` is a range, it takes another one of it.
     const listen = (settings.listen as string).replace(/:\d+$/, ':0')
     const own = { ...settings, weight: 0, listen, announce: undefined }
-    member = new ThreadedMember(await portsOf(own), own, thread)
+    member = new ThreadedMember(await portsOf(own), own, FEATURES, thread)
     await member.start()
     await member.startThread(settings)
     return member
@@ -173,22 +175,20 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
 async function portsOf(settings: MeshSettings): Promise<Ports> {
   const log = logOf(settings)
   const network = await nodeNetwork(settings, log)
-  const persistence = await persistenceOf(settings)
   return {
     ...{ ...network, clock: nodeClock(), random: nodeRandom(), detach: detachHere(), log, tracing: nodeTracing },
-    persistence,
     secretsFor: purpose => secretsFor(purpose, settings, log)
   }
 }
 
-/** Only applications that ask for it load the code. */
-async function persistenceOf({ name, persist, weight }: MeshSettings): Promise<Ports['persistence']> {
-  if (persist === undefined || weight === 0) return undefined
-  const [{ Persistence }, { nodeDisk }] = await Promise.all([
-    import('./features/persist/persistence.ts'),
+/** Only applications with `persist` load its code. It comes first, so other features begin with the restored records. */
+async function featuresOf({ name, persist, weight }: MeshSettings): Promise<readonly MakeFeature[]> {
+  if (persist === undefined || weight === 0) return FEATURES
+  const [{ persistOn }, { nodeDisk }] = await Promise.all([
+    import('./features/persist/feature.ts'),
     import('./adapters/disk/node-disk.ts')
   ])
-  return modules => new Persistence({ ...modules, disk: nodeDisk(persist, name) })
+  return [persistOn(nodeDisk(persist, name)), ...FEATURES]
 }
 
 function logOf(settings: MeshSettings): Logger {

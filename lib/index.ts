@@ -17,6 +17,7 @@ export type {
   SetOptions,
   WarmOptions
 } from './api/call-options.ts'
+export type { CommandName, CommandReplies, RunCommand } from './api/commands.ts'
 export type { AddOptions, Count, Counter } from './api/counter.ts'
 export type { Health, Verdict } from './api/health.ts'
 export type { Member } from './api/member.ts'
@@ -31,8 +32,6 @@ export type { Explanation } from './client/explain.ts'
 export type { Key, KeyPart } from './codec/keys.ts'
 export { createMesh, dns, local, sharedMesh } from './create.ts'
 export { seeds } from './discovery/sources.ts'
-export type { CommandName, CommandReplies } from './features/structures/commands.ts'
-export type { RunCommand } from './features/structures/transaction.ts'
 export type { HotKey } from './near-cache/hot-keys.ts'
 export type { CacheStats } from './observe/cache-counters.ts'
 export { BUCKETS_MS, type Durations, quantileMs } from './observe/durations.ts'

@@ -43,8 +43,8 @@ const LEVELS = [
 const ROOT_FILES = ['create.ts', 'data-thread.ts', 'index.ts', 'testing.ts']
 /** They connect the core with Node. */
 const WITH_ADAPTERS = ['create.ts', 'data-thread.ts', 'testing.ts']
-/** None of these folders imports another one. */
-const FEATURES = readdirSync(join(LIB, 'features'))
+/** None of these folders imports another one. The core lies below them, so it imports none of them. */
+const FEATURES = readdirSync(join(LIB, 'features')).filter(name => !name.endsWith('.ts'))
 const FILES_PER_FOLDER_MAX = 22
 const ENTRIES = [
   ...['index', 'testing', 'data-thread'],
@@ -67,6 +67,9 @@ const OUTSIDE_ACCESS = [
   /\bcrypto\.(randomUUID|getRandomValues|subtle)\b/,
   /\bprocess\.(env|on|emitWarning|hrtime)\b/
 ]
+
+/** A function that is assigned to a field of another object. */
+const SETS_HOOK = /^\s*(this\.#deps\.)?(?!this\b)\w+(\.\w+)+ = (async )?(\w+|\(.*\)) =>/
 
 const files = sourceFiles(LIB)
 const imports = new Map(files.map(file => [file, readImportsOf(file)]))
@@ -142,6 +145,13 @@ describe('the source code', () => {
     expect(wrong).toEqual([])
   })
 
+  it('features put no function into a module of the core, and use its extension points instead', () => {
+    const wrong = files
+      .filter(file => file.startsWith('features/'))
+      .flatMap(file => codeLines(file).flatMap(({ text, line }) => (SETS_HOOK.test(text) ? [`${file}:${line}`] : [])))
+    expect(wrong).toEqual([])
+  })
+
   it('no file or folder has a name without a meaning, like utils or helpers', () => {
     expect(files.filter(file => /(^|\/)(utils?|helpers?|types|common|misc)(\/|\.ts$)/.test(file))).toEqual([])
     expect(files.filter(file => file.endsWith('/index.ts'))).toEqual([])
@@ -205,6 +215,12 @@ describe('the rules', () => {
     expect(mayImport('base/errors.ts', 'ports/clock.ts')).toBe(false)
   })
 
+  it('refuse a core that knows a feature, by an import or by a hook', () => {
+    expect(mayImport('member/build-member.ts', 'features/topics/topics.ts')).toBe(false)
+    expect(SETS_HOOK.test('    store.removalHooks.forgotten = partition => {')).toBe(true)
+    expect(SETS_HOOK.test('    this.#cancel = () => {}')).toBe(false)
+  })
+
   it('refuse the clock in code, but not in a comment', () => {
     expect(OUTSIDE_ACCESS.some(rule => rule.test('const now = Date.now()'))).toBe(true)
     expect(withoutComments('const a = 1 // Date.now()\n/* Date.now() */').includes('Date.now')).toBe(false)
@@ -239,8 +255,6 @@ function levelOf(file: string): number {
 function mayImport(from: string, to: string): boolean {
   const [fromLevel, toLevel] = [levelOf(from), levelOf(to)]
   if (fromLevel === -1 || toLevel === -1) return false
-  // The core still calls the features by name.
-  if (to.startsWith('features/')) return true
   return fromLevel < toLevel || (fromLevel === toLevel && from.includes('/'))
 }
 

@@ -10,6 +10,9 @@ const ALONE = [
   'test/conformance/backpressure.test.ts'
 ]
 
+/** These stories run once more, with members that have no feature. So the core stands alone. */
+const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
+
 /** Tests of sockets and processes wait most of the time. So they begin first, and the others run beside them. */
 class WaitingFirst extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
@@ -48,6 +51,16 @@ export default defineConfig({
           // Members under test warn on purpose.
           execArgv: ['--no-warnings', '--single-threaded-gc'],
           restoreMocks: true
+        }
+      },
+      {
+        extends: true,
+        test: {
+          name: 'core',
+          include: CORE,
+          maxWorkers: '100%',
+          execArgv: ['--no-warnings', '--single-threaded-gc'],
+          setupFiles: ['test/without-features.ts']
         }
       },
       {

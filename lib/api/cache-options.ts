@@ -9,9 +9,7 @@ import { MeshError } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs, ttlMs } from '../base/units.ts'
 import type { Key } from '../codec/keys.ts'
 import { customCodec, defaultCodec, type UserCodec } from '../codec/values.ts'
-import { BITS_MAX, bitsFor, joined, type PartitionFilter } from '../features/exists-filter/bloom-filter.ts'
 import { CacheCounters } from '../observe/cache-counters.ts'
-import { FILTERS } from '../placement/partitioner.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import { REGION_MODES, type RegionMode } from '../rpc/region-messages.ts'
 import {
@@ -25,6 +23,7 @@ import {
   namespaceOf,
   type StoreContext
 } from '../topology/cache-definition.ts'
+import { BITS_MAX, bitsFor } from './exists.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
 import { acksOf, type BackupAcks, checkText, isName, refuse, timerMs, wholeNumber } from './validate.ts'
 
@@ -275,14 +274,6 @@ export function counterDefinition(name: unknown, options: CounterOptions): Cache
   const checked = checkOptions(COUNTER_OPTIONS, options, `counter '${counter}'`)
   const asCache = cacheDefinition(counter, { ttl: 'forever', near: false })
   return Object.freeze({ ...asCache, ...checked, namespace: counterNamespaceOf(counter) })
-}
-
-/** The cache with the exists filters of all other caches. Every member declares it. */
-export function filterCacheDefinition(): CacheDefinition {
-  const merge = (a: Entry<PartitionFilter>, b: Entry<PartitionFilter>): PartitionFilter => joined(a.value, b.value)
-  // An old filter from the disk would deny keys that were added in the last second.
-  const options = { ttl: 'forever', near: false, persist: false, backupAcks: 'all', merge, regions: 'copy' } as const
-  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: FILTERS })
 }
 
 /** A cache known by name alone. It can be read, and written if each write names its TTL. */

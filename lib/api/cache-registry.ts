@@ -16,8 +16,7 @@ import {
   type CacheOptions,
   type CounterOptions,
   cacheDefinition,
-  counterDefinition,
-  filterCacheDefinition
+  counterDefinition
 } from './cache-options.ts'
 import type { DeleteOptions } from './call-options.ts'
 import { CounterHandle } from './counter.ts'
@@ -39,11 +38,14 @@ export class CacheRegistry {
   readonly #byName = new Map<string, CacheHandle>()
   readonly #counters = new Map<string, CounterHandle>()
 
-  constructor(deps: Omit<SharedDeps, 'filterCache'>) {
-    const definition = filterCacheDefinition()
-    this.#deps = { ...deps, filterCache: () => filterCache }
-    const filterCache = new CacheHandle(definition, this.#deps)
-    deps.catalog.declare(definition)
+  constructor(deps: SharedDeps) {
+    this.#deps = deps
+  }
+
+  /** Declares a cache for the records of a feature. The application does not see it. */
+  hidden(definition: CacheDefinition): CacheHandle {
+    this.#deps.catalog.declare(definition)
+    return new CacheHandle(definition, this.#deps)
   }
 
   cache(name: string, options: CacheOptions<never, never> | undefined): CacheHandle {

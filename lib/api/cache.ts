@@ -6,9 +6,6 @@ import type { MeshError } from '../base/errors.ts'
 import type { Duration } from '../base/units.ts'
 import type { Explanation } from '../client/explain.ts'
 import type { Key } from '../codec/keys.ts'
-import type { Exists } from '../features/exists-filter/exists-handle.ts'
-import type { CommandName, CommandReplies } from '../features/structures/commands.ts'
-import type { TransactionWork } from '../features/structures/transaction.ts'
 import type { CacheStats } from '../observe/cache-counters.ts'
 import type { Entry, LoadContext, LoadManyContext, May, Version } from '../topology/cache-definition.ts'
 import type {
@@ -25,6 +22,8 @@ import type {
   SetOptions,
   WarmOptions
 } from './call-options.ts'
+import type { CommandName, CommandReplies, TransactionWork } from './commands.ts'
+import type { Exists } from './exists.ts'
 import type { Warmed } from './warm-up.ts'
 
 export interface Cache<V, K extends Key = string> {

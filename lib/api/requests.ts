@@ -8,19 +8,9 @@ import { type ReadOptions, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
-import { NO_TAGS } from '../codec/tags.ts'
-import { defaultCodec } from '../codec/values.ts'
-import { COMMAND_NAMES, type CommandName } from '../features/structures/commands.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
-import {
-  type CacheDefinition,
-  keepTermsOf,
-  type LoadContext,
-  type LoadMany,
-  type May,
-  type Version
-} from '../topology/cache-definition.ts'
+import type { CacheDefinition, LoadContext, LoadMany, May, Version } from '../topology/cache-definition.ts'
 import {
   type AckOptions,
   backupTermsOf,
@@ -82,76 +72,6 @@ export function compareOf(
   }
 }
 
-/** A message carries no more, and names the length of each argument. */
-const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
-const ARGUMENT_OVERHEAD_BYTES = 16
-
-/** The request for a command. Its arguments are bytes, as a client of the Redis door sends them. */
-export function applyOf(
-  definition: CacheDefinition,
-  key: Key,
-  command: CommandName,
-  given: readonly (string | number | Uint8Array)[]
-): ChangeOf<'apply'> {
-  const { name, valueBytesMax } = definition
-  if (!COMMAND_NAMES.has(command))
-    return refuse(
-      `the command for apply of cache '${name}'`,
-      `one of ${[...COMMAND_NAMES].join(', ')}`,
-      command,
-      "Write cache.apply(key, 'INCR')."
-    )
-  checkTakesCommands(definition)
-  const bytes = given.map(each => bytesOfArgument(each, definition))
-  const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)
-  if (total > ARGUMENTS_BYTES_MAX)
-    return refuse(
-      `the arguments for apply of cache '${name}'`,
-      `at most ${ARGUMENTS_BYTES_MAX} bytes, with ${ARGUMENT_OVERHEAD_BYTES} more for each`,
-      total,
-      'Write them in several calls.'
-    )
-  return {
-    type: 'apply',
-    ...addressOf(definition, key),
-    command,
-    arguments: bytes,
-    bytesMax: valueBytesMax,
-    ttlMs: ttlMsOf(definition, undefined),
-    keep: keepTermsOf(definition, NO_TAGS),
-    ...backupTermsOf(definition, 'cache', undefined)
-  }
-}
-
-export function checkTakesCommands({ name, codec, store, tagsOf }: CacheDefinition): void {
-  if (codec === defaultCodec && store === undefined && tagsOf === undefined) return
-  refuse(`cache '${name}'`, 'without store, codec and tags', 'a command', 'Use update instead.')
-}
-
-function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {
-  if (given instanceof Uint8Array) return given
-  if (typeof given === 'string' || typeof given === 'number') return Buffer.from(String(given))
-  return refuse(
-    `each argument for apply of cache '${name}'`,
-    'a text, a number or bytes',
-    given,
-    "Write cache.apply(key, 'INCRBY', 5)."
-  )
-}
-
-/** The cause has the words of Redis, for clients that look at them. */
-export function refusedCommand({ name }: CacheDefinition, key: Key, command: string, refusal: string): MeshError {
-  return new MeshError(
-    'ERR_MESH_VALUE',
-    `The value in cache '${name}' or an argument does not suit ${command}, and nothing was changed: ${refusal}.`,
-    {
-      cache: name,
-      key: String(key),
-      cause: new Error(refusal)
-    }
-  )
-}
-
 export function touchOf(
   definition: CacheDefinition,
   key: Key,
@@ -201,7 +121,7 @@ export function flushAcksOf(definition: CacheDefinition, kind: CallKind, options
   return backupTermsOf({ ...definition, backupAcks: definition.backups }, kind, options).backupAcks
 }
 
-function addressOf({ name, namespace }: CacheDefinition, key: Key): { namespace: string; key: string } {
+export function addressOf({ name, namespace }: CacheDefinition, key: Key): { namespace: string; key: string } {
   return { namespace, key: encodeKey(key, name) }
 }
 

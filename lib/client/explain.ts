@@ -4,10 +4,9 @@
  */
 import { decodeTags, NO_TAGS } from '../codec/tags.ts'
 import { defaultCodec } from '../codec/values.ts'
-import type { ExistsFilters } from '../features/exists-filter/filters.ts'
-import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { backOffText } from '../loading/load-results.ts'
+import type { LoadRules } from '../loading/load-rules.ts'
 import type { SingleFlight } from '../loading/single-flight.ts'
 import type { KeyHistory } from '../observe/key-history.ts'
 import type { OriginGates } from '../origin-limit/gate.ts'
@@ -75,8 +74,7 @@ export interface ExplainerDeps
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
   readonly gates: OriginGates
-  readonly behind: WriteBehind
-  readonly filters: Pick<ExistsFilters, 'mayExist'>
+  readonly loadRules: LoadRules
 }
 
 export class Explainer {
@@ -107,7 +105,7 @@ export class Explainer {
 
   /** The answer of this member as primary of the key. */
   #explain({ namespace, key }: MessageOf<'explain'>): MessageOf<'explained'> {
-    const { store, meshClock, gates, filters, behind, keyHistory } = this.#deps
+    const { store, meshClock, gates, loadRules, keyHistory } = this.#deps
     const found = store.record(namespace, key)
     const record = found !== undefined && found.expiresAtMs > meshClock.now() ? found : undefined
     const known: Known = {
@@ -116,8 +114,8 @@ export class Explainer {
       fill: this.#load(namespace, key),
       backOff: this.#backOff(namespace, key),
       origin: gates.state(namespace),
-      mayExist: filters.mayExist(namespace, key),
-      storePending: behind.isPending(namespace, key),
+      mayExist: loadRules.mayExist(namespace, key),
+      storePending: loadRules.isStorePending(namespace, key),
       lastEvents: keyHistory.of(namespace, key, LINES_MAX).map(({ atMs, what }) => ({ at: Math.round(atMs), what }))
     }
     return { type: 'explained', known: defaultCodec.encode(known, { cache: namespace, key }) }

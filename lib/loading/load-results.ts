@@ -17,13 +17,13 @@ import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { LoadOutcome, MessageOf, Reply } from '../rpc/messages.ts'
 import { expiryFrom, freshUntil } from '../store/lifetime.ts'
-import type { TombstoneTarget } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import { type MeshClock, stampMs } from '../store/version.ts'
 import type { CacheCatalog } from '../topology/cache-definition.ts'
 import type { Topology } from '../topology/topology.ts'
 import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
+import type { LoadRules } from './load-rules.ts'
 import type { LoadResult } from './run-loader.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
 
@@ -49,8 +49,7 @@ export interface LoadResultsDeps {
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver'>
   /** Stores a loaded value. False if this member may not do so now. */
   readonly keep: (record: StoredRecord) => boolean
-  /** How long a row of the origin may be kept that was loaded now. A replica may lag behind (PROTOCOL R6). */
-  readonly rowMsMax: (target: TombstoneTarget) => number
+  readonly loadRules: LoadRules
 }
 
 interface LocalResult {
@@ -105,8 +104,8 @@ export class LoadResults {
     else if (isStorable && !wasOpen) stats.loadsFencedTotal++
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
-    const rowMsMax = isForeign ? result.ttlMs : this.#deps.rowMsMax({ namespace, key, lifetime: keep })
-    const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, rowMsMax), keep)
+    const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
+    const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     const record = { namespace, key, partition, stamp, kind: 'value', bytes, negative, backups, ...expiry } as const
     const isInvalidated = result.code === 'value' && store.tombstoneOver(record, stamp) !== undefined
     const isStored = isStorable && wasOpen && !isInvalidated && this.#deps.keep(record)

@@ -17,12 +17,10 @@ import type { Cancel } from '../ports/runtime.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
-import type { RecordKey } from '../store/scan.ts'
 import type { CacheDefinition, LoadContext, May } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
-import type { LoadResult } from './run-loader.ts'
 import type { LocalLoadRequest, PendingLoad, Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
@@ -37,11 +35,6 @@ export interface LoadsDeps
   extends LoadResultsDeps,
     Pick<Context, 'self' | 'instanceId' | 'clock' | 'server' | 'links'> {
   readonly origin: Origin
-  /**
-   * Asks another region for the value. `onEnd` gets undefined if there is none. Undefined if this member should load it
-   * itself.
-   */
-  readonly askRegions: (target: RecordKey, onEnd: (result: LoadResult | undefined) => void) => Cancel | undefined
 }
 
 export class Loads {
@@ -181,9 +174,9 @@ export class Loads {
     this.#results.forgetLocalResult(namespace, key)
   }
 
-  /** Finds a worker for the load: another region, this member, or the oldest waiter. */
+  /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
-    if (this.#results.settleWithLocalResult(load) || this.#joinLocal(load) || this.#askRegions(load)) return
+    if (this.#results.settleWithLocalResult(load) || this.#joinLocal(load) || this.#askOutside(load)) return
     const definition = this.#deps.catalog.definition(load.namespace)
     const loader = definition?.load
     const [waiter] = load.waiters
@@ -192,13 +185,13 @@ export class Loads {
     else this.#leaseTo(load, waiter)
   }
 
-  /** Another region may have the value, or a newer row than the origin of this one (PROTOCOL R6). */
-  #askRegions(load: PendingLoad): boolean {
-    const { askRegions, singleFlight, meshClock, topology } = this.#deps
-    if (!load.isOpen || load.hasAskedRegions || load.reason === 'stale') return false
-    load.hasAskedRegions = true
+  /** A source outside of the mesh may have the value, or a newer row than the origin (PROTOCOL R6). */
+  #askOutside(load: PendingLoad): boolean {
+    const { loadRules, singleFlight, meshClock, topology } = this.#deps
+    if (!load.isOpen || load.hasAskedOutside || load.reason === 'stale') return false
+    load.hasAskedOutside = true
     let isOver = false
-    const cancel = askRegions(load, result => {
+    const cancel = loadRules.askOutside(load, result => {
       isOver = true
       load.stop = () => {}
       if (result !== undefined) this.#results.settle(load, result)

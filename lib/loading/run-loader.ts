@@ -38,7 +38,7 @@ export interface LoadResult extends LoadOutcome {
   /** The duration of the loader, if it ran in this process. */
   readonly loadMs?: number
   readonly isAborted?: true
-  /** It comes from another region, and not from the origin. */
+  /** It comes from `askOutside`, and not from the origin. */
   readonly isForeign?: true
 }
 

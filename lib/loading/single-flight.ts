@@ -60,8 +60,8 @@ export class PendingLoad {
   holder: PeerId | undefined
   /** The cache itself wants a fresh value, so the load goes on without waiters. */
   background = false
-  /** Other regions were asked for the value. */
-  hasAskedRegions = false
+  /** A source outside of the mesh was asked for the value. */
+  hasAskedOutside = false
   /** False if the key was changed or has moved, or if its primary could not be asked. */
   isOpen = true
   /** Stops the timer of the lease, the loader, or the wait for another load. */

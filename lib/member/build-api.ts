@@ -3,6 +3,7 @@
  * primary, wherever that is.
  */
 import { CacheRegistry } from '../api/cache-registry.ts'
+import type { FeatureCalls } from '../api/feature-calls.ts'
 import { Broadcast } from '../client/broadcast.ts'
 import { Explainer } from '../client/explain.ts'
 import { Backups, HedgeBudget } from '../client/failover.ts'
@@ -11,12 +12,9 @@ import { ReadMany } from '../client/read-many.ts'
 import { SessionVersions } from '../client/read-request.ts'
 import { Reads } from '../client/reads.ts'
 import { WriteClient } from '../client/write.ts'
-import type { ExistsFilters } from '../features/exists-filter/filters.ts'
-import { OriginWrites } from '../features/origin-writes/origin-writes.ts'
-import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
-import type { Regions } from '../features/regions/regions.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
+import type { LoadRules } from '../loading/load-rules.ts'
 import type { SingleFlight } from '../loading/single-flight.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { KeyHistory } from '../observe/key-history.ts'
@@ -25,6 +23,7 @@ import type { OriginGates } from '../origin-limit/gate.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import type { WriteLog } from '../partition/write-log.ts'
 import { BackupReads } from '../primary/backup-reads.ts'
+import type { ChangeRules } from '../primary/changes.ts'
 import { Clears } from '../primary/clears.ts'
 import { KeyPages } from '../primary/key-pages.ts'
 import type { Primary } from '../primary/primary.ts'
@@ -39,18 +38,18 @@ export interface Serving extends Context {
   readonly writeLog: WriteLog
   readonly partitions: Partitions
   readonly near: NearCaches
-  readonly filters: ExistsFilters
   readonly gates: OriginGates
   readonly singleFlight: SingleFlight
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
-  readonly behind: WriteBehind
+  readonly calls: FeatureCalls
+  readonly changeRules: readonly ChangeRules[]
+  readonly loadRules: LoadRules
   readonly primary: Primary
-  readonly regions: Regions
   readonly leasedLoads: LeasedLoads
 }
 
-export function buildApi(serving: Serving): CacheRegistry {
+export function buildApi(serving: Serving): { readonly caches: CacheRegistry; readonly writeClient: WriteClient } {
   const { random } = serving
   const sessionVersions = new SessionVersions(serving.meshClock)
   const budget = new HedgeBudget()
@@ -71,14 +70,13 @@ export function buildApi(serving: Serving): CacheRegistry {
   // Writes of this process.
   const flushTracker = new FlushTracker(serving)
   const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker })
-  const originWrites = new OriginWrites({ ...serving, random: random.fork('writes'), writeClient })
-  serving.behind.onStored = write => originWrites.tellStored(write)
 
-  return new CacheRegistry({
-    ...{ ...serving, reads, readMany, writeClient, originWrites, flushTracker },
+  const caches = new CacheRegistry({
+    ...{ ...serving, reads, readMany, writeClient, flushTracker },
     broadcast: new Broadcast(serving),
     explainer: new Explainer(serving),
     random: random.fork('updates'),
     shortTtls: new ShortTtls(serving.log)
   })
+  return { caches, writeClient }
 }

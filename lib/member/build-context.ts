@@ -3,7 +3,6 @@
  * every other module gets.
  */
 import type { MeshSettings } from '../api/mesh-options.ts'
-import type { Persistence, PersistenceDeps } from '../features/persist/persistence.ts'
 import { Membership } from '../membership/membership.ts'
 import { Protocol } from '../membership/protocol.ts'
 import { CacheEventBus } from '../observe/cache-events.ts'
@@ -40,8 +39,6 @@ export interface Ports {
   readonly secretsFor: (purpose: string) => Promise<string[]>
   /** Without it, nothing is traced. */
   readonly tracing?: Tracing
-  /** Keeps the records on the disk of this member. Without it, they are gone when all processes have ended. */
-  readonly persistence?: ((modules: Omit<PersistenceDeps, 'disk'>) => Persistence) | undefined
   /** A table is a pure function of the view, so members of one process may share the work. */
   readonly tableOf?: typeof buildTable
 }

@@ -1,12 +1,10 @@
 /**
  * Builds one member, bottom-up: each module gets only modules that were built before it. Calls go down from module to
  * module, and signals come up. `connect` has the listeners of these signals, in the order in which they must run.
+ *
+ * Features are built last, and fill the extension points of the core (`feature.ts`).
  */
 import type { MeshSettings } from '../api/mesh-options.ts'
-import { ExistsFilters } from '../features/exists-filter/filters.ts'
-import { WriteBehind } from '../features/origin-writes/write-behind.ts'
-import { Regions } from '../features/regions/regions.ts'
-import { Topics } from '../features/topics/topics.ts'
 import { LoadBackoffs } from '../loading/back-off.ts'
 import { LeasedLoads } from '../loading/leased-loads.ts'
 import { Origin } from '../loading/origin.ts'
@@ -20,12 +18,23 @@ import { Partitions } from '../partition/partitions.ts'
 import { WriteLog } from '../partition/write-log.ts'
 import { Primary } from '../primary/primary.ts'
 import { Store } from '../store/store.ts'
+import type { PartitionChange } from '../topology/partition-map.ts'
 import { buildApi } from './build-api.ts'
 import { buildContext, type Ports } from './build-context.ts'
+import { ExtensionPoints, type Feature } from './feature.ts'
 
-export type Modules = ReturnType<typeof buildMember>
+export type Modules = ReturnType<typeof buildCore>
+export type MakeFeature = (modules: Modules) => Feature
 
-export function buildMember(ports: Ports, settings: MeshSettings) {
+export function buildMember(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[]): Modules {
+  const points = new ExtensionPoints()
+  const modules = buildCore(ports, settings, points)
+  for (const make of features) points.plugIn(make(modules), modules.store)
+  connect(modules)
+  return modules
+}
+
+function buildCore(ports: Ports, settings: MeshSettings, { calls, changeRules, loadRules, lives }: ExtensionPoints) {
   const { context, membership, partitionMap } = buildContext(ports, settings)
   const { clock, random } = context
 
@@ -38,57 +47,33 @@ export function buildMember(ports: Ports, settings: MeshSettings) {
     bytesPerSecond: settings.transferBytesPerSecond
   })
 
-  // Features. None of them knows another one.
+  // Near copies, and the limit for calls of the origin.
   const near = new NearCaches({ ...context, store })
-  const filters = new ExistsFilters({ ...context, store, partitions, knowsOtherRegions: () => regions.knowsOthers })
   const permits = new OriginPermits(context)
   const gates = new OriginGates({ ...context, permits })
-  const topics = new Topics(context)
 
   // Loads, and the keys that this member is primary of.
   const origin = new Origin({ ...context, random: random.fork('jitter'), gates })
-  const behind = new WriteBehind({ ...context, random: random.fork('behind') })
   const loading = {
     singleFlight: new SingleFlight(),
     loadBackoffs: new LoadBackoffs(clock),
     keyHistory: new KeyHistory(() => clock.wall())
   }
-  const primary = new Primary({
-    ...{ ...context, ...loading, store, partitions, near, filters, origin, behind },
-    random: random.fork('owner'),
-    askRegions: (target, onEnd) => regions.ask(target, onEnd),
-    rowMsMax: target => regions.rowMsMax(target)
-  })
-  const regions = new Regions({
-    ...{ ...context, store, partitions, primary },
-    // A member without keys has no changes to tell.
-    sources: settings.weight > 0 ? settings.regions : new Map(),
-    transport: ports.transport
-  })
+  const primary = new Primary({ ...context, ...loading, store, partitions, near, origin, loadRules, changeRules })
   const leasedLoads = new LeasedLoads({ ...context, loads: primary.loads, origin })
 
   const serving = {
-    ...{ ...context, ...loading, membership, partitionMap, store, writeLog, partitions, near, filters, gates },
-    ...{ permits, topics, behind, primary, regions, leasedLoads }
+    ...{ ...context, ...loading, membership, partitionMap, store, writeLog, partitions, near, gates, permits },
+    ...{ primary, leasedLoads, calls, changeRules, loadRules }
   }
-  const caches = buildApi(serving)
-
-  // When partitions move to other members, running loads are closed before partitions moves the records.
-  partitionMap.changed.on(change => {
-    if (change.lost.length > 0) primary.lose(change.isLost)
-    partitions.tableChanged(change)
-  })
-  if (settings.regions.size > 0) partitionMap.changed.on(() => regions.handedOver())
-  connect(serving)
-  return { ...serving, caches }
+  return { ...serving, ...buildApi(serving), settings, transport: ports.transport, lives }
 }
 
-type Serving = Omit<Modules, 'caches'>
-
 /** Connects each signal with the modules that must know of it. */
-function connect(modules: Serving): void {
+function connect(modules: Modules): void {
   const { links, client, server, topology, versions, membership } = modules
   const { store, partitions, near, permits, primary } = modules
+  modules.partitionMap.changed.on(change => tableChanged(modules, change))
   membership.viewChanged.on(({ before, after }) => viewChanged(modules, before, after))
   membership.suspicion.on(() => {
     partitions.viewChanged([])
@@ -124,10 +109,17 @@ function connect(modules: Serving): void {
   versions.learned.on(({ namespace, bytesMax }) => store.limit(namespace, bytesMax))
 }
 
-function viewChanged(modules: Serving, before: View, after: View): void {
-  const { self, clock, topology, versions, partitionMap, filters, partitions } = modules
+/** Running loads are closed before the records move. */
+function tableChanged({ primary, partitions, lives }: Modules, change: PartitionChange): void {
+  if (change.lost.length > 0) primary.lose(change.isLost)
+  partitions.tableChanged(change)
+  for (const life of lives) life.tableChanged?.()
+}
+
+function viewChanged(modules: Modules, before: View, after: View): void {
+  const { self, clock, topology, versions, partitionMap, lives, partitions } = modules
   partitionMap.viewChanged(before, after)
-  filters.viewChanged(after)
+  for (const life of lives) life.viewChanged?.(after)
   const changes = changesBetween(before, after)
   for (const { id } of changes.departed) {
     if (id === self) continue

@@ -15,7 +15,7 @@ import { type Health, healthOf } from '../api/health.ts'
 import { type Member, memberOf } from '../api/member.ts'
 import type { MemberStats, Mesh, MeshEvents, MeshStats, ReadyOptions, StatsOptions, Warning } from '../api/mesh.ts'
 import type { MeshSettings } from '../api/mesh-options.ts'
-import { type Topic, TopicHandle } from '../api/topic.ts'
+import type { Topic } from '../api/topic.ts'
 import { checkNames, checkSignal, checkText, refuse, timerMs } from '../api/validate.ts'
 import { awaited, pause, unlessAborted, waitUntil } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
@@ -23,7 +23,6 @@ import { type Duration, durationMs, TIMER_MS_MAX } from '../base/units.ts'
 import { MemberReports } from '../client/member-reports.ts'
 import type { Key, KeyPart } from '../codec/keys.ts'
 import { cutText } from '../codec/text.ts'
-import type { Persistence } from '../features/persist/persistence.ts'
 import type { MemberRecord, ViewChanges } from '../membership/view.ts'
 import type { HotKey } from '../near-cache/hot-keys.ts'
 import { Emitter } from '../observe/events.ts'
@@ -33,7 +32,7 @@ import type { PeerId } from '../ports/transport.ts'
 import { sweep } from '../store/expiry-timer.ts'
 import { cacheNameOf, type May } from '../topology/cache-definition.ts'
 import type { Ports } from './build-context.ts'
-import { buildMember, type Modules } from './build-member.ts'
+import { buildMember, type MakeFeature, type Modules } from './build-member.ts'
 import { countOf, nameOf, SplitWarning } from './split-warning.ts'
 
 const LEAVE_DEADLINE = '5s'
@@ -59,19 +58,17 @@ export class LocalMember implements Mesh {
   /** Public for the simulator and for tests. */
   readonly modules: Modules
   readonly #reports: MemberReports<MemberStats>
-  readonly #persistence: Persistence | undefined
   readonly #splitWarning: SplitWarning
   readonly #originLags = new Map<string, () => number>()
   #warnings: readonly Warning[] = []
   #leaving: Promise<Remaining> | undefined
   #stopSweep = (): void => {}
 
-  constructor(ports: Ports, settings: MeshSettings) {
+  constructor(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[]) {
     this.#settings = settings
     this.#ports = { ...ports, log: memberLog(ports.log, warning => this.#warned(warning)) }
     this.#events = new Emitter(this.#ports.log)
-    this.modules = buildMember(this.#ports, settings)
-    this.#persistence = this.#ports.persistence?.(this.modules)
+    this.modules = buildMember(this.#ports, settings, features)
     this.#reports = new MemberReports({ ...this.modules, own: () => this.memberStats() })
     this.#splitWarning = this.#warnOfSplits()
     this.modules.topology.membersChanged.on(changes => this.#viewChanged(changes))
@@ -98,13 +95,11 @@ export class LocalMember implements Mesh {
   /** Listens and looks for other members. Resolves when this member knows them all, or after 10 s. */
   async start(): Promise<void> {
     const addresses = await this.#ports.transport.start(this.modules.links)
-    this.modules.filters.viewChanged(this.modules.membership.view)
     this.modules.partitions.start()
     await this.modules.membership.join(addresses)
-    const seat = await this.#persistence?.restore()
+    let seat: string | undefined
+    for (const life of this.modules.lives) seat = (await life.joined?.()) ?? seat
     this.#stopSweep = sweep(this.modules.store, this.#ports.clock, this.modules.meshClock)
-    const hasRegions = this.#settings.regions.size > 0 && this.#settings.weight > 0
-    if (hasRegions) await this.modules.regions.start()
     // After the pause, nobody waits for the copies any more, so an error would be lost.
     const taking = this.#takeWeight(seat).catch((error: unknown) =>
       this.#ports.log.error(
@@ -113,7 +108,7 @@ export class LocalMember implements Mesh {
       )
     )
     await Promise.race([taking, pause(this.#ports.clock, seat === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
-    if (hasRegions) await this.modules.regions.told()
+    for (const life of this.modules.lives) await life.serving?.()
     if (this.modules.topology.state !== 'joining') return
     this.modules.topology.state = 'ready'
     this.#events.emit('ready', undefined)
@@ -164,8 +159,7 @@ export class LocalMember implements Mesh {
 
   topic<T>(name: string): Topic<T> {
     this.#checkOpen()
-    const { topics } = this.modules
-    return new TopicHandle(name, { self: this.id, topics, topology: this.modules.topology }) as Topic<T>
+    return this.modules.calls.topic(name) as Topic<T>
   }
 
   async ready(options: ReadyOptions = {}): Promise<void> {
@@ -201,8 +195,9 @@ export class LocalMember implements Mesh {
     return handedOver
   }
 
+  /** The gauges of a feature are 0 in a member without it. */
   stats(): MeshStats {
-    return {
+    const stats: MeshStats = {
       ...this.modules.stats,
       ...this.modules.caches.totals(),
       members: this.modules.membership.view.present().length,
@@ -215,11 +210,11 @@ export class LocalMember implements Mesh {
       eventLoopDelayMs: Math.round(this.modules.membership.eventLoopDelayMs),
       memoryBytes: this.modules.store.bytes,
       memoryLimitBytes: this.#settings.memoryBytes,
-      diskBytes: this.#persistence?.bytes ?? 0,
-      diskLagMs: this.#persistence?.lagMs ?? 0,
-      regionLagMs: this.modules.regions.lagMs,
+      diskBytes: 0,
+      diskLagMs: 0,
+      regionLagMs: 0,
       originLagMs: Math.max(0, ...Object.values(this.#origins()).map(({ lagMs }) => lagMs)),
-      regionPartitionsWaiting: this.modules.regions.waiting,
+      regionPartitionsWaiting: 0,
       records: this.modules.store.size,
       nearEntries: this.modules.near.size,
       nearBytes: this.modules.near.bytes,
@@ -227,17 +222,19 @@ export class LocalMember implements Mesh {
       loadsInProgress: this.modules.singleFlight.size,
       loadsQueued: this.modules.gates.queued,
       breakersOpen: this.modules.gates.breakersOpen,
-      storesPending: this.modules.behind.size
+      storesPending: 0
     }
+    return Object.assign(stats, ...this.modules.lives.map(life => life.gauges?.()))
   }
 
   memberStats(): MemberStats {
-    const { caches, client, near, regions } = this.modules
-    return {
+    const { caches, client, near, lives } = this.modules
+    const report: MemberStats = {
       ...{ member: this.id, state: this.state, stats: this.stats(), caches: caches.stats(), calls: client.durations() },
       ...{ hotKeys: near.hotKeys.list(), warnings: this.#warnings, health: this.health() },
-      ...{ regions: regions.lags, origins: this.#origins() }
+      ...{ regions: {}, origins: this.#origins() }
     }
+    return Object.assign(report, ...lives.map(life => life.report?.()))
   }
 
   #origins(): MemberStats['origins'] {
@@ -316,32 +313,29 @@ export class LocalMember implements Mesh {
   async handOver(deadlineMs: number): Promise<Remaining> {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
-    this.modules.behind.beginLeaving()
-    const { topology, membership, partitions } = this.modules
+    const { topology, membership, partitions, lives } = this.modules
+    for (const life of lives) life.leaving?.()
     membership.planWeight(0)
     if (topology.dataMembers().length > 1) await partitions.prepare(0, untilMs - deadlineMs / 2)
     if (!topology.hasSuccessor())
       await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, () => topology.hasSuccessor())
     await membership.leave(untilMs - this.#ports.clock.monotonic())
-    // From now on, this member confirms no writes. Its files keep the records that it gives to others.
-    if (this.#persistence !== undefined) await this.#persistence.close()
+    for (const life of lives) await life.resigned?.()
     await this.finishCalls(untilMs)
     const handedOver = await partitions.handOver(untilMs)
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
-    const { links, gates, behind } = this.modules
+    const { links, gates } = this.modules
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
-    // No new writes come, because other members are primary now. The waiting ones must reach the origin before the end.
-    await waitUntil(this.#ports.clock, untilMs, () => behind.size === 0)
+    // No new work comes, because other members are primary now.
+    await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
     return handedOver
   }
 
   /** Ends this member. All later calls fail. */
   async close(): Promise<void> {
-    this.modules.behind.stop()
-    this.modules.topics.stop()
+    for (const life of this.modules.lives) life.stop?.()
     await this.modules.membership.stop()
     await this.#ports.transport.stop()
-    this.modules.regions.stop()
     this.modules.partitions.stop()
     this.#stopSweep()
     this.modules.near.stop()

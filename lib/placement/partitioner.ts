@@ -6,11 +6,8 @@
  */
 import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 
-/**
- * The cache with the exists filters. It has records for each partition, which lie in that partition. Their keys are
- * lists that end with its number.
- */
-export const FILTERS = '["filter","exists",""]'
+/** The namespace whose keys choose their partition. They are lists that end with its number. */
+export const NUMBERED = '["filter","exists",""]'
 
 /** So many namespaces are kept. For any other one, the salt is computed each time, and its versions are unknown. */
 const NAMESPACES_MAX = 4096
@@ -45,7 +42,7 @@ export class Partitioner {
 
   #add(namespace: string): PlacedCache {
     const name = withoutVersion(namespace)
-    const isNumbered = namespace === FILTERS
+    const isNumbered = namespace === NUMBERED
     const cache = this.#byName.get(name) ?? { salt: cacheSaltOf(namespace, this.salt), isNumbered, namespaces: [] }
     if (this.#byNamespace.size >= NAMESPACES_MAX) return { ...cache, namespaces: [namespace] }
     cache.namespaces.push(namespace)

@@ -3,13 +3,9 @@
  * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
  */
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
-import { FencingTokens, type FencingTokensDeps } from '../features/origin-writes/fencing-tokens.ts'
-import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
-import { LiveValues } from '../features/structures/live-values.ts'
-import { run, type Written } from '../features/structures/run.ts'
 import type { Loads } from '../loading/loads.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
-import type { Change, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
+import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
 import {
   type Expiry,
   expiryFrom,
@@ -26,20 +22,17 @@ import { RowVersions } from './row-versions.ts'
 
 const NO_BYTES = new Uint8Array(0)
 
-/** A change that may also be for the origin. */
-type OriginWrite = ChangeOf<'write' | 'remove' | 'compareAndSet'>
-
 /** A key, and the number of its backups if the request names one. */
-interface Target {
+export interface Target {
   readonly namespace: string
   readonly key: string
   readonly backups?: number
 }
 
-/** How the record of a change is marked, for other regions. */
+/** How the record of a change is marked, for the `NewsReader` of the store. */
 export interface Mark {
-  /** The tombstone names the region that has the latest row (PROTOCOL R6). */
-  readonly region?: string
+  /** The tombstone of a delete keeps this text. */
+  readonly note?: string
   readonly news: StoredRecord['news']
   /** Undefined for a new one. */
   readonly stamp?: number | undefined
@@ -53,71 +46,76 @@ export interface Made<Reply = ChangeResult> {
   readonly record: StoredRecord | undefined
 }
 
-export interface ChangesDeps
-  extends Pick<
-      Context,
-      'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'
-    >,
-    Pick<FencingTokensDeps, 'onOverdue'> {
+/**
+ * An extension point: the part of a feature in the changes of keys (`member/feature.ts`). A feature writes records with
+ * the public methods of `Changes`.
+ */
+export interface ChangeRules {
+  /** Makes a change that the core does not know, or one that is for the origin too. Undefined if it is not its own. */
+  make?(change: Change): Made | undefined
+  /** Refuses a change that needs the old value, if that value may still be on its way. */
+  refusal?(namespace: string): ChangeAnswer | undefined
+  /** The key is being deleted, or made stale. */
+  removing?(request: ChangeOf<'remove'>): void
+  /** The partitions have other primaries now, and their loads are closed. */
+  lose?(isLost: (partition: number) => boolean): void
+}
+
+export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
   readonly tombstoneTtlMs: number
   readonly store: Store
   readonly loads: Pick<Loads, 'changed'>
-  readonly behind: WriteBehind
+  readonly changeRules: readonly ChangeRules[]
 }
 
 export class Changes {
   readonly rowVersions: RowVersions
   readonly #deps: ChangesDeps
-  readonly #fencingTokens: FencingTokens
-  readonly #liveValues = new LiveValues()
 
   constructor(deps: ChangesDeps) {
     this.#deps = deps
     this.rowVersions = new RowVersions(deps)
-    this.#fencingTokens = new FencingTokens(deps)
   }
 
   make(change: Change, mark = OWN_CHANGE): Made {
-    if ('origin' in change && change.origin === 'behind' && !this.#hasQueueRoom(change))
-      return only({ type: 'overloaded' })
+    if ('origin' in change && change.origin !== 'none') return this.#makeByFeature(change)
     switch (change.type) {
       case 'write':
-        return this.#write(change, mark)
+        return this.write(change, mark)
       case 'remove':
         return this.remove(change, mark)
       case 'compareAndSet':
-        return this.#compareAndSet(change)
+        return this.compareAndSet(change)
       case 'touch':
         return this.#touch(change)
       case 'add':
         return this.#add(change)
-      case 'apply':
-        return this.#apply(change)
-      case 'issueToken':
-        return only(this.#issueToken(change))
-      case 'originStored':
-        return this.#originStored(change)
+      default:
+        return this.#makeByFeature(change)
     }
+  }
+
+  #makeByFeature(change: Change): Made {
+    for (const rules of this.#deps.changeRules) {
+      const made = rules.make?.(change)
+      if (made !== undefined) return made
+    }
+    throw new Error(`This member was built without the feature for this ${change.type}.`)
   }
 
   /** The partitions have other primaries now. */
   lose(isLost: (partition: number) => boolean): void {
-    this.#fencingTokens.lose(isLost)
     this.rowVersions.lose(isLost)
+    for (const rules of this.#deps.changeRules) rules.lose?.(isLost)
   }
 
-  #write(request: ChangeOf<'write'>, mark: Mark): Made {
+  write(request: ChangeOf<'write'>, mark = OWN_CHANGE): Made<MessageOf<'written' | 'tooLarge'>> {
     const { namespace, key, bytes, ttlMs, keep } = request
     const expiry = this.#expiryIn(ttlMs, keep)
-    const excess = this.#excess(namespace, key, bytes, expiry)
-    // The origin has the value of a write-through already, so the key is left empty instead.
-    if (excess !== undefined && request.origin !== 'through') return only(excess)
-    const record =
-      this.#closeToken(request) && excess === undefined
-        ? this.#put(request, 'value', bytes, expiry, mark)
-        : this.leaveEmpty(request)
-    const taken = this.#queueForOrigin(request, bytes, record)
-    return { reply: { type: 'written', stamp: record.stamp, taken }, record }
+    const excess = this.excess(namespace, key, bytes, expiry)
+    if (excess !== undefined) return only(excess)
+    const record = this.put(request, 'value', bytes, expiry, mark)
+    return { reply: { type: 'written', stamp: record.stamp, taken: false }, record }
   }
 
   /** Deletes the key, even if it has no value here. A running load may be about to bring one. */
@@ -130,14 +128,11 @@ export class Changes {
   }
 
   #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
-    const found = this.#valueOf(request)
-    this.#closeToken(request)
-    // A write-through may have reached the origin before this delete. So its value must not be cached.
-    if (request.origin === 'none') this.#fencingTokens.contest(request.namespace, request.key)
+    const found = this.valueAt(request)
+    for (const rules of this.#deps.changeRules) rules.removing?.(request)
     if (request.soft && found !== undefined) return this.#soften(request, found)
-    const record = this.#delete(request, mark)
-    const taken = this.#queueForOrigin(request, undefined, record)
-    return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp, taken }, record }
+    const record = this.delete(request, mark)
+    return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp, taken: false }, record }
   }
 
   /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (PROTOCOL T6). */
@@ -145,84 +140,20 @@ export class Changes {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
     const expiry = softened(found, nowMs, this.#deps.catalog.definition(request.namespace))
-    const record = expiry === undefined ? this.#delete(request) : this.#put(found, 'value', found.bytes, expiry)
+    const record = expiry === undefined ? this.delete(request) : this.put(found, 'value', found.bytes, expiry)
     return { reply: { type: 'removed', existed, stamp: record.stamp, taken: false }, record }
   }
 
-  #compareAndSet(request: ChangeOf<'compareAndSet'>): Made {
-    // The versions were compared when the fencing token was issued. The origin has the value by now.
-    if (request.origin === 'through') return this.#finishCompare(request)
+  compareAndSet(request: ChangeOf<'compareAndSet'>): Made<MessageOf<'compared' | 'tooLarge'>> {
     const { namespace, key, bytes, ttlMs, keepTtl, keep } = request
-    const found = this.#valueOf(request)
+    const found = this.valueAt(request)
     if ((found?.stamp ?? 0) !== request.expectedStamp)
       return only({ type: 'compared', done: false, stamp: 0, taken: false })
     const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
-    const excess = this.#excess(namespace, key, bytes, expiry)
+    const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = this.#put(request, 'value', bytes, expiry)
-    const taken = this.#queueForOrigin(request, bytes, record)
-    return { reply: { type: 'compared', done: true, stamp: record.stamp, taken }, record }
-  }
-
-  #finishCompare(request: ChangeOf<'compareAndSet'>): Made {
-    const { namespace, key, keepTtl, bytes, ttlMs, keep, fencingToken } = request
-    const closed = this.#fencingTokens.close(namespace, key, fencingToken)
-    const before = keepTtl ? closed?.kept : undefined
-    const expiry = before === undefined ? this.#expiryIn(ttlMs, keep) : expiryWithTags(before, keep)
-    const canStay = closed !== undefined && this.#excess(namespace, key, bytes, expiry) === undefined
-    const record = canStay ? this.#put(request, 'value', bytes, expiry) : this.leaveEmpty(request)
+    const record = this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'compared', done: true, stamp: record.stamp, taken: false }, record }
-  }
-
-  /** The version is made before the writer calls the origin, so that a later call has a higher one. */
-  #issueToken(request: ChangeOf<'issueToken'>): MessageOf<'tokenIssued'> {
-    const { namespace, key, exclusive, lifeMs } = request
-    const refused = (state: 'busy' | 'differs' | 'full') =>
-      ({ type: 'tokenIssued', state, fencingToken: 0, stamp: 0 }) as const
-    if (this.#fencingTokens.isFull) return refused('full')
-    if (this.#fencingTokens.isBusy(namespace, key, exclusive)) return refused('busy')
-    const found = this.#valueOf(request)
-    if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
-    const partition = this.#deps.topology.partitionOf(namespace, key)
-    const expiry = found && expiryWithTags(found)
-    const { number } = this.#fencingTokens.open(namespace, key, { partition, exclusive, kept: expiry, lifeMs })
-    const stamp = this.#deps.meshClock.stamp()
-    return { type: 'tokenIssued', state: 'open', fencingToken: number, stamp }
-  }
-
-  /** Closes the token of a write-through. False if another write may have reached the origin at the same time. */
-  #closeToken({ namespace, key, origin, fencingToken }: ChangeOf<'write' | 'remove'>): boolean {
-    return origin !== 'through' || this.#fencingTokens.close(namespace, key, fencingToken) !== undefined
-  }
-
-  /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */
-  leaveEmpty(target: Target): StoredRecord {
-    this.#deps.stats.storesContestedTotal++
-    return this.#delete(target)
-  }
-
-  /**
-   * The previous primary has stored a queued write (PROTOCOL F8). A value here may have been loaded before that, so
-   * only this version may stay.
-   */
-  #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
-    const { store, meshClock, loads } = this.#deps
-    const found = store.value(namespace, key, meshClock.now())
-    const reply = { type: 'originStoredNoted' } as const
-    if (found === undefined) return { reply, record: this.#delete({ namespace, key }) }
-    if (found.stamp !== stamp) return { reply, record: this.leaveEmpty({ namespace, key }) }
-    loads.changed(namespace, key)
-    return only(reply)
-  }
-
-  #hasQueueRoom(change: { namespace: string; key: string; bytes?: Uint8Array }): boolean {
-    return this.#deps.behind.hasRoom(change.namespace, change.key, change.bytes?.length ?? 0)
-  }
-
-  #queueForOrigin({ origin }: OriginWrite, bytes: Uint8Array | undefined, record: StoredRecord): boolean {
-    if (origin !== 'behind') return false
-    const { namespace, key, partition, stamp } = record
-    return this.#deps.behind.take({ namespace, key, partition, bytes, stamp })
   }
 
   /**
@@ -231,12 +162,12 @@ export class Changes {
    */
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, meshClock, versions } = this.#deps
-    const found = this.#valueOf(request)
+    const found = this.valueAt(request)
     if (found === undefined) return only({ type: 'touched', existed: false })
     const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs)
     const reply = { type: 'touched', existed: true } as const
     if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
-      return { reply, record: this.#put(found, 'value', found.bytes, expiry) }
+      return { reply, record: this.put(found, 'value', found.bytes, expiry) }
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
     const news = isNews ? (found.news ?? 'change') : undefined
@@ -247,57 +178,20 @@ export class Changes {
   /** The TTL begins with the first `add`, so that the window of a rate limiter ends. */
   #add(request: ChangeOf<'add'>): Made {
     const { namespace, key, by, ttlMs } = request
-    const found = this.#valueOf(request)
+    const found = this.valueAt(request)
     const before = found === undefined ? 0 : decodeCount(found.bytes)
     const expiry = found === undefined ? this.#expiryIn(ttlMs) : expiryWithTags(found)
     const { expiresAtMs } = expiry
     if (!isExact(before + by)) return only({ type: 'added', done: false, value: before, expiresAtMs })
     const bytes = encodeCount(before + by)
-    const excess = this.#excess(namespace, key, bytes, expiry)
+    const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = this.#put(request, 'value', bytes, expiry)
+    const record = this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'added', done: true, value: before + by, expiresAtMs }, record }
   }
 
-  #apply(request: ChangeOf<'apply'>): Made {
-    const { namespace, key, command, arguments: given, bytesMax } = request
-    const { meshClock, random } = this.#deps
-    const found = this.#valueOf(request)
-    // Clients compare times, and know only whole milliseconds.
-    const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
-    const live = found && this.#liveValues.take(found)
-    const held = found && { bytes: found.bytes, expiresAt: wallOf(freshUntil(found)), live }
-    const terms = { now: wallOf(meshClock.now()), bytesMax, random }
-    const { reply, refusal, change, live: after } = run(command, given, held, terms)
-    const replyFor = (effect: MessageOf<'applied'>['effect']) => ({ type: 'applied', effect, reply, refusal }) as const
-    if (change === undefined) {
-      if (found !== undefined) this.#liveValues.keep(found, found.stamp, after, found.bytes)
-      return only(replyFor('none'))
-    }
-    if (change === 'delete') return { reply: replyFor('deleted'), record: this.#delete(request) }
-    const expiry = this.#expiryAfter(request, change, found)
-    const excess = this.#excess(namespace, key, change.bytes, expiry)
-    if (excess !== undefined) return only(excess)
-    const record = this.#put(request, 'value', change.bytes, expiry)
-    this.#liveValues.keep(request, record.stamp, after, change.bytes)
-    return { reply: replyFor('written'), record }
-  }
-
-  /** A command that changes only the lifetime keeps the tags. */
-  #expiryAfter(
-    { ttlMs, keep }: ChangeOf<'apply'>,
-    { bytes, lifetime }: Written,
-    found: StoredRecord | undefined
-  ): Expiry {
-    if (lifetime === 'kept' && found !== undefined) return expiryWithTags(found)
-    const { meshClock } = this.#deps
-    const nowMs = meshClock.now()
-    const newTtlMs = typeof lifetime === 'number' ? lifetime - meshClock.wallOf(nowMs) : ttlMs
-    return bytes === found?.bytes ? expiryWithTtl(found, nowMs, newTtlMs) : expiryFrom(nowMs, newTtlMs, keep)
-  }
-
   /** The value of a key, unless it is only known to be missing. */
-  #valueOf({ namespace, key }: Target): StoredRecord | undefined {
+  valueAt({ namespace, key }: Target): StoredRecord | undefined {
     const found = this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
     return found?.negative === true ? undefined : found
   }
@@ -307,19 +201,21 @@ export class Changes {
   }
 
   /** This is checked first, so a refused change has no effect. */
-  #excess(namespace: string, key: string, bytes: Uint8Array, { lifetime }: Expiry): MessageOf<'tooLarge'> | undefined {
+  excess(namespace: string, key: string, bytes: Uint8Array, { lifetime }: Expiry): MessageOf<'tooLarge'> | undefined {
     const excess = this.#deps.store.excess(namespace, { key, bytes, lifetime })
     return excess && { type: 'tooLarge', ...excess }
   }
 
-  #delete(target: Target, mark = OWN_CHANGE): StoredRecord {
+  /** Writes a tombstone. */
+  delete(target: Target, mark = OWN_CHANGE): StoredRecord {
     const { cacheEvents, tombstoneTtlMs } = this.#deps
     if (cacheEvents.isHeard.invalidate) cacheEvents.tell('invalidate', target.namespace, { key: target.key })
-    const bytes = mark.region === undefined ? NO_BYTES : new TextEncoder().encode(mark.region)
-    return this.#put(target, 'tombstone', bytes, this.#expiryIn(tombstoneTtlMs), mark)
+    const bytes = mark.note === undefined ? NO_BYTES : new TextEncoder().encode(mark.note)
+    return this.put(target, 'tombstone', bytes, this.#expiryIn(tombstoneTtlMs), mark)
   }
 
-  #put(
+  /** Writes a record with a new version, and closes the load of its key. */
+  put(
     { namespace, key, backups }: Target,
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
@@ -346,6 +242,7 @@ export class Changes {
   }
 }
 
-function only<Reply>(reply: Reply): Made<Reply> {
+/** A reply without a record. */
+export function only<Reply>(reply: Reply): Made<Reply> {
   return { reply, record: undefined }
 }

@@ -3,8 +3,6 @@
  * and remote callers alike.
  */
 import { decodeKey } from '../codec/keys.ts'
-import type { ExistsFilters } from '../features/exists-filter/filters.ts'
-import type { WriteBehind } from '../features/origin-writes/write-behind.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
@@ -16,7 +14,7 @@ import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import { Changes, OWN_CHANGE } from './changes.ts'
+import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
 
 const NO_BYTES = new Uint8Array(0)
 /** A read of a missing key waits this long for the records of other members. */
@@ -33,10 +31,9 @@ interface RowKey {
 
 export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
   readonly store: Store
-  readonly behind: WriteBehind
+  readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<Partitions, 'changed' | 'whenSettled' | 'isSyncing' | 'isSilent' | 'isTaken' | 'mayBeOld'>
   readonly near: Pick<NearCaches, 'changed'>
-  readonly filters: Pick<ExistsFilters, 'mayExist'>
 }
 
 export class Primary {
@@ -48,15 +45,14 @@ export class Primary {
     this.#deps = deps
     const keep = (record: StoredRecord): boolean => this.#keepLoaded(record)
     this.loads = new Loads({ ...deps, keep }, (peer, request, respond) => this.read(peer, request, respond))
-    const onOverdue = (namespace: string, key: string): void => this.#tokenOverdue(namespace, key)
-    this.changes = new Changes({ ...deps, loads: this.loads, onOverdue })
+    this.changes = new Changes({ ...deps, loads: this.loads })
   }
 
   #keepLoaded(record: StoredRecord): boolean {
     const { partitions, store } = this.#deps
     // Before its epoch has begun, this member may still get another log.
     if (!partitions.isTaken(record.partition)) return false
-    // The load hides the change before it, of which other regions may not have heard.
+    // The load hides the change before it, of which the `NewsReader` may not have heard.
     const news = store.isUntold(record.namespace, record.key) ? 'successor' : undefined
     const shadowed = store.shadowed({ ...record, news })
     const isKept = store.put(shadowed)
@@ -146,24 +142,24 @@ export class Primary {
   }
 
   /**
-   * False if the exists filter denies the key. The loader of a caller runs all the same, because it may create the
+   * False if the origin does not have the key. The loader of a caller runs all the same, because it may create the
    * value. A load that runs already can be joined.
    */
   #mayLoad({ namespace, key, mode }: LoadRequest): boolean {
-    const { filters, singleFlight } = this.#deps
+    const { loadRules, singleFlight } = this.#deps
     if (mode !== 'load') return true
-    return singleFlight.find(namespace, key) !== undefined || filters.mayExist(namespace, key)
+    return singleFlight.find(namespace, key) !== undefined || loadRules.mayExist(namespace, key)
   }
 
   /** The reply for a stored value. Undefined if the read needs a new one. A refresh begins if it is due. */
   #replyWith(peer: PeerId, request: LoadRequest, found: StoredRecord): Reply | undefined {
-    const { meshClock, topology, behind } = this.#deps
+    const { meshClock, topology, loadRules } = this.#deps
     if (request.mode !== 'stored' && topology.losses.mayBeReplaced(found.stamp)) return undefined
     const nowMs = meshClock.now()
     if (!isGoodEnough(found, request, nowMs)) return undefined
     const isStale = freshUntil(found) <= nowMs
     // The origin does not have the queued write yet, so a load would bring back the old value.
-    const mayLoad = !this.isPlain(found) && !behind.isPending(request.namespace, request.key)
+    const mayLoad = !this.isPlain(found) && !loadRules.isStorePending(request.namespace, request.key)
     const lease = mayLoad ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
     const isForNobody = request.freshness === 'warm' && lease === undefined
     return storedReply(isForNobody ? { ...found, bytes: NO_BYTES } : found, isStale, false, lease)
@@ -214,19 +210,11 @@ export class Primary {
     return existed
   }
 
-  /** A fencing token was not returned in time. */
-  #tokenOverdue(namespace: string, key: string): void {
-    if (!this.#deps.topology.isPrimaryOf(this.#deps.topology.partitionOf(namespace, key))) return
-    const emptied = this.changes.leaveEmpty({ namespace, key })
-    this.#removeFrom(this.#deps.versions.othersOf(namespace), { key })
-    this.#announce(emptied)
-  }
-
   /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */
   #readAfterStore(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
-    const { behind, versions } = this.#deps
-    const written = versions.othersOf(request.namespace).find(other => behind.isPending(other, request.key))
-    let withdraw = behind.whenStored(written ?? request.namespace, request.key, () => {
+    const { loadRules, versions } = this.#deps
+    const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
+    let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
       const isPrimary = this.#deps.topology.isPrimaryOf(this.#deps.topology.partitionOf(request.namespace, request.key))
       withdraw = isPrimary ? this.read(peer, request, respond) : undefined
       if (!isPrimary) respond({ type: 'notPrimary' })
@@ -240,7 +228,5 @@ export class Primary {
   lose(isLost: (partition: number) => boolean): void {
     this.#deps.singleFlight.fenceMatching(({ partition }) => isLost(partition))
     this.changes.lose(isLost)
-    // This comes last, because waiting reads begin again at once.
-    this.#deps.behind.lose(isLost)
   }
 }

@@ -17,12 +17,11 @@ import type { Mesh } from '../api/mesh.ts'
 import { type MeshOptions, meshSettings } from '../api/mesh-options.ts'
 import { MeshError } from '../base/errors.ts'
 import { type Duration, durationMs } from '../base/units.ts'
-import { Persistence } from '../features/persist/persistence.ts'
-import type { Ports } from '../member/build-context.ts'
+import { FEATURES } from '../features/features.ts'
+import { persistOn } from '../features/persist/feature.ts'
 import type { Modules } from '../member/build-member.ts'
 import { LocalMember } from '../member/local-member.ts'
 import { buildTable, type PartitionTable } from '../placement/partition-table.ts'
-import type { Disk } from '../ports/disk.ts'
 import type { Detach, Random } from '../ports/runtime.ts'
 import { noLog } from '../ports/runtime.ts'
 import type { Tracing } from '../ports/tracing.ts'
@@ -295,10 +294,10 @@ export class Cluster {
       tracing: this.#engine.tracing,
       log: settings.log || noLog,
       tableOf: sharedTable,
-      secretsFor: async (purpose: string) => [`the secret of this cluster for ${purpose}`],
-      persistence: settings.persist === undefined ? undefined : persistOn(this.#diskOf(name).usedBy(process))
+      secretsFor: async (purpose: string) => [`the secret of this cluster for ${purpose}`]
     }
-    const mesh = new LocalMember(ports, settings)
+    const persist = settings.persist === undefined ? [] : [persistOn(this.#diskOf(name).usedBy(process))]
+    const mesh = new LocalMember(ports, settings, [...persist, ...FEATURES])
     mesh.on('join', member => this.world.note(`${name} sees ${member.id} join`))
     mesh.on('leave', member => this.world.note(`${name} sees ${member.id} leave`))
     start?.(mesh, index)
@@ -358,10 +357,6 @@ function sharedTable(...[members, salt, copies, before]: Parameters<typeof build
   const table = tables.get(key) ?? buildTable(members, salt, copies, before)
   tables.set(key, table)
   return table
-}
-
-function persistOn(disk: Disk): Ports['persistence'] {
-  return modules => new Persistence({ ...modules, disk })
 }
 
 function isNear(a: ClusterNode, b: ClusterNode): boolean {

@@ -36,7 +36,7 @@ const TOMBSTONE_SHARE_MAX = 1 / 8
 const OWN_SHARE_MIN = 1 / 4
 /** After so many evictions, the largest cache is determined again. */
 const LARGEST_USES_MAX = 32
-/** The tombstone of a change that other regions have not heard of is looked at again after this time. */
+/** The tombstone of a change that the `NewsReader` has not heard of is looked at again after this time. */
 export const UNTOLD_MS = 60_000
 /** A call that evicts more than this runs the hooks in between. */
 const PENDING_MAX = 1_000
@@ -55,17 +55,21 @@ export interface RemovalHooks {
   ended: ((partition: number, position: number, stamp: number) => void) | undefined
   /** The same for a record that a range tombstone has removed. */
   cleared: RemovalHooks['ended']
-  /**
-   * Other regions may not have heard of the change at this position. Without other regions, there is no such hook. It must
-   * not use the store.
-   */
-  isUntold: ((partition: number, position: number) => boolean) | undefined
-  /** Such a change was dropped, because there was no room for its tombstone. */
-  forgotten: ((partition: number) => void) | undefined
   /** All copies of a partition were evicted. */
   givenUp: ((partition: number) => void) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
   cacheEvents: CacheEventBus | undefined
+}
+
+/**
+ * An extension point: a reader outside of the mesh, which must hear of each record that is marked as news. Such a record
+ * stays until then, at least as a tombstone. The reader must not use the store in these calls.
+ */
+export interface NewsReader {
+  /** The reader may not have heard of the change at this position. */
+  isUntold(partition: number, position: number): boolean
+  /** Such a change was dropped, because there was no room for its tombstone. */
+  forgotten(partition: number): void
 }
 
 export class Evictor {
@@ -73,11 +77,10 @@ export class Evictor {
     evicted: undefined,
     ended: undefined,
     cleared: undefined,
-    isUntold: undefined,
-    forgotten: undefined,
     givenUp: undefined,
     cacheEvents: undefined
   }
+  newsReader: NewsReader | undefined
   readonly #index: RecordIndex
   readonly #bytesMax: number
   readonly #stats: Stats
@@ -129,14 +132,14 @@ export class Evictor {
     this.#retire(usage, id, nowMs)
   }
 
-  /** Other regions may not have heard of this change. */
+  /** The `NewsReader` may not have heard of this change. */
   isUntold(id: number): boolean {
     const { records } = this.#index
-    if (this.hooks.isUntold === undefined || !records.rows.hasFlag(id, FLAG.change | FLAG.successor)) return false
-    return this.hooks.isUntold(records.partitionOf(id), records.rows.positionOf(id))
+    if (this.newsReader === undefined || !records.rows.hasFlag(id, FLAG.change | FLAG.successor)) return false
+    return this.newsReader.isUntold(records.partitionOf(id), records.rows.positionOf(id))
   }
 
-  /** Removes a record that was deleted with its range. False if it stays as a tombstone, for other regions. */
+  /** Removes a record that was deleted with its range. False if it stays as a tombstone, for the `NewsReader`. */
   drop(usage: CacheUsage, id: number): boolean {
     const isNeeded = this.isUntold(id)
     if (!isNeeded) this.#index.remove(usage, id)
@@ -209,7 +212,7 @@ export class Evictor {
     assert(id !== NO_RECORD, 'a store that is full holds something')
     if (this.#index.reorder(id)) return
     this.#stats.tombstonesEvictedTotal++
-    if (this.isUntold(id)) this.hooks.forgotten?.(this.#index.records.partitionOf(id))
+    if (this.isUntold(id)) this.newsReader?.forgotten(this.#index.records.partitionOf(id))
     this.#addPending(usage, id)
     this.#index.remove(usage, id)
   }
@@ -226,8 +229,8 @@ export class Evictor {
   }
 
   /**
-   * Removes a record, or replaces it by a tombstone (rule T1). A change stays as a tombstone until other regions have heard
-   * of it (rule R3).
+   * Removes a record, or replaces it by a tombstone (rule T1). A change stays as a tombstone until the `NewsReader` has
+   * heard of it (rule R3).
    */
   #retire(usage: CacheUsage, id: number, nowMs: number): void {
     const index = this.#index

@@ -30,7 +30,7 @@ import type { Stats } from '../observe/stats.ts'
 import type { Random } from '../ports/runtime.ts'
 import type { CacheUsage } from './cache-usage.ts'
 import { shadowOf, withShadow } from './lifetime.ts'
-import { Evictor, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
+import { Evictor, type NewsReader, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
 import { entryBytes, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
@@ -118,6 +118,10 @@ export class Store {
   /** The hooks for records that are evicted or expire. */
   get removalHooks(): RemovalHooks {
     return this.#evictor.hooks
+  }
+
+  keepNewsFor(reader: NewsReader): void {
+    this.#evictor.newsReader = reader
   }
 
   /** Undefined if the record can fit. */
@@ -258,7 +262,8 @@ export class Store {
 
   /** The record, or the tombstone that is left of it. Undefined if nobody needs one. */
   #lasting(record: StoredRecord, position: number, nowMs: number): StoredRecord | undefined {
-    const isUntold = record.news !== undefined && this.removalHooks.isUntold?.(record.partition, position) === true
+    const isUntold =
+      record.news !== undefined && this.#evictor.newsReader?.isUntold(record.partition, position) === true
     const neededMs = isUntold ? nowMs + UNTOLD_MS : 0
     if (this.tombstoneOver(record, record.stamp) !== undefined)
       return isUntold ? tombstoneFor(record, neededMs) : undefined
@@ -298,9 +303,9 @@ export class Store {
     return hasShadow ? record : { ...record, ...withShadow({ expiresAtMs, lifetime }, untilMs) }
   }
 
-  /** Other regions may not have heard of the last change of this key. */
+  /** The `NewsReader` may not have heard of the last change of this key. */
   isUntold(namespace: string, key: string): boolean {
-    if (this.removalHooks.isUntold === undefined) return false
+    if (this.#evictor.newsReader === undefined) return false
     const id = this.#find(namespace, key)
     return id !== NO_RECORD && this.#evictor.isUntold(id)
   }

@@ -11,6 +11,7 @@ import type { MeshStats } from '../../lib/api/mesh.ts'
 import { meshSettings } from '../../lib/api/mesh-options.ts'
 import { ByteReader } from '../../lib/base/bytes.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
+import { FEATURES } from '../../lib/features/features.ts'
 import { Loads } from '../../lib/loading/loads.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
 import { Protocol } from '../../lib/membership/protocol.ts'
@@ -91,7 +92,8 @@ export class Victim {
         log: { debug() {}, info() {}, warn() {}, error: details => this.#failedInside(details) },
         tableOf: smallTable
       },
-      meshSettings({ name: 'fuzz', listen: 'victim:7700', insecure: true, discovery: [() => []] }, SURROUNDINGS)
+      meshSettings({ name: 'fuzz', listen: 'victim:7700', insecure: true, discovery: [() => []] }, SURROUNDINGS),
+      FEATURES
     )
   }
 

@@ -6,6 +6,7 @@ import type { Mesh } from '../../lib/api/mesh.ts'
 import { meshSettings } from '../../lib/api/mesh-options.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
 import type { Key } from '../../lib/codec/keys.ts'
+import { FEATURES } from '../../lib/features/features.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
 import { COORDINATOR_KEY } from '../../lib/origin-limit/permits.ts'
 import type { DiscoverySource } from '../../lib/ports/discovery.ts'
@@ -60,7 +61,7 @@ export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}):
   }
   const environment = { host: 'late', pid: 9, memoryBytes: 2 ** 30, soloBecause: undefined, cutOffBecause: undefined }
   const options = { name: 'sim', listen: address, insecure: true, discovery: [source] }
-  return new LocalMember(ports, meshSettings(options, { ...environment, defaultDiscovery: () => source }))
+  return new LocalMember(ports, meshSettings(options, { ...environment, defaultDiscovery: () => source }), FEATURES)
 }
 
 export function mesh(t: Cluster, index: number): Mesh {

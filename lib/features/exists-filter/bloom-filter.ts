@@ -8,6 +8,7 @@
  * Each `fill` has its own salt. Without it, somebody who knows all keys could build the same filter, and find other keys
  * that it lets through.
  */
+import { bitsFor } from '../../api/exists.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { hash64Of } from '../../store/key-index.ts'
 
@@ -32,8 +33,6 @@ export interface PartitionFilter {
 
 /** A salt is a random whole number below this. */
 export const SALT_LIMIT = 2 ** 53
-/** A gigabit in the whole mesh, 128 MiB: more than a hundred million keys at 1 %. */
-export const BITS_MAX = 2 ** 30
 const HASHES_MAX = 32
 const RECENT_MAX = 64
 /** The application may have read the keys for a `fill` so long before it. */
@@ -42,11 +41,6 @@ const READ_BEFORE_MS = 60_000
 export const UNFILLED: PartitionFilter = {
   ...{ bits: undefined, hashes: 0, salt: 0, filledAtMs: 0 },
   ...{ recent: [], recentFromMs: 0 }
-}
-
-/** The bits of a filter for so many keys that lets through this share of all others. */
-export function bitsFor(keys: number, falsePositives: number): number {
-  return Math.ceil((-keys * Math.log2(falsePositives)) / Math.LN2)
 }
 
 /** An empty filter for one partition of a cache with so many keys. Some partitions have more keys than others. */

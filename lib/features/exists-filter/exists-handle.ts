@@ -10,6 +10,7 @@
  */
 
 import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeoutMs } from '../../api/call-options.ts'
+import type { Exists } from '../../api/exists.ts'
 import { pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { encodeKey, type Key } from '../../codec/keys.ts'
@@ -22,34 +23,6 @@ import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED
 import { type ExistsFilters, filterKeyOf } from './filters.ts'
 import { GRACE_MS } from './quorum.ts'
 
-export interface Exists<K extends Key = string> {
-  /**
-   * Replaces the filter with a new one of these keys. The old filter stays in use until the new one is complete. Keys
-   * that are added meanwhile are in both.
-   *
-   * `timeout` limits the wait for other members, once before the first key and once after the last. Default '30s'.
-   *
-   * @example await products.exists.fill(allIds)
-   */
-  fill(keys: Iterable<K> | AsyncIterable<K>, options?: CallOptions): Promise<void>
-  /**
-   * Adds keys that exist from now on: an array, or one text key. Add a key when its row is stored, and before you give
-   * the key to anybody.
-   *
-   * Resolves when no member denies these keys any more. If it fails, call it again. The default `timeout` is two and a
-   * half times that of the mesh, and 5 s more.
-   *
-   * @example await products.exists.add(newId)
-   */
-  add(keys: (K & string) | readonly K[], options?: CallOptions): Promise<void>
-  /**
-   * Removes the filter from all members, so that every key is loaded.
-   *
-   * @example await products.exists.clear()
-   */
-  clear(options?: CallOptions): Promise<void>
-}
-
 type Change = (before: PartitionFilter) => PartitionFilter
 
 /** The cache with the filters of all caches. */
@@ -59,7 +32,7 @@ interface FilterCache {
 }
 
 export interface ExistsDeps {
-  readonly filterCache: () => FilterCache
+  readonly filterCache: FilterCache
   readonly filters: Pick<ExistsFilters, 'isComplete'>
   readonly clock: Clock
   readonly meshClock: MeshClock
@@ -83,8 +56,8 @@ export class ExistsHandle implements Exists<Key> {
   readonly #name: string
   readonly #deps: ExistsDeps
 
-  constructor(name: string, deps: ExistsDeps) {
-    this.#name = name
+  constructor(deps: ExistsDeps) {
+    this.#name = deps.definition().name
     this.#deps = deps
   }
 
@@ -122,7 +95,7 @@ export class ExistsHandle implements Exists<Key> {
   async clear(options?: CallOptions): Promise<void> {
     const { namespace } = this.#beginCall('clear', options)
     const timeout = callTimeoutMs(options) ?? this.#writeTimeoutMs
-    await this.#deps.filterCache().clear({ prefix: [namespace], timeout, signal: options?.signal })
+    await this.#deps.filterCache.clear({ prefix: [namespace], timeout, signal: options?.signal })
   }
 
   /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */
@@ -141,7 +114,7 @@ export class ExistsHandle implements Exists<Key> {
     const change = ([partition, fn]: readonly [number, Change]): Promise<unknown> => {
       const changed = (before: unknown): PartitionFilter => fn((before as PartitionFilter | undefined) ?? UNFILLED)
       const timeout = Math.max(1, endMs - clock.monotonic())
-      return filterCache().update(filterKeyOf(namespace, partition), changed, { timeout })
+      return filterCache.update(filterKeyOf(namespace, partition), changed, { timeout })
     }
     do {
       await this.#whenComplete(endMs - clock.monotonic())

@@ -9,9 +9,10 @@
  */
 import { encodeKey, type Key } from '../../codec/keys.ts'
 import { defaultCodec } from '../../codec/values.ts'
+import type { LoadRules } from '../../loading/load-rules.ts'
 import type { View } from '../../membership/view.ts'
 import type { Partitions } from '../../partition/partitions.ts'
-import { FILTERS } from '../../placement/partitioner.ts'
+import { NUMBERED } from '../../placement/partitioner.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { mayExist, type PartitionFilter } from './bloom-filter.ts'
@@ -21,8 +22,7 @@ export interface ExistsFiltersDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox'> {
   readonly store: Pick<Store, 'valueInPlace'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'mayBeOld'>
-  /** False while another region may have added keys of which this one has not heard. */
-  readonly knowsOtherRegions: () => boolean
+  readonly loadRules: Pick<LoadRules, 'isInformed'>
 }
 
 export class ExistsFilters {
@@ -51,13 +51,13 @@ export class ExistsFilters {
 
   /** False only for a key that does not exist. Only the primary of the key can tell. */
   mayExist(namespace: string, key: string): boolean {
-    const { store, partitions, topology, clock, meshClock, stats, knowsOtherRegions } = this.#deps
+    const { store, partitions, topology, clock, meshClock, stats, loadRules } = this.#deps
     const partition = topology.partitionOf(namespace, key)
-    const found = store.valueInPlace(FILTERS, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
+    const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
     if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
     if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
     if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
-    if (!knowsOtherRegions()) return true
+    if (!loadRules.isInformed()) return true
     stats.loadsDeniedTotal++
     return false
   }

@@ -14,6 +14,7 @@
  * If the value is stored and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
  * the primary, and the key is left empty.
  */
+import type { StorableWrite as Write } from '../../api/feature-calls.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
@@ -22,8 +23,7 @@ import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
 import type { CacheDefinition } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import type { PendingWrite, WriteBehind } from './write-behind.ts'
-import { startStore } from './write-behind.ts'
+import { startStore, type WriteBehind } from './write-behind.ts'
 
 /** The pause before a writer asks again for a token of a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
@@ -31,13 +31,11 @@ const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0, taken: false }
 
-export interface OriginWritesDeps
-  extends Pick<Context, 'clock' | 'random' | 'stats' | 'log' | 'topology' | 'timeoutMs' | 'tracing'> {
+export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
   readonly writeClient: WriteClient
   readonly behind: WriteBehind
 }
 
-type Write = ChangeOf<'write' | 'remove' | 'compareAndSet'>
 type IssuedToken = MessageOf<'tokenIssued'>
 
 export class OriginWrites {
@@ -48,28 +46,9 @@ export class OriginWrites {
   }
 
   run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
-    if (definition.store === undefined) return this.#deps.writeClient.run(definition, write, timeoutMs)
     return definition.writeBehind === undefined
       ? this.#through(definition, write, timeoutMs)
       : this.#behind(definition, write, timeoutMs)
-  }
-
-  /**
-   * Tells the new primary of a value that this member has stored late. The new primary may have loaded the old value.
-   * Undefined if this member is still primary.
-   */
-  tellStored({ namespace, key, partition, stamp }: PendingWrite): Promise<void> | undefined {
-    const { writeClient, topology, timeoutMs, log } = this.#deps
-    if (topology.primaryOf(partition) === topology.self) return undefined
-    const notice = { type: 'originStored', namespace, key, stamp } as const
-    return writeClient.run({ name: namespace }, notice, timeoutMs).then(
-      () => {},
-      (err: unknown) => {
-        const message =
-          'a value was stored late, and the primary of its key could not be told: it may still serve the old value'
-        log.warn({ err, code: 'CACHEMESH_STORED_UNTOLD' }, message)
-      }
-    )
   }
 
   async #behind<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {

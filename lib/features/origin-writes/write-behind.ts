@@ -32,10 +32,11 @@ const RETRY_MS_MAX = 30_000
 /** A member that leaves has no time to wait until the origin recovers. */
 const RETRY_LEAVING_MS_MAX = 500
 
-export type WriteBehindDeps = Pick<
-  Context,
-  'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'
->
+export interface WriteBehindDeps
+  extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
+  /** Called after each stored write. It tells the new primary if the key has moved, and otherwise returns undefined. */
+  readonly onStored: (write: PendingWrite) => Promise<void> | undefined
+}
 
 export interface PendingWrite {
   readonly namespace: string
@@ -75,8 +76,6 @@ interface CacheQueue {
 }
 
 export class WriteBehind {
-  /** Called after each stored write. It tells the new primary if the key has moved, and otherwise returns undefined. */
-  onStored: (write: PendingWrite) => Promise<void> | undefined = () => undefined
   readonly #deps: WriteBehindDeps
   readonly #queues = new Map<string, CacheQueue>()
   #size = 0
@@ -243,7 +242,7 @@ export class WriteBehind {
     queued.storing = undefined
     queue.storing--
     this.#storeNext(queue)
-    if (failed === undefined) await this.onStored(write)
+    if (failed === undefined) await this.#deps.onStored(write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
     if (failed === undefined) this.#stored(queue, queued, write, definition)

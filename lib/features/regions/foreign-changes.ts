@@ -96,7 +96,7 @@ export class ForeignChanges {
       // Others must still hear of a change that is replaced here. Under the stamp of the later one, it does not end that one.
       const isNews = store.isUntold(namespace, key)
       const mark = { news: isNews ? 'successor' : undefined, stamp: isNews && !isLater ? stamp : undefined } as const
-      this.#remove({ namespace, key }, backups, { region, ...mark })
+      this.#remove({ namespace, key }, backups, { note: region, ...mark })
     }
     return true
   }

@@ -12,6 +12,7 @@ import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { Primary } from '../../primary/primary.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
+import type { NewsReader } from '../../store/memory-limit.ts'
 import type { TombstoneTarget } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
@@ -46,7 +47,7 @@ export interface RegionsDeps
   readonly partitions: Partitions
 }
 
-export class Regions {
+export class Regions implements NewsReader {
   readonly #deps: RegionsDeps
   readonly #contacts: Contacts
   readonly #followers: readonly RegionFollower[]
@@ -89,10 +90,6 @@ export class Regions {
     versions.learned.on(({ namespace }) => {
       for (const follower of followers) follower.declared(namespace)
     })
-    store.removalHooks.isUntold = (partition, position) => followers.some(one => one.isUntold(partition, position))
-    store.removalHooks.forgotten = partition => {
-      for (const follower of followers) follower.forgotten(partition)
-    }
     store.tombstoneAdded.on(tombstone => {
       const isNews = tombstone.foreignStamp === undefined && this.#isShared(tombstone.namespace)
       if (isNews) for (const follower of followers) follower.cleared(tombstone)
@@ -105,6 +102,14 @@ export class Regions {
     links.listen(['regionPositions'], (_, { region, sinceMs, positions }) =>
       this.#followerOf(region)?.heard(sinceMs, positions)
     )
+  }
+
+  isUntold(partition: number, position: number): boolean {
+    return this.#followers.some(follower => follower.isUntold(partition, position))
+  }
+
+  forgotten(partition: number): void {
+    for (const follower of this.#followers) follower.forgotten(partition)
   }
 
   #followerOf(region: string): RegionFollower | undefined {
@@ -142,9 +147,8 @@ export class Regions {
    * may lose some (`foreign-changes.ts`), so that is never certain.
    */
   get knowsOthers(): boolean {
-    const [other, third] = this.#followers
-    if (other === undefined) return true
-    return third === undefined && this.#contacts.isSteadyIn(other.region) && this.#start.untold() === undefined
+    const isSteady = this.#followers.every(({ region }) => this.#contacts.isSteadyIn(region))
+    return this.#followers.length < 2 && isSteady && this.#start.untold() === undefined
   }
 
   /** Another region may still have to tell this value, because this one has started a moment ago. */
@@ -170,7 +174,6 @@ export class Regions {
    * value is loaded again soon.
    */
   rowMsMax(target: TombstoneTarget): number {
-    if (this.#followers.length === 0) return Number.POSITIVE_INFINITY
     const { store, meshClock } = this.#deps
     const sinceStamp = stampOf(meshClock.now() - REPLICA_MS_MAX)
     const record = store.record(target.namespace, target.key)
@@ -185,7 +188,7 @@ export class Regions {
    * load it itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
-    if (this.#followers.length === 0 || !this.#isShared(namespace)) return undefined
+    if (!this.#isShared(namespace)) return undefined
     const { store, meshClock, versions } = this.#deps
     const record = store.record(namespace, key)
     const stamp = record?.stamp ?? 0

@@ -3,41 +3,71 @@
  * result is written if no other write came first. Otherwise they run again (`update.ts`).
  */
 
-import type { May, Version } from '../../topology/cache-definition.ts'
-import type { CommandName, CommandReplies } from './commands.ts'
+import type { CallOptions } from '../../api/call-options.ts'
+import type { RunCommand, TransactionWork } from '../../api/commands.ts'
+import type { KeySteps } from '../../api/feature-calls.ts'
+import { updateInTries } from '../../api/update.ts'
+import type { Key } from '../../codec/keys.ts'
+import type { CacheDefinition, Entry, Version } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
 import { type Held, Refusal, type Terms } from './outcome.ts'
+import { checkTakesCommands, refusedCommand } from './requests.ts'
 import { step } from './run.ts'
 
-/** Runs a command on the copy, and returns its reply. */
-export type RunCommand = <C extends CommandName>(
-  command: C,
-  ...args: readonly (string | number | Uint8Array)[]
-) => CommandReplies[C]
+interface Transaction<R> {
+  readonly definition: CacheDefinition
+  readonly key: Key
+  readonly work: TransactionWork<R>
+}
 
-/** `version` is that of the value before all commands, or undefined if there is none. */
-export type TransactionWork<R> = (run: RunCommand, version: Version | undefined) => May<R>
-
-interface TransactionTerms extends Terms {
-  readonly ttlMs: number
-  /** Makes the error for a command that does not suit the value. */
-  refusedCommand(command: string, refusal: string): Error
+export async function transact<R>(
+  deps: Pick<Context, 'clock' | 'random'>,
+  transaction: Transaction<R>,
+  { read, compareAndSet }: KeySteps
+): Promise<R> {
+  const { definition, key } = transaction
+  checkTakesCommands(definition)
+  let done: { held: Held | undefined; result: R } | undefined
+  // The commands need the lifetime too, so the whole entry stands for the value.
+  const steps = {
+    read: async (limits: CallOptions) => {
+      const entry = await read(limits)
+      return entry && { value: entry, version: entry.version }
+    },
+    compareAndSet: (expected: Version | null, next: unknown, limits: CallOptions) => {
+      const { value, ...lifetime } = next as Held
+      return compareAndSet(expected, value, { ...limits, ...lifetime })
+    }
+  }
+  const fn = async (now: unknown): Promise<unknown> => {
+    const before = now as Entry<unknown> | undefined
+    const terms = { bytesMax: definition.valueBytesMax, random: deps.random, now: deps.clock.wall() }
+    done = await runOnCopy(transaction, before, terms)
+    const { held } = done
+    if (held === before) return undefined
+    // A value whose time is over is deleted.
+    if (held === undefined) return { value: null, expiresAt: 0 }
+    return held.expiresAt === before?.expiresAt ? { value: held.value } : held
+  }
+  await updateInTries(deps, { cache: definition.name, key, fn, steps, timeoutMs: undefined, signal: undefined })()
+  return (done as { result: R }).result
 }
 
 /** Returns the value after `work`, and what `work` has returned. */
-export async function runTransaction<R>(
+async function runOnCopy<R>(
+  { definition, key, work }: Transaction<R>,
   held: (Held & { readonly version: Version }) | undefined,
-  work: TransactionWork<R>,
-  terms: TransactionTerms
+  terms: Terms
 ): Promise<{ readonly held: Held | undefined; readonly result: R }> {
   let now: Held | undefined = held
   const run: RunCommand = (command, ...args) => {
     const given = args.map(each => (each instanceof Uint8Array ? each : Buffer.from(String(each))))
     try {
-      const { reply, after } = step(command, given, now, terms, terms.ttlMs)
+      const { reply, after } = step(command, given, now, terms, definition.ttlMs)
       now = after
       return reply as never
     } catch (error) {
-      throw error instanceof Refusal ? terms.refusedCommand(command, error.message) : error
+      throw error instanceof Refusal ? refusedCommand(definition, key, command, error.message) : error
     }
   }
   const result = await work(run, held?.version)

@@ -13,6 +13,7 @@ import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
 import { pause, unlessAborted } from '../../base/async.ts'
 import type { Ports } from '../../member/build-context.ts'
+import type { MakeFeature } from '../../member/build-member.ts'
 import { LocalMember } from '../../member/local-member.ts'
 import type { Remaining } from '../../observe/stats.ts'
 import type { DiscoverySource, Remake } from '../../ports/discovery.ts'
@@ -49,8 +50,8 @@ export class ThreadedMember extends LocalMember {
   #threadHealth: Health | undefined
   #isLeaving = false
 
-  constructor(ports: Ports, settings: MeshSettings, thread: Thread<ThreadAnswers>) {
-    super(ports, settings)
+  constructor(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[], thread: Thread<ThreadAnswers>) {
+    super(ports, settings, features)
     this.#thread = thread
     void thread.ended.then(reason => this.#threadEnded(reason))
     this.modules.catalog.declared.on(({ name, merge }) => {

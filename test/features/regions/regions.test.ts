@@ -2,8 +2,8 @@
 import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
+import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
-import type { Exists } from '../../../lib/features/exists-filter/exists-handle.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { formed, mesh, primaryOfKey, products, times } from '../../scenario/story.ts'
 

@@ -55,7 +55,7 @@ beforeEach(() => {
       },
       isTaken: () => true
     }),
-    regions: { untold: () => undefined }
+    changeRules: []
   })
 })
 

@@ -1,0 +1,200 @@
+/** The commands of `apply` and `transaction`, as an application sees them: those of Redis on one value. */
+import type { May, Version } from '../topology/cache-definition.ts'
+
+/** With scores, each member is a list of two. */
+type Members = readonly (Buffer | string | readonly [member: Buffer, score: string])[]
+
+/** The reply of each command. */
+export interface CommandReplies {
+  /** Returns the value as it is now. */
+  GET: Buffer | null
+  /** Returns 1 if there is a value. */
+  EXISTS: number
+  /** Deletes the value. Returns 1 if there was one. */
+  DEL: number
+  /** Returns the seconds until the value ends: -1 if it has no end, and -2 if there is no value. */
+  TTL: number
+  /** The same in milliseconds. */
+  PTTL: number
+  /** Adds 1 to a number, which is 0 if there is none. Returns the sum. */
+  INCR: number
+  /** Subtracts 1. */
+  DECR: number
+  /** Adds a whole number. */
+  INCRBY: number
+  /** Subtracts a whole number. */
+  DECRBY: number
+  /** Adds a number with decimals, exactly. Returns the sum as text. */
+  INCRBYFLOAT: Buffer
+  /** Adds bytes at the end. Returns the length. */
+  APPEND: number
+  /** Writes bytes from an offset on. Returns the length. */
+  SETRANGE: number
+  /** Writes one bit of a text. Returns the old one. */
+  SETBIT: number
+  /** Returns one bit. */
+  GETBIT: number
+  /** Counts the bits that are 1, also between two places. */
+  BITCOUNT: number
+  /** Returns the place of the first bit that is 1 or 0, or -1. */
+  BITPOS: number
+  /** Writes a value, with the options `NX`, `XX`, `GET`, `KEEPTTL`, `EX`, `PX`, `EXAT` and `PXAT`. */
+  SET: 'OK' | Buffer | null
+  /** Writes a value if there is none. Returns 1 if it was written. */
+  SETNX: number
+  /** Writes a value that ends after so many seconds. The time comes first. */
+  SETEX: 'OK'
+  /** The same in milliseconds. */
+  PSETEX: 'OK'
+  /** Writes a value and returns the old one. */
+  GETSET: Buffer | null
+  /** Deletes the value and returns it. */
+  GETDEL: Buffer | null
+  /** Returns the value, and changes how long it lives. */
+  GETEX: Buffer | null
+  /** Deletes the value if it equals the argument. Returns 1 if it did. */
+  DELIFEQ: number
+  /** Ends the value after so many seconds, with the options `NX`, `XX`, `GT` and `LT`. Returns 1 if the time has changed. */
+  EXPIRE: number
+  /** The same in milliseconds. */
+  PEXPIRE: number
+  /** The same at a time, in seconds since 1970. */
+  EXPIREAT: number
+  /** The same at a time, in milliseconds since 1970. */
+  PEXPIREAT: number
+  /** Keeps the value for ever. Returns 1 if it had an end. */
+  PERSIST: number
+  /** Returns `string`, `hash`, `set`, `zset` or `list`, or `none`. */
+  TYPE: 'string' | 'hash' | 'list' | 'set' | 'zset' | 'none'
+
+  /** Writes fields of a hash: a field and its value, and so on. Returns the number of new fields. */
+  HSET: number
+  /** The same, with another reply. */
+  HMSET: 'OK'
+  /** Writes a field if it is new. Returns 1 if it was written. */
+  HSETNX: number
+  /** Returns the value of a field. */
+  HGET: Buffer | null
+  /** Returns the values of several fields. */
+  HMGET: readonly (Buffer | null)[]
+  /** Returns all fields with their values. */
+  HGETALL: ReadonlyMap<Buffer, Buffer>
+  /** Returns all fields. */
+  HKEYS: readonly Buffer[]
+  /** Returns all values. */
+  HVALS: readonly Buffer[]
+  /** Returns the number of fields. */
+  HLEN: number
+  /** Returns the length of a value. */
+  HSTRLEN: number
+  /** Returns 1 if there is such a field. */
+  HEXISTS: number
+  /** Deletes fields. Returns how many there were. */
+  HDEL: number
+  /** Adds a whole number to a field. Returns the sum. */
+  HINCRBY: number
+  /** Adds a number with decimals to a field, exactly. Returns the sum as text. */
+  HINCRBYFLOAT: Buffer
+  /** Returns a field by chance, or so many. With `WITHVALUES`, each one comes with its value. */
+  HRANDFIELD: Buffer | null | readonly Buffer[] | readonly (readonly [Buffer, Buffer])[]
+
+  /** Adds members to a set. Returns how many are new. */
+  SADD: number
+  /** Removes members. Returns how many there were. */
+  SREM: number
+  /** Returns 1 if there is such a member. */
+  SISMEMBER: number
+  /** The same for several members. */
+  SMISMEMBER: readonly number[]
+  /** Returns all members. */
+  SMEMBERS: ReadonlySet<Buffer>
+  /** Returns the number of members. */
+  SCARD: number
+  /** Removes a member by chance, or so many, and returns them. */
+  SPOP: Buffer | null | ReadonlySet<Buffer>
+  /** Returns a member by chance, or so many. */
+  SRANDMEMBER: Buffer | null | readonly Buffer[]
+
+  /** Writes scores and their members, with the options `NX`, `XX`, `GT`, `LT`, `CH` and `INCR`. Returns how many are new. */
+  ZADD: number | string | null
+  /** Adds to the score of a member. Returns the sum as text. */
+  ZINCRBY: string
+  /** Removes members. Returns how many there were. */
+  ZREM: number
+  /** Returns the number of members. */
+  ZCARD: number
+  /** Returns the score of a member as text. */
+  ZSCORE: string | null
+  /** Returns the scores of several members. */
+  ZMSCORE: readonly (string | null)[]
+  /** Returns the place of a member, from the lowest score. The first place is 0. */
+  ZRANK: number | null
+  /** The same from the highest score. */
+  ZREVRANK: number | null
+  /** Returns the members between two places, with the options `BYSCORE`, `BYLEX`, `REV`, `LIMIT` and `WITHSCORES`. */
+  ZRANGE: Members
+  /** The same as `ZRANGE` with `REV`. */
+  ZREVRANGE: Members
+  /** The same as `ZRANGE` with `BYSCORE`. */
+  ZRANGEBYSCORE: Members
+  /** The same with `REV`. */
+  ZREVRANGEBYSCORE: Members
+  /** The same as `ZRANGE` with `BYLEX`. */
+  ZRANGEBYLEX: Members
+  /** The same with `REV`. */
+  ZREVRANGEBYLEX: Members
+  /** Counts the members between two scores. */
+  ZCOUNT: number
+  /** Counts the members between two names. */
+  ZLEXCOUNT: number
+  /** Removes the members between two places. Returns how many there were. */
+  ZREMRANGEBYRANK: number
+  /** The same between two scores. */
+  ZREMRANGEBYSCORE: number
+  /** The same between two names. */
+  ZREMRANGEBYLEX: number
+  /** Removes the member with the lowest score, or so many, and returns them with their scores. */
+  ZPOPMIN: Members
+  /** The same with the highest scores. */
+  ZPOPMAX: Members
+  /** Returns a member by chance, or so many. With `WITHSCORES`, each one comes with its score. */
+  ZRANDMEMBER: Buffer | null | Members
+
+  /** Adds values at the beginning of a list. Returns its length. */
+  LPUSH: number
+  /** Adds values at the end. Returns the length. */
+  RPUSH: number
+  /** The same as `LPUSH`, but only if there is a list. */
+  LPUSHX: number
+  /** The same as `RPUSH`, but only if there is a list. */
+  RPUSHX: number
+  /** Removes the first value, or so many, and returns them. */
+  LPOP: Buffer | null | readonly Buffer[]
+  /** The same from the end. */
+  RPOP: Buffer | null | readonly Buffer[]
+  /** Returns the number of values. */
+  LLEN: number
+  /** Returns the values between two places. */
+  LRANGE: readonly Buffer[]
+  /** Returns the value at a place. -1 is the last one. */
+  LINDEX: Buffer | null
+  /** Writes the value at a place. */
+  LSET: 'OK'
+  /** Removes so many values that equal the argument. Returns how many there were. */
+  LREM: number
+  /** Removes all values except those between two places. */
+  LTRIM: 'OK'
+  /** Writes a value `BEFORE` or `AFTER` another one. Returns the length, or -1 if there is no other one. */
+  LINSERT: number
+  /** Returns the place of a value, with the options `RANK`, `COUNT` and `MAXLEN`. */
+  LPOS: number | null | readonly number[]
+}
+export type CommandName = keyof CommandReplies
+
+export type CommandArguments = readonly (string | number | Uint8Array)[]
+
+/** Runs a command on the copy, and returns its reply. */
+export type RunCommand = <C extends CommandName>(command: C, ...args: CommandArguments) => CommandReplies[C]
+
+/** `version` is that of the value before all commands, or undefined if there is none. */
+export type TransactionWork<R> = (run: RunCommand, version: Version | undefined) => May<R>

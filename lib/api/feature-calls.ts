@@ -1,0 +1,57 @@
+/**
+ * An extension point: the calls of the API that a feature carries out (`member/feature.ts`). This folder declares all
+ * that an application sees, so its types and options are in one place.
+ */
+import type { WriteClient } from '../client/write.ts'
+import type { Key } from '../codec/keys.ts'
+import type { ChangeOf, ReplyTo } from '../rpc/messages.ts'
+import type { CacheDefinition, Entry, Version } from '../topology/cache-definition.ts'
+import type { CallOptions, SetOptions } from './call-options.ts'
+import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
+import type { Exists } from './exists.ts'
+import type { Topic } from './topic.ts'
+
+export interface FeatureCalls {
+  /** Makes a write of a cache with a `store`, in the origin and in the cache. */
+  writeWithStore<W extends StorableWrite>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>>
+  /** The rest of a `flush` with `regions: true`. `acked` backups have the writes already. */
+  flushRegions(cache: string, acked: number, timeoutMs: number): Promise<void>
+  apply(definition: CacheDefinition, key: Key, command: CommandName, args: CommandArguments): Promise<unknown>
+  transaction<R>(definition: CacheDefinition, key: Key, work: TransactionWork<R>, steps: KeySteps): Promise<R>
+  exists(definition: () => CacheDefinition): Exists<Key>
+  topic(name: string): Topic<unknown>
+}
+
+export type StorableWrite = ChangeOf<'write' | 'remove' | 'compareAndSet'>
+
+/** Reads one key at its primary, and writes it if no other write came between. */
+export interface KeySteps {
+  read(limits: CallOptions): Promise<Entry<unknown> | undefined>
+  compareAndSet(expected: Version | null, next: unknown, options: SetOptions): Promise<Version | false>
+}
+
+export const NO_CALLS: Readonly<FeatureCalls> = {
+  writeWithStore: () => lacks('store'),
+  flushRegions: () => lacks('flush with regions'),
+  apply: () => lacks('apply'),
+  transaction: () => lacks('transaction'),
+  exists: () => lacks('exists'),
+  topic: () => lacks('topic')
+}
+
+/** Applications never see this error, because `createMesh` and `cluster` plug in all features. */
+function lacks(call: string): never {
+  throw new Error(`This member was built without the feature for ${call}.`)
+}
+
+/** Sends a write to the primary of its key. If the cache has a `store`, the origin gets it too. */
+export function sendWrite<W extends StorableWrite>(
+  { writeClient, calls }: { readonly writeClient: WriteClient; readonly calls: FeatureCalls },
+  definition: CacheDefinition,
+  write: W,
+  timeoutMs: number
+): Promise<ReplyTo<W>> {
+  return definition.store === undefined
+    ? writeClient.run(definition, write, timeoutMs)
+    : calls.writeWithStore(definition, write, timeoutMs)
+}

@@ -1,0 +1,31 @@
+/**
+ * Exists filters: a key that the origin does not have is not loaded. The application writes the filters
+ * (`exists-handle.ts`), and the primary of a key asks them (`filters.ts`).
+ */
+import { cacheDefinition } from '../../api/cache-options.ts'
+import type { Modules } from '../../member/build-member.ts'
+import type { Feature } from '../../member/feature.ts'
+import { NUMBERED } from '../../placement/partitioner.ts'
+import type { CacheDefinition, Entry } from '../../topology/cache-definition.ts'
+import { joined, type PartitionFilter } from './bloom-filter.ts'
+import { ExistsHandle } from './exists-handle.ts'
+import { ExistsFilters } from './filters.ts'
+
+export function existsFilter(modules: Modules): Feature {
+  const filters = new ExistsFilters(modules)
+  const filterCache = modules.caches.hidden(filterCacheDefinition())
+  const deps = { ...modules, random: modules.random.fork('salts'), filters, filterCache }
+  return {
+    calls: { exists: definition => new ExistsHandle({ ...deps, definition }) },
+    loads: { mayExist: (namespace, key) => filters.mayExist(namespace, key) },
+    life: { viewChanged: view => filters.viewChanged(view) }
+  }
+}
+
+/** The cache with the exists filters of all other caches. Every member declares it. */
+function filterCacheDefinition(): CacheDefinition {
+  const merge = (a: Entry<PartitionFilter>, b: Entry<PartitionFilter>): PartitionFilter => joined(a.value, b.value)
+  // An old filter from the disk would deny keys that were added in the last second.
+  const options = { ttl: 'forever', near: false, persist: false, backupAcks: 'all', merge, regions: 'copy' } as const
+  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: NUMBERED })
+}

@@ -1,0 +1,129 @@
+/**
+ * The part of the primary in a write that is for the origin too (PROTOCOL F7, F8). A write-behind is made as usual, and
+ * queued. A write-through is in the origin already, and is cached only if its fencing token is still good.
+ */
+import type { StorableWrite } from '../../api/feature-calls.ts'
+import { type ChangeRules, type Changes, type Made, only, type Target } from '../../primary/changes.ts'
+import type { Primary } from '../../primary/primary.ts'
+import { BACKUPS_MAX } from '../../rpc/fields.ts'
+import { CACHE_ONLY, type Change, type ChangeOf, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
+import { expiryFrom, expiryWithTags } from '../../store/lifetime.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Context } from '../../topology/context.ts'
+import { FencingTokens } from './fencing-tokens.ts'
+import type { WriteBehind } from './write-behind.ts'
+
+export interface OriginChangesDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog'> {
+  readonly primary: Primary
+  readonly behind: WriteBehind
+}
+
+export class OriginChanges implements ChangeRules {
+  readonly #deps: OriginChangesDeps
+  readonly #changes: Changes
+  readonly #tokens: FencingTokens
+
+  constructor(deps: OriginChangesDeps) {
+    this.#deps = deps
+    this.#changes = deps.primary.changes
+    this.#tokens = new FencingTokens({ ...deps, onOverdue: (namespace, key) => this.#tokenOverdue(namespace, key) })
+  }
+
+  make(change: Change): Made | undefined {
+    if (change.type === 'issueToken') return only(this.#issueToken(change))
+    if (change.type === 'originStored') return this.#originStored(change)
+    if (!('origin' in change)) return undefined
+    return change.origin === 'behind' ? this.#behind(change) : this.#through(change)
+  }
+
+  /** A write-through may have reached the origin before a delete that is for the cache alone. So it must not be cached. */
+  removing({ namespace, key, origin }: ChangeOf<'remove'>): void {
+    if (origin === 'none') this.#tokens.contest(namespace, key)
+  }
+
+  lose(isLost: (partition: number) => boolean): void {
+    this.#tokens.lose(isLost)
+    // This comes last, because waiting reads begin again at once.
+    this.#deps.behind.lose(isLost)
+  }
+
+  #behind(write: StorableWrite): Made {
+    const { behind } = this.#deps
+    const { namespace, key } = write
+    const bytes = write.type === 'remove' ? undefined : write.bytes
+    if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) return only({ type: 'overloaded' })
+    const { reply, record } = this.#inCache(write)
+    if (record === undefined || reply.type === 'tooLarge') return only(reply)
+    const taken = behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
+    return { reply: { ...reply, taken }, record }
+  }
+
+  #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
+    if (write.type === 'write') return this.#changes.write(write)
+    return write.type === 'remove' ? this.#changes.remove(write) : this.#changes.compareAndSet(write)
+  }
+
+  /** The versions of a comparison were compared when its token was issued. */
+  #through(write: StorableWrite): Made {
+    const { namespace, key } = write
+    const token = this.#tokens.close(namespace, key, write.fencingToken)
+    if (write.type === 'remove') return this.#changes.remove(write)
+    const { bytes, ttlMs, keep } = write
+    const kept = write.type === 'compareAndSet' && write.keepTtl ? token?.kept : undefined
+    const expiry = kept === undefined ? expiryFrom(this.#deps.meshClock.now(), ttlMs, keep) : expiryWithTags(kept, keep)
+    // The origin has the value already. So even one that is too large is not refused.
+    const canStay = token !== undefined && this.#changes.excess(namespace, key, bytes, expiry) === undefined
+    const record = canStay ? this.#changes.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
+    const made = { stamp: record.stamp, taken: false }
+    return {
+      reply: write.type === 'write' ? { type: 'written', ...made } : { type: 'compared', done: true, ...made },
+      record
+    }
+  }
+
+  /** The version is made before the writer calls the origin, so that a later call has a higher one. */
+  #issueToken(request: ChangeOf<'issueToken'>): MessageOf<'tokenIssued'> {
+    const { namespace, key, exclusive, lifeMs } = request
+    const refused = (state: 'busy' | 'differs' | 'full') =>
+      ({ type: 'tokenIssued', state, fencingToken: 0, stamp: 0 }) as const
+    if (this.#tokens.isFull) return refused('full')
+    if (this.#tokens.isBusy(namespace, key, exclusive)) return refused('busy')
+    const found = this.#changes.valueAt(request)
+    if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
+    const partition = this.#deps.topology.partitionOf(namespace, key)
+    const expiry = found && expiryWithTags(found)
+    const { number } = this.#tokens.open(namespace, key, { partition, exclusive, kept: expiry, lifeMs })
+    const stamp = this.#deps.meshClock.stamp()
+    return { type: 'tokenIssued', state: 'open', fencingToken: number, stamp }
+  }
+
+  /** The origin may have a value that this member does not know. So the key is left empty, in all versions. */
+  #tokenOverdue(namespace: string, key: string): void {
+    const { topology, catalog, stats, primary } = this.#deps
+    if (!topology.isPrimaryOf(topology.partitionOf(namespace, key))) return
+    stats.storesContestedTotal++
+    const backups = catalog.definition(namespace)?.backups ?? BACKUPS_MAX
+    primary.perform({ type: 'remove', namespace, key, backups, backupAcks: 0, ...OUTRIGHT, ...CACHE_ONLY })
+  }
+
+  /**
+   * The previous primary has stored a queued write (PROTOCOL F8). A value here may have been loaded before that, so
+   * only this version may stay.
+   */
+  #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
+    const { primary } = this.#deps
+    const found = primary.stored(namespace, key)
+    const reply = { type: 'originStoredNoted' } as const
+    if (found === undefined) return { reply, record: this.#changes.delete({ namespace, key }) }
+    if (found.stamp !== stamp) return { reply, record: this.#leaveEmpty({ namespace, key }) }
+    primary.loads.changed(namespace, key)
+    return only(reply)
+  }
+
+  /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */
+  #leaveEmpty(target: Target): StoredRecord {
+    this.#deps.stats.storesContestedTotal++
+    return this.#changes.delete(target)
+  }
+}

@@ -1,0 +1,17 @@
+/** The disk: a member writes its records to files, and brings them back after a restart (`persistence.ts`). */
+import type { MakeFeature } from '../../member/build-member.ts'
+import type { Disk } from '../../ports/disk.ts'
+import { Persistence } from './persistence.ts'
+
+export function persistOn(disk: Disk): MakeFeature {
+  return modules => {
+    const persistence = new Persistence({ ...modules, disk })
+    return {
+      life: {
+        joined: () => persistence.restore(),
+        gauges: () => ({ diskBytes: persistence.bytes, diskLagMs: persistence.lagMs }),
+        resigned: () => persistence.close()
+      }
+    }
+  }
+}

@@ -1,0 +1,58 @@
+/** Runs a command at the primary of its key: it reads the record, runs the pure function, and writes the result. */
+import { type Changes, type Made, only } from '../../primary/changes.ts'
+import type { ChangeOf, MessageOf } from '../../rpc/messages.ts'
+import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } from '../../store/lifetime.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Context } from '../../topology/context.ts'
+import { LiveValues } from './live-values.ts'
+import { run, type Written } from './run.ts'
+
+export interface CommandRunnerDeps extends Pick<Context, 'meshClock' | 'random'> {
+  readonly changes: Changes
+}
+
+export class CommandRunner {
+  readonly #deps: CommandRunnerDeps
+  readonly #liveValues = new LiveValues()
+
+  constructor(deps: CommandRunnerDeps) {
+    this.#deps = deps
+  }
+
+  apply(request: ChangeOf<'apply'>): Made {
+    const { namespace, key, command, arguments: given, bytesMax } = request
+    const { meshClock, random, changes } = this.#deps
+    const found = changes.valueAt(request)
+    // Clients compare times, and know only whole milliseconds.
+    const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
+    const live = found && this.#liveValues.take(found)
+    const held = found && { bytes: found.bytes, expiresAt: wallOf(freshUntil(found)), live }
+    const terms = { now: wallOf(meshClock.now()), bytesMax, random }
+    const { reply, refusal, change, live: after } = run(command, given, held, terms)
+    const replyFor = (effect: MessageOf<'applied'>['effect']) => ({ type: 'applied', effect, reply, refusal }) as const
+    if (change === undefined) {
+      if (found !== undefined) this.#liveValues.keep(found, found.stamp, after, found.bytes)
+      return only(replyFor('none'))
+    }
+    if (change === 'delete') return { reply: replyFor('deleted'), record: changes.delete(request) }
+    const expiry = this.#expiryAfter(request, change, found)
+    const excess = changes.excess(namespace, key, change.bytes, expiry)
+    if (excess !== undefined) return only(excess)
+    const record = changes.put(request, 'value', change.bytes, expiry)
+    this.#liveValues.keep(request, record.stamp, after, change.bytes)
+    return { reply: replyFor('written'), record }
+  }
+
+  /** A command that changes only the lifetime keeps the tags. */
+  #expiryAfter(
+    { ttlMs, keep }: ChangeOf<'apply'>,
+    { bytes, lifetime }: Written,
+    found: StoredRecord | undefined
+  ): Expiry {
+    if (lifetime === 'kept' && found !== undefined) return expiryWithTags(found)
+    const { meshClock } = this.#deps
+    const nowMs = meshClock.now()
+    const newTtlMs = typeof lifetime === 'number' ? lifetime - meshClock.wallOf(nowMs) : ttlMs
+    return bytes === found?.bytes ? expiryWithTtl(found, nowMs, newTtlMs) : expiryFrom(nowMs, newTtlMs, keep)
+  }
+}

@@ -1,0 +1,33 @@
+/**
+ * The commands of Redis on one value: hashes, lists, sets, sorted sets, texts and bits.
+ *
+ *   apply        ─▶ a request (`requests.ts`) ─▶ the primary runs the command (`command-runner.ts`)
+ *   transaction  ─▶ the caller runs the commands on a copy, and writes the result (`transaction.ts`)
+ *
+ * The other files are the commands themselves, as pure functions. `commands.ts` lists them.
+ */
+import { runWrite } from '../../api/call-options.ts'
+import type { FeatureCalls } from '../../api/feature-calls.ts'
+import { defaultCodec } from '../../codec/values.ts'
+import type { Modules } from '../../member/build-member.ts'
+import type { Feature } from '../../member/feature.ts'
+import { CommandRunner } from './command-runner.ts'
+import { applyOf, refusedCommand } from './requests.ts'
+import { transact } from './transaction.ts'
+
+export function structures({ clock, meshClock, random, timeoutMs, primary, writeClient, near }: Modules): Feature {
+  const runner = new CommandRunner({ meshClock, random: random.fork('commands'), changes: primary.changes })
+  const caller = { clock, random: random.fork('transactions') }
+  const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
+    const request = applyOf(definition, key, command, args)
+    definition.counters.writes++
+    const work = runWrite(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))
+    const { refusal, reply } = await near.changing(definition, request.key, work)
+    if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
+    return defaultCodec.decode(reply)
+  }
+  return {
+    calls: { apply, transaction: (definition, key, work, steps) => transact(caller, { definition, key, work }, steps) },
+    changes: { make: change => (change.type === 'apply' ? runner.apply(change) : undefined) }
+  }
+}

@@ -1,0 +1,82 @@
+/** Builds the request of a command, and the error for one that is refused. */
+import { backupTermsOf, ttlMsOf } from '../../api/call-options.ts'
+import type { CommandArguments, CommandName } from '../../api/commands.ts'
+import { addressOf } from '../../api/requests.ts'
+import { refuse } from '../../api/validate.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Key } from '../../codec/keys.ts'
+import { NO_TAGS } from '../../codec/tags.ts'
+import { defaultCodec } from '../../codec/values.ts'
+import type { ChangeOf } from '../../rpc/messages.ts'
+import { type CacheDefinition, keepTermsOf } from '../../topology/cache-definition.ts'
+import { COMMAND_NAMES } from './commands.ts'
+
+/** A message carries no more, and names the length of each argument. */
+const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
+const ARGUMENT_OVERHEAD_BYTES = 16
+
+/** The request for a command. Its arguments are bytes, as a client of the Redis door sends them. */
+export function applyOf(
+  definition: CacheDefinition,
+  key: Key,
+  command: CommandName,
+  given: CommandArguments
+): ChangeOf<'apply'> {
+  const { name, valueBytesMax } = definition
+  if (!COMMAND_NAMES.has(command))
+    return refuse(
+      `the command for apply of cache '${name}'`,
+      `one of ${[...COMMAND_NAMES].join(', ')}`,
+      command,
+      "Write cache.apply(key, 'INCR')."
+    )
+  checkTakesCommands(definition)
+  const bytes = given.map(each => bytesOfArgument(each, definition))
+  const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)
+  if (total > ARGUMENTS_BYTES_MAX)
+    return refuse(
+      `the arguments for apply of cache '${name}'`,
+      `at most ${ARGUMENTS_BYTES_MAX} bytes, with ${ARGUMENT_OVERHEAD_BYTES} more for each`,
+      total,
+      'Write them in several calls.'
+    )
+  return {
+    type: 'apply',
+    ...addressOf(definition, key),
+    command,
+    arguments: bytes,
+    bytesMax: valueBytesMax,
+    ttlMs: ttlMsOf(definition, undefined),
+    keep: keepTermsOf(definition, NO_TAGS),
+    ...backupTermsOf(definition, 'cache', undefined)
+  }
+}
+
+export function checkTakesCommands({ name, codec, store, tagsOf }: CacheDefinition): void {
+  if (codec === defaultCodec && store === undefined && tagsOf === undefined) return
+  refuse(`cache '${name}'`, 'without store, codec and tags', 'a command', 'Use update instead.')
+}
+
+function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {
+  if (given instanceof Uint8Array) return given
+  if (typeof given === 'string' || typeof given === 'number') return Buffer.from(String(given))
+  return refuse(
+    `each argument for apply of cache '${name}'`,
+    'a text, a number or bytes',
+    given,
+    "Write cache.apply(key, 'INCRBY', 5)."
+  )
+}
+
+/** The cause has the words of Redis, for clients that look at them. */
+export function refusedCommand({ name }: CacheDefinition, key: Key, command: string, refusal: string): MeshError {
+  return new MeshError(
+    'ERR_MESH_VALUE',
+    `The value in cache '${name}' or an argument does not suit ${command}, and nothing was changed: ${refusal}.`,
+    {
+      cache: name,
+      key: String(key),
+      cause: new Error(refusal)
+    }
+  )
+}

@@ -1,0 +1,70 @@
+/**
+ * The extension points of the core. A feature gets the modules of a member, and may call them, listen to their signals
+ * and answer its own messages. The core calls a feature only through the five points of `Feature`.
+ */
+import { type FeatureCalls, NO_CALLS } from '../api/feature-calls.ts'
+import type { MemberStats } from '../api/mesh.ts'
+import { assert } from '../base/assert.ts'
+import { type LoadRules, PLAIN_LOADS } from '../loading/load-rules.ts'
+import type { View } from '../membership/view.ts'
+import type { Gauges } from '../observe/stats.ts'
+import type { ChangeRules } from '../primary/changes.ts'
+import type { NewsReader } from '../store/memory-limit.ts'
+import type { Store } from '../store/store.ts'
+
+export interface Feature {
+  /** Carries out calls of the application. */
+  readonly calls?: Partial<FeatureCalls>
+  /** Makes or refuses changes at the primary. */
+  readonly changes?: ChangeRules
+  /** Decides whether, when and from where a key is loaded. */
+  readonly loads?: Partial<LoadRules>
+  /** Keeps changes in the store until it has passed them on. */
+  readonly news?: NewsReader
+  /** Takes part in the life of the member. */
+  readonly life?: Life
+}
+
+/** The steps of a member, in their order. Each step runs for one feature after the other. */
+export interface Life {
+  /** The member has joined, and takes its partitions after this. The result is its seat, if it has brought records back. */
+  joined?(): Promise<string | undefined>
+  /** The member has taken its partitions, and is ready after this. */
+  serving?(): Promise<void>
+  /** The partitions hear of the view after this. */
+  viewChanged?(view: View): void
+  /** Partitions have other primaries, and have begun to move. */
+  tableChanged?(): void
+  gauges?(): Partial<Gauges>
+  report?(): Partial<MemberStats>
+  /** The member begins to leave, and still serves. */
+  leaving?(): void
+  /** The member confirms no more writes, and gives its records away after this. */
+  resigned?(): Promise<void>
+  /** The feature has work left. A member that leaves waits for it until its deadline. */
+  isBusy?(): boolean
+  /** The member closes its links after this. */
+  stop?(): void
+}
+
+/** The points of one member. The modules of the core get them while they are empty, and features fill them later. */
+export class ExtensionPoints {
+  readonly calls: FeatureCalls = { ...NO_CALLS }
+  readonly changeRules: ChangeRules[] = []
+  readonly loadRules: LoadRules = { ...PLAIN_LOADS }
+  readonly lives: Life[] = []
+
+  plugIn({ calls, changes, loads, news, life }: Feature, store: Pick<Store, 'keepNewsFor'>): void {
+    fill(this.calls, NO_CALLS, calls)
+    fill(this.loadRules, PLAIN_LOADS, loads)
+    if (changes !== undefined) this.changeRules.push(changes)
+    if (news !== undefined) store.keepNewsFor(news)
+    if (life !== undefined) this.lives.push(life)
+  }
+}
+
+function fill<Point extends object>(point: Point, empty: Readonly<Point>, given: Partial<Point> = {}): void {
+  for (const name of Object.keys(given) as (keyof Point)[])
+    assert(point[name] === empty[name], `only one feature answers ${String(name)}`)
+  Object.assign(point, given)
+}
