@@ -142,7 +142,7 @@ export class Explainer {
 
   #load(namespace: string, key: string): Known['fill'] {
     const { singleFlight, clock, topology } = this.#deps
-    const load = singleFlight.find(namespace, key)
+    const load = singleFlight.openLoad(namespace, key)
     if (load === undefined) return undefined
     const { holder, callers, beganMs, reason } = load
     return { member: holder ?? topology.self, waiters: callers, ms: clock.monotonic() - beganMs, reason }

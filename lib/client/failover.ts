@@ -110,7 +110,7 @@ export class Backups {
     const seenStamp = sessionVersions.seenStamp(partition)
     const request = { type: 'readBackup', namespace, key, mode, freshness, seenStamp, mayLoad } as const
     if (peer === topology.self) {
-      onReply(this.#replyOf(partition, readRequest, backupReads.find(request) ?? { type: 'absent' }))
+      onReply(this.#replyOf(partition, readRequest, backupReads.hitFor(request) ?? { type: 'absent' }))
       return ASKED_HERE
     }
     const onSlow = (why: Slowness): void => {

@@ -156,15 +156,15 @@ export class CacheReads {
   }
 
   /** The near entry of a key, if `from` allows one. */
-  find(definition: CacheDefinition, key: Key, from: From): NearEntry | undefined {
+  nearEntry(definition: CacheDefinition, key: Key, from: From): NearEntry | undefined {
     if (definition !== this.#definition) this.#setDefinition(definition)
     const near = this.#near
     if (near === undefined) return undefined
     // Nearly all reads take this line. It is so short that the compiler inlines it.
-    if (from === undefined && typeof key === 'string') return near.findText(key)
+    if (from === undefined && typeof key === 'string') return near.entryOfText(key)
     if (near.size === 0) return undefined
     const encodedKey = encodeKey(key, definition.name)
-    if (from !== 'primary') return near.find(encodedKey)
+    if (from !== 'primary') return near.entryOf(encodedKey)
     // The entry may be older than the answer.
     near.drop(encodedKey)
     return undefined
@@ -175,7 +175,7 @@ export class CacheReads {
     if (definition !== this.#definition) this.#setDefinition(definition)
     const near = freshness === 'warm' ? undefined : this.#near
     if (near === undefined) return this.#reads.read(request, limits)
-    const entry = from !== 'primary' && freshness !== 'refresh' ? near.find(encodedKey) : undefined
+    const entry = from !== 'primary' && freshness !== 'refresh' ? near.entryOf(encodedKey) : undefined
     if (entry !== undefined) return Promise.resolve(entry)
     const nearReads = near.takeReads(encodedKey)
     return this.#reads.read(nearReads === 0 ? request : { ...request, nearReads }, limits)

@@ -113,7 +113,7 @@ export class Discovery {
     this.#rounds++
     const beganMs = clock.monotonic()
     const isAnnouncing = this.#pendingAnnouncements > 0
-    const found = await Promise.all(sources.map(source => this.#find(source)))
+    const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
     const named = found.flatMap(ofSource => ofSource ?? [])
     const addresses = named.flatMap(address => this.#expand(address))
     const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
@@ -152,7 +152,7 @@ export class Discovery {
   }
 
   /** Undefined if the source has failed or has not answered in time. Then other members may be there. */
-  async #find(source: DiscoverySource): Promise<readonly Address[] | undefined> {
+  async #addressesOf(source: DiscoverySource): Promise<readonly Address[] | undefined> {
     const controller = new AbortController()
     const disarm = this.#deps.clock.after(FIND_MS_MAX, () => controller.abort(new Error('discovery took too long')))
     // A lookup that outlives this member would keep the process alive.

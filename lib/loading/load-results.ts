@@ -93,7 +93,7 @@ export class LoadResults {
   }
 
   /** Stores the result if the load is still open, and answers the waiters. */
-  settle(load: PendingLoad, result: LoadResult): boolean {
+  finish(load: PendingLoad, result: LoadResult): boolean {
     const { stats, singleFlight, store } = this.#deps
     const wasOpen = load.isOpen
     singleFlight.end(load)
@@ -152,7 +152,7 @@ export class LoadResults {
    * This member is primary now, and uses such a result of its own (PROTOCOL F4). It does so once, and only if it has no
    * newer record.
    */
-  settleWithLocalResult(load: PendingLoad): boolean {
+  finishWithLocalResult(load: PendingLoad): boolean {
     const { singleFlight, keyHistory, store } = this.#deps
     const { namespace, key } = load
     const known = load.isOpen && load.reason === 'miss' ? this.#localResultOf(namespace, key) : undefined
@@ -164,7 +164,7 @@ export class LoadResults {
     keyHistory.note(namespace, key, 'got the value that was loaded here before this member was primary')
     // Its version is as old as the load. A delete that this member has not received yet is newer, and wins.
     singleFlight.lease(load, known.stamp, undefined)
-    this.settle(load, known.result)
+    this.finish(load, known.result)
     return true
   }
 

@@ -56,7 +56,7 @@ export class Loads {
   join(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock, meshClock, topology } = this.#deps
     const { namespace, key, mode, freshness } = request
-    const running = singleFlight.find(namespace, key)
+    const running = singleFlight.openLoad(namespace, key)
     if (running === undefined) {
       // An invalid key throws here, before anything has changed.
       decodeKey(key)
@@ -89,7 +89,7 @@ export class Loads {
     reason: LoadReason
   ): MessageOf<'lease'> | undefined {
     const { singleFlight, loadBackoffs, clock, topology } = this.#deps
-    if (singleFlight.find(namespace, key) !== undefined || loadBackoffs.of(namespace, key) !== undefined)
+    if (singleFlight.openLoad(namespace, key) !== undefined || loadBackoffs.of(namespace, key) !== undefined)
       return undefined
     if (mode === 'stored') return undefined
     const loader = this.#deps.catalog.definition(namespace)?.load
@@ -115,7 +115,7 @@ export class Loads {
       respond(localResult)
       return undefined
     }
-    const latest = singleFlight.findLocal(namespace, encodedKey)
+    const latest = singleFlight.localLoad(namespace, encodedKey)
     const running = latest !== undefined && this.#results.isShared(latest.stamp) ? latest : undefined
     const read = { type: 'read', namespace, key: encodedKey, mode: 'load', freshness } as const
     if (running === undefined && this.#results.answerInPause(read, respond)) return undefined
@@ -143,7 +143,7 @@ export class Loads {
   /** The holder of a lease returns the result of its load. */
   leasedLoadDone(peer: PeerId, result: MessageOf<'finishLoad'>): MessageOf<'loadFinished'> {
     const load = this.#leasedBy(peer, result)
-    const stored = load !== undefined && load.key === result.key && this.#results.settle(load, result)
+    const stored = load !== undefined && load.key === result.key && this.#results.finish(load, result)
     return { type: 'loadFinished', stored }
   }
 
@@ -176,7 +176,7 @@ export class Loads {
 
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
-    if (this.#results.settleWithLocalResult(load) || this.#joinLocal(load) || this.#askOutside(load)) return
+    if (this.#results.finishWithLocalResult(load) || this.#joinLocal(load) || this.#askOutside(load)) return
     const definition = this.#deps.catalog.definition(load.namespace)
     const loader = definition?.load
     const [waiter] = load.waiters
@@ -194,7 +194,7 @@ export class Loads {
     const cancel = loadRules.askOutside(load, result => {
       isOver = true
       load.stop = () => {}
-      if (result !== undefined) this.#results.settle(load, result)
+      if (result !== undefined) this.#results.finish(load, result)
       else if (!topology.isPrimaryOf(load.partition)) this.#readAllAgain(load)
       // Also after a change of the key. Otherwise a key that changes all the time would never be loaded.
       else this.#findWorker(load)
@@ -208,11 +208,11 @@ export class Loads {
 
   /**
    * Waits for a load that this member began before it was primary, for callers that could not reach one. After that,
-   * `settleWithLocalResult` finds its result (PROTOCOL F4).
+   * `finishWithLocalResult` finds its result (PROTOCOL F4).
    */
   #joinLocal(load: PendingLoad): boolean {
     const { singleFlight, meshClock, self } = this.#deps
-    const localLoad = load.isOpen ? singleFlight.findLocal(load.namespace, load.key) : undefined
+    const localLoad = load.isOpen ? singleFlight.localLoad(load.namespace, load.key) : undefined
     if (localLoad === undefined) return false
     this.#note(load, 'joined a load that began here before this member was primary')
     singleFlight.lease(load, meshClock.stamp(), undefined)
@@ -248,7 +248,7 @@ export class Loads {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
       load.stop = () => {}
-      this.#results.settle(load, result)
+      this.#results.finish(load, result)
     })
   }
 

@@ -106,12 +106,12 @@ export class SingleFlight {
   }
 
   /** The load that a new caller may join. */
-  find(namespace: string, key: string): PendingLoad | undefined {
+  openLoad(namespace: string, key: string): PendingLoad | undefined {
     // Every write asks, and mostly no load runs.
     return this.#open.size === 0 ? undefined : this.#open.get(recordName(namespace, key))
   }
 
-  findLocal(namespace: string, key: string): PendingLoad | undefined {
+  localLoad(namespace: string, key: string): PendingLoad | undefined {
     return this.#local.get(recordName(namespace, key))
   }
 
@@ -143,7 +143,7 @@ export class SingleFlight {
 
   /** The key was changed, so no caller joins its load any more, and the result is not stored. */
   fence(namespace: string, key: string): void {
-    const load = this.find(namespace, key)
+    const load = this.openLoad(namespace, key)
     if (load !== undefined) this.#close(load)
   }
 

@@ -90,7 +90,7 @@ export class HeavyHitters {
     if (before === 0) this.#partitionsRead++
     this.#partitionReads[partition] = before + reads
     if (before + reads <= this.#hotReads * COUNTED_SHARE && this.#isCounted[partition] === 0) return false
-    const counter = this.#find(partition, namespace, key) ?? this.#begin(partition, namespace, key, before)
+    const counter = this.#counterOf(partition, namespace, key) ?? this.#begin(partition, namespace, key, before)
     if (counter === undefined) return false
     counter.weight += reads
     counter.reads += reads
@@ -148,7 +148,7 @@ export class HeavyHitters {
     this.#onHot({ namespace, key, perSecond })
   }
 
-  #find(partition: number, namespace: string, key: string): Counter | undefined {
+  #counterOf(partition: number, namespace: string, key: string): Counter | undefined {
     for (const counter of this.#counters)
       if (counter.partition === partition && counter.key === key && counter.namespace === namespace) return counter
     return undefined

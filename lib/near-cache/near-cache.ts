@@ -100,13 +100,13 @@ export class NearCache {
   }
 
   /** An entry that may answer a read. */
-  find(key: string): NearEntry | undefined {
+  entryOf(key: string): NearEntry | undefined {
     const entry = this.#entries.peek(key)
     return entry === undefined ? undefined : this.#usable(entry)
   }
 
   /** The same for a text key that is not encoded yet. */
-  findText(text: string): NearEntry | undefined {
+  entryOfText(text: string): NearEntry | undefined {
     const entry = this.#byText.get(text)
     return entry === undefined ? undefined : this.#usable(entry)
   }

@@ -36,7 +36,7 @@ export class BackupReads {
   }
 
   /** The value for a read, stale or not. Undefined if there is none, or if the copy may be too old. */
-  find(request: BackupRead): MessageOf<'hit'> | undefined {
+  hitFor(request: BackupRead): MessageOf<'hit'> | undefined {
     const { namespace, key, freshness, seenStamp, mayLoad } = request
     const { primary, partitions, meshClock } = this.#deps
     const found = freshness === 'refresh' ? undefined : primary.stored(namespace, key)
@@ -52,7 +52,7 @@ export class BackupReads {
   }
 
   read(peer: PeerId, request: BackupRead, respond: (reply: Reply) => void): Cancel | undefined {
-    const found = this.find(request)
+    const found = this.hitFor(request)
     const loadRequest = found === undefined && request.mayLoad ? this.#loadRequestFor(request) : undefined
     if (loadRequest !== undefined) {
       respond({ type: 'waiting' })

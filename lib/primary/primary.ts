@@ -148,7 +148,7 @@ export class Primary {
   #mayLoad({ namespace, key, mode }: LoadRequest): boolean {
     const { loadRules, singleFlight } = this.#deps
     if (mode !== 'load') return true
-    return singleFlight.find(namespace, key) !== undefined || loadRules.mayExist(namespace, key)
+    return singleFlight.openLoad(namespace, key) !== undefined || loadRules.mayExist(namespace, key)
   }
 
   /** The reply for a stored value. Undefined if the read needs a new one. A refresh begins if it is due. */

@@ -69,7 +69,7 @@ export class ReadHandler {
       used = 0
     }
     for (const key of keys) {
-      const found = this.#find(namespace, key)
+      const found = this.#valueOrState(namespace, key)
       if (typeof found === 'string') states.push(found)
       else {
         const { bytes, negative } = found
@@ -84,7 +84,7 @@ export class ReadHandler {
     return undefined
   }
 
-  #find(namespace: string, key: string): StoredRecord | FoundState {
+  #valueOrState(namespace: string, key: string): StoredRecord | FoundState {
     const { primary, topology } = this.#deps
     const found = primary.plainValue(namespace, key)
     if (!topology.isPrimaryOf(found?.partition ?? topology.partitionOf(namespace, key))) return 'elsewhere'

@@ -58,7 +58,7 @@ function hearAboutSelf(react: (table: MemberTable, record: MemberFields, nowMs: 
 
 describe('the checkers find', () => {
   it('a primary that forgets its running loads', async () => {
-    plant(SingleFlight.prototype, 'find', () => undefined)
+    plant(SingleFlight.prototype, 'openLoad', () => undefined)
     await expectFound(/^one origin call/, { from: 2 })
   })
 

@@ -31,7 +31,7 @@ beforeEach(() => {
   }
 })
 
-const find = (key = 'sk', namespace = 'all') => caches.of(namespace)?.find(key)
+const find = (key = 'sk', namespace = 'all') => caches.of(namespace)?.entryOf(key)
 
 function value(over: Partial<FetchedValue> = {}): FetchedValue {
   const fresh = { expiresAtMs: Number.POSITIVE_INFINITY, stale: false, negative: false }
@@ -80,7 +80,7 @@ describe('a near entry', () => {
     clock.pass(1_996)
     expect(find()).toBeDefined()
     clock.pass(1)
-    expect([find(), caches.of('all')?.findText('k')]).toEqual([undefined, undefined])
+    expect([find(), caches.of('all')?.entryOfText('k')]).toEqual([undefined, undefined])
     expect(await kept()).toBe(true)
   })
 
@@ -88,7 +88,7 @@ describe('a near entry', () => {
     const near = caches.of('all')
     expect(near?.takeReads('sk')).toBe(1)
     await kept()
-    near?.find('sk')
+    near?.entryOf('sk')
     expect([near?.takeReads('sk'), near?.takeReads('sk')]).toEqual([3, 1])
     expect(find()).toBeUndefined()
   })
