@@ -5,8 +5,10 @@ import { promisify } from 'node:util'
 import type { Stream } from '@libp2p/interface'
 import { multiaddr } from '@multiformats/multiaddr'
 import { afterEach, describe, expect, test, vi } from 'vitest'
+import { FrameStream } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { admitDialer, PUBLIC_KEY_BYTES, read } from '../../lib/adapters/libp2p/handshake.ts'
-import { encodeGreeting, LANES, LINK_PROTOCOL } from '../../lib/adapters/libp2p/links.ts'
+import { decodeGreeting, encodeGreeting, type Greeting } from '../../lib/adapters/libp2p/links.ts'
+import { lanesOf } from '../../lib/adapters/libp2p/muxer.ts'
 import { meshNode } from '../../lib/adapters/libp2p/node.ts'
 import { Libp2pPubSub } from '../../lib/adapters/libp2p/pubsub.ts'
 import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX } from '../../lib/adapters/libp2p/relay.ts'
@@ -86,30 +88,53 @@ describe('links', () => {
 
   test('a frame over the limit ends the link and is not delivered', async () => {
     const a = await member()
-    const { streams } = await rawPeer(a.address, true)
+    const { connection } = await linkedRawPeer(a)
     await settle(() => a.events.history.length === 1, 'up')
-    streams[0]!.send(Uint8Array.of(0xff, 0xff, 0xff, 0xff, 1, 2, 3))
+    lanesOf(connection).data.send(Uint8Array.of(0xff, 0xff, 0xff, 0xff, 1, 2, 3))
     await settle(() => a.events.history.length === 2, 'down')
     expect(a.events.history[1]).toMatch(/over the limit/)
     expect(a.events.frames).toBe(0)
   })
 
-  test('a peer gets no link if its greeting is missing, wrong or never confirmed', async () => {
-    const a = await member()
-    const silent = await rawPeer(a.address, false)
-    await settle(() => silent.answers.length === 2, 'both accepts')
-    for (const garbage of [
-      Uint8Array.of(0, 0, 0, 3, 1, 2, 3),
-      Buffer.concat([Uint8Array.of(0, 0, 0, 12), encodeGreeting({ kind: 'confirm', lane: 'data', offer: 1 })]),
-      Uint8Array.of(0, 0, 0, 200)
-    ]) {
-      const stream = await silent.open()
-      stream.send(garbage)
-      await settle(() => stream.status !== 'open', 'the stream is reset')
+  test.each(['smaller', 'larger'] as const)(
+    'a peer with a %s id gets no link by a wrong greeting, or by none',
+    async id => {
+      const { member: a, dial } = await memberAndRawPeer(id)
+      const outOfTurn = encodeGreeting({ kind: id === 'smaller' ? 'accept' : 'demand', offer: 1 })
+      const otherOffer = encodeGreeting({ kind: 'accept', offer: 99 })
+      for (const frame of [Uint8Array.of(1, 2, 3), new Uint8Array(200), outOfTurn, otherOffer, undefined]) {
+        const { connection, data } = await dial()
+        if (frame !== undefined) data.send(frame)
+        await settle(() => connection.status !== 'open', 'the connection is closed')
+      }
+      expect(a.events.history).toEqual([])
     }
-    silent.streams[1]!.send(Uint8Array.of(0, 0, 0, 1, 9))
-    await settle(() => silent.streams.every(stream => stream.status !== 'open'), 'the offer is reset')
-    expect(a.events.history).toEqual([])
+  )
+
+  test('a link gives way to a later demand, but neither to an offer nor to a demand that comes late', async () => {
+    const { member: a, dial } = await memberAndRawPeer('smaller')
+    const answerTo = async (greeting: Greeting) => {
+      const { data, greetings } = await dial()
+      data.send(encodeGreeting(greeting))
+      await settle(() => greetings.length === 1, 'the answer')
+      return greetings[0]!.kind
+    }
+    expect(await answerTo({ kind: 'offer', offer: 2 })).toBe('accept')
+    expect(await answerTo({ kind: 'demand', offer: 1 })).toBe('refuse')
+    expect(await answerTo({ kind: 'offer', offer: 3 })).toBe('refuse')
+    expect(a.events.history).toEqual(['up'])
+    expect(await answerTo({ kind: 'demand', offer: 4 })).toBe('accept')
+    expect(a.events.history).toEqual(['up', 'down: the peer has opened a newer link', 'up'])
+  })
+
+  test('a frame that overtakes the accept is delivered after onUp', async () => {
+    const { member: a, dial } = await memberAndRawPeer('larger')
+    const { connection, data, greetings } = await dial()
+    await settle(() => greetings.length === 1, 'the demand')
+    lanesOf(connection).bulk.send(Uint8Array.of(0, 0, 0, 1, 9))
+    data.send(encodeGreeting({ kind: 'accept', offer: greetings[0]!.offer }))
+    await settle(() => a.events.frames === 1, 'the frame')
+    expect(a.events.history).toEqual(['up'])
   })
 
   test('the link to a killed process goes down without an error in the log', async () => {
@@ -240,7 +265,7 @@ describe('relays', () => {
 
   test('a relay that answers in place of the peer is refused', async () => {
     const [a, b] = [await member(), await member()]
-    const { node } = await rawPeer(a.address, true)
+    const { node } = await linkedRawPeer(a)
     await settle(() => a.events.history.length === 1, 'up')
     await node.libp2p.handle(RELAY_PROTOCOL, async (stream: Stream) => {
       const socket = new StreamSocket(stream)
@@ -254,7 +279,7 @@ describe('relays', () => {
 
   test('a peer gets a limited number of streams, and loses those on which it names nobody', async () => {
     const a = await member()
-    const { connection } = await rawPeer(a.address, true)
+    const { connection } = await linkedRawPeer(a)
     const open = () => connection.newStream(RELAY_PROTOCOL, { maxOutboundStreams: 2 * RELAYED_STREAMS_MAX })
     const streams = await Promise.all(Array.from({ length: RELAYED_STREAMS_MAX + 3 }, open))
     const openStreams = () => streams.filter(({ status }) => status === 'open').length
@@ -324,25 +349,36 @@ async function proxyTo(target: Address) {
 }
 
 /** A peer of the same mesh that sends the messages of the protocol by hand. */
-async function rawPeer(address: Address, confirms: boolean) {
+async function rawPeer() {
   const node = await meshNode(NODE_SETTINGS)
   cleanups.push(() => node.stop())
   await node.libp2p.start()
-  const [host, port] = address.split(':')
-  const connection = await node.libp2p.dial(multiaddr(`/ip4/${host}/tcp/${port}`))
-  const open = () => connection.newStream(LINK_PROTOCOL)
-  const streams: Stream[] = []
-  const answers: Uint8Array[] = []
-  const greet = (stream: Stream, kind: 'open' | 'confirm', lane: 'data' | 'bulk') =>
-    stream.send(Buffer.concat([Uint8Array.of(0, 0, 0, 12), encodeGreeting({ kind, lane, offer: 1 })]))
-  for (const lane of LANES) {
-    const stream = await open()
-    stream.addEventListener('message', event => {
-      answers.push(event.data.subarray())
-      if (confirms) greet(stream, 'confirm', lane)
-    })
-    streams.push(stream)
-    greet(stream, 'open', lane)
+  const dial = async (address: Address) => {
+    const [host, port] = address.split(':')
+    const connection = await node.libp2p.dial(multiaddr(`/ip4/${host}/tcp/${port}`), { force: true })
+    const greetings: Greeting[] = []
+    const onFrame = (frame: Uint8Array) => void greetings.push(decodeGreeting(frame)!)
+    const data = new FrameStream(lanesOf(connection).data, 100, { onFrame, onEnd: () => {}, onDrain: () => {} })
+    return { connection, data, greetings }
   }
-  return { node, connection, streams, answers, open }
+  return { node, id: node.libp2p.peerId.toString(), dial }
+}
+
+async function linkedRawPeer({ address, transport }: Awaited<ReturnType<typeof member>>) {
+  const { node, id, dial } = await rawPeer()
+  const { connection, data, greetings } = await dial(address)
+  if (id < transport.self) data.send(encodeGreeting({ kind: 'demand', offer: 1 }))
+  await settle(() => greetings.length === 1, 'a greeting')
+  if (id > transport.self) data.send(encodeGreeting({ kind: 'accept', offer: greetings[0]!.offer }))
+  return { node, connection }
+}
+
+/** Ids are random, so every second pair has the wanted order. */
+async function memberAndRawPeer(idOfPeer: 'smaller' | 'larger') {
+  for (let tries = 0; tries < 64; tries++) {
+    const [a, peer] = [await member(), await rawPeer()]
+    const isSmaller = peer.id < a.transport.self
+    if (isSmaller === (idOfPeer === 'smaller')) return { member: a, dial: () => peer.dial(a.address) }
+  }
+  throw new Error('no pair of ids had the wanted order')
 }

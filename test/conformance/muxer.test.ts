@@ -128,27 +128,28 @@ describe('the muxer', () => {
 
   const violations: Record<string, (send: Awaited<ReturnType<typeof rawPeer>>['send']) => void> = {
     'sends more than its credit': send => {
-      send('open', 1, 0)
+      send('open', 3, 0)
       for (let sent = 0; sent <= WINDOW_BYTES; sent += PIECE_BYTES_MAX)
-        send('data', 1, PIECE_BYTES_MAX, PIECE_BYTES_MAX)
+        send('data', 3, PIECE_BYTES_MAX, PIECE_BYTES_MAX)
     },
     'gives credit for bytes that were not sent': send => {
-      send('open', 1, 0)
-      send('credit', 1, 1)
+      send('open', 3, 0)
+      send('credit', 3, 1)
     },
     'opens a stream with a number of the other side': send => send('open', 2, 0),
+    'opens a lane': send => send('open', 1, 0),
     'opens a stream twice': send => {
       send('open', 3, 0)
       send('open', 3, 0)
     },
     'opens more than 256 streams': send => {
-      for (let i = 0; i <= 256; i++) send('open', 1 + 2 * i, 0)
+      for (let i = 0; i <= 256; i++) send('open', 3 + 2 * i, 0)
     },
     'sends data on a stream that it never opened': send => send('data', 7, 0),
     'closes a stream that the other side never opened': send => send('fin', 2, 0),
     'announces a piece over the limit': send => {
-      send('open', 1, 0)
-      send('data', 1, PIECE_BYTES_MAX + 1)
+      send('open', 3, 0)
+      send('data', 3, PIECE_BYTES_MAX + 1)
     }
   }
   for (const [name, violate] of Object.entries(violations))
@@ -160,15 +161,15 @@ describe('the muxer', () => {
 
   test('bytes for an aborted stream are dropped, and the connection stays open', async () => {
     const { send, streams, listener, isCut } = await rawPeer()
-    send('open', 1, 0)
-    send('data', 1, 10, 10)
+    send('open', 3, 0)
+    send('data', 3, 10, 10)
     await settle(() => streams.length === 1, 'the stream')
     streams[0]!.abort(new Error('this test aborts it'))
-    send('data', 1, 10, 10)
-    send('credit', 1, 5)
-    send('fin', 1, 0)
-    send('open', 3, 0)
+    send('data', 3, 10, 10)
+    send('credit', 3, 5)
+    send('fin', 3, 0)
+    send('open', 5, 0)
     await settle(() => streams.length === 2, 'the next stream')
-    expect([listener.streams.length, isCut()]).toEqual([1, false])
+    expect([listener.streams.map(({ id }) => id), isCut()]).toEqual([['0', '1', '5'], false])
   })
 })

@@ -92,9 +92,9 @@ export const DECODERS: readonly Decoder[] = [
     share: 6,
     bytesPerByte: RECORDS,
     make: dice => {
-      const kind = dice.pick(['open', 'accept', 'refuse', 'confirm'] as const)
-      const bytes = encodeGreeting({ kind, lane: dice.pick(['data', 'bulk']), offer: dice.length() })
-      return maybeMutated(dice, { bytes, spots: [4, 5, 6, 7].map(at => ({ at, type: 'u8' })) })
+      const kind = dice.pick(['offer', 'demand', 'accept', 'refuse'] as const)
+      const bytes = encodeGreeting({ kind, offer: dice.length() })
+      return maybeMutated(dice, { bytes, spots: [0, 1].map(at => ({ at, type: 'u8' })) })
     },
     read: decodeGreeting,
     isRefusal: neverRefuses,

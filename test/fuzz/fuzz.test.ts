@@ -130,7 +130,7 @@ describe('the fuzzer finds', () => {
     const greeting = decoderOf('greeting')
     const read = (input: Uint8Array): unknown => {
       const copy = input.slice()
-      if (copy.length > 7) copy[7] = 0
+      if (copy.length > 0) copy[0] = 1
       return greeting.read(copy)
     }
     expect(await messageOfFailure({ ...greeting, read })).toMatch(/encoded differently/)

@@ -105,7 +105,7 @@ function gossip(): Sample[] {
     ['members', { teller: 'a', records: [record('b', { zone: 'z', seat: 's' })] }],
     ['changes', randomFrom(dice, readChanges)],
     ['topic', { publisher: 'a', instanceId: 5, number: 6, messages: [Uint8Array.of(1, 2), Uint8Array.of(3)] }],
-    ['greeting', { kind: 'accept', lane: 'bulk', offer: 258 }]
+    ['greeting', { kind: 'accept', offer: 258 }]
   ]
 }
 

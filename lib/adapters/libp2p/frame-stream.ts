@@ -1,5 +1,5 @@
 /**
- * Frames over one libp2p stream. Each frame is sent behind its length in four bytes, big-endian.
+ * Frames over one lane of the muxer. Each frame is sent behind its length in four bytes, big-endian.
  *
  * A stream keeps the order of bytes but not their division. The bytes of one `send` may arrive in many pieces, and
  * those of many sends in one. A frame that lies within one piece is delivered without a copy, as a view of the piece.
@@ -12,8 +12,7 @@
  * Not promised: a limit for the pace of frames. They are delivered as they arrive, and the receiver limits its own
  * work.
  */
-import type { Stream } from '@libp2p/interface'
-import { asMuxStream, type MuxStream } from './muxer.ts'
+import type { MuxStream } from './muxer.ts'
 
 export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
@@ -50,8 +49,7 @@ export class FrameStream {
   #events: FrameStreamEvents | undefined
   #hasRefused = false
 
-  constructor(libp2pStream: Stream, frameBytesMax: number, events: FrameStreamEvents) {
-    const stream = asMuxStream(libp2pStream)
+  constructor(stream: MuxStream, frameBytesMax: number, events: FrameStreamEvents) {
     this.#stream = stream
     this.#events = events
     this.#reader = new FrameReader(frameBytesMax, frame => this.#events?.onFrame(frame))

@@ -7,6 +7,8 @@
  * A received frame goes from the socket to its reader as a view, without an event. The other protocols of libp2p use
  * the queues and events of libp2p's own streams.
  *
+ * Lanes: streams 0 and 1 are open from the beginning, and carry the frames of the link. So a link negotiates nothing.
+ *
  * Turns: when the socket is full, streams with bytes to send wait in a row. Each time the socket has room, the first
  * one sends one piece and goes to the end of the row. So a small frame waits for the bytes in the socket
  * (`WIRE_BYTES_MAX`) and for one piece of each other stream. It does not wait for a whole large value.
@@ -25,10 +27,17 @@
  * TCP frees dead connections.
  */
 import './polyfill.ts'
-import type { AbortOptions, CreateStreamOptions, MessageStream, Stream, StreamMuxerFactory } from '@libp2p/interface'
+import type {
+  AbortOptions,
+  Connection,
+  CreateStreamOptions,
+  MessageStream,
+  Stream,
+  StreamMuxerFactory
+} from '@libp2p/interface'
 import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
-import { COPIED_FRAME_BYTES_MAX } from '../../ports/transport.ts'
+import { COPIED_FRAME_BYTES_MAX, type Lane } from '../../ports/transport.ts'
 import { ByteQueue } from './byte-queue.ts'
 import { takePiece } from './piece-memory.ts'
 import { Wire } from './wire.ts'
@@ -57,14 +66,17 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
   readonly #waiting = new Set<MuxStream>()
   readonly #isDialer: boolean
   #lastOwnNumber: number
-  #lastRemoteNumber = 0
+  #lastRemoteNumber: number
 
   constructor(connection: MessageStream) {
     if (!(connection instanceof Wire)) throw new Error('the mesh muxer runs only on a wire')
     super(connection, { protocol: PROTOCOL, name: 'cachemesh:mux' })
     this.wire = connection
     this.#isDialer = connection.direction === 'outbound'
-    this.#lastOwnNumber = this.#isDialer ? -1 : 0
+    this.#lastOwnNumber = this.#isDialer ? 1 : 0
+    this.#lastRemoteNumber = this.#isDialer ? 0 : 1
+    // libp2p closes all streams of this list with the connection. The lanes stay in it, as the first two.
+    for (const lane of [0, 1]) this.streams.push(this.#newStream(lane, this.#isOwn(lane) ? 'outbound' : 'inbound'))
     const reader = new MuxReader({
       onHead: (kind, stream, number) => this.#onHead(kind, stream, number),
       onBytes: (stream, bytes) => this.#streams.get(stream)?.receive(bytes)
@@ -171,9 +183,13 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
 }
 
 /** Every stream on a connection of a member is a `MuxStream`, but the types of libp2p do not say so. */
-export function asMuxStream(stream: Stream): MuxStream {
+export function asMuxStream(stream: Stream | undefined): MuxStream {
   if (stream instanceof MuxStream) return stream
   throw new Error('a stream was not made by the mesh muxer')
+}
+
+export function lanesOf({ streams: [data, bulk] }: Pick<Connection, 'streams'>): Record<Lane, MuxStream> {
+  return { data: asMuxStream(data), bulk: asMuxStream(bulk) }
 }
 
 /** The most bytes that may wait in a stream of libp2p's own protocols. Beyond that the stream is reset. */

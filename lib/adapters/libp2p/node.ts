@@ -34,9 +34,6 @@ type Multiaddr = ReturnType<Libp2p['getMultiaddrs']>[number]
 const KIB = 1024
 const MIB = 1024 * KIB
 
-/** The most streams of one protocol on a connection. A link takes two, and a new link may overlap with the old one. */
-export const STREAMS_PER_PROTOCOL_MAX = 64
-
 /** The default refuses the sixth connection a second from one address, and members of one host share an address. */
 const CONNECTION_MANAGER = {
   maxConnections: 4_000,

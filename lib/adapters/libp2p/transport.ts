@@ -39,8 +39,8 @@ import {
 import { socketPath } from '../discovery/private-directory.ts'
 import { announced, announcedHosts, multiaddrText, parseAddress, parseListen, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { LINK_PROTOCOL, Libp2pLinks } from './links.ts'
-import { type MeshNode, meshNode, STREAMS_PER_PROTOCOL_MAX } from './node.ts'
+import { Libp2pLinks } from './links.ts'
+import { type MeshNode, meshNode } from './node.ts'
 import { OrderedEvents } from './ordered-events.ts'
 import { Libp2pPubSub } from './pubsub.ts'
 import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX, Relay, relayOf } from './relay.ts'
@@ -120,11 +120,7 @@ class Libp2pTransport implements Transport {
     this.#state = 'started'
     try {
       const { libp2p } = this.#node
-      await libp2p.handle(
-        LINK_PROTOCOL,
-        (stream: Stream, connection: Connection) => this.#links.onStream(stream, connection),
-        { maxInboundStreams: STREAMS_PER_PROTOCOL_MAX, maxOutboundStreams: STREAMS_PER_PROTOCOL_MAX }
-      )
+      libp2p.addEventListener('connection:open', event => this.#links.add(event.detail))
       await libp2p.handle(
         RELAY_PROTOCOL,
         (stream: Stream, connection: Connection) => void this.#relay.onStream(stream, connection),
