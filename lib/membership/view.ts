@@ -32,6 +32,7 @@ export class View {
   readonly hash: number
   readonly stateHash: number
   #present: readonly MemberRecord[] | undefined
+  #dataMembers: readonly MemberRecord[] | undefined
 
   constructor(records: ReadonlyMap<PeerId, MemberRecord>, hash: number, stateHash: number) {
     this.records = records
@@ -48,8 +49,9 @@ export class View {
     return this.#present
   }
 
-  dataMembers(): MemberRecord[] {
-    return this.present().filter(isDataMember)
+  dataMembers(): readonly MemberRecord[] {
+    this.#dataMembers ??= this.present().filter(isDataMember)
+    return this.#dataMembers
   }
 
   /** Merges records into this view. Returns this very view if they change nothing. */

@@ -16,13 +16,13 @@
  * Rows are indices into the members sorted by id, in one typed array.
  */
 import { assert } from '../base/assert.ts'
-import { hash64, PARTITIONS, type Salt } from './hash.ts'
+import { hash52, hash64, PARTITIONS, type Salt } from './hash.ts'
 import { OPEN, openRows, type RankedMembers, rowsOf } from './ranking.ts'
 
 export interface Placed {
   readonly id: string
   /** Members with the same seat have the same partitions, one after the other. Default the id. */
-  readonly seat?: string
+  readonly seat?: string | undefined
   /**
    * The share of the partitions, in proportion to other members. 0 means no partitions. It is finite and never
    * negative.
@@ -37,6 +37,8 @@ export class PartitionTable {
   readonly ranks: number
   /** The ids of the data members, sorted. */
   readonly ids: readonly string[]
+  /** See `printOf`. */
+  readonly print: number
   /** All that decides about the rows, by member. */
   readonly #places: readonly string[]
   readonly #rows: Uint16Array
@@ -48,15 +50,15 @@ export class PartitionTable {
     assert(rows.length === PARTITIONS * ranks, 'a table has a row for each partition')
     this.ids = members.map(({ id }) => id)
     this.ranks = ranks
+    this.print = printOf(members)
     this.#places = placesOf(members)
     this.#rows = rows
     this.#indexOf = new Map(this.ids.map((id, index) => [id, index]))
   }
 
-  /** True if this is the table of these members. */
-  isOf(members: readonly Placed[]): boolean {
-    const places = placesOf(dataMembersOf(members))
-    return places.length === this.#places.length && places.every((place, index) => place === this.#places[index])
+  /** True if the member is a data member in this table. */
+  has(id: string): boolean {
+    return this.#indexOf.has(id)
   }
 
   /** The rows of this table for other members. Those that may change are open. Undefined if it is faster to begin anew. */
@@ -135,6 +137,24 @@ export class PartitionTable {
     for (let rank = 0; rank < this.ranks; rank++) if (this.#rows[start + rank] === index) return rank
     return -1
   }
+}
+
+/** Equal prints mean equal tables. A large mesh has many views, and a print costs much less than a look at the table. */
+export function printOf(members: readonly Placed[]): number {
+  let sum = 0
+  for (const member of members) if (member.weight > 0) sum = (sum + printOfMember(member)) % 2 ** 52
+  return sum
+}
+
+const prints = new WeakMap<Placed, number>()
+
+function printOfMember(member: Placed): number {
+  const { id, seat = id, weight, zone, host } = member
+  const known = prints.get(member)
+  if (known !== undefined) return known
+  const print = hash52(JSON.stringify([id, seat, weight, zone, host]))
+  prints.set(member, print)
+  return print
 }
 
 /**

@@ -56,7 +56,8 @@ export function rowsOf(
       let isBestAtNewSite = false
       for (let member = 0; member < count; member++) {
         const score = scores[member] as number
-        if (score === RANKED) continue
+        // Nearly all members end here. A lower score wins only at a new site, and after `siteCount` ranks there is none.
+        if (score === RANKED || (score < bestScore && (isBestAtNewSite || rank >= siteCount))) continue
         const isAtNewSite = lastPartitionOfSite[sites[member] as number] !== partition
         if (isAtNewSite !== isBestAtNewSite) {
           if (isBestAtNewSite) continue
@@ -85,17 +86,21 @@ export function openRows(
   { idLows, idHighs, weights, sites }: RankedMembers,
   member: number
 ): void {
-  const scoreIn = (partition: number, index: number): number =>
-    weigh(throwDie(idLows[index] as number, idHighs[index] as number, partition), weights[index] as number)
+  const dieIn = (partition: number, index: number): number =>
+    throwDie(idLows[index] as number, idHighs[index] as number, partition)
+  const weight = weights[member] as number
+  // Among equal weights the dice decide, and they cost a tenth of a score.
+  const isBelow = (die: number, otherDie: number, otherWeight: number): boolean =>
+    otherWeight === weight ? die < otherDie : weigh(die, weight) < weigh(otherDie, otherWeight)
   for (let partition = 0, first = 0; partition < PARTITIONS; partition++, first += ranks) {
     if (rows[first] === OPEN) continue
-    const score = scoreIn(partition, member)
+    const die = dieIn(partition, member)
     let isLower = true
     let isAtNewSite = true
     let areSitesShared = false
     for (let at = first; at < first + ranks; at++) {
       const replica = rows[at] as number
-      if (scoreIn(partition, replica) <= score) isLower = false
+      isLower &&= isBelow(die, dieIn(partition, replica), weights[replica] as number)
       if (sites[replica] === sites[member]) isAtNewSite = false
       for (let other = first; other < at; other++)
         if (sites[rows[other] as number] === sites[replica]) areSitesShared = true

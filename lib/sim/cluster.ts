@@ -21,7 +21,7 @@ import { FEATURES } from '../features/features.ts'
 import { persistOn } from '../features/persist/feature.ts'
 import type { Modules } from '../member/build-member.ts'
 import { LocalMember } from '../member/local-member.ts'
-import { buildTable, type PartitionTable } from '../placement/partition-table.ts'
+import { buildTable, type PartitionTable, printOf } from '../placement/partition-table.ts'
 import type { Detach, Random } from '../ports/runtime.ts'
 import { noLog } from '../ports/runtime.ts'
 import type { Tracing } from '../ports/tracing.ts'
@@ -82,6 +82,11 @@ export class Cluster {
   readonly world: World
   readonly network: Network
   readonly random: Random
+  /**
+   * The partition tables that all members have asked for. They share them here, and real ones each compute their own.
+   * @internal
+   */
+  tablesMade = 0
   readonly #options: ClusterOptions
   readonly #engine: Engine
   readonly #nodes: ClusterNode[] = []
@@ -293,7 +298,10 @@ export class Cluster {
       detach: this.#engine.detach,
       tracing: this.#engine.tracing,
       log: settings.log || noLog,
-      tableOf: sharedTable,
+      tableOf: (...terms: Parameters<typeof buildTable>) => {
+        this.tablesMade++
+        return sharedTable(...terms)
+      },
       secretsFor: async (purpose: string) => [`the secret of this cluster for ${purpose}`]
     }
     const persist = settings.persist === undefined ? [] : [persistOn(this.#diskOf(name).usedBy(process))]
@@ -353,7 +361,7 @@ export class Cluster {
 const tables = new LRUCache<string, PartitionTable>({ max: 128 })
 
 function sharedTable(...[members, salt, copies, before]: Parameters<typeof buildTable>): PartitionTable {
-  const key = JSON.stringify([[...members].sort((a, b) => (a.id < b.id ? -1 : 1)), salt, copies])
+  const key = JSON.stringify([printOf(members), salt, copies])
   const table = tables.get(key) ?? buildTable(members, salt, copies, before)
   tables.set(key, table)
   return table

@@ -16,7 +16,7 @@ import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
 import { isPresent, type MemberRecord, type View } from '../membership/view.ts'
 import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
-import { buildTable, type PartitionTable, type Placed } from '../placement/partition-table.ts'
+import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { RecentLosses } from './recent-losses.ts'
@@ -55,6 +55,10 @@ export class PartitionMap {
   next: PartitionTable
   /** The view that both tables were made from. */
   view: View
+  /** Equal hashes mean that the same processes have partitions, or will have some. Their weights may differ. */
+  processesHash: number
+  /** See `processesIn`. */
+  #processes: ReadonlyMap<PeerId, number>
   /** The number of partitions of this member, counted on request. */
   #owned: number | undefined
 
@@ -70,6 +74,8 @@ export class PartitionMap {
     })
     this.partitioner = new Partitioner(deps.mesh)
     this.view = deps.membership.view
+    this.#processes = processesIn(this.view)
+    this.processesHash = hashOf(this.#processes)
     this.table = this.next = this.#build([])
   }
 
@@ -85,17 +91,20 @@ export class PartitionMap {
 
   /** The new view takes effect later in this turn. If a data member departs, the old view takes effect first. */
   viewChanged(before: View, after: View): void {
+    if (before === this.view || before.hash === after.hash) return
     if (before.dataMembers().some(member => !hasSameDataMember(after, member))) this.#bringTo(before)
   }
 
   #bringTo(view: View): void {
     const [viewBefore, before, nextBefore] = [this.view, this.table, this.next]
     this.view = view
-    const after = this.#tableOf(placedIn(view.dataMembers()), before)
-    this.next = this.#tableOf(placedIn(nextMembersOf(view)), nextBefore)
-    const [earlier, later] = [processesIn(viewBefore), processesIn(view)]
+    const after = this.#tableOf(placedIn(view, 'now'), before)
+    this.next = this.#tableOf(placedIn(view, 'next'), nextBefore)
+    const [earlier, later] = [this.#processes, processesIn(view)]
+    this.#processes = later
     const joined = [...later.keys()].filter(id => earlier.get(id) !== later.get(id))
     const departed = [...earlier.keys()].filter(id => earlier.get(id) !== later.get(id))
+    this.processesHash = hashOf(later)
     const hasChanged = view.hash !== viewBefore.hash || this.next !== nextBefore || joined.length + departed.length > 0
     if (!hasChanged) return
     const { lost, won, isLost } = this.#movesTo(after)
@@ -120,7 +129,8 @@ export class PartitionMap {
 
   /** A new table only if the members are placed differently. */
   #tableOf(placed: readonly Placed[], before: PartitionTable): PartitionTable {
-    return [this.table, this.next].find(table => table.isOf(placed)) ?? this.#build(placed, before)
+    const print = printOf(placed)
+    return [this.table, this.next].find(table => table.print === print) ?? this.#build(placed, before)
   }
 
   #build(placed: readonly Placed[], before?: PartitionTable): PartitionTable {
@@ -128,30 +138,48 @@ export class PartitionMap {
   }
 }
 
-/** Somebody may have copied the files of a member. Then the first one has the seat. */
-function placedIn(members: readonly MemberRecord[]): Placed[] {
-  const taken = new Set<string>()
-  const byId = members.toSorted((a, b) => (a.id < b.id ? -1 : 1))
-  return byId.map(member => {
-    const isFree = !taken.has(member.seat)
-    taken.add(member.seat)
-    return placedAs(isFree ? member : { ...member, seat: '' })
-  })
+/** The data members with the weight that they have now, or with the one that they will have. */
+function placedIn(view: View, when: keyof Places): Placed[] {
+  const members = view.present().map(record => placesOf(record)[when])
+  const placed = members.filter(({ weight }) => weight > 0)
+  // Somebody may have copied the files of a member. Then the first one has the seat.
+  const holders = new Map<string, PeerId>()
+  for (const { id, seat } of placed) if (seat !== undefined && id <= (holders.get(seat) ?? id)) holders.set(seat, id)
+  const hasSeat = ({ id, seat }: Placed): boolean => seat === undefined || holders.get(seat) === id
+  return placed.map(member => (hasSeat(member) ? member : { ...member, seat: member.id }))
 }
 
-function placedAs({ id, seat, weight, zone, host }: MemberRecord): Placed {
-  return { id, seat: seat === '' ? id : seat, weight, host, zone: zone === '' ? undefined : zone }
+interface Places {
+  readonly now: Placed
+  readonly next: Placed
 }
 
-/** The members with the weight that they will have. */
-function nextMembersOf(view: View): MemberRecord[] {
-  return view.present().flatMap(member => (member.nextWeight > 0 ? { ...member, weight: member.nextWeight } : []))
+/** A view shares nearly all records with the one before. So their places, and the prints of these, are made once. */
+const places = new WeakMap<MemberRecord, Places>()
+
+function placesOf(record: MemberRecord): Places {
+  const known = places.get(record)
+  if (known !== undefined) return known
+  const { id, seat, weight, nextWeight, zone, host } = record
+  const now = { id, seat: seat === '' ? undefined : seat, weight, host, zone: zone === '' ? undefined : zone }
+  const made = { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
+  places.set(record, made)
+  return made
 }
 
 /** The processes that have partitions, or will have some: their instance ids by member. */
 function processesIn(view: View): ReadonlyMap<PeerId, number> {
-  const placed = view.present().filter(({ weight, nextWeight }) => weight + nextWeight > 0)
-  return new Map(placed.map(({ id, instanceId }) => [id, instanceId]))
+  const processes = new Map<PeerId, number>()
+  for (const { id, instanceId, weight, nextWeight } of view.present())
+    if (weight + nextWeight > 0) processes.set(id, instanceId)
+  return processes
+}
+
+/** Instance ids are random, so their sum will do. */
+function hashOf(processes: ReadonlyMap<PeerId, number>): number {
+  let sum = 0
+  for (const instanceId of processes.values()) sum += instanceId % 2 ** 40
+  return sum
 }
 
 /** True if the view has the same process with the same weight, zone and host. */

@@ -71,7 +71,7 @@ export class RecentLosses {
   tableChanged(before: PartitionTable, after: PartitionTable): void {
     const { isDead, nowMs } = this.#deps
     // A member that joins tells this one what it has missed.
-    if (after.ids.some(id => !before.ids.includes(id))) this.caughtUp()
+    if (after.ids.some(id => !before.has(id))) this.caughtUp()
     if (!before.ids.some(isDead)) return
     const [first = before, ...later] = nowMs() - this.#lastMs > TOGETHER_MS ? [] : this.#tables
     this.#tables = [...new Set([first, ...later.slice(2 - TABLES_MAX), before])]

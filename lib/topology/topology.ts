@@ -50,7 +50,7 @@ export class Topology {
 
   /** This member leaves, and the others have its partitions already. */
   isLeaving(): boolean {
-    return this.state === 'leaving' && !this.table().ids.includes(this.self)
+    return this.state === 'leaving' && !this.table().has(this.self)
   }
 
   /** Throws if this member has left or sees too few others. It runs for every call, so it is short enough to be inlined. */
@@ -87,6 +87,11 @@ export class Topology {
   /** The hash of the view that the partition table was made from. Members with equal hashes have equal tables. */
   viewHash(): number {
     return this.#partitions.view.hash
+  }
+
+  /** See `PartitionMap.processesHash`. */
+  processesHash(): number {
+    return this.#partitions.processesHash
   }
 
   members(): readonly MemberRecord[] {

@@ -3,7 +3,8 @@ import type { PartitionTable } from '../../../lib/placement/partition-table.ts'
 import { RecentLosses } from '../../../lib/topology/recent-losses.ts'
 
 /** A table of one partition with these replicas. */
-const held = (...ids: string[]): PartitionTable => ({ ids, replicas: () => ids }) as unknown as PartitionTable
+const held = (...ids: string[]): PartitionTable =>
+  ({ ids, has: (id: string) => ids.includes(id), replicas: () => ids }) as unknown as PartitionTable
 
 /** Members that are `lost`. The processes of those that have `ended` will not come back. */
 function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>): RecentLosses {
