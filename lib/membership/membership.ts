@@ -120,7 +120,7 @@ export class Membership {
   async join(addresses: readonly Address[]): Promise<void> {
     this.#step({ type: 'listening', addresses })
     this.#unsubscribe = this.#gossip.listen(message => this.#step({ type: 'gossip', ...message }))
-    this.#tickLater()
+    this.#tickLater(this.#deps.clock.processorMs())
     await this.#discovery.start(addresses)
     // A broken path must not keep this member out for ever.
     await this.#waits.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
@@ -361,20 +361,20 @@ export class Membership {
     this.#runningSyncs.delete(peer)
   }
 
-  #tickLater(): void {
+  #tickLater(processorBeforeMs: number): void {
     const { clock } = this.#deps
-    const [sinceMs, processorMs] = [clock.monotonic(), clock.processorMs()]
+    const sinceMs = clock.monotonic()
     this.tickedWallMs = clock.wall()
     this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
-      const nowMs = clock.monotonic()
+      const [nowMs, processorMs] = [clock.monotonic(), clock.processorMs()]
       this.eventLoopDelayMs = Math.max(nowMs - sinceMs - TICK_EVERY_MS, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
       if (this.self.weight > 0 && this.view.present().length > 1)
-        this.#busyWarning.ticked(nowMs - sinceMs - TICK_EVERY_MS, clock.processorMs() - processorMs, nowMs)
+        this.#busyWarning.ticked(nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs, nowMs)
       if (clock.wall() - this.tickedWallMs - (nowMs - sinceMs) >= LEASE_MS) this.#step({ type: 'slept' })
       this.#stepHeard(sinceMs)
-      this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen })
-      if (!this.#stopped.signal.aborted) this.#tickLater()
+      this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0 })
+      if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)
     })
   }
 

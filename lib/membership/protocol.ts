@@ -47,7 +47,7 @@ export type MembershipEvent =
   | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasEnded: boolean }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }
-  /** `awaited`: a caller waits until all members hold the same view. */
+  /** `awaited`: a caller waits until other members hold the same view. */
   | { type: 'tick'; awaited: boolean }
   | { type: 'leave' }
   /** The machine was asleep, and the monotonic clock has not noticed. */

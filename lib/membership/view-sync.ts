@@ -81,7 +81,10 @@ export class ViewSync {
     }
     // Equal views start no sync, so a member that was left behind has to ask until a certain peer answers.
     if (this.#isLeftBehind && nowMs - peerState.lastSyncAtMs > SYNC_MS_MAX) peerState.isSyncWanted = true
-    if (peerState.isLinked && peerState.isSyncWanted) this.#begin(peerState, nowMs)
+    if (!peerState.isLinked || !peerState.isSyncWanted || this.#begin(peerState, nowMs)) return
+    // In a large mesh, hundreds of syncs may wait for their turn. No caller has to, if gossip has made the views equal.
+    const isEqual = peerState.runningSync === undefined && !this.isInDoubt && this.hasSameView(peerState)
+    if (isEqual) this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
   }
 
   /** The others may have removed this member from their views. `view`: the last one that it can trust. */

@@ -186,6 +186,16 @@ describe('view syncs', () => {
     expect(begun.sort()).toEqual(peers.sort())
   })
 
+  it('that have to wait for their turn keep no caller waiting, once the views are equal', () => {
+    const t = new TestMember()
+    for (let i = 0; i < 12; i++) t.up(`p${i}`)
+    const { hash } = t.protocol.view
+    t.step({ type: 'viewHash', peer: 'p10', viewHash: hash })
+    t.step({ type: 'viewHash', peer: 'p11', viewHash: hash + 1 })
+    expect(endedSyncs(t.step({ type: 'syncView', peer: 'p10' }))).toEqual(['p10'])
+    expect(endedSyncs(t.step({ type: 'syncView', peer: 'p11' }))).toEqual([])
+  })
+
   it('that change neither side are counted, and repeated after 5 s, then 10 s, doubling to 60 s', () => {
     const t = TestMember.linkedTo('a')
     const at: number[] = []
