@@ -44,6 +44,8 @@ const RETURN_MS_MAX = 10_000
 const WEIGHTLESS_MS_MAX = 10 * 60_000
 /** The parts of its weight that a newcomer takes before the whole. */
 const STEPS = [1 / 16, 1 / 4, 1 / 2]
+/** A newcomer takes so many partitions at once. In a mesh of nine or more, that is its whole share. */
+const STEP_PARTITIONS_MAX = 512
 const STEP_MS_MAX = 1_000
 /** How often `ready` checks whether enough partitions have finished syncing. */
 const SYNC_CHECK_MS = 20
@@ -118,11 +120,12 @@ export class LocalMember implements Mesh {
   async #takeWeight(seat: string | undefined): Promise<void> {
     const { clock } = this.#ports
     const { weight } = this.#settings
-    const { partitions, membership, store } = this.modules
+    const { partitions, membership, store, topology } = this.modules
     if (weight === 0) return
     await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, seat !== undefined)
     // Reads of a partition wait while it changes hands. With fewer partitions at a time, they wait less.
-    for (const share of store.size > 0 && seat === undefined ? STEPS : []) {
+    const isLarge = topology.nextTable().partitionsOf(this.id).length > STEP_PARTITIONS_MAX
+    for (const share of isLarge && store.size > 0 && seat === undefined ? STEPS : []) {
       membership.takeWeight(weight * share)
       await waitUntil(clock, clock.monotonic() + STEP_MS_MAX, () => partitions.syncing === 0)
     }
@@ -394,14 +397,18 @@ export class LocalMember implements Mesh {
       this.#events.emit('join', this.#memberOf(record))
     }
     this.#splitWarning.viewChanged(changes)
-    this.#events.emit('view', this.members)
+    this.#emitView()
   }
 
   #suspicionChanged(peer: PeerId, isSuspect: boolean): void {
     const record = this.modules.topology.members().find(({ id }) => id === peer)
     if (record === undefined) return
     if (isSuspect) this.#events.emit('suspect', this.#memberOf(record))
-    this.#events.emit('view', this.members)
+    this.#emitView()
+  }
+
+  #emitView(): void {
+    if (this.#events.isHeard('view')) this.#events.emit('view', this.members)
   }
 
   #memberOf(record: MemberRecord): Member {

@@ -20,6 +20,11 @@ export class Emitter<Map extends object> {
     return () => listeners.delete(call)
   }
 
+  /** An event that nobody listens to need not be made. */
+  isHeard(event: keyof Map): boolean {
+    return (this.#listeners.get(event)?.size ?? 0) > 0
+  }
+
   emit<E extends keyof Map>(event: E, value: Map[E]): void {
     for (const listener of this.#listeners.get(event) ?? []) listener(value as never)
   }

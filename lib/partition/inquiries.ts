@@ -4,6 +4,7 @@
  * All questions of one turn to one member share a message. Entries are fetched at `transferRate`. A partition for which a
  * caller waits does not wait itself.
  */
+import { within } from '../base/async.ts'
 import type { Rebalanced } from '../observe/stats.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -19,6 +20,11 @@ import type { WriteLog } from './write-log.ts'
 /** An answer comes at once. Without one by then, the member is asked again. */
 const ASK_MS_MAX = 2_000
 const RETRY_MS = 20
+/**
+ * A member with another view refuses a question. In a large mesh, gossip makes the views equal long before all of their
+ * syncs have begun. So a question waits for its sync only for a pause, which doubles up to this time.
+ */
+const PAUSE_MS_MAX = 1_000
 const FETCHES_MAX = 8
 
 export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology' | 'timeoutMs'> {
@@ -46,6 +52,8 @@ export class Inquiries {
   readonly #deps: InquiriesDeps
   /** By member and epoch: the partitions to ask about at the end of this turn. */
   readonly #toAsk = new Map<PeerId, Map<number, Set<Partition>>>()
+  /** The next pause for each member that has refused a question. */
+  readonly #pausesMs = new Map<PeerId, number>()
   #waiting: Fetch[] = []
   #running = 0
   #isStopped = false
@@ -88,19 +96,24 @@ export class Inquiries {
     const { client, topology, tombstoneNews, clock } = this.#deps
     const news = tombstoneNews.unsentTo(peer)
     const numbers = partitions.map(({ number }) => number)
-    const viewHash = topology.viewHash()
-    const request = { type: 'ask', viewHash, stamp, partitions: numbers, tombstones: news.tombstones } as const
+    const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
+    const request = { type: 'ask', ...hashes, stamp, partitions: numbers, tombstones: news.tombstones } as const
     const askAgain = (): void => {
       for (const partition of partitions)
-        if (partition.promised.stamp === stamp && partition.awaited.includes(peer)) this.ask(partition, peer)
+        if (partition.promised.stamp === stamp && partition.isAwaiting(peer)) this.ask(partition, peer)
     }
     client.begin(peer, request, { timeoutMs: ASK_MS_MAX }, reply => {
+      const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
+      this.#pausesMs.delete(peer)
       if (this.#isStopped || (reply instanceof CallFailed && reply.end === 'lost')) return
       if (reply instanceof CallFailed) clock.after(RETRY_MS, askAgain)
       else if (reply.type === 'states') {
         tombstoneNews.sent(peer, news)
         this.#answered(peer, stamp, partitions, reply)
-      } else void topology.syncViewWith(peer).then(() => clock.after(RETRY_MS, askAgain))
+      } else {
+        this.#pausesMs.set(peer, Math.min(2 * pauseMs, PAUSE_MS_MAX))
+        void within(clock, pauseMs, topology.syncViewWith(peer)).then(() => clock.after(RETRY_MS, askAgain))
+      }
     })
   }
 

@@ -268,6 +268,10 @@ export class Partition {
     return this.#others.filter(({ phase }) => phase === 'asked').map(({ id }) => id)
   }
 
+  isAwaiting(id: PeerId): boolean {
+    return this.#other(id)?.phase === 'asked'
+  }
+
   /** This member waits for entries of the other one. */
   isFetchingFrom(id: PeerId): boolean {
     const phase = this.#other(id)?.phase
@@ -289,6 +293,12 @@ export class Partition {
     for (const id of others) this.#deps.ask(this, id)
     this.#deps.progressed(this)
     this.#decideIfHeard()
+  }
+
+  /** This member is first in rank, and takes the partition later. Until then it answers nothing. */
+  postpone(): void {
+    this.mayAnswer = false
+    this.#deps.progressed(this)
   }
 
   /** Another member is primary. The entries stay until it has merged them. */
@@ -390,7 +400,7 @@ export class Partition {
   }
 
   #decideIfHeard(): void {
-    if (this.role === 'taking' && !this.#isCopying && this.#others.every(({ phase }) => phase !== 'asked'))
+    if (this.role === 'taking' && this.#others.every(({ phase }) => phase !== 'asked' && phase !== 'copying'))
       this.#decide()
   }
 

@@ -3,17 +3,23 @@
  * members know the placement table that comes next, and the primaries copy their records to its replicas.
  *
  *   newcomer ─▶ "I will have weight 1" ─▶ primaries copy ─▶ "all copies are there" ─▶ the newcomer takes its weight
+ *
+ * A primary keeps the question until its copies are there, and then answers all members that have asked. So the newcomers
+ * of a deploy take their weight together. One after the other, each would make all others wait for new copies.
  */
-import { pause } from '../base/async.ts'
+import { pause, waitUntil } from '../base/async.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
+import type { Respond } from '../rpc/server.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 import type { Partition, Ranked } from './partition.ts'
 
 const ASK_EVERY_MS = 50
 const ANSWER_MS_MAX = 2_000
+/** After this time, a primary answers that copies are still missing. */
+const KEEP_MS_MAX = 500
 
 export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
   readonly store: Pick<Store, 'heldPartitions'>
@@ -24,14 +30,28 @@ export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'cl
 
 export class PlannedChanges {
   readonly #deps: PlannedChangesDeps
+  /** The members that wait for an answer. */
+  readonly #askers = new Set<Respond>()
+  #isWatching = false
 
   constructor(deps: PlannedChangesDeps) {
     this.#deps = deps
-    deps.server.answer('prepare', (peer, { viewHash, weight }) => {
-      const { topology } = deps
-      const isKnown = viewHash === topology.viewHash() && topology.recordOf(peer)?.nextWeight === weight
-      return isKnown ? { type: 'prepared', isReady: this.#isPrepared() } : { type: 'notPrimary' }
+    deps.server.handle('prepare', (peer, { weight }, respond) => {
+      if (deps.topology.recordOf(peer)?.nextWeight !== weight) return void respond({ type: 'notPrimary' })
+      this.#askers.add(respond)
+      if (!this.#isWatching) void this.#answerWhenPrepared()
+      return () => this.#askers.delete(respond)
     })
+  }
+
+  async #answerWhenPrepared(): Promise<void> {
+    const { clock } = this.#deps
+    this.#isWatching = true
+    await waitUntil(clock, clock.monotonic() + KEEP_MS_MAX, () => this.#isPrepared())
+    this.#isWatching = false
+    const isReady = this.#isPrepared()
+    for (const respond of this.#askers) respond({ type: 'prepared', isReady })
+    this.#askers.clear()
   }
 
   /**
@@ -42,8 +62,8 @@ export class PlannedChanges {
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology, self } = this.#deps
+    const request = { type: 'prepare', weight } as const
     for (;;) {
-      const request = { type: 'prepare', viewHash: topology.viewHash(), weight } as const
       const isServed = topology.isServed()
       if (isServed && hasReturned) return
       const members = isServed ? topology.dataMembers() : topology.members()
@@ -51,7 +71,7 @@ export class PlannedChanges {
       const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), ANSWER_MS_MAX))
       const answers = await Promise.all(others.map(({ id }) => this.#ask(id, request, timeoutMs)))
       const isReady = (answer: boolean | undefined): boolean => answer ?? !isServed
-      const isOver = this.#isPrepared() && answers.every(isReady) && request.viewHash === topology.viewHash()
+      const isOver = this.#isPrepared() && answers.every(isReady) && isServed === topology.isServed()
       if (isOver || topology.state === 'left' || clock.monotonic() >= untilMs) return
       await pause(clock, ASK_EVERY_MS)
     }
@@ -72,8 +92,8 @@ export class PlannedChanges {
   /** The replicas of the next table have all records of which this member is primary. */
   #isPrepared(): boolean {
     const { topology, store, partitionAt, isReturning } = this.#deps
-    const own = store.heldPartitions().filter(partition => topology.isPrimaryOf(partition))
-    return !isReturning() && own.every(partition => partitionAt(partition).isPrepared())
+    const isPrepared = (number: number): boolean => !topology.isPrimaryOf(number) || partitionAt(number).isPrepared()
+    return !isReturning() && store.heldPartitions().every(isPrepared)
   }
 }
 

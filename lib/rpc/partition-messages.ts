@@ -126,10 +126,11 @@ export const REPLICA_LAYOUTS = {
   },
   /**
    * The sender begins an epoch as the primary of these partitions, and asks for the state of their logs. The receiver
-   * serves no lower epoch from then on. Both members must have equal views.
+   * serves no lower epoch from then on. Both members must agree that the sender is the primary (PROTOCOL P1).
    */
   ask: {
     viewHash: real,
+    processesHash: real,
     stamp: real,
     partitions: listOf(count, PARTITIONS_MAX, 'partitions'),
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
@@ -187,7 +188,7 @@ export const REPLICA_LAYOUTS = {
    * The sender will have this weight. The receiver copies its records to the replicas of the placement table that comes
    * next, and tells whether all copies are there.
    */
-  prepare: { viewHash: real, weight },
+  prepare: { weight },
   prepared: { isReady: flag },
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
   flush: { backupAcks: count, untilMs: real },
