@@ -3,7 +3,7 @@
  *
  *   clear ─▶ ask all data members for their clocks ─▶ make a stamp above all of them: older records are deleted
  *         ─▶ send it to each until it has confirmed or departed ─▶ has a member joined? ask it too ─▶ done
- *   keys  ─▶ ask the primary of the first unseen partition for a page ─▶ … until all partitions are seen
+ *   keys  ─▶ ask the primaries of the first unseen partitions for a page each ─▶ … until all partitions are seen
  *
  * The first round is needed because the stamp must lie above all earlier writes, whatever clock they have. Each member
  * keeps the stamp as a tombstone and passes it on. Otherwise a replica that missed the clear would bring records back.
@@ -30,6 +30,9 @@ import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
 import { unavailable, unexpected } from './call-errors.ts'
+
+/** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
+const PAGES_AT_ONCE_MAX = 16
 
 export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
@@ -116,7 +119,7 @@ export class Broadcast {
     call: (work: (timeoutMs: number) => Promise<readonly string[]>) => Promise<readonly string[]>
   ): AsyncGenerator<readonly string[], void, void> {
     const scan = new KeyScan()
-    while (!scan.isDone) yield await call(timeoutMs => this.#page(scan, definition, prefix, timeoutMs))
+    while (!scan.isDone) yield await call(timeoutMs => this.#round(scan, definition, prefix, timeoutMs))
   }
 
   /**
@@ -133,23 +136,44 @@ export class Broadcast {
     const listed = () => found.filter(({ partition }) => scan.isDone || partition < scan.partition)
     const endMs = this.#deps.clock.monotonic() + timeoutMs
     while (!scan.isDone && listed().length < KEYS_PER_PAGE) {
-      const keys = await this.#page(scan, definition, '', endMs - this.#deps.clock.monotonic())
+      const keys = await this.#round(scan, definition, '', endMs - this.#deps.clock.monotonic())
       const { topology } = this.#deps
       for (const key of keys) found.push({ key, partition: topology.partitionOf(definition.namespace, key) })
     }
     return { keys: listed().map(({ key }) => key), next: scan.isDone ? 0 : scan.partition }
   }
 
-  async #page(scan: KeyScan, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
+  /** One page of each of some members. */
+  async #round(scan: KeyScan, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
+    const firsts = new Map<PeerId | undefined, number>()
+    for (const partition of scan.unseen) {
+      const primary = this.#deps.topology.primaryOf(partition)
+      if (!firsts.has(primary)) firsts.set(primary, partition)
+      if (firsts.size === PAGES_AT_ONCE_MAX) break
+    }
+    const pages = [...firsts.values()].map(first => this.#page(scan, first, definition, prefix, timeoutMs))
+    return (await Promise.all(pages)).flat()
+  }
+
+  /** The keys of the primary of the partition `first`, from there on. */
+  async #page(
+    scan: KeyScan,
+    first: number,
+    definition: Definition,
+    prefix: string,
+    timeoutMs: number
+  ): Promise<readonly string[]> {
     const { topology } = this.#deps
     const { namespace } = definition
     let partitions: ReadonlySet<number> = new Set()
     const requestTo = (primary: PeerId): MessageOf<'keys'> => {
       // The partitions that the page covers. Both members agree on them, because the page needs equal views.
-      partitions = new Set(scan.unseen.filter(partition => topology.primaryOf(partition) === primary))
-      return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: scan.partition }
+      partitions = new Set(
+        scan.unseen.filter(partition => partition >= first && topology.primaryOf(partition) === primary)
+      )
+      return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: first }
     }
-    const target = (): PeerId | undefined => topology.primaryOf(scan.partition)
+    const target = (): PeerId | undefined => topology.primaryOf(first)
     const { reply } = await askMember(this.#deps, { cache: definition, target, timeoutMs, requestTo })
     if (reply.type !== 'page') throw unexpected(definition, reply)
     const newKeys = reply.keys.filter(key => !scan.hasSeen(topology.partitionOf(namespace, key)))
