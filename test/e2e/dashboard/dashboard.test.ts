@@ -14,6 +14,7 @@ import { type Browser, chromium, type Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { AskedProcess } from '../asked.ts'
 import { PROGRAMS, plainEnv } from '../processes.ts'
+import { crowdedSample } from './crowd.ts'
 import type { ShopCommands } from './shop.ts'
 
 /** `.ci/run` installs it. Without it, these tests are skipped on the machine of a contributor. */
@@ -193,6 +194,24 @@ describe.skipIf(isMissing)('the live page', () => {
     await opened.waitForTimeout(2_000)
     expect(await opened.evaluate(IS_BLANK)).toBe(true)
     expect(await opened.locator('#legend').textContent()).not.toContain('A dot')
+    await opened.close()
+  })
+
+  it('counts 100 members by host, and names those that differ', async () => {
+    const opened = await browser.newPage({ viewport: { width: 1440, height: 900 } })
+    opened.setDefaultTimeout(WAIT_MS)
+    opened.on('pageerror', error => problems.push(String(error)))
+    const body = `event: sample\ndata: ${JSON.stringify(crowdedSample())}\n\n`
+    await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
+    await opened.goto(address)
+    await opened.getByText('100 processes share').waitFor()
+    await opened.screenshot({ path: join(PICTURES, 'crowded.png') })
+    expect(await opened.locator('#members .row').allTextContents()).toEqual([
+      ...['web-2:7does not answer', 'web-1:31not now', 'web-0:50yes'],
+      ...[19, 19, 19, 20, 20].map((count, host) => `web-${host}: any one of ${count}yes`)
+    ])
+    const names = await opened.locator('#members-ring .name').allTextContents()
+    expect(names.filter(name => name !== '').sort()).toEqual(['web-0', 'web-1', 'web-2', 'web-3', 'web-4'])
     await opened.close()
   })
 

@@ -1,5 +1,6 @@
 /** The parts of the page that are words and numbers: sources, members, events, hot keys. */
-import { bytesText, byId, countText, element, keyText, rateText, setText, timeText } from './words.js'
+import { isHeard, sortOut } from './crowd.js'
+import { bytesText, byId, countText, element, keyText, rateText, setText, shareText, timeText } from './words.js'
 
 const EVENTS_MAX = 60
 
@@ -45,37 +46,54 @@ export class MemberList {
   #rows = new Map()
 
   update({ members }) {
+    const { single, groups } = sortOut(members)
+    const lines = [...single.map(memberLine), ...groups.map(hostLine)]
+    const ids = new Set(lines.map(({ id }) => id))
     for (const [id, { row }] of this.#rows) {
-      if (members.some(member => member.id === id)) continue
+      if (ids.has(id)) continue
       row.remove()
       this.#rows.delete(id)
     }
-    for (const member of members) {
-      if (!this.#rows.has(member.id)) this.#rows.set(member.id, this.#enter(member))
-      const { verdict, details, files } = this.#rows.get(member.id)
-      const { ok, reasons } = member.safeToStop
-      const isHeard = !member.isSilent && member.status === 'alive'
-      const state = member.status === 'leaving' ? 'is leaving' : isHeard ? (ok ? 'yes' : 'not now') : 'does not answer'
-      setText(verdict, state)
-      verdict.className = ok && isHeard ? 'good' : 'doubt'
-      const holds = `${countText(member.share * 100)} % of the keys, ${countText(member.records)} values, ${bytesText(member.memoryBytes)}`
-      setText(details, ok ? holds : reasons.join(' '))
-      setText(files, filesText(member))
+    const list = byId('members')
+    for (const [place, line] of lines.entries()) {
+      if (!this.#rows.has(line.id)) this.#rows.set(line.id, newRow())
+      const { row, ...texts } = this.#rows.get(line.id)
+      for (const [part, node] of Object.entries(texts)) setText(node, line[part])
+      texts.verdict.className = line.verdict === 'yes' ? 'good' : 'doubt'
+      // A few members keep their places. Among many, those that differ come first.
+      if (!row.isConnected || (groups.length > 0 && list.children[place] !== row))
+        list.insertBefore(row, groups.length > 0 ? (list.children[place] ?? null) : null)
     }
   }
+}
 
-  #enter({ name, isSelf }) {
-    const [verdict, details, files] = [element('span'), element('p', 'quiet'), element('p', 'quiet')]
-    const row = element(
-      'li',
-      '',
-      element('div', 'row', element('span', '', isSelf ? `${name} (this one)` : name), verdict),
-      details,
-      files
-    )
-    byId('members').append(row)
-    return { row, verdict, details, files }
+function newRow() {
+  const [name, verdict, details, files] = [element('span'), element('span'), element('p', 'quiet'), element('p', 'quiet')]
+  return { row: element('li', '', element('div', 'row', name, verdict), details, files), name, verdict, details, files }
+}
+
+function memberLine({ member, why }) {
+  const { ok, reasons } = member.safeToStop
+  const answer = isHeard(member) ? (ok ? 'yes' : 'not now') : 'does not answer'
+  const holds = holdsText([member])
+  return {
+    id: member.id,
+    name: member.isSelf ? `${member.name} (this one)` : member.name,
+    verdict: member.status === 'leaving' ? 'is leaving' : answer,
+    details: ok ? (why === undefined ? holds : `${holds}. ${why}`) : reasons.join(' '),
+    files: filesText(member)
   }
+}
+
+/** Each of these members may stop. That says nothing about all of them at once. */
+function hostLine({ host, members }) {
+  const name = members.length === 1 ? members[0].name : `${host}: any one of ${members.length}`
+  return { id: `host ${host}`, name, verdict: 'yes', details: holdsText(members), files: '' }
+}
+
+function holdsText(members) {
+  const sum = name => members.reduce((total, member) => total + member[name], 0)
+  return `${shareText(sum('share'))} of the keys, ${countText(sum('records'))} values, ${bytesText(sum('memoryBytes'))}`
 }
 
 /** Nothing without the option `persist`. Files always lag a little, so only seconds are told. */

@@ -3,8 +3,9 @@
  * the application in that process, with its reads per second.
  *
  * The ring turns slowly to a new state, so that people see what has changed. A member that has gone keeps its place for
- * a moment.
+ * a moment. In a large mesh, the members of a host stand together, and the ring names the hosts.
  */
+import { byHost, NAMED_MAX, readsOf } from './crowd.js'
 import { countText, prefersStill, shortText } from './words.js'
 
 const TURN = 2 * Math.PI
@@ -15,6 +16,10 @@ const GONE_MS = 8_000
 const SMALL_PART = 0.25
 const SMALL_SLOT = 0.42
 const GAP = 0.1
+/** Among many members, a gap takes at most this part of a slot. */
+const GAP_PART = 0.3
+/** With more members, there is no room for their names. */
+const NAMES_MAX = 20
 const CIRCLE = 22
 /** Below this radius, there is room for short words only. */
 const NARROW = 130
@@ -24,8 +29,10 @@ const LETTER = 9
 export class Ring {
   #svg
   #origin
-  /** By id, in the order of the ring. */
+  /** By id, in the order in which they have come. */
   #members = new Map()
+  /** The members of each host, in a large mesh. */
+  #hosts = new Map()
   #size = { width: 0, height: 0 }
   #movingUntil = 0
   #isDrawing = false
@@ -63,7 +70,10 @@ export class Ring {
       }
     }
     this.#originRate = perSecond.originCalls
-    this.#moveTo(slotsOf([...this.#members.values()]), isFirst)
+    const all = [...this.#members.values()]
+    this.#hosts = all.length > NAMES_MAX ? byHost(all, ({ facts }) => facts) : new Map()
+    this.#svg.classList.toggle('crowded', this.#hosts.size > 0)
+    this.#moveTo(slotsOf(this.#hosts.size > 0 ? [...this.#hosts.values()].flat() : all), isFirst)
   }
 
   /** The places that dots move between. Undefined while the ring has no size. */
@@ -125,7 +135,7 @@ export class Ring {
     const radius = Math.max(70, Math.min(height / 2 - 54, width / 2 - (width < 480 ? 92 : 128)))
     const circleAt = radius - CIRCLE - (radius < NARROW ? 12 : 32)
     // Many members get small circles, without a number.
-    const circle = Math.max(4, Math.min(CIRCLE, (circleAt * TURN) / this.#members.size / 2 - 2))
+    const circle = Math.max(1.5, Math.min(CIRCLE, (circleAt * TURN) / this.#members.size / 2 - 2))
     return { x: width / 2, y: height / 2, radius, circleAt, circle }
   }
 
@@ -139,25 +149,36 @@ export class Ring {
     place(rate, '', 0, 50)
     name.textContent = radius < NARROW ? '' : 'database'
     rate.textContent = radius < NARROW ? '' : `${shortText(this.#originRate)} calls/s`
-    const lines = this.#members.size <= 12 ? 2 : this.#members.size <= 20 ? 1 : 0
-    for (const member of this.#members.values()) this.#drawMember(member, places, lines)
+    const labels = this.#labels()
+    for (const member of this.#members.values()) this.#drawMember(member, places, labels.get(member))
   }
 
-  #drawMember({ facts, middle, span, joinedAt, goneAt, ...shapes }, { x, y, radius, circleAt, circle }, lines) {
+  /** The words beside the ring, by member. The name of a host stands beside the member in its middle. */
+  #labels() {
+    const { size } = this.#members
+    if (size <= NAMES_MAX) return new Map([...this.#members.values()].map(one => [one, { lines: size <= NAMED_MAX ? 2 : 1 }]))
+    if (this.#hosts.size > NAMED_MAX) return new Map()
+    return new Map([...this.#hosts].map(([host, all]) => [all[all.length >> 1], { lines: 2, host, count: all.length }]))
+  }
+
+  #drawMember({ facts, middle, span, joinedAt, goneAt, ...shapes }, { x, y, radius, circleAt, circle }, label) {
     const [cos, sin] = [Math.cos(middle), Math.sin(middle)]
     shapes.arc.setAttribute('d', arcPath(x, y, radius, middle - span / 2, middle + span / 2))
     place(shapes.node, 'c', x + circleAt * cos, y + circleAt * sin)
     shapes.node.setAttribute('r', circle)
     place(shapes.rate, '', x + circleAt * cos, y + circleAt * sin)
-    const reads = Object.values(facts.readsPerSecond).reduce((sum, rate) => sum + rate, 0)
-    shapes.rate.textContent = goneAt === undefined && circle > 16 ? shortText(reads) : ''
+    shapes.rate.textContent = goneAt === undefined && circle > 16 ? shortText(readsOf(facts)) : ''
 
     const state = stateOf(facts, joinedAt, goneAt)
     shapes.group.setAttribute('class', `member ${state}`)
     const anchor = cos > 0.25 ? 'start' : cos < -0.25 ? 'end' : 'middle'
     const [textX, textY] = [x + (radius + 18) * cos, y + (radius + 28) * sin]
     const letters = Math.floor((anchor === 'middle' ? x : x - Math.abs(textX - x)) / LETTER)
-    const texts = [fitted(facts.name, letters), noteOf(facts, state, letters)]
+    const { lines = 0, host, count } = label ?? {}
+    const texts =
+      host === undefined
+        ? [fitted(facts.name, letters), noteOf(facts, state, letters)]
+        : [cut(host, letters), count === 1 ? '1 process' : `${count} processes`]
     for (const [i, text] of [shapes.name, shapes.note].entries()) {
       text.textContent = i < lines ? texts[i] : ''
       text.setAttribute('text-anchor', anchor)
@@ -178,7 +199,8 @@ function slotsOf(members) {
   return members.map((member, i) => {
     const middle = begin + sizes[i] / 2
     begin += sizes[i]
-    const span = isSmall(sharesOf[i]) ? sharesOf[i] * free : Math.min(sizes[i], TURN - 0.001) - GAP
+    const gap = Math.min(GAP, sizes[i] * GAP_PART)
+    const span = isSmall(sharesOf[i]) ? sharesOf[i] * free : Math.min(sizes[i], TURN - 0.001) - gap
     return { member, middle, span: Math.max(0, span) }
   })
 }
@@ -211,6 +233,10 @@ function fitted(name, letters) {
   if (name.length <= letters) return name
   const pid = name.slice(name.lastIndexOf(':'))
   return `${name.slice(0, Math.max(0, letters - pid.length - 1))}…${pid}`
+}
+
+function cut(text, letters) {
+  return text.length <= letters ? text : `${text.slice(0, Math.max(0, letters - 1))}…`
 }
 
 function arcPath(x, y, radius, from, to) {

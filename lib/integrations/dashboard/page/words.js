@@ -16,6 +16,8 @@ export const tickText = count => tick.format(count)
 export const tinyText = ms => tiny.format(ms)
 export const rateText = rate => (rate > 0 && rate < 10 ? small : whole).format(rate)
 export const percentText = share => `${small.format(share * 100)} %`
+/** One of 300 members has a third of a percent. */
+export const shareText = share => `${(share < 0.03 ? small : whole).format(share * 100)} %`
 export const timeText = at => time.format(at)
 export const keyText = key => (typeof key === 'string' ? key : JSON.stringify(key))
 

@@ -1,0 +1,52 @@
+/**
+ * A mesh with more members than anybody reads one by one. Members that differ from the rest keep a line of their own, and
+ * all others are counted by host.
+ */
+
+/** Up to this number, the page names each member, or each host. */
+export const NAMED_MAX = 12
+/** A member differs if it has so many times the usual number. */
+const FACTOR = 3
+/** Below these numbers, a difference is chance. */
+const READS_MIN = 50
+const BYTES_MIN = 1024 ** 2
+
+/** A name is the host and the process id. */
+export const hostOf = ({ name }) => name.slice(0, name.lastIndexOf(':'))
+export const readsOf = ({ readsPerSecond }) => Object.values(readsPerSecond).reduce((sum, rate) => sum + rate, 0)
+
+/** The members that differ, with the reason if their state does not tell it. The others by host, unless hosts are many too. */
+export function sortOut(members) {
+  if (members.length <= NAMED_MAX) return { single: members.map(member => ({ member })), groups: [] }
+  const usual = { reads: median(members.map(readsOf)), bytes: median(members.map(({ memoryBytes }) => memoryBytes)) }
+  const judged = members.map(member => ({ member, why: excessOf(member, usual) }))
+  const differs = ({ member, why }) => why !== undefined || !isWell(member)
+  const plain = judged.filter(each => !differs(each)).map(({ member }) => member)
+  const groups = [...byHost(plain)].map(([host, members]) => ({ host, members }))
+  return {
+    single: judged.filter(differs).sort((a, b) => urgencyOf(b.member) - urgencyOf(a.member)),
+    groups: groups.length <= NAMED_MAX ? groups : [{ host: `${groups.length} hosts`, members: plain }]
+  }
+}
+
+/** Hosts in the order of their names, with their members. */
+export function byHost(members, factsOf = member => member) {
+  const hosts = [...new Set(members.map(member => hostOf(factsOf(member))))]
+  const groups = new Map(hosts.sort(new Intl.Collator('en', { numeric: true }).compare).map(host => [host, []]))
+  for (const member of members) groups.get(hostOf(factsOf(member))).push(member)
+  return groups
+}
+
+export const isHeard = ({ isSilent, status }) => !isSilent && status === 'alive'
+const isWell = member => isHeard(member) && member.safeToStop.ok && !(member.diskLagMs > 5_000)
+const urgencyOf = member => (isHeard(member) ? (isWell(member) ? 0 : 1) : 2)
+
+function excessOf(member, usual) {
+  if (readsOf(member) > Math.max(READS_MIN, FACTOR * usual.reads)) return 'It reads far more than the others.'
+  if (member.memoryBytes > Math.max(BYTES_MIN, FACTOR * usual.bytes)) return 'It stores far more than the others.'
+  return undefined
+}
+
+function median(numbers) {
+  return numbers.toSorted((a, b) => a - b)[numbers.length >> 1]
+}
