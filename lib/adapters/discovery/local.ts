@@ -5,6 +5,7 @@
  * - A member writes its file under another name and then renames it. So nobody reads half a file.
  * - It touches its file every few seconds. So the file of a crashed member grows old.
  * - Each search removes old files, and files whose process has exited.
+ * - A file keeps its contents. So a search reads a known file again only if it may have grown old.
  * - A member may have slept for so long that others removed its file. It then writes the file again.
  * - The last member that leaves removes the directory of the mesh.
  * - Members connect by socket files in the same place (`socket-file.ts`). A file without its process is removed too.
@@ -57,6 +58,11 @@ interface Member {
   readonly project: string | undefined
 }
 
+interface MemberFile {
+  readonly member: Member
+  readonly touchedMs: number
+}
+
 export interface LocalOptions {
   /** The directory that the members share. Default: one in the temporary directory, for all processes of this user. */
   readonly dir?: string | undefined
@@ -72,6 +78,7 @@ export function local(o: LocalOptions = {}): DiscoverySource {
 export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource {
   let own: { mesh: string; id: PeerId; dir: string } | undefined
   let hasWarned = false
+  const known = new Map<string, MemberFile>()
   let failure: { readonly error: unknown; isReported: boolean } | undefined
   return {
     name: 'local',
@@ -88,7 +95,7 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
         throw failure.error
       }
       if (own === undefined) return []
-      const members = await readMembers(own.dir, own.id, signal)
+      const members = await readMembers(own.dir, own.id, known, signal)
       const stranger = members.find(({ project = o.project }) => project !== o.project)
       if (stranger !== undefined && o.project !== undefined && !hasWarned) {
         hasWarned = true
@@ -180,22 +187,29 @@ async function replaceFile(path: string, content: string): Promise<void> {
   await rename(unfinished, path)
 }
 
-async function readMembers(dir: string, self: PeerId, signal: AbortSignal): Promise<readonly Member[]> {
-  const names = (await namesIn(dir)).slice(0, FILES_MAX)
-  const members: Member[] = []
+/** `known`: the files that were read before, by name. It is brought up to date. */
+async function readMembers(
+  dir: string,
+  self: PeerId,
+  known: Map<string, MemberFile>,
+  signal: AbortSignal
+): Promise<readonly Member[]> {
+  const names = new Set((await namesIn(dir)).slice(0, FILES_MAX))
+  for (const [name, { member, touchedMs }] of known)
+    if (!names.has(name) || isStale(touchedMs) || hasExited(member)) known.delete(name)
   let unreadable: Error | undefined
   const onUnreadable = (error: Error): void => {
     unreadable ??= error
   }
   for (const name of names) {
     signal.throwIfAborted()
-    if (name === `${self}.json`) continue
+    if (name === `${self}.json` || known.has(name)) continue
     const path = join(dir, name)
-    if (MEMBER_FILE.test(name)) members.push(...(await readMember(path, onUnreadable)))
+    if (MEMBER_FILE.test(name)) for (const file of await readMember(path, onUnreadable)) known.set(name, file)
     else if (UNFINISHED_FILE.test(name) && isStale(await touchedAtMs(path))) await remove(path)
   }
-  if (members.length === 0 && unreadable !== undefined) throw unreadable
-  return members
+  if (known.size === 0 && unreadable !== undefined) throw unreadable
+  return [...known.values()].map(({ member }) => member)
 }
 
 /** The files of a directory. None if the last member that listened has removed it. */
@@ -209,7 +223,7 @@ async function namesIn(dir: string): Promise<readonly string[]> {
 }
 
 /** The member in a file, if it is alive. */
-async function readMember(path: string, onUnreadable: (error: Error) => void): Promise<readonly Member[]> {
+async function readMember(path: string, onUnreadable: (error: Error) => void): Promise<readonly MemberFile[]> {
   let touchedMs: number
   let member: Member | undefined
   try {
@@ -228,7 +242,7 @@ async function readMember(path: string, onUnreadable: (error: Error) => void): P
   }
   const hasEnded = member !== undefined && hasExited(member)
   // A newer version of this package may write files that this one does not understand. They are removed only if old.
-  if (!isStale(touchedMs) && !hasEnded) return member === undefined ? [] : [member]
+  if (!isStale(touchedMs) && !hasEnded) return member === undefined ? [] : [{ member, touchedMs }]
   await remove(path)
   // A process of this host that has only slept writes its file again. It still listens on its socket file.
   if (member !== undefined && (hasEnded || member.host !== hostname()))
