@@ -17,6 +17,7 @@
  *
  * Not promised: that a frame taken by `send` leaves at once, or that a dead peer is noticed.
  */
+import { setMaxListeners } from 'node:events'
 import './polyfill.ts'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Connection, Stream } from '@libp2p/interface'
@@ -298,6 +299,8 @@ class Libp2pTransport implements Transport {
     for (let waitedMs = 0; this.#links.isClosing && waitedMs < FLUSH_MS_MAX; waitedMs += FLUSH_POLL_MS)
       await sleep(FLUSH_POLL_MS)
     const signal = AbortSignal.timeout(GOODBYE_MS_MAX)
+    // Each connection listens to it. With eleven of them, Node would warn of a leak.
+    setMaxListeners(0, signal)
     await Promise.all(
       this.#node.libp2p.getConnections().map(connection =>
         connection.close({ signal }).catch((error: unknown) => {
