@@ -184,7 +184,9 @@ export class Outbox {
   #memoryFor(messageBytes: number): Uint8Array {
     const bytes = messageBytes + HEADER_ROOM_BYTES
     if (bytes > FRAME_MEMORY_BYTES) return Buffer.allocUnsafeSlow(Math.min(bytes, FRAME_BYTES_MAX))
-    return this.#spare.pop() ?? Buffer.allocUnsafeSlow(FRAME_MEMORY_BYTES)
+    // A question to each of 300 members would take 19 MB, and start a full garbage collection. Small memory grows.
+    const isToMany = this.#peersToFlush.length >= SPARE_MAX
+    return this.#spare.pop() ?? Buffer.allocUnsafeSlow(isToMany ? 2 * bytes : FRAME_MEMORY_BYTES)
   }
 
   #countQueued(queue: LaneQueue, bytes: number): void {
