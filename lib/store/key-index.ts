@@ -174,11 +174,8 @@ export function isKeyAt(key: string, isWide: boolean, bytes: Uint8Array, from: n
   return true
 }
 
-export function readKey(units: number, isWide: boolean, bytes: Uint8Array, from: number): string {
-  let key = ''
-  for (let i = 0; i < units; i++)
-    key += String.fromCharCode(isWide ? unitAt(bytes, from + i * 2) : (bytes[from + i] as number))
-  return key
+export function readKey(units: number, isWide: boolean, bytes: Buffer, from: number): string {
+  return isWide ? bytes.toString('utf16le', from, from + units * 2) : bytes.toString('latin1', from, from + units)
 }
 
 function unitAt(bytes: Uint8Array, at: number): number {

@@ -153,7 +153,7 @@ export class Records implements CellDirectory {
     const cell = this.rows.get(id, CELL)
     const lengths = this.rows.get(id, LENGTHS)
     const at = (((cell & OFFSET_MASK) + 1) << 2) + (lengths & VALUE_MASK)
-    return readKey(lengths >>> VALUE_BITS, this.rows.hasFlag(id, FLAG.wideKey), this.#slab.bytesOf(cell), at)
+    return readKey(lengths >>> VALUE_BITS, this.rows.hasFlag(id, FLAG.wideKey), this.#slab.bufferOf(cell), at)
   }
 
   cacheOf(id: number): number {

@@ -40,6 +40,8 @@ const NONE = -1
 interface Segment {
   readonly words: Int32Array
   readonly bytes: Uint8Array
+  /** The same bytes. Only a Buffer turns a part of itself into text, and its views take longer to make. */
+  readonly buffer: Buffer
   /** Words written, live and dead. */
   usedWords: number
   liveWords: number
@@ -104,6 +106,10 @@ export class Slab {
 
   bytesOf(cell: number): Uint8Array {
     return this.#segment(cell >>> OFFSET_BITS).bytes
+  }
+
+  bufferOf(cell: number): Buffer {
+    return this.#segment(cell >>> OFFSET_BITS).buffer
   }
 
   get isCompactionDue(): boolean {
@@ -218,7 +224,13 @@ export class Slab {
 
 function newSegment(words: number): Segment {
   const memory = new ArrayBuffer(words * 4)
-  return { words: new Int32Array(memory), bytes: new Uint8Array(memory), usedWords: 0, liveWords: 0 }
+  return {
+    words: new Int32Array(memory),
+    bytes: new Uint8Array(memory),
+    buffer: Buffer.from(memory),
+    usedWords: 0,
+    liveWords: 0
+  }
 }
 
 /** Copies short ranges word by word. Creating the view that `set` needs costs more than thirty words. */

@@ -44,19 +44,18 @@ export function stampOf(meshMs: number): number {
 /** All texts of two digits to the base 36. */
 const DIGIT_PAIRS = Array.from({ length: 36 ** 2 }, (_, i) => i.toString(36).padStart(2, '0'))
 const PAIR = DIGIT_PAIRS.length
+/** The first seven digits change every 0.4 s, so the last ones are kept. */
+const lastHead = { number: 0, text: '0000000' }
 
 /**
  * A text that sorts like the stamp. Applications get it, and may use it as an ETag. Each write makes one, and
  * `toString(36)` takes a microsecond for a number of this size.
  */
 export function versionText({ stamp }: { readonly stamp: number }): string {
-  let digits = ''
-  let rest = stamp
-  for (let pairs = 0; pairs < 5; pairs++) {
-    digits = DIGIT_PAIRS[rest % PAIR] + digits
-    rest = Math.floor(rest / PAIR)
-  }
-  return rest.toString(36) + digits
+  const head = Math.floor(stamp / PAIR ** 2)
+  if (head !== lastHead.number) Object.assign(lastHead, { number: head, text: head.toString(36).padStart(7, '0') })
+  const tail = (stamp - head * PAIR ** 2) | 0
+  return lastHead.text + DIGIT_PAIRS[(tail / PAIR) | 0] + DIGIT_PAIRS[tail % PAIR]
 }
 
 /** The inverse of `versionText`. The result is undefined for any other text. */

@@ -3,14 +3,14 @@ import { hash64Of, hashOf, isKeyAt, isWideKey, readKey, writeKey } from '../../.
 
 const SEED = { low: 0x03020100, high: 0x07060504 }
 
-function written(key: string): Uint8Array {
-  const bytes = new Uint8Array(3 + key.length * 2)
+function written(key: string): Buffer {
+  const bytes = Buffer.alloc(3 + key.length * 2)
   writeKey(key, isWideKey(key), bytes, 3)
   return bytes
 }
 
 describe('a key as bytes', () => {
-  it.each(['s', 'sproduct:42', 'sé', 's店', 's👩🏽', 'a["x",1]', 's\u0000', 's'.repeat(1_000)])(
+  it.each(['s', 'sproduct:42', 'sé', 's店', 's👩🏽', 's\ud800', 'a["x",1]', 's\u0000', 's'.repeat(1_000)])(
     '%s is read back',
     key => {
       const bytes = written(key)
