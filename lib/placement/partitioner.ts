@@ -18,6 +18,9 @@ interface PlacedCache {
   readonly isNumbered: boolean
   /** The versions that were asked for, in that order. */
   readonly namespaces: string[]
+  /** Each module that handles a call asks for the partition of its key, so the last answer is kept. */
+  lastKey: string | undefined
+  lastPartition: number
 }
 
 export class Partitioner {
@@ -32,7 +35,11 @@ export class Partitioner {
 
   partitionOf(namespace: string, key: string): number {
     const cache = this.#byNamespace.get(namespace) ?? this.#add(namespace)
-    return cache.isNumbered ? numberIn(key) : partitionOf(key, cache.salt)
+    if (key !== cache.lastKey) {
+      cache.lastPartition = cache.isNumbered ? numberIn(key) : partitionOf(key, cache.salt)
+      cache.lastKey = key
+    }
+    return cache.lastPartition
   }
 
   /** All versions of this cache that this member has placed a key of, or was asked for here. */
@@ -43,7 +50,8 @@ export class Partitioner {
   #add(namespace: string): PlacedCache {
     const name = withoutVersion(namespace)
     const isNumbered = namespace === NUMBERED
-    const cache = this.#byName.get(name) ?? { salt: cacheSaltOf(namespace, this.salt), isNumbered, namespaces: [] }
+    const salt = cacheSaltOf(namespace, this.salt)
+    const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
     if (this.#byNamespace.size >= NAMESPACES_MAX) return { ...cache, namespaces: [namespace] }
     cache.namespaces.push(namespace)
     this.#byNamespace.set(namespace, cache)
