@@ -659,8 +659,19 @@ export class Partition {
     other.start = undefined
     other.sent = position
     other.isPartSent = !isComplete
-    const content = { start, prints, evicted, entries, position, isComplete, stamp: this.stamp, gone: this.#gone }
-    return { partition: this.number, epoch: this.#epoch, ...content }
+    const { number: partition, stamp } = this
+    return {
+      partition,
+      epoch: this.#epoch,
+      start,
+      prints,
+      evicted,
+      entries,
+      position,
+      isComplete,
+      stamp,
+      gone: this.#gone
+    }
   }
 
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */
@@ -824,7 +835,8 @@ export class Partition {
 
   #promise(epoch: Epoch): void {
     if (!isSameEpoch(epoch, this.#epoch)) this.resign()
-    this.promised = epoch
+    // Each part brings an object of its own. Kept here, it would outlive a collection of young objects.
+    if (!isSameEpoch(epoch, this.promised)) this.promised = epoch
   }
 
   /** Takes in the changes of the primary. */

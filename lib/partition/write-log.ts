@@ -20,6 +20,7 @@
  * record and never apart from it. So a member that has the value also knows the writes in it.
  */
 import { RisingMap } from '../base/rising-map.ts'
+import { PARTITIONS } from '../placement/hash.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
 
@@ -43,6 +44,9 @@ interface LogEntry {
   readonly reply: ChangeResult
   readonly id: WriteId
   readonly record: WrittenRecord
+  /** The entries of a partition are a list. */
+  earlier: LogEntry | undefined
+  later: LogEntry | undefined
 }
 
 interface Writer {
@@ -56,7 +60,8 @@ interface Writer {
 export class WriteLog {
   /** By instance id. So the writes of a process do not count for the one that takes its place. */
   readonly #writers = new Map<number, Writer>()
-  readonly #byPartition = new Map<number, LogEntry[]>()
+  /** The latest entry of each partition. */
+  readonly #latest = new Array<LogEntry | undefined>(PARTITIONS).fill(undefined)
   #size = 0
   #sweptMs = 0
 
@@ -81,10 +86,12 @@ export class WriteLog {
     if (writer.replies.size >= PER_WRITER_MAX) this.#dropOldest(writer)
     else if (this.#size >= TOTAL_MAX) this.#dropOldest(this.#largestWriter())
     this.#drop(writer, number)
-    const entry = { reply, id, record }
+    const earlier = this.#latest[record.partition]
+    const entry = { reply, id, record, earlier, later: undefined }
+    if (earlier !== undefined) earlier.later = entry
+    this.#latest[record.partition] = entry
     writer.replies.set(number, entry)
     this.#size++
-    this.#entriesIn(record.partition).push(entry)
     writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
   }
 
@@ -107,20 +114,28 @@ export class WriteLog {
     this.remember(id, ownReply, nowMs, { partition, namespace, key, position })
   }
 
-  /** The writes of this record behind a position, with their replies. They go wherever the record goes. */
+  /**
+   * The writes of this record behind a position, with their replies. They go wherever the record goes. If they are too
+   * many for a message, the latest ones count.
+   */
   writesOf({ partition, namespace, key }: Omit<WrittenRecord, 'position'>, after: number): LoggedWrite[] {
     const found: LoggedWrite[] = []
-    for (const { id, reply, record } of this.#byPartition.get(partition) ?? []) {
-      if (record.key !== key || record.namespace !== namespace || record.position <= after) continue
-      if (hasChangedKey(reply)) found.push({ id, reply })
+    let bytes = 0
+    for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier) {
+      const { id, reply, record } = entry
+      if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
+      if (!hasChangedKey(reply)) continue
+      if (reply.type === 'applied') bytes += reply.reply.length
+      if (bytes > REPLY_BYTES_MAX || found.length === WRITES_OF_RECORD_MAX) break
+      found.push({ id, reply })
     }
-    return latestOf(found)
+    return found.reverse()
   }
 
   /** The records behind this position are gone, and their writes may be made again. */
   cut(partition: number, position: number): void {
-    for (const { id, record } of [...(this.#byPartition.get(partition) ?? [])])
-      if (record.position > position) this.#drop(this.#writerOf(id.instanceId), id.number)
+    for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier)
+      if (entry.record.position > position) this.#drop(this.#writerOf(entry.id.instanceId), entry.id.number)
   }
 
   /** The lowest number that each writer may still send. All lower ones are settled. */
@@ -137,14 +152,6 @@ export class WriteLog {
     const writer = this.#writerOf(instanceId)
     this.#dropBelow(writer, openFrom)
     writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
-  }
-
-  #entriesIn(partition: number): LogEntry[] {
-    const known = this.#byPartition.get(partition)
-    if (known !== undefined) return known
-    const entries: LogEntry[] = []
-    this.#byPartition.set(partition, entries)
-    return entries
   }
 
   #writerOf(instanceId: number): Writer {
@@ -173,9 +180,12 @@ export class WriteLog {
     if (entry === undefined) return
     writer.replies.delete(number)
     this.#size--
-    const entries = this.#entriesIn(entry.record.partition)
-    // It is nearly always one of the first.
-    entries.splice(entries.indexOf(entry), 1)
+    const { earlier, later, record } = entry
+    if (earlier !== undefined) earlier.later = later
+    if (later !== undefined) later.earlier = earlier
+    else this.#latest[record.partition] = earlier
+    // A dropped entry in the old generation would keep all later ones alive.
+    entry.later = undefined
   }
 
   #largestWriter(): Writer {
@@ -201,15 +211,6 @@ export type SettledWriter = MessageOf<'states'>['writers'][number]
 const WRITES_OF_RECORD_MAX = 4_096
 /** A command may return the old value, and its reply goes into one message with the record. */
 const REPLY_BYTES_MAX = 1024 ** 2
-
-function latestOf(writes: readonly LoggedWrite[]): LoggedWrite[] {
-  let bytes = 0
-  const beyond = writes.findLastIndex(({ reply }) => {
-    if (reply.type === 'applied') bytes += reply.reply.length
-    return bytes > REPLY_BYTES_MAX
-  })
-  return writes.slice(Math.max(beyond + 1, writes.length - WRITES_OF_RECORD_MAX))
-}
 
 /** True if a change has changed a key. Only then its reply is sent to other members, and it can wait for backups. */
 export function hasChangedKey(
