@@ -46,12 +46,12 @@ const origin = {
 }
 
 export const CHANGE_LAYOUTS = {
-  write: { ...name, bytes: valueBytes, ttlMs: real, keep, ...backupFields, id: writeId, ...origin },
+  write: { ...name, bytes: valueBytes, ttlMs: real, keep, ...backupFields, ...origin },
   /**
    * `soft`: the value becomes stale, and is deleted only if it has no stale window. `row`: the row version at the
    * origin, or an empty text. Nothing is done unless it is higher than all before it (PROTOCOL T7).
    */
-  remove: { ...name, soft: flag, row: text(ROW_DIGITS_MAX, 'row version'), ...backupFields, id: writeId, ...origin },
+  remove: { ...name, soft: flag, row: text(ROW_DIGITS_MAX, 'row version'), ...backupFields, ...origin },
   compareAndSet: {
     ...name,
     /** The version that the key must have. A stamp of 0 means that it must have no value. */
@@ -62,11 +62,10 @@ export const CHANGE_LAYOUTS = {
     keepTtl: flag,
     keep,
     ...backupFields,
-    id: writeId,
     ...origin
   },
-  touch: { ...name, ttlMs: real, ...backupFields, id: writeId },
-  add: { ...name, by: real, ttlMs: real, ...backupFields, id: writeId },
+  touch: { ...name, ttlMs: real, ...backupFields },
+  add: { ...name, by: real, ttlMs: real, ...backupFields },
   /** Runs a command of `structures/commands.ts` on the value. `ttlMs` and `keep` are for a new value. */
   apply: {
     ...name,
@@ -75,8 +74,7 @@ export const CHANGE_LAYOUTS = {
     bytesMax: count,
     ttlMs: real,
     keep,
-    ...backupFields,
-    id: writeId
+    ...backupFields
   },
   /**
    * Asks for a fencing token, because the writer is about to store this key in the origin (PROTOCOL F7). `exclusive`:
@@ -87,11 +85,10 @@ export const CHANGE_LAYOUTS = {
     exclusive: flag,
     expectedStamp: real,
     /** After this time the writer does not return the token any more. */
-    lifeMs: real,
-    id: writeId
+    lifeMs: real
   },
   /** The origin has this version of the key now. A cached value with another version may be older. */
-  originStored: { ...name, stamp: real, id: writeId }
+  originStored: { ...name, stamp: real }
 } as const
 
 /** The replies to a change that was made. They travel with its record to other members. */
@@ -133,7 +130,7 @@ export const CHANGE_REPLY_LAYOUTS = {
 } as const
 
 export const CHANGES_LAYOUTS = {
-  change: { changes: listOf(anyOf(CHANGE_LAYOUTS), CHANGES_MAX, 'changes') },
+  change: { changes: listOf(object({ id: writeId, change: anyOf(CHANGE_LAYOUTS) }), CHANGES_MAX, 'changes') },
   /** Some of the replies. `place`: the place of the change in its message. */
   changed: {
     last: flag,

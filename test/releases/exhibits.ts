@@ -88,9 +88,10 @@ type Sample = readonly [name: string, value: unknown]
 
 function messages(): Sample[] {
   const framed = (name: string, message: unknown): Sample => [`frame ${name}`, [{ call: 7, message }]]
+  const id = { instanceId: 1, number: 3, openFrom: 2, untilMs: 4 }
   const ofChange = Object.entries(CHANGE_LAYOUTS).map(([type, layout]) => {
     const change = randomFrom(new Dice(type), from => object(layout, { type }).read(from))
-    return framed(`change ${type}`, { type: 'change', changes: [change] })
+    return framed(`change ${type}`, { type: 'change', changes: [{ id, change }] })
   })
   const ofReply = Object.entries(CHANGE_REPLY_LAYOUTS).map(([type, layout]) => {
     const reply = randomFrom(new Dice(type), from => object(layout, { type }).read(from))

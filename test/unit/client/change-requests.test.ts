@@ -23,7 +23,7 @@ beforeEach(() => {
   sent = []
   const begin = (peer: string, { changes }: MessageOf<'change'>, terms: never, end: Sent['end']): void => {
     const { timeoutMs, onPart } = terms as { timeoutMs: number; onPart: Sent['part'] }
-    sent.push({ peer, keys: changes.map(({ key }) => key), timeoutMs, part: onPart, end })
+    sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin }, timeoutMs: 2_000, tracing: noTracing }
   requests = new ChangeRequests(deps as unknown as ChangeRequestsDeps)
@@ -32,7 +32,7 @@ beforeEach(() => {
 /** Returns the results until now; a later one is added. */
 function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeResult[] {
   const results: ChangeResult[] = []
-  const change = { type: 'write', key, bytes: new Uint8Array(valueBytes) } as unknown as SignedChange
+  const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as SignedChange
   requests.send(peer, change, endMs, result => results.push(result))
   return results
 }

@@ -61,7 +61,7 @@ beforeEach(() => {
 
 const add = (number: number, untilMs = meshClock.now() + 1_000): SignedChange => {
   const id = { instanceId: 1, number, openFrom: 1, untilMs }
-  return { type: 'add', namespace: 'n', key: 'sk', by: 1, ttlMs: 1, backups: 0, backupAcks: 0, id }
+  return { id, change: { type: 'add', namespace: 'n', key: 'sk', by: 1, ttlMs: 1, backups: 0, backupAcks: 0 } }
 }
 
 /** The answers until now; later ones are added at the end of their turn. */
@@ -123,7 +123,7 @@ describe('a write of another member', () => {
     const terms = { ttlMs: 1, keep: undefined, backups: 0, backupAcks: 0, bytesMax: 1 }
     const changes = Array.from({ length: 5 }, (_, i): SignedChange => {
       const { id } = add(i + 1)
-      return { type: 'apply', namespace: 'n', key: 'sk', command: 'GETSET', arguments: [], ...terms, id }
+      return { id, change: { type: 'apply', namespace: 'n', key: 'sk', command: 'GETSET', arguments: [], ...terms } }
     })
     const replies = server.ask({ type: 'change', changes })
     expect(replies.map(reply => reply.type === 'changed' && [reply.replies.length, reply.last])).toEqual([
