@@ -1,5 +1,5 @@
 /**
- * `npm run release -- --repository URL`: prepares a release, checks it, and prints the command that publishes it.
+ * `npm run release -- --repository URL`: prepares a release, checks it, and prints the commands that publish it.
  *
  * It never publishes by itself, because npm keeps each release for ever.
  */
@@ -33,7 +33,8 @@ async function release() {
   run('npx', 'attw', tarball)
   run('npm', 'publish', '--dry-run', tarball)
   if (changedFiles().length > 0) console.log('\npackage.json now names the repository. Commit it.')
-  console.log(`\n${name} ${version} is ready. This command publishes it:\n\n  npm publish ${tarball}`)
+  console.log(`\n${name} ${version} is ready. These commands publish it:\n\n  npm publish ${tarball}`)
+  console.log(`  git tag v${version}\n  git push origin v${version}`)
 }
 
 function repositoryOf(args) {

@@ -175,6 +175,9 @@ const commands = {
   async setMany(entries: readonly (readonly [Key, unknown])[]): Promise<void> {
     await plain().setMany(entries)
   },
+  async primaries(keys: readonly Key[]): Promise<string[]> {
+    return Promise.all(keys.map(async key => (await plain().explain(key)).primary))
+  },
   async delete(key: Key): Promise<void> {
     await plain().delete(key)
   },

@@ -1,59 +1,55 @@
-/** Real processes of two releases, which replace each other one by one. */
+/**
+ * Real processes of two releases, which replace each other one by one.
+ *
+ * @module-tag long
+ */
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
+import { buildRelease, lastRelease } from '../releases/last-release.ts'
 import { makeNextRelease } from '../releases/next-release.ts'
-import { allReady, type MemberProcess, PROGRAMS, Processes } from './processes.ts'
+import type { Plan } from './member.ts'
+import { allReady, type MemberProcess, PROGRAMS, Processes, until, viewsOf } from './processes.ts'
 
 const SIZE = 4
 const KEYS = Array.from({ length: 20_000 }, (_, i) => `key-${i}`)
-/** They are loaded once, and then read all the time. */
-const PRODUCTS = KEYS.slice(0, 200)
+/** Each process reads them all the time. */
+const POPULAR = KEYS.slice(0, 20)
+const ENTRIES = KEYS.map(key => [key, `value of ${key}`] as const)
 
 let processes: Processes
+let plan: Plan & { readonly persist: string }
 
 beforeEach(() => {
   processes = new Processes()
+  plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') }
 })
 
 afterEach(() => processes.end())
 
-it('a deploy of the next release loses no value and fails no read, and neither does the way back', {
-  tags: ['long']
-}, async () => {
-  const plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') } as const
-  const releases = [PROGRAMS, makeNextRelease(processes.dir)] as const
-  const members = await processes.mesh(SIZE, plan)
-  await members[0]?.ask(
-    'setMany',
-    KEYS.map(key => [key, `value of ${key}`])
-  )
-  await Promise.all(members.map(member => member.ask('startReading', PRODUCTS)))
-
-  for (const programs of releases.toReversed()) {
-    for (const place of members.keys()) {
-      const next = processes.start({}, programs)
-      await next.ask('create', plan)
-      await next.ask('startReading', PRODUCTS)
-      const old = members.splice(place, 1, next)[0] as MemberProcess
-      expect(await old.ask('stopReading')).toMatchObject({ failures: [] })
-      await old.ask('leave')
-      await old.kill()
-      await allReady(members, SIZE)
-      await expectDeletesToArrive(members)
-    }
-    const reports = ((await members[0]?.ask('reports')) ?? []) as readonly { release?: string; words?: string }[]
-    const others = reports.slice(1).map(({ release, words }) => [release, words])
-    expect(others).toEqual(Array(SIZE - 1).fill(programs === PROGRAMS ? [undefined, undefined] : ['1.1', 'hello']))
-    await expectAllValues(members[1] as MemberProcess)
-  }
-  for (const member of members) expect(await member.ask('stopReading')).toMatchObject({ failures: [] })
+it('a deploy of the next release loses no value and fails no read, and neither does the way back', async () => {
+  const next = makeNextRelease(processes.dir)
+  const members = await busyMesh(PROGRAMS)
+  await deploy(members, next, async count => {
+    const news = await newsOf(members[0] as MemberProcess)
+    expect(news).toEqual([...Array(SIZE - count).fill('1.0'), ...Array(count - 1).fill('1.1 hello')])
+  })
+  await expectRuleToWaitForOldMembers(members)
+  await deploy(members, PROGRAMS)
+  await expectNoFailedRead(members)
 })
 
-it('after a stop of all processes, the next release reads the files, and this one sets its files aside', {
-  tags: ['long']
-}, async () => {
-  const plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') } as const
+it('the present code replaces the last release in the same way', async ({ skip }) => {
+  const commit = lastRelease()
+  if (commit === undefined) return skip('there is no release yet')
+  const last = await buildRelease(commit)
+  const members = await busyMesh(last)
+  await deploy(members, PROGRAMS)
+  await deploy(members, last)
+  await expectNoFailedRead(members)
+})
+
+it('after a stop of all processes, the next release reads the files, and this one sets its files aside', async () => {
   const setAside = () => readdirSync(plan.persist, { recursive: true, encoding: 'utf8' }).filter(isSetAside)
   const restarted = async (old: readonly MemberProcess[], programs: string): Promise<MemberProcess[]> => {
     for (const member of old) {
@@ -65,19 +61,19 @@ it('after a stop of all processes, the next release reads the files, and this on
     await allReady(members, members.length)
     return members
   }
-  const entries = KEYS.map(key => [key, `value of ${key}`] as const)
 
   const first = await restarted([], PROGRAMS)
-  await first[0]?.ask('setMany', entries)
+  await first[0]?.ask('setMany', ENTRIES)
   const next = await restarted(first, makeNextRelease(processes.dir))
   await expectAllValues(next[0] as MemberProcess)
   expect(setAside()).toEqual([])
 
   const [back] = (await restarted(next, PROGRAMS)) as [MemberProcess, MemberProcess]
   expect(setAside()).toHaveLength(2)
-  const [key] = KEYS as [string]
-  expect(await back.ask('read', { how: 'get', cache: 'plain', keys: [key], times: 1 })).toEqual({ '{}': 1 })
-  await back.ask('setMany', entries)
+  expect(await back.ask('read', { how: 'get', cache: 'plain', keys: POPULAR, times: 1 })).toEqual({
+    '{}': POPULAR.length
+  })
+  await back.ask('setMany', ENTRIES)
   await expectAllValues(back)
 })
 
@@ -85,19 +81,103 @@ function isSetAside(file: string): boolean {
   return file.endsWith('.set-aside')
 }
 
-async function expectAllValues(member: MemberProcess): Promise<void> {
-  const tally = await member.ask('read', { how: 'getMany', cache: 'plain', keys: KEYS, times: 1 })
-  const [values] = Object.keys(tally).map(text => JSON.parse(text).value as unknown[])
-  expect(values).toEqual(KEYS.map(key => `value of ${key}`))
+async function busyMesh(programs: string): Promise<MemberProcess[]> {
+  const members = Array.from({ length: SIZE }, () => processes.start({}, programs))
+  await Promise.all(members.map(member => member.ask('create', plan)))
+  await allReady(members, SIZE)
+  await members[0]?.ask('setMany', ENTRIES)
+  await members[0]?.ask('read', { how: 'get', keys: POPULAR, times: 1 })
+  await Promise.all(members.map(member => member.ask('startReading', POPULAR)))
+  return members
 }
 
-/** A delete in each process is seen by all others. */
+/** Replaces the members one by one. `replaced` gets their number after each step. */
+async function deploy(
+  members: MemberProcess[],
+  programs: string,
+  replaced?: (count: number) => Promise<void>
+): Promise<void> {
+  const loadsBefore = processes.loads.length
+  for (const place of members.keys()) {
+    const next = processes.start({}, programs)
+    await next.ask('create', plan)
+    await next.ask('startReading', POPULAR)
+    const old = members.splice(place, 1, next)[0] as MemberProcess
+    await expectNoFailedRead([old])
+    await old.ask('leave')
+    await old.kill()
+    await untilOnly(members)
+    await expectDeletesToArrive(members)
+    await replaced?.(place + 1)
+  }
+  await expectAllValues(members[0] as MemberProcess)
+  // On a busy machine, callers load before the mesh answers. So this is a figure for people, and no test.
+  console.log(`${processes.loads.length - loadsBefore} calls of the origin during the deploy`)
+}
+
+async function untilOnly(members: readonly MemberProcess[]): Promise<void> {
+  await until('all views are complete', async () =>
+    (await viewsOf(members)).every(view => view.length === members.length)
+  )
+}
+
+/** The new field and the reply to the new message, as a member of the next release gets them from each other member. */
+async function newsOf(member: MemberProcess): Promise<string[]> {
+  let reports: readonly { release?: string; words?: string }[] = []
+  // A busy member may answer too late.
+  await until('all members report', async () => {
+    reports = (await member.ask('reports')) as typeof reports
+    return reports.length === SIZE
+  })
+  return reports
+    .slice(1)
+    .map(({ release, words = '' }) => `${release} ${words}`.trim())
+    .sort()
+}
+
+/** An old member without keys changes nothing but the rule of placement, and only while it is there. */
+async function expectRuleToWaitForOldMembers(members: readonly MemberProcess[]): Promise<void> {
+  const byNewRule = await agreedPrimaries(members)
+  const old = await processes.member({ name: plan.name, timeout: plan.timeout, weight: 0 })
+  await untilOnly([old, ...members])
+  expect(await agreedPrimaries([old, ...members])).not.toEqual(byNewRule)
+  await expectAllValues(old)
+  await old.ask('leave')
+  await untilOnly(members)
+  expect(await agreedPrimaries(members)).toEqual(byNewRule)
+}
+
+async function agreedPrimaries(members: readonly MemberProcess[]): Promise<readonly string[]> {
+  let lists: string[][] = []
+  await until('all members name the same primaries', async () => {
+    lists = await Promise.all(members.map(member => member.ask('primaries', POPULAR)))
+    return new Set(lists.map(String)).size === 1
+  })
+  return lists[0] as string[]
+}
+
+async function expectNoFailedRead(members: readonly MemberProcess[]): Promise<void> {
+  for (const member of members) expect(await member.ask('stopReading')).toMatchObject({ failures: [] })
+}
+
+/** A read waits only a short time for a partition that moves. The cache has no loader, so a lost value never comes back. */
+async function expectAllValues(member: MemberProcess): Promise<void> {
+  const all = JSON.stringify({ value: ENTRIES.map(([, value]) => value) })
+  await until(
+    'all values are there',
+    async () => all in (await member.ask('read', { how: 'getMany', cache: 'plain', keys: KEYS, times: 1 }))
+  )
+}
+
+/** All processes read a value of each one, and see its delete. */
 async function expectDeletesToArrive(members: readonly MemberProcess[]): Promise<void> {
+  const readByAll = (key: string) =>
+    Promise.all(members.map(member => member.ask('read', { how: 'get', cache: 'plain', keys: [key], times: 1 })))
   for (const [place, member] of members.entries()) {
     const key = `own-${place}`
     await member.ask('set', key, 'value')
+    expect(await readByAll(key)).toEqual(Array(SIZE).fill({ '{"value":"value"}': 1 }))
     await member.ask('delete', key)
-    for (const other of members)
-      expect(await other.ask('read', { how: 'get', cache: 'plain', keys: [key], times: 1 })).toEqual({ '{}': 1 })
+    expect(await readByAll(key)).toEqual(Array(SIZE).fill({ '{}': 1 }))
   }
 }

@@ -66,7 +66,7 @@ it('names each mistake, and then checks the package and prints the command that 
 
   const { code, output } = await release(...args)
   expect(output).toContain('cachemesh 0.1.0 is ready')
-  expect(output).toMatch(/\n {2}npm publish \.\/\.artifacts\/cachemesh-0\.1\.0\.tgz\n/)
+  expect(output).toMatch(/\n {2}npm publish \.\/\.artifacts\/cachemesh-0\.1\.0\.tgz\n {2}git tag v0\.1\.0\n/)
   expect(code).toBe(0)
   expect(JSON.parse(readFileSync(join(dir, 'package.json'), 'utf8'))).toEqual({
     ...MANIFEST,

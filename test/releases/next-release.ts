@@ -13,6 +13,10 @@ const REPORT = `const report = reportOf(reply.json);
     const greeted = speaks >= 2 && await this.#deps.client.ask(peer, { type: 'greet' }, { timeoutMs });
     return { ...report, release: reply.release, words: greeted.words };`
 
+const PLACEMENT = `#tableOf(placed, before, members = this.view.present()) {
+    if (members.every(({ speaks }) => speaks >= 2))
+      placed = placed.map(member => ({ ...member, seat: 'new ' + (member.seat ?? member.id) }));`
+
 const EDITS: readonly Edit[] = [
   ['rpc/frame.js', 'WIRE_VERSION = 1;', 'WIRE_VERSION = 2;'],
   // A new field, and a new message with its reply.
@@ -30,19 +34,14 @@ const EDITS: readonly Edit[] = [
     "return !(reply instanceof CallFailed) && reply.type === 'reported' ? reportOf(reply.json) : undefined;",
     REPORT
   ],
-  // Nearly all keys have another primary then.
+  // Most keys get another primary.
+  ['topology/partition-map.js', '#tableOf(placed, before) {', PLACEMENT],
+  // The next table has the new rule when the last old member begins to leave. So the records move first (PROTOCOL P5).
   [
     'topology/partition-map.js',
-    'return byId.map(member => {',
-    "const rule = byId.every(({ speaks }) => speaks >= 2) ? 'new ' : '';\n return byId.map(member => {"
-  ],
-  ['topology/partition-map.js', "{ ...member, seat: '' });\n", "{ ...member, seat: '' }, rule);\n"],
-  [
-    'topology/partition-map.js',
-    'placedAs({ id, seat, weight, zone, host })',
-    'placedAs({ id, seat, weight, zone, host }, rule)'
-  ],
-  ['topology/partition-map.js', "seat: seat === '' ? id : seat", "seat: rule + (seat === '' ? id : seat)"]
+    ', nextBefore);',
+    ', nextBefore, view.present().filter(m => m.weight === 0 || m.nextWeight > 0));'
+  ]
 ]
 
 /** Returns the directory of its programs. */
