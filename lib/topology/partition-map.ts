@@ -10,7 +10,8 @@
  *   1. This member is primary of k. T joins and takes k over. A caller deletes k at T, and T leaves.
  *   2. Without the table in between, this member would still be primary of k, and answer the deleted value.
  *
- * So the view that still has the departing member takes effect first.
+ * So the view that still has the departing member takes effect first. That is needless if members have only departed since
+ * the last table, because then this member has lost no partition. So the many departures of a deploy share a table.
  */
 import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
@@ -89,10 +90,10 @@ export class PartitionMap {
     this.#bringTo(this.#deps.membership.view)
   }
 
-  /** The new view takes effect later in this turn. If a data member departs, the old view takes effect first. */
+  /** The new view takes effect later in this turn. If a data member departs, the old view may have to take effect first. */
   viewChanged(before: View, after: View): void {
     if (before === this.view || before.hash === after.hash) return
-    if (before.dataMembers().some(member => !hasSameDataMember(after, member))) this.#bringTo(before)
+    if (hasOtherDataMember(before, after) && hasOtherDataMember(before, this.view)) this.#bringTo(before)
   }
 
   #bringTo(view: View): void {
@@ -180,6 +181,11 @@ function hashOf(processes: ReadonlyMap<PeerId, number>): number {
   let sum = 0
   for (const instanceId of processes.values()) sum += instanceId % 2 ** 40
   return sum
+}
+
+/** True if the first view has a data member that the second one lacks. */
+function hasOtherDataMember(view: View, other: View): boolean {
+  return view.dataMembers().some(member => !hasSameDataMember(other, member))
 }
 
 /** True if the view has the same process with the same weight, zone and host. */
