@@ -282,6 +282,8 @@ export class Partition {
 
   /** This member is first in rank. `others` are all members that may have entries. Leavers change nothing any more. */
   take(epoch: NewEpoch, others: readonly PeerId[], leavers: readonly PeerId[] = NONE): void {
+    if (others.length === 0 && this.promised === NO_EPOCH && this.#history === NONE && this.#last === 0)
+      return this.#takeUnused(epoch)
     const mayOtherWrite = others.includes(this.promised.member) && !leavers.includes(this.promised.member)
     this.mayAnswer = (this.isLevel || this.role === 'primary') && !this.isDoubted && !mayOtherWrite
     this.resign()
@@ -293,6 +295,16 @@ export class Partition {
     for (const id of others) this.#deps.ask(this, id)
     this.#deps.progressed(this)
     this.#decideIfHeard()
+  }
+
+  /** The first member of a mesh takes all partitions, and none has ever had a record. The long way would slow its start. */
+  #takeUnused(epoch: NewEpoch): void {
+    this.#epoch = epoch
+    this.promised = epoch
+    this.#history = withEpoch(EMPTY_LOG, epoch)
+    this.role = 'primary'
+    this.isDoubted = false
+    this.#deps.progressed(this)
   }
 
   /** This member is first in rank, and takes the partition later. Until then it answers nothing. */
