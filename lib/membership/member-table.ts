@@ -28,6 +28,10 @@ const INCARNATION_STEP_MAX = 1_000
 const SENDS_PER_DOUBLING = 3
 const RECORDS_PER_PING_MAX = 8
 const QUEUED_MAX = 256
+/** Up to this number of members, a new one is gossiped at once. */
+const GOSSIP_AT_ONCE_MAX = 8
+/** More new members than this in one tick are left to pings and view syncs. */
+const UNTOLD_MAX = 32
 
 export type Effect =
   /** `isGone`: the peer has departed, and has not answered several dials. */
@@ -55,6 +59,8 @@ export class MemberTable {
   readonly stats: Stats
   readonly random: Random
   readonly #news = new PiggybackQueue()
+  /** New members that this one has met, and of which no gossip has told yet. */
+  readonly #untold = new Set<PeerId>()
   /** The time when each member departed. Its record is dropped a day later. */
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
@@ -257,13 +263,32 @@ export class MemberTable {
   }
 
   /**
-   * Merges the record of a peer that has just been linked. A new member is gossiped at once, because this member is
-   * among the first to know it.
+   * Merges the record of a peer that has just been linked. A new member is gossiped, because this member is among the
+   * first to know it.
+   *
+   * A newcomer may dial 100 members at once. If each told all others, that would make 10,000 messages. So in a large mesh
+   * the gossip waits for the next tick, and only the first member whose tick comes tells it.
    */
   mergeHello(record: MemberFields, nowMs: number): void {
     const before = this.#view.stateHash
     this.#merge([withoutFirstHand(record)], nowMs, true)
-    if (this.#view.stateHash !== before) this.#gossip(record)
+    if (this.#view.stateHash === before) return
+    if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
+    // A data member is new only to the newcomer.
+    const isNews = record.weight === 0 || this.#self.weight > 0
+    if (isNews && this.#untold.size < UNTOLD_MAX) this.#untold.add(record.id)
+  }
+
+  /** Gossip has told all members of these. */
+  gossipHeard(records: readonly MemberFields[]): void {
+    for (const { id } of records) this.#untold.delete(id)
+  }
+
+  gossipUntold(): void {
+    if (this.#untold.size === 0) return
+    const records = [...this.#untold].flatMap(id => this.#view.get(id) ?? [])
+    this.#untold.clear()
+    this.do({ type: 'gossip', records: records.map(record => this.toFields(record)) })
   }
 
   #gossip(record: MemberRecord): void {

@@ -195,6 +195,7 @@ export class Protocol {
       case 'message':
         return this.#withPeer(event.peer, peerState => this.#handleMessage(peerState, event.message, nowMs))
       case 'gossip':
+        this.#memberTable.gossipHeard(event.records)
         this.#merge(event.teller, event.records, nowMs, true)
         return
       case 'dialFailed':
@@ -360,6 +361,7 @@ export class Protocol {
       this.#viewSync.tick(peerState, nowMs)
     }
     this.#failureDetector.tick(nowMs)
+    this.#memberTable.gossipUntold()
     this.#agreeOnStart()
     this.#countMembers(nowMs)
     this.#memberTable.prune(nowMs)

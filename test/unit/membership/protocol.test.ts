@@ -13,6 +13,15 @@ describe('a link', () => {
     expect(only(effects, 'viewChanged')).toHaveLength(1)
   })
 
+  it('in a large mesh is gossiped with the next tick, unless another member has done so by then', () => {
+    const t = TestMember.linkedTo(...'abcdefgh')
+    t.tick()
+    expect(only([...t.up('x'), ...t.up('y'), ...t.up('z')], 'gossip')).toEqual([])
+    t.gossip('a', record('y'))
+    expect(only(t.tick(), 'gossip')).toMatchObject([{ records: [{ id: 'x', firstHand: true }, { id: 'z' }] }])
+    expect(only(t.tick(), 'gossip')).toEqual([])
+  })
+
   it('to a known member is not gossiped', () => {
     const t = new TestMember()
     t.gossip('b', record('a'))
