@@ -11,6 +11,7 @@ const TABLES_MAX: Partial<Record<EventName, number>> = { crash: 2, rest: 0, join
 it('callers notice nothing of crashes, joins, a lost zone and a deploy, and members do little for them', async () => {
   const mesh = new LargeMesh(MEMBERS, 1)
   for (const event of EVENTS) {
+    await mesh.approach(event)
     const before = mesh.work
     await mesh.play(event)
     const { virtualMs, tables } = mesh.work

@@ -18,6 +18,8 @@ const TURN_MS = 5
 const LOOK_EVERY_MS = 100
 const SETTLE_MS_MAX = 60_000
 const REST_MS = 10_000
+/** Each new link begins with a view sync, and these take turns. */
+const SYNC_EVERY_MS = 100
 /** The first member crashes this long after all have started. */
 const FIRST_CRASH_MS = 7_000
 /** A deploy replaces the members in so many waves. Kubernetes replaces a quarter at a time. */
@@ -85,6 +87,12 @@ export class LargeMesh {
     return { virtualMs: this.t.now - this.#startedMs, ...this.#sent, tables: this.t.tablesMade }
   }
 
+  /** Lets the time pass that comes before an event. */
+  approach(event: EventName): Promise<void> {
+    if (event === 'crash') return this.t.world.run(Math.max(0, FIRST_CRASH_MS - this.work.virtualMs))
+    return this.t.world.run(event === 'rest' ? this.#size * SYNC_EVERY_MS : 0)
+  }
+
   /** Resolves when all members agree again, and all values have their backups. */
   async play(event: EventName): Promise<void> {
     const all = Array.from({ length: this.#size }, (_, index) => index)
@@ -93,7 +101,6 @@ export class LargeMesh {
       case 'start':
         return this.#start()
       case 'crash':
-        await this.t.world.run(Math.max(0, FIRST_CRASH_MS - this.work.virtualMs))
         return this.#whileReading(() => this.#end([victim], index => this.t.crash(index)))
       case 'rest':
         return this.t.world.run(REST_MS)
