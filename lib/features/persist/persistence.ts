@@ -63,7 +63,7 @@ export class Persistence {
     this.#follower = follower
     this.#writer = new DiskWriter({ ...deps, placement, follower })
     this.#startedMs = clock.monotonic()
-    deps.partitions.beginReading()
+    deps.partitions.requests.hold()
     versions.learned.on(({ namespace, persist }) => {
       const isWritten = this.#undeclared.delete(namespace)
       if (isWritten === persist || store.usageOf(namespace).records === 0) return
@@ -102,7 +102,7 @@ export class Persistence {
     } catch (error) {
       this.#writer.broke(error)
     }
-    partitions.endReading()
+    partitions.requests.release()
     const last = restored?.last
     this.#writer.start(last, restored?.bytes)
     const areOthersHere = (): boolean => countWithFiles(topology) >= (last?.members ?? 0) || topology.isServed()

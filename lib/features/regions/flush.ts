@@ -6,7 +6,8 @@
  */
 import { pause, waitUntil } from '../../base/async.ts'
 import { BackupsError } from '../../base/errors.ts'
-import { FLUSH_MS_MAX, type Partitions } from '../../partition/partitions.ts'
+import { FLUSH_MS_MAX } from '../../partition/flush.ts'
+import type { Partitions } from '../../partition/partitions.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'

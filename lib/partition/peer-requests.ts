@@ -1,0 +1,123 @@
+/**
+ * Answers the primaries of other members. A new one asks for the state of the logs here, and fetches what it lacks. Then
+ * it sends its changes, and this member follows.
+ */
+import { PARTITIONS } from '../placement/hash.ts'
+import type { PeerId } from '../ports/transport.ts'
+import type { MessageOf, Reply } from '../rpc/messages.ts'
+import type { Store } from '../store/store.ts'
+import type { Context } from '../topology/context.ts'
+import { completed } from './grown-records.ts'
+import { isSameEpoch } from './history.ts'
+import { type Partition, type Receipt, withPartition } from './partition.ts'
+import type { Takeovers } from './takeovers.ts'
+import type { TombstoneNews } from './tombstone-news.ts'
+import type { WriteLog } from './write-log.ts'
+
+const PAGE_BYTES_MAX = 512 * 1024
+
+export interface PeerRequestsDeps extends Pick<Context, 'server' | 'stats' | 'topology'> {
+  readonly store: Store
+  readonly writeLog: WriteLog
+  readonly tombstoneNews: TombstoneNews
+  readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
+  readonly partitionAt: (number: number) => Partition
+}
+
+export class PeerRequests {
+  readonly #deps: PeerRequestsDeps
+  /** Requests of type `ask` that wait for `release`. Undefined if they need not wait. */
+  #askers: Set<() => void> | undefined
+
+  constructor(deps: PeerRequestsDeps) {
+    this.#deps = deps
+    const { server } = deps
+    server.handle('ask', (peer, request, respond) => {
+      const answer = (): void => respond(this.#asked(peer, request))
+      const askers = this.#askers
+      if (askers === undefined) answer()
+      else askers.add(answer)
+      return () => askers?.delete(answer)
+    })
+    server.answer('fetch', (peer, request) => this.#fetched(peer, request))
+    server.answer('follow', (peer, { parts, tombstones }) => {
+      this.#deps.tombstoneNews.heard(tombstones)
+      return {
+        type: 'followed',
+        receipts: parts.map(part => this.#follow(peer, part)),
+        lastEpoch: this.#deps.takeovers.lastEpochStamp,
+        tombstones: this.#deps.tombstoneNews.answerTo(peer)
+      }
+    })
+  }
+
+  /** Until `release`, no `ask` is answered. A primary would take the answer as complete, and the rest would be lost. */
+  hold(): void {
+    this.#askers = new Set()
+  }
+
+  release(): void {
+    const askers = this.#askers ?? []
+    this.#askers = undefined
+    for (const answer of askers) answer()
+  }
+
+  #follow(peer: PeerId, part: MessageOf<'follow'>['parts'][number]): Receipt {
+    const { store, stats } = this.#deps
+    if (part.partition >= PARTITIONS) return 'refused'
+    this.#deps.takeovers.heardEpoch(part.epoch.stamp)
+    // The primary has all records, and this member need not keep them.
+    if (part.start?.history.length === 0) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)
+    const whole = completed(part, store)
+    if (whole === undefined) return 'behind'
+    withPartition(whole.entries, part.partition)
+    ;(whole.epoch as { member: PeerId }).member = peer
+    return this.#deps.partitionAt(part.partition).followed(whole)
+  }
+
+  /**
+   * The peer is the primary in this view too, and it asks all members that may have records. While many newcomers take their
+   * weight, hardly any two views are equal.
+   */
+  #isAgreed(peer: PeerId, { viewHash, processesHash, partitions }: MessageOf<'ask'>): boolean {
+    const { topology } = this.#deps
+    if (viewHash === topology.viewHash()) return true
+    return processesHash === topology.processesHash() && partitions.every(number => topology.primaryOf(number) === peer)
+  }
+
+  #asked(peer: PeerId, request: MessageOf<'ask'>): Reply {
+    if (!this.#isAgreed(peer, request)) return { type: 'notPrimary' }
+    const { stamp, partitions, tombstones } = request
+    const { writeLog } = this.#deps
+    this.#deps.tombstoneNews.heard(tombstones)
+    const epoch = { stamp, member: peer }
+    this.#deps.takeovers.heardEpoch(stamp)
+    const refused: number[] = []
+    const states: MessageOf<'states'>['states'][number][] = []
+    for (const number of partitions) {
+      if (number >= PARTITIONS) continue
+      const partition = this.#deps.partitionAt(number)
+      if (!partition.promise(epoch)) refused.push(number)
+      else if (!partition.isEmpty) states.push({ partition: number, ...partition.state() })
+    }
+    return {
+      type: 'states',
+      states,
+      refused,
+      lastEpoch: this.#deps.takeovers.lastEpochStamp,
+      writers: writeLog.openNumbers(),
+      tombstones: this.#deps.tombstoneNews.answerTo(peer)
+    }
+  }
+
+  #fetched(peer: PeerId, { stamp, partition: number, after, below, from, bytesMax }: MessageOf<'fetch'>): Reply {
+    const partition = number < PARTITIONS ? this.#deps.partitionAt(number) : undefined
+    const isCurrent = partition !== undefined && isSameEpoch(partition.promised, { stamp, member: peer })
+    const page = isCurrent
+      ? partition.entriesFor({ after, below }, from, Math.min(bytesMax, PAGE_BYTES_MAX))
+      : undefined
+    if (page === undefined) return { type: 'notPrimary' }
+    const writers = page.isComplete ? this.#deps.writeLog.openNumbers() : []
+    return { type: 'fetched', ...page, writers }
+  }
+}
