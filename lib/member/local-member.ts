@@ -180,7 +180,7 @@ export class LocalMember implements Mesh {
     checkSignal(signal, 'ready')
     const timeoutMs = timeout === undefined ? undefined : timerMs(timeout, 'timeout')
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
-    await this.modules.membership.settled(members, { signal, timeoutMs })
+    await this.modules.membership.whenReady(members, { signal, timeoutMs })
     this.#checkOpen()
     await this.#waitForSync(warm, endMs, signal)
   }

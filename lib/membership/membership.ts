@@ -209,7 +209,7 @@ export class Membership {
   }
 
   /** Resolves when a peer that counts as dead has refuted that. Undefined if it counts as alive. */
-  settleWith(peer: PeerId): Promise<void> | undefined {
+  whenRefuted(peer: PeerId): Promise<void> | undefined {
     return this.#protocol.hasToRefute(peer) ? this.#waitForRefutation(peer) : undefined
   }
 
@@ -225,10 +225,10 @@ export class Membership {
    * Resolves when this member has joined and at least `members` members are present. All of them must be linked to this
    * one and hold the same view.
    */
-  async settled(members: number, options: WaitOptions): Promise<void> {
-    const isSettled = (): boolean =>
+  async whenReady(members: number, options: WaitOptions): Promise<void> {
+    const isReady = (): boolean =>
       this.#hasJoined && this.#isComplete() && this.#protocol.view.present().length >= members
-    if (!(await this.#waits.until(isSettled, options))) throw this.#notSettled(members, options.timeoutMs as number)
+    if (!(await this.#waits.until(isReady, options))) throw this.#notReady(members, options.timeoutMs as number)
   }
 
   /**
@@ -238,14 +238,14 @@ export class Membership {
    * answer or refuse.
    */
   #isComplete(): boolean {
-    if (!this.#protocol.isSettled()) return false
+    if (!this.#protocol.isAgreed()) return false
     const hasOtherDataMember = this.view.dataMembers().some(({ id }) => id !== this.self.id)
     return hasOtherDataMember || !(this.#discovery.mayOthersExist || this.#deps.links.isGreeting)
   }
 
-  #notSettled(members: number, timeoutMs: number): MeshError {
+  #notReady(members: number, timeoutMs: number): MeshError {
     const present = this.#protocol.view.present().length
-    const isAgreed = this.#protocol.isSettled()
+    const isAgreed = this.#protocol.isAgreed()
     const isSilent = isAgreed && !this.#isComplete()
     const why = `${isAgreed ? '' : ', and they do not agree yet'}${isSilent ? ', and an address that was named is silent' : ''}`
     return new MeshError(

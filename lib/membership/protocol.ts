@@ -142,7 +142,7 @@ export class Protocol {
   }
 
   /** True if all members are alive, are linked to this one, and hold the same view. */
-  isSettled(): boolean {
+  isAgreed(): boolean {
     return this.view.present().every(member => {
       if (member.id === this.self.id || !canMeet(member, this.self)) return true
       const peerState = this.#memberTable.peerStates.get(member.id)

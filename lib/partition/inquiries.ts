@@ -30,7 +30,7 @@ const FETCHES_MAX = 8
 export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology' | 'timeoutMs'> {
   readonly pace: RateLimiter
   readonly tombstoneNews: TombstoneNews
-  readonly writeLog: Pick<WriteLog, 'settle'>
+  readonly writeLog: Pick<WriteLog, 'close'>
   /** A caller waits for this partition. */
   readonly hasCallers: (partition: Partition) => boolean
   /** Another member has begun a higher epoch. */
@@ -121,7 +121,7 @@ export class Inquiries {
     const { tombstoneNews, writeLog, onContested } = this.#deps
     this.#deps.onEpoch(reply.lastEpoch)
     tombstoneNews.heard(reply.tombstones)
-    for (const writer of reply.writers) writeLog.settle(writer)
+    for (const writer of reply.writers) writeLog.close(writer)
     const states = new Map(reply.states.map(state => [state.partition, state]))
     const refused = new Set(reply.refused)
     for (const partition of partitions) {
@@ -212,7 +212,7 @@ export class Inquiries {
   #fetched(fetch: Fetch, { entries, isComplete, gone, prints, writers }: MessageOf<'fetched'>): void {
     const { partition, peer } = fetch
     if (!this.#isWanted(fetch)) return
-    for (const writer of writers) this.#deps.writeLog.settle(writer)
+    for (const writer of writers) this.#deps.writeLog.close(writer)
     const page = { entries: withPartition(entries, partition.number), isComplete, gone, prints }
     this.#count(
       page.entries.reduce((bytes, { record }) => bytes + entryBytes(record), 0),

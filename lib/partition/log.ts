@@ -125,7 +125,7 @@ export class StoreLog implements Log {
     const isHeld = terms.held?.has(printOf(other.record))
     const verdict = verdictOf(own, other, isHeld ? { ...terms, goneStamp: 0 } : terms)
     if (verdict === 'keep') {
-      if (own !== undefined) return this.#settleLost(own.record, other)
+      if (own !== undefined) return this.#keepOver(own.record, other)
       stats.recordsOutdatedTotal++
       this.#tellGone(other.record)
       return undefined
@@ -143,7 +143,7 @@ export class StoreLog implements Log {
       // An older value was written before the split, and the other side has not known it.
       const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
       if (lost.news === 'change' && lost.stamp >= sinceStamp) onLost(lost)
-      if (isLater) return this.#settleLost(record, other)
+      if (isLater) return this.#keepOver(record, other)
     }
     if (record !== undefined) this.#forgetLost(record, terms.since)
     return this.#take(partition, record, other)
@@ -161,7 +161,7 @@ export class StoreLog implements Log {
   }
 
   /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */
-  #settleLost(own: StoredRecord, { position, record, writes }: Entry): StoredRecord | undefined {
+  #keepOver(own: StoredRecord, { position, record, writes }: Entry): StoredRecord | undefined {
     const { store, writeLog, meshClock } = this.#deps
     for (const write of writes)
       if (!dependsOnTheValue(write.reply)) writeLog.rememberOther(write, meshClock.now(), record, position)

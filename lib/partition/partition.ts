@@ -517,13 +517,13 @@ export class Partition {
   /** Merges what the other log has and this one lacks. */
   #bringIn(other: Other): void {
     const state = other.state as LogState
-    if (state === EMPTY_LOG) return this.#settle(other)
+    if (state === EMPTY_LOG) return this.#giveRole(other)
     const own = this.state()
     other.since = forkOf(own, state)
     other.known = knownUpTo(own, state)
     const isFromLastPrimary = isSameEpoch(lastEpoch(state.history), this.#epochBefore)
     const below = isFromLastPrimary && state.depth < this.#lacksBelow ? this.#lacksBelow : 0
-    if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#settle(other)
+    if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this, other.id, { after: other.known, below })
   }
@@ -549,7 +549,7 @@ export class Partition {
     if (prints !== undefined)
       for (const evicted of this.#deps.log.dropOthers(this.number, prints, since, gone.stamp)) this.evicted(evicted)
     this.#callFollowers()
-    this.#settle(other)
+    this.#giveRole(other)
   }
 
   #goneSince(position: number): number {
@@ -558,7 +558,7 @@ export class Partition {
 
   // ── followers ──
 
-  #settle(other: Other): void {
+  #giveRole(other: Other): void {
     const state = other.state as LogState
     const rank = this.#has(0) ? this.#rankOf(other.id) : -1
     const isReplica = rank >= 0 && this.#has(rank)

@@ -12,9 +12,9 @@
  * Nothing has to be kept for a fixed time, because a late write is refused by its deadline. The mesh clock never goes
  * back, so a refused write stays refused.
  *
- *   1. Write 7 waits in a queue ─ its caller gives up ─ write 8 says that 7 is settled ─ 7 arrives: it is not made.
+ *   1. Write 7 waits in a queue ─ its caller gives up ─ write 8 says that 7 is closed ─ 7 arrives: it is not made.
  *   2. Write 7 is on its way to B when the link is lost ─ it is sent to A instead, and made ─ the writer has its reply,
- *      so A drops it from the log ─ B becomes primary, and hears from A that 7 is settled ─ 7 reaches B, and is not made.
+ *      so A drops it from the log ─ B becomes primary, and hears from A that 7 is closed ─ 7 reaches B, and is not made.
  *
  * A write is made and remembered within one turn, so no other message comes in between. The id of a write travels with its
  * record and never apart from it. So a member that has the value also knows the writes in it.
@@ -138,8 +138,8 @@ export class WriteLog {
       if (entry.record.position > position) this.#drop(this.#writerOf(entry.id.instanceId), entry.id.number)
   }
 
-  /** The lowest number that each writer may still send. All lower ones are settled. */
-  openNumbers(): SettledWriter[] {
+  /** The lowest number that each writer may still send. All lower ones are closed. */
+  openNumbers(): OpenFrom[] {
     return [...this.#writers].map(([instanceId, { openFrom, lastDeadlineMs }]) => ({
       instanceId,
       openFrom,
@@ -148,7 +148,7 @@ export class WriteLog {
   }
 
   /** Another member has heard this of a writer. */
-  settle({ instanceId, openFrom, untilMs }: SettledWriter): void {
+  close({ instanceId, openFrom, untilMs }: OpenFrom): void {
     const writer = this.#writerOf(instanceId)
     this.#dropBelow(writer, openFrom)
     writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
@@ -205,7 +205,7 @@ export class WriteLog {
   }
 }
 
-export type SettledWriter = MessageOf<'states'>['writers'][number]
+export type OpenFrom = MessageOf<'states'>['writers'][number]
 
 /** A key may have more open writes at once. Those beyond these limits may be made twice if the primary changes now. */
 const WRITES_OF_RECORD_MAX = 4_096

@@ -22,7 +22,7 @@ export interface BackupReadsDeps
   extends Pick<Context, 'meshClock' | 'client' | 'server' | 'topology' | 'catalog' | 'versions'> {
   readonly store: Store
   readonly primary: Primary
-  readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable' | 'whenSettled'>
+  readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable' | 'whenReady'>
 }
 
 type BackupRead = MessageOf<'readBackup'>

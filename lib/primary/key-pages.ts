@@ -18,11 +18,11 @@ const CHARACTERS_PER_PAGE = 16 * 1024
 const PARTITIONS_PER_PAGE_MAX = 1_024
 
 /** The records of a member that does not answer are left out after this time. */
-const SETTLE_MS_MAX = 1_500
+const SYNCING_MS_MAX = 1_500
 
 export interface KeyPagesDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenSettled'>
+  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
 }
 
 type Reply = MessageOf<'page' | 'notPrimary'>
@@ -42,8 +42,8 @@ export class KeyPages {
     const { topology, partitions } = this.#deps
     let first = request.partition
     while (first < PARTITIONS && !topology.isPrimaryOf(first)) first++
-    const answer = (isSettled: boolean): void => respond(this.#page(request, isSettled ? -1 : first))
-    if (first === PARTITIONS || !partitions.whenSettled(first, 'complete', SETTLE_MS_MAX, answer)) answer(true)
+    const answer = (isReady: boolean): void => respond(this.#page(request, isReady ? -1 : first))
+    if (first === PARTITIONS || !partitions.whenReady(first, 'complete', SYNCING_MS_MAX, answer)) answer(true)
   }
 
   /** `anyway` is a partition that is listed although it may lack records. */

@@ -18,7 +18,7 @@ import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
 
 const NO_BYTES = new Uint8Array(0)
 /** A read of a missing key waits this long for the records of other members. */
-const SETTLE_MS_MAX = 500
+const SYNCING_MS_MAX = 500
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
@@ -32,7 +32,7 @@ interface RowKey {
 export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
   readonly store: Store
   readonly changeRules: readonly ChangeRules[]
-  readonly partitions: Pick<Partitions, 'changed' | 'whenSettled' | 'isSyncing' | 'isSilent' | 'isTaken' | 'mayBeOld'>
+  readonly partitions: Pick<Partitions, 'changed' | 'whenReady' | 'isSyncing' | 'isSilent' | 'isTaken' | 'mayBeOld'>
   readonly near: Pick<NearCaches, 'changed'>
 }
 
@@ -99,7 +99,7 @@ export class Primary {
 
   /** Answers at once, or when the load of the key ends. The returned function ends the wait. */
   read(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
-    return this.#readWhenSettled(peer, request, respond) ?? this.#readNow(peer, request, respond)
+    return this.#readWhenComplete(peer, request, respond) ?? this.#readNow(peer, request, respond)
   }
 
   #readNow(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
@@ -117,7 +117,7 @@ export class Primary {
   }
 
   /** While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). */
-  #readWhenSettled(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
+  #readWhenComplete(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
     const { partitions, topology } = this.#deps
     const { namespace, key } = request
     const partition = topology.partitionOf(namespace, key)
@@ -129,7 +129,7 @@ export class Primary {
     let withdraw: (() => void) | undefined
     let isOver = false
     if (partitions.isSilent(partition)) return undefined
-    const isWaiting = partitions.whenSettled(partition, 'complete', SETTLE_MS_MAX, () => {
+    const isWaiting = partitions.whenReady(partition, 'complete', SYNCING_MS_MAX, () => {
       if (isOver) return
       if (topology.isPrimaryOf(partition)) withdraw = this.#readNow(peer, request, respond)
       else respond({ type: 'notPrimary' })

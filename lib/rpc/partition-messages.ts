@@ -75,7 +75,7 @@ const entries = listOf(entry, RECORDS_MAX, 'entries')
 /** The follower has the first bytes of the record already, in this version (`partition/grown-records.ts`). */
 const base = optional(object({ stamp: real, bytes: count }))
 const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, RECORDS_MAX, 'writes'), base })
-/** Writes below these numbers are settled, so they must not be made again. */
+/** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`partition/log.ts`). */
 const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
@@ -152,7 +152,7 @@ export const REPLICA_LAYOUTS = {
   fetch: { stamp: real, partition: count, after: real, below: backups, from: real, bytesMax: count },
   /**
    * With the last page come the prints of all records, if some were dropped behind `after`. `writers` comes with it too,
-   * because a write may have been settled since `states`. Then it is no longer in the entries.
+   * because a write may have been closed since `states`. Then it is no longer in the entries.
    */
   fetched: { entries, isComplete: flag, gone, prints, writers },
   /** Changes from a primary to a follower (`Part` in `partition/partition.ts`). */

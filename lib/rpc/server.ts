@@ -33,7 +33,7 @@ export type Handler<K extends Request['type']> = (
 export interface Admission {
   isCertain(): boolean
   /** Undefined if the request may be served now. */
-  settleWith(peer: PeerId): Promise<void> | undefined
+  whenRefuted(peer: PeerId): Promise<void> | undefined
 }
 
 export interface ServerDeps {
@@ -132,11 +132,11 @@ export class Server {
     return withdraw
   }
 
-  /** `isSettled`: both views were synced for this request already. */
-  serve(peer: PeerId, request: Request, respond: Respond, isSettled = false): Cancel | undefined {
-    if (this.#admission?.isCertain() === false) return this.#hold(peer, request, respond, isSettled)
-    const settled = isSettled ? undefined : this.#admission?.settleWith(peer)
-    if (settled !== undefined) return this.#hold(peer, request, respond, true, settled)
+  /** `hasWaited`: this request has waited for a refutation of the peer already. */
+  serve(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
+    if (this.#admission?.isCertain() === false) return this.#hold(peer, request, respond, hasWaited)
+    const refuted = hasWaited ? undefined : this.#admission?.whenRefuted(peer)
+    if (refuted !== undefined) return this.#hold(peer, request, respond, true, refuted)
     return this.#handle(peer, request, respond)
   }
 
@@ -164,10 +164,10 @@ export class Server {
     for (const withdraw of open?.values() ?? []) withdraw()
   }
 
-  #hold(peer: PeerId, request: Request, respond: Respond, isSettled: boolean, until?: Promise<void>): Cancel {
+  #hold(peer: PeerId, request: Request, respond: Respond, hasWaited: boolean, until?: Promise<void>): Cancel {
     let withdraw: Cancel | undefined
     const serve = (): void => {
-      withdraw = this.#guarded(peer, request, respond, () => this.serve(peer, request, respond, isSettled))
+      withdraw = this.#guarded(peer, request, respond, () => this.serve(peer, request, respond, hasWaited))
     }
     let isWithdrawn = false
     if (until === undefined) this.#held.add(serve)

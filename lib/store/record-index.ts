@@ -48,8 +48,8 @@ export class RecordIndex {
     this.usages = new CacheUsages((id, name) => new CacheUsage(id, name, seed, this.#rows))
   }
 
-  find(usage: CacheUsage | undefined, key: string): number {
-    return usage === undefined ? NO_RECORD : this.records.find(usage.id, key, usage.hashOf(key))
+  idOf(usage: CacheUsage | undefined, key: string): number {
+    return usage === undefined ? NO_RECORD : this.records.idOf(usage.id, key, usage.hashOf(key))
   }
 
   usageOf(id: number): CacheUsage {

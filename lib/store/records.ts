@@ -74,7 +74,7 @@ export class Records implements CellDirectory {
     return this.#slab.hasSpace()
   }
 
-  find(cacheId: number, key: string, hash: number): number {
+  idOf(cacheId: number, key: string, hash: number): number {
     const { rows } = this
     for (let id = this.#index.first(hash); id !== NO_RECORD; ) {
       const words = rows.wordsOf(id)

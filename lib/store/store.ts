@@ -170,7 +170,7 @@ export class Store {
   #findUsed(namespace: string, key: string, nowMs: number): number {
     const usage = this.#usages.get(namespace)
     if (usage === undefined) return NO_RECORD
-    const id = this.#sweep.dropIfCovered(this.#records.find(usage.id, key, usage.hashOf(key)))
+    const id = this.#sweep.dropIfCovered(this.#records.idOf(usage.id, key, usage.hashOf(key)))
     if (id === NO_RECORD) return NO_RECORD
     const flags = this.#rows.get(id, FLAGS)
     if ((flags & FLAG.tombstone) !== 0) return NO_RECORD
@@ -183,19 +183,19 @@ export class Store {
     return id
   }
 
-  #find(namespace: string, key: string): number {
-    return this.#sweep.dropIfCovered(this.#index.find(this.#usages.get(namespace), key))
+  #idOf(namespace: string, key: string): number {
+    return this.#sweep.dropIfCovered(this.#index.idOf(this.#usages.get(namespace), key))
   }
 
   /** The record of a key, even if it is a tombstone or has expired. This is not counted as a use. */
   record(namespace: string, key: string): StoredRecord | undefined {
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     return id === NO_RECORD ? undefined : this.#records.read(id, namespace, key)
   }
 
   /** The version of this record, or 0. */
   stampOf(namespace: string, key: string): number {
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     return id === NO_RECORD ? 0 : this.#records.stampOf(id)
   }
 
@@ -233,13 +233,13 @@ export class Store {
   }
 
   positionOf(namespace: string, key: string): number {
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     return id === NO_RECORD ? 0 : this.#rows.positionOf(id)
   }
 
   /** Counts as a change of this record, so that all followers get it again. */
   renew(namespace: string, key: string): void {
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     if (id !== NO_RECORD) this.#index.reposition(id)
   }
 
@@ -283,7 +283,7 @@ export class Store {
 
   /** The shadow of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */
   shadowOver(namespace: string, key: string, expiresAtMs: number): number {
-    const id = expiresAtMs === Number.POSITIVE_INFINITY ? NO_RECORD : this.#find(namespace, key)
+    const id = expiresAtMs === Number.POSITIVE_INFINITY ? NO_RECORD : this.#idOf(namespace, key)
     if (id === NO_RECORD) return 0
     const untilMs = Math.max(this.#rows.getDouble(id, EXPIRES_AT), this.#records.shadowUntilMs(id))
     return untilMs > expiresAtMs ? untilMs : 0
@@ -306,7 +306,7 @@ export class Store {
   /** The `NewsReader` may not have heard of the last change of this key. */
   isUntold(namespace: string, key: string): boolean {
     if (this.#evictor.newsReader === undefined) return false
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     return id !== NO_RECORD && this.#evictor.isUntold(id)
   }
 
@@ -316,7 +316,7 @@ export class Store {
   }
 
   drop(namespace: string, key: string): boolean {
-    const id = this.#find(namespace, key)
+    const id = this.#idOf(namespace, key)
     if (id === NO_RECORD) return false
     this.#index.remove(this.#index.usageOf(id), id)
     this.#finish()
@@ -382,7 +382,7 @@ export class Store {
     const usage = this.#usages.getOrAdd(record.namespace)
     if (usage === undefined) return false
     const hash = usage.hashOf(record.key)
-    const existing = this.#sweep.dropIfCovered(this.#records.find(usage.id, record.key, hash))
+    const existing = this.#sweep.dropIfCovered(this.#records.idOf(usage.id, record.key, hash))
     const isNew = existing === NO_RECORD
     // A detached record cannot be evicted while there is made room for its new value.
     if (!isNew) this.#index.detach(usage, existing)

@@ -76,10 +76,10 @@ export class Topology {
    * Undefined if a request of the peer may be served now. A peer that counts as dead must first refute that (PROTOCOL M5).
    * It comes from the other side of a split, where this member may count as dead too.
    */
-  settleWith(peer: PeerId): Promise<void> | undefined {
+  whenRefuted(peer: PeerId): Promise<void> | undefined {
     this.applyView()
     if (this.recordOf(peer)?.status !== 'dead') return undefined
-    return this.#membership.settleWith(peer)?.then(() => this.applyView())
+    return this.#membership.whenRefuted(peer)?.then(() => this.applyView())
   }
 
   // ── the view ──

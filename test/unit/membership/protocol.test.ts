@@ -171,25 +171,25 @@ describe('a record from another member', () => {
   })
 })
 
-describe('the mesh is settled', () => {
+describe('all members agree', () => {
   it('if all members are linked and hold the same view', () => {
     const t = new TestMember()
-    expect(t.protocol.isSettled()).toBe(true)
+    expect(t.protocol.isAgreed()).toBe(true)
     t.up('a')
-    expect(t.protocol.isSettled()).toBe(false)
+    expect(t.protocol.isAgreed()).toBe(false)
     t.heard('a')
-    expect(t.protocol.isSettled()).toBe(true)
+    expect(t.protocol.isAgreed()).toBe(true)
     t.heard('a', 99)
-    expect(t.protocol.isSettled()).toBe(false)
+    expect(t.protocol.isAgreed()).toBe(false)
     t.heard('a')
     t.gossip('a', record('z'))
-    expect(t.protocol.isSettled()).toBe(false)
+    expect(t.protocol.isAgreed()).toBe(false)
   })
 
   it('even if two members without addresses have no link', () => {
     const t = new TestMember({ addresses: [] })
     t.gossip('b', record('z', { addresses: [] }))
-    expect(t.protocol.isSettled()).toBe(true)
+    expect(t.protocol.isAgreed()).toBe(true)
   })
 
   it('as soon as all peers say so, and they are asked every 400 ms while a caller waits', () => {

@@ -13,7 +13,7 @@ import { ManualClock } from '../rpc/manual-clock.ts'
 let isPrimary: boolean
 let isCertain: boolean
 /** Ends the wait for the records of other members. Undefined if none is missing. */
-let settle: ((isSettled: boolean) => void) | undefined
+let endWait: ((isReady: boolean) => void) | undefined
 let performed: Change[]
 let meshClock: MeshClock
 let stats: Stats
@@ -22,13 +22,13 @@ let server: FakeServer
 beforeEach(() => {
   isPrimary = true
   isCertain = true
-  settle = undefined
+  endWait = undefined
   performed = []
   stats = new Stats()
   const clock = new ManualClock()
   meshClock = new MeshClock(clock)
   server = new FakeServer(stats)
-  server.admitBy({ isCertain: () => isCertain, settleWith: () => undefined })
+  server.admitBy({ isCertain: () => isCertain, whenRefuted: () => undefined })
   new WriteHandler({
     ...{ clock, meshClock, server, stats },
     topology: fakeTopology({
@@ -48,9 +48,9 @@ beforeEach(() => {
     writeLog: new WriteLog(),
     store: new Store({ bytesMax: 1e6, stats, random: seededRandom(1) }),
     partitions: fake({
-      isSyncing: () => settle !== undefined,
-      whenSettled: (_partition, _until, _timeoutMs, onEnd) => {
-        settle = onEnd
+      isSyncing: () => endWait !== undefined,
+      whenReady: (_partition, _until, _timeoutMs, onEnd) => {
+        endWait = onEnd
         return true
       },
       isTaken: () => true
@@ -88,18 +88,18 @@ describe('a write of another member', () => {
 
   it('gets the same reply only when no other member can have replaced it', async () => {
     const first = ask(add(1)).now
-    settle = () => {}
+    endWait = () => {}
     const replies = ask(add(1))
     expect(replies.now).toEqual([{ type: 'waiting' }])
-    const end = settle
-    settle = undefined
+    const end = endWait
+    endWait = undefined
     end(true)
     await turn()
     expect(replies.now).toEqual([{ type: 'waiting' }, ...first])
 
-    settle = () => {}
+    endWait = () => {}
     const late = ask(add(1))
-    settle(false)
+    endWait(false)
     await turn()
     expect(late.now).toEqual([{ type: 'waiting' }, { type: 'moved' }])
     expect(performed).toHaveLength(1)
@@ -109,11 +109,11 @@ describe('a write of another member', () => {
     const replies = server.ask({ type: 'change', changes: [add(1), add(2)] })
     expect(replies).toMatchObject([{ type: 'changed', last: true, replies: [{ place: 0 }, { place: 1 }] }])
     ask(add(3))
-    settle = () => {}
+    endWait = () => {}
     const mixed = server.ask({ type: 'change', changes: [add(3), add(4)] })
     expect(mixed).toEqual([{ type: 'waiting' }])
-    const end = settle as (isSettled: boolean) => void
-    settle = undefined
+    const end = endWait as (isReady: boolean) => void
+    endWait = undefined
     end(true)
     await turn()
     expect(mixed).toMatchObject([{ type: 'waiting' }, { type: 'changed', last: false, replies: [{ place: 1 }] }])

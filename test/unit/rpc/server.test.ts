@@ -117,7 +117,7 @@ describe('a server', () => {
 })
 
 describe('a request that is held back', () => {
-  const certain: Admission = { isCertain: () => true, settleWith: () => undefined }
+  const certain: Admission = { isCertain: () => true, whenRefuted: () => undefined }
 
   it('is served once the view of this member is certain again', () => {
     const { asked, handler } = later()
@@ -142,26 +142,26 @@ describe('a request that is held back', () => {
       return undefined
     })
     let agree = (): void => {}
-    const settling = new Promise<void>(resolve => {
+    const refuting = new Promise<void>(resolve => {
       agree = resolve
     })
-    server.admitBy({ ...certain, settleWith: () => settling })
+    server.admitBy({ ...certain, whenRefuted: () => refuting })
     server.request('peer', 1, READ)
     expect([replies(), served]).toEqual([[], 0])
     isPrimary = false
     agree()
-    await settling
+    await refuting
     expect([replies(), served]).toEqual([['1 notPrimary'], 1])
   })
 
   it('is forgotten when its caller takes it back', async () => {
     const { asked, handler } = later()
     const { server, replies } = setup(handler)
-    const settling = Promise.resolve()
-    server.admitBy({ ...certain, settleWith: () => settling })
+    const refuting = Promise.resolve()
+    server.admitBy({ ...certain, whenRefuted: () => refuting })
     server.request('peer', 1, READ)
     server.cancel('peer', 1)
-    await settling
+    await refuting
     expect([replies(), asked]).toEqual([[], []])
   })
 
