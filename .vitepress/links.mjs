@@ -20,7 +20,7 @@ export function linksBetweenFiles(markdown) {
 
 /** The anchors that GitHub makes from headings. */
 export function slugOf(heading) {
-  return heading.toLowerCase().replace(/[^\p{L}\p{N}\s_-]/gu, '').trim().replace(/\s/g, '-')
+  return heading.trim().toLowerCase().replace(/[^\p{L}\p{N}\s_-]/gu, '').replace(/\s/g, '-')
 }
 
 function lead(token, file) {
