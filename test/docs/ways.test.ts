@@ -15,6 +15,7 @@ it('the map shows the way of a get, a set, a crash and a join', async () => {
   const key = keyOf(t, 0)
   await t.until(products(t, 0).set(key, 'old'))
   await t.run('3s')
+  await ways.learnRoutine(t)
   const shown: Readonly<Record<string, readonly string[]>> = {
     get: await ways.ofCall(['caller', 'primary', 'caller'], () => t.until(cache.get(key))),
     set: await ways.ofCall(['caller', 'primary', 'backup', 'primary', 'caller'], () => t.until(cache.set(key, 'new'))),

@@ -16,6 +16,8 @@ const HIDDEN =
 const SHOWN_OF_RPC = /^rpc\/(client (begin|reply)|server request|links on(Up|Down|Frame))$/
 /** A question changes nothing. */
 const QUESTION = /^(is|has|may|can)[A-Z]/
+/** These run by the clock, whatever happens. */
+const TIMED = / (tick|ranLate|endWindow)$/
 const CALL_DEPTH_MAX = 4
 const EVENT_DEPTH_MAX = 1
 /** Here a frame of another member arrives. */
@@ -31,6 +33,7 @@ export class Ways {
   #steps: Step[] = []
   #depth = 0
   #isRecording = false
+  #routine: ReadonlySet<string> = new Set()
 
   /** All methods of the code tell from now on, until the test ends. */
   static async open(): Promise<Ways> {
@@ -67,12 +70,21 @@ export class Ways {
     }
   }
 
+  /** Watches an idle mesh. From then on, the ways leave out its routine: ticks, pings and their answers. */
+  async learnRoutine(t: Cluster): Promise<void> {
+    this.#routine = new Set((await this.#during(() => t.run('5s'))).map(({ what }) => what))
+  }
+
   async #during(work: () => Promise<unknown>): Promise<readonly Step[]> {
     this.#steps = []
     this.#isRecording = true
     await work()
     this.#isRecording = false
-    return this.#steps
+    return treesOf(this.#steps).flatMap(tree => (tree.every(({ what }) => this.#isRoutine(what)) ? [] : tree))
+  }
+
+  #isRoutine(what: string): boolean {
+    return this.#routine.has(what) || TIMED.test(what)
   }
 
   /** The way of one call. Each frame that arrives begins the part of another member, and `members` names them. */
@@ -88,16 +100,33 @@ export class Ways {
 
   /** The methods that begin to run after an event, without what runs in any five seconds. */
   async ofEvent(t: Cluster, event: () => void): Promise<string[]> {
-    const known = new Set((await this.#during(() => t.run('5s'))).map(({ what }) => what))
+    const known = new Set<string>()
     const steps = await this.#during(async () => {
       event()
       await t.run('5s')
     })
-    return linesOf(
-      steps.filter(({ what }) => !known.has(what) && known.add(what)),
-      EVENT_DEPTH_MAX
-    )
+    const isNew = ({ depth, what }: Step) =>
+      depth <= EVENT_DEPTH_MAX && !this.#isRoutine(what) && !known.has(what) && known.add(what)
+    let caller: string | undefined
+    return treesOf(steps).flatMap(tree => {
+      const [root] = tree as [Step]
+      const news = tree.filter(isNew)
+      if (news.length === 0) return []
+      const lines = news.filter(step => step !== root).map(({ what }) => `  ${what}`)
+      if (root.what !== caller) lines.unshift(root.what)
+      caller = root.what
+      return lines
+    })
   }
+}
+
+/** Each outermost call, with all that it has called. */
+function treesOf(steps: readonly Step[]): Step[][] {
+  const trees: Step[][] = []
+  for (const step of steps)
+    if (step.depth === 0) trees.push([step])
+    else trees.at(-1)?.push(step)
+  return trees
 }
 
 /** Each method once below its caller, where it ran first. */
