@@ -4,5 +4,6 @@ import { Shop } from './shop.js'
 import { actionsFor } from './story.js'
 
 const shop = new Shop()
-serveHere(shop.page, actionsFor(shop))
-void shop.live()
+const opened = shop.open()
+serveHere(shop.page, actionsFor(shop), opened)
+void opened.then(() => shop.live())

@@ -4,12 +4,13 @@
  */
 import { dashboard } from '../../lib/integrations/dashboard/dashboard.ts'
 
-/** Serves the page of this member to the scripts that start after this call. */
-export function serveHere(mesh, actions) {
-  const page = dashboard(mesh, { path: '/', actions, authorize: () => true })
+/** Serves the page of this member to the scripts that start after this call. The answers begin after `opened`. */
+export function serveHere(mesh, actions, opened) {
+  const page = opened.then(() => dashboard(mesh, { path: '/', actions, authorize: () => true }))
   // A browser lets no script make a Request with such a header.
   const headers = new Headers({ 'sec-fetch-site': 'same-origin' })
-  const ask = (path, { method = 'GET' } = {}) => page.fetch({ url: new URL(path, 'http://mesh/').href, method, headers })
+  const ask = async (path, { method = 'GET' } = {}) =>
+    (await page).fetch({ url: new URL(path, 'http://mesh/').href, method, headers })
   globalThis.fetch = ask
   globalThis.EventSource = class extends EventTarget {
     static CLOSED = 2

@@ -19,6 +19,7 @@ const PRICE_CHANGES = 0.01
  * shop sleep too, and only their clocks go on. So the shop never has to hurry.
  */
 const STEP_MS_MAX = 1_500
+const OPENING_MS = 3_000
 const DATABASE_MS = 30
 const WAIT_MS_MAX = 60_000
 
@@ -38,7 +39,12 @@ export class Shop {
   #wallClock = this.#cluster.world.clockOf(new Process('clock on the wall', 0))
 
   constructor() {
-    this.#moveClocks(this.#clockAheadMs())
+    this.#moveClocks(this.#clockAheadMs() - OPENING_MS)
+  }
+
+  /** Lets the processes find each other and take their shares, as fast as the browser can. */
+  async open() {
+    await this.#cluster.run(OPENING_MS)
   }
 
   /** The member that shows the page. It stores nothing. */

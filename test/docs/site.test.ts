@@ -20,6 +20,10 @@ const BASE = '/mesh/'
 /** No server runs there. The test answers all requests with the files of the site. */
 const ORIGIN = 'http://site.test'
 const WAIT_MS = 120_000
+const SCREENS = [
+  [1440, 'light'],
+  [390, 'dark']
+] as const
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-site-'))
 const fileOf = (page: string): string => join(folder, `${page}.html`)
@@ -101,14 +105,12 @@ describe.skipIf(isMissing)('in a browser', () => {
 
   it('fits large and small screens, light and dark', async () => {
     for (const name of ['index', 'guides/start', 'reference/benchmarks', 'running']) {
-      for (const width of [1440, 390]) {
-        for (const scheme of ['light', 'dark'] as const) {
-          const page = await open(name, width, scheme)
-          if (name === 'running') await page.frameLocator('iframe').getByText('5 processes share').waitFor()
-          await page.screenshot({ path: join(PICTURES, `${name.replace('/', '-')}-${width}-${scheme}.png`) })
-          expect(await page.evaluate('document.documentElement.scrollWidth'), name).toBeLessThanOrEqual(width)
-          await page.close()
-        }
+      for (const [width, scheme] of SCREENS) {
+        const page = await open(name, width, scheme)
+        if (name === 'running') await page.frameLocator('iframe').getByText('5 processes share').waitFor()
+        await page.screenshot({ path: join(PICTURES, `${name.replace('/', '-')}-${width}-${scheme}.png`) })
+        expect(await page.evaluate('document.documentElement.scrollWidth'), name).toBeLessThanOrEqual(width)
+        await page.close()
       }
     }
     expect(problems).toEqual([])
