@@ -14,3 +14,5 @@ copyFileSync(join(chart, 'dist', 'uPlot.min.css'), join(page, 'uplot.css'))
 copyFileSync(join(chart, 'LICENSE'), join(page, 'uplot.LICENSE'))
 // Next.js reads all files around the code that it runs. The code is CommonJS, and the page is not.
 writeFileSync(join(page, 'package.json'), '{ "type": "module" }\n')
+// The programs of the tests run the single modules.
+cpSync(page, join(root, 'dist', 'lib', 'integrations', 'dashboard', 'page'), { recursive: true })
