@@ -3,7 +3,7 @@
  * only progress, and the sum in the last line. So a run that is ended early has already told its failures.
  */
 import { relative } from 'node:path'
-import type { Reporter, TestCase, TestModule, Vitest } from 'vitest/node'
+import type { Reporter, TestCase, TestModule, TestSuite, Vitest } from 'vitest/node'
 
 const PROGRESS_EVERY_MS = 15_000
 /** These tests run the built package. */
@@ -39,6 +39,11 @@ export class FailuresFirst implements Reporter {
     if (result.state === 'skipped' && result.note !== undefined)
       this.#print(`not run: ${path} > ${test.fullName}: ${result.note}`)
     if (result.state === 'failed') this.#fail(test.fullName, result.errors, `${path}:${test.location?.line ?? 1}`)
+  }
+
+  /** After an error in `beforeAll`, the tests of a suite count as skipped. */
+  onTestSuiteResult(suite: TestSuite): void {
+    if (suite.errors().length > 0) this.#fail(suite.fullName, suite.errors(), this.#pathOf(suite.module))
   }
 
   onTestModuleEnd(module: TestModule): void {
