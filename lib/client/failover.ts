@@ -75,10 +75,15 @@ export class Backups {
   /**
    * Asks a backup in addition to the primary. `onEnd` gets its value, or undefined if it has none. The result cancels
    * the request. It is undefined if nobody was asked.
+   *
+   * The slow member may have been declared dead since it was asked. Then its backup is the primary, and the new backup is
+   * still empty. So all other replicas count.
    */
-  hedge(read: KeyRead, why: Slowness, onEnd: (answer: Answer | undefined) => void): Cancel | undefined {
+  hedge(read: KeyRead, slow: PeerId, why: Slowness, onEnd: (answer: Answer | undefined) => void): Cancel | undefined {
     const { budget, stats, topology } = this.#deps
-    const peer = this.of(read).find(peer => topology.isHealthy(peer))
+    const { backups } = read.request.definition
+    const replicas = backups === 0 ? [] : topology.replicasOf(read.partition, backups)
+    const peer = replicas.find(peer => peer !== slow && topology.isHealthy(peer))
     if (peer === undefined || (why === 'slow' && !budget.spend())) return undefined
     stats.readsHedgedTotal++
     const terms = { mayLoad: false, canAskOthers: () => true }

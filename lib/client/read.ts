@@ -245,7 +245,7 @@ export class Read implements OpenRead {
     let cancelHedge: Cancel | undefined
     const hedge = (why: Slowness): void => {
       if (cancelHedge !== undefined || this.isOver) return
-      cancelHedge = backups.hedge(this, why, answer => {
+      cancelHedge = backups.hedge(this, primary, why, answer => {
         if (answer === undefined) return
         client.cancel(call)
         this.answered(answer)
