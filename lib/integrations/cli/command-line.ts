@@ -64,8 +64,9 @@ function checkArguments(name: string, command: Command, args: readonly string[])
   const expected = command.arguments.length
   const isList = command.arguments.at(-1)?.includes('…')
   if (args.length === expected || (isList && args.length > expected)) return
+  const count = `${isList ? 'at least ' : ''}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
   throw new WrongUsage(
-    `Expected ${expected} arguments in cachemesh ${usageOf(name, command)}, got ${args.length}. Write for example: ${command.examples[0]}`
+    `Expected ${count} in cachemesh ${usageOf(name, command)}, got ${args.length}. Write for example: ${command.examples[0]}`
   )
 }
 
