@@ -173,6 +173,11 @@ function tallyOf({ caches, calls, stats }: MemberStats): Tally {
   }
 }
 
+/** The page begins with the first cache, and that should be one of the application. */
+function ownLast(a: string, b: string): number {
+  return Number(a.startsWith('cachemesh/')) - Number(b.startsWith('cachemesh/'))
+}
+
 /** A refused load has not reached the origin. */
 function originCallsOf({ loads }: CacheStats): number {
   return sum(Object.values(loads), results => sum(Object.values(results), count => count) - results.refused)
@@ -249,7 +254,7 @@ function contentsOf(
   return {
     memoryBytes: sum(known, ({ report }) => report.stats.memoryBytes),
     memoryLimitBytes: sum(known, ({ report }) => report.stats.memoryLimitBytes),
-    caches: [...new Set(known.flatMap(({ report }) => Object.keys(report.caches)))].sort(),
+    caches: [...new Set(known.flatMap(({ report }) => Object.keys(report.caches)))].sort().sort(ownLast),
     // Each member tells the region of its own changes, so the one that lags most counts.
     regions: lagsOf(known, report => report.regions, Math.max),
     // One member reads the changes for all. The others hear of it a little later.

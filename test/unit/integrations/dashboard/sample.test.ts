@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import type { CacheStats } from '../../../../lib/index.ts'
 import { Tallies } from '../../../../lib/integrations/dashboard/sample.ts'
 import { memberOf, reportOf } from './fake-mesh.ts'
 
@@ -16,6 +17,14 @@ describe('a sample', () => {
     const report = reportOf(1, { reads: { local: 500 }, hasLoader: false })
     const { total } = new Tallies().sample({ name: 'shop', members: [one] }, [report], 0, 0)
     expect(total).toMatchObject({ originCallsSaved: 0, reads: { local: 500 } })
+  })
+
+  it('names the caches of the application before those of integrations', () => {
+    const report = reportOf(1, {})
+    const [stats] = Object.values(report.caches) as [CacheStats]
+    const caches = { 'cachemesh/postgres': stats, products: stats, carts: stats }
+    const sample = new Tallies().sample({ name: 'shop', members: [one] }, [{ ...report, caches }], 0, 0)
+    expect(sample.caches).toEqual(['carts', 'products', 'cachemesh/postgres'])
   })
 
   it('has rates since the sample before', () => {
