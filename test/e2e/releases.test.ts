@@ -63,7 +63,7 @@ it('after a stop of all processes, the next release reads the files, and this on
   }
 
   const first = await restarted([], PROGRAMS)
-  await first[0]?.ask('setMany', ENTRIES)
+  await fill(first[0] as MemberProcess)
   const next = await restarted(first, makeNextRelease(processes.dir))
   await expectAllValues(next[0] as MemberProcess)
   expect(setAside()).toEqual([])
@@ -73,7 +73,7 @@ it('after a stop of all processes, the next release reads the files, and this on
   expect(await back.ask('read', { how: 'get', cache: 'plain', keys: POPULAR, times: 1 })).toEqual({
     '{}': POPULAR.length
   })
-  await back.ask('setMany', ENTRIES)
+  await fill(back)
   await expectAllValues(back)
 })
 
@@ -81,11 +81,17 @@ function isSetAside(file: string): boolean {
   return file.endsWith('.set-aside')
 }
 
+/** On a busy machine, a mesh that still forms may refuse some of so many writes. */
+async function fill(member: MemberProcess): Promise<void> {
+  const tryAgain = (error: { code?: string }) => (error.code === 'ERR_MESH_PARTIAL' ? false : Promise.reject(error))
+  await until('all values are stored', () => member.ask('setMany', ENTRIES).then(() => true, tryAgain))
+}
+
 async function busyMesh(programs: string): Promise<MemberProcess[]> {
   const members = Array.from({ length: SIZE }, () => processes.start({}, programs))
   await Promise.all(members.map(member => member.ask('create', plan)))
   await allReady(members, SIZE)
-  await members[0]?.ask('setMany', ENTRIES)
+  await fill(members[0] as MemberProcess)
   await members[0]?.ask('read', { how: 'get', keys: POPULAR, times: 1 })
   await Promise.all(members.map(member => member.ask('startReading', POPULAR)))
   return members
