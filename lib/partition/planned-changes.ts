@@ -7,7 +7,7 @@
  * A primary keeps the question until its copies are there, and then answers all members that have asked. So the newcomers
  * of a deploy take their weight together. One after the other, each would make all others wait for new copies.
  */
-import { pause, waitUntil } from '../base/async.ts'
+import { pause } from '../base/async.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -47,9 +47,11 @@ export class PlannedChanges {
   async #answerWhenPrepared(): Promise<void> {
     const { clock } = this.#deps
     this.#isWatching = true
-    await waitUntil(clock, clock.monotonic() + KEEP_MS_MAX, () => this.#isPrepared())
+    const untilMs = clock.monotonic() + KEEP_MS_MAX
+    let isReady = this.#isPrepared()
+    // Each look visits all partitions with records, while reads wait. So it is rare.
+    for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    const isReady = this.#isPrepared()
     for (const respond of this.#askers) respond({ type: 'prepared', isReady })
     this.#askers.clear()
   }
