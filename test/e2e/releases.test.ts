@@ -12,6 +12,7 @@ import type { Plan } from './member.ts'
 import { allReady, type MemberProcess, PROGRAMS, Processes, until, viewsOf } from './processes.ts'
 
 const SIZE = 4
+const AT_ONCE = 2_000
 const KEYS = Array.from({ length: 20_000 }, (_, i) => `key-${i}`)
 /** Each process reads them all the time. */
 const POPULAR = KEYS.slice(0, 20)
@@ -81,10 +82,10 @@ function isSetAside(file: string): boolean {
   return file.endsWith('.set-aside')
 }
 
-/** On a busy machine, a mesh that still forms may refuse some of so many writes. */
+/** Stores all values, when all members have their whole weight. */
 async function fill(member: MemberProcess): Promise<void> {
-  const tryAgain = (error: { code?: string }) => (error.code === 'ERR_MESH_PARTIAL' ? false : Promise.reject(error))
-  await until('all values are stored', () => member.ask('setMany', ENTRIES).then(() => true, tryAgain))
+  await until('the mesh has formed', async () => (await member.ask('members')).every(({ weight }) => weight === 1))
+  for (let i = 0; i < ENTRIES.length; i += AT_ONCE) await member.ask('setMany', ENTRIES.slice(i, i + AT_ONCE))
 }
 
 async function busyMesh(programs: string): Promise<MemberProcess[]> {
