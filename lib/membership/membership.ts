@@ -120,6 +120,7 @@ export class Membership {
   async join(addresses: readonly Address[]): Promise<void> {
     this.#step({ type: 'listening', addresses })
     this.#unsubscribe = this.#gossip.listen(message => this.#step({ type: 'gossip', ...message }))
+    this.tickedWallMs = this.#deps.clock.wall()
     this.#tickLater(this.#deps.clock.processorMs())
     await this.#discovery.start(addresses)
     // A broken path must not keep this member out for ever.
@@ -364,14 +365,16 @@ export class Membership {
   #tickLater(processorBeforeMs: number): void {
     const { clock } = this.#deps
     const sinceMs = clock.monotonic()
-    this.tickedWallMs = clock.wall()
     this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
       const [nowMs, processorMs] = [clock.monotonic(), clock.processorMs()]
       this.eventLoopDelayMs = Math.max(nowMs - sinceMs - TICK_EVERY_MS, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
       if (this.self.weight > 0 && this.view.present().length > 1)
         this.#busyWarning.ticked(nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs, nowMs)
-      if (clock.wall() - this.tickedWallMs - (nowMs - sinceMs) >= LEASE_MS) this.#step({ type: 'slept' })
+      // Callers wait by the same rule (`Topology.isCertain`), and only the end of an uncertainty wakes them.
+      const hasLapsed = clock.wall() - this.tickedWallMs >= LEASE_MS
+      this.tickedWallMs = clock.wall()
+      if (hasLapsed) this.#step({ type: 'lapsed' })
       this.#stepHeard(sinceMs)
       this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0 })
       if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)

@@ -50,8 +50,8 @@ export type MembershipEvent =
   /** `awaited`: a caller waits until other members hold the same view. */
   | { type: 'tick'; awaited: boolean }
   | { type: 'leave' }
-  /** The machine was asleep, and the monotonic clock has not noticed. */
-  | { type: 'slept' }
+  /** The last tick is `LEASE_MS` ago by the wall clock. The monotonic clock does not show a sleep of the machine. */
+  | { type: 'lapsed' }
 
 export class Protocol {
   readonly #memberTable: MemberTable
@@ -206,8 +206,8 @@ export class Protocol {
         return this.#tick(event.awaited, nowMs)
       case 'leave':
         return this.#leave(nowMs)
-      case 'slept':
-        return this.#distrustSelf(nowMs)
+      case 'lapsed':
+        return this.#memberTable.stallEndedAtMs === nowMs ? undefined : this.#distrustSelf(nowMs)
       default:
         event satisfies never
     }

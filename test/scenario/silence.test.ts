@@ -47,6 +47,22 @@ describe('the smaller side of a split, with minMembers', () => {
   )
 })
 
+describe('a member whose last tick is just 2.5 s ago', () => {
+  it('lets its own callers and those of others go on as soon as it trusts its view again', async () => {
+    const t = await withProducts(3, 89, { backups: 1 })
+    await t.run('6s')
+    const keys = keysOf(t, 0, 40)
+    t.jumpClock(0, 2_490)
+    const writes: Watched<unknown>[] = []
+    for (const key of keys) {
+      writes.push(watch(t, products(t, 0).set(key, 'own')), watch(t, products(t, 1).set(key, 'other')))
+      await t.run(5)
+    }
+    await t.run('300ms')
+    expect(writes.filter(write => !isResolved(write))).toEqual([])
+  })
+})
+
 describe('a member that stands still', () => {
   it.each([
     [3, '2400ms'],

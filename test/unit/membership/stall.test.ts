@@ -277,7 +277,7 @@ function declareDead(t: TestMember, peer: string, incarnation = 1): void {
 
 it('a member that was left behind asks again, also if all views are equal', () => {
   const t = TestMember.linkedTo('a', 'b')
-  t.agrees('a', t.step({ type: 'slept' }), false)
+  t.agrees('a', t.step({ type: 'lapsed' }), false)
   const late = t.pass(4_000, () => [...t.heard('a'), ...t.heard('b')])
   expect(only(late, 'certain')).toEqual([{ type: 'certain', isLeftBehind: true }])
   const asked = t.pass(4_000, () => [...t.heard('a'), ...t.heard('b')])
