@@ -176,10 +176,10 @@ function processesIn(view: View): ReadonlyMap<PeerId, number> {
   return processes
 }
 
-/** Instance ids are random, so their sum will do. */
+/** Instance ids are random, so the sum of their low bits will do. It is a number even if a peer has sent `Infinity`. */
 function hashOf(processes: ReadonlyMap<PeerId, number>): number {
   let sum = 0
-  for (const instanceId of processes.values()) sum += instanceId % 2 ** 40
+  for (const instanceId of processes.values()) sum += instanceId >>> 0
   return sum
 }
 
