@@ -198,7 +198,7 @@ export class Client {
       if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, call.terms.timeoutMs + (call.terms.loadMs ?? 0))
       return
     }
-    if (reply.type === 'changed' || (reply.type === 'found' && !reply.last)) return this.#partReceived(call, reply)
+    if (isPartOf(call, reply)) return this.#partReceived(call, reply)
     this.#close(call)
     if (call.measuredFromMs > 0) this.#measured(call)
     call.onEnd(reply)
@@ -282,6 +282,11 @@ export class Client {
     this.#openCalls.delete(call.id)
     call.latency.openCalls--
   }
+}
+
+/** A part of another kind ends the call, like any reply that does not fit. */
+function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
+  return type === 'change' ? reply.type === 'changed' : type === 'readMany' && reply.type === 'found' && !reply.last
 }
 
 const NOT_SENT: Departure = { sent: false }
