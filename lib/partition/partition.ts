@@ -280,11 +280,12 @@ export class Partition {
 
   // ── taking over ──
 
-  /** This member is first in rank. `others` are all members that may have entries. Leavers change nothing any more. */
-  take(epoch: NewEpoch, others: readonly PeerId[], leavers: readonly PeerId[] = NONE): void {
+  /** This member is first in rank. `others` are all members that may have entries. */
+  take(epoch: NewEpoch, others: readonly PeerId[]): void {
     if (others.length === 0 && this.promised === NO_EPOCH && this.#history === NONE && this.#last === 0)
       return this.#takeUnused(epoch)
-    const mayOtherWrite = others.includes(this.promised.member) && !leavers.includes(this.promised.member)
+    // A primary that leaves counts too. Its last confirmed writes may still be on their way.
+    const mayOtherWrite = others.includes(this.promised.member)
     this.mayAnswer = (this.isLevel || this.role === 'primary') && !this.isDoubted && !mayOtherWrite
     this.resign()
     if (this.promised.member !== this.#deps.self) this.#lastForeign = this.promised

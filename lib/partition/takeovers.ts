@@ -63,14 +63,13 @@ export class Takeovers {
 
   /** Begins an epoch in these partitions now. */
   take(won: readonly number[], apartFromMs = this.#deps.meshClock.now(), isFirst = false): void {
-    const { self, store, clock, topology } = this.#deps
+    const { self, store, clock } = this.#deps
     const epoch = { stamp: this.#nextEpoch(), member: self, apartFrom: stampOf(apartFromMs) }
-    const leavers = topology.leavers()
     const others = this.#othersWithRecords(isFirst)
     for (const partition of won) {
       this.#queue.remove(partition)
       store.setRole(partition, true)
-      this.#deps.partitionAt(partition).take(epoch, others, leavers)
+      this.#deps.partitionAt(partition).take(epoch, others)
     }
     if (others.length === 0) return
     const begin = (): void => {
