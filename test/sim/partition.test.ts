@@ -37,8 +37,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
       onEnd({ end: 'done', acked: backupAcks, wanted: backupAcks, missing: [] })
     )
     await expectFound(/^(acked writes survive|nothing unseen is replaced)/, {
-      from: 58,
-      knobs: { ...WITH_BACKUPS, crash: true, acks: 1 }
+      from: 30,
+      knobs: { ...WITH_BACKUPS, crash: true, acks: 1, shop: true, lateWrites: false, split: false, oneWay: false }
     })
   })
 
