@@ -246,6 +246,8 @@ export class Partition {
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
   #gone = NOTHING_GONE
+  /** The highest version that a range tombstone has removed here, until the primary tells that it is gone there too. */
+  #clearedStamp = 0
   stamp = 0
   #others: readonly Other[] = NONE
   #evictions: readonly Evicted[] = NONE
@@ -505,7 +507,9 @@ export class Partition {
     this.isDoubted = false
     this.#mergeAll(apartEntries, { ...terms, goneStamp: this.#goneSince(terms.since) })
     // The copied log still has what is gone here. Records that never came here count as gone too.
-    if (this.#lacksBelow > 1 || goneHere > 0) this.#noteGone(goneHere)
+    const goneStamp = Math.max(goneHere, this.#clearedStamp)
+    if (this.#lacksBelow > 1 || goneStamp > 0) this.#noteGone(goneStamp)
+    this.#clearedStamp = 0
     this.#evictions = NONE
     this.#evictionsFrom = this.#last
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
@@ -646,6 +650,7 @@ export class Partition {
   cleared(position: number, stamp: number): void {
     this.recordEnded(position, stamp)
     if (this.role === 'primary') this.#noteGone(stamp)
+    else this.#clearedStamp = Math.max(stamp, this.#clearedStamp)
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
@@ -870,6 +875,7 @@ export class Partition {
         this.dropped()
         return 'room'
       }
+    if (gone.position > this.#upTo && gone.stamp >= this.#clearedStamp) this.#clearedStamp = 0
     if (gone.position > this.#gone.position) this.#gone = { ...gone, stamp: Math.max(gone.stamp, this.#gone.stamp) }
     if (isComplete) {
       this.#upTo = position
@@ -891,7 +897,7 @@ export class Partition {
     this.#depth = depth
     this.#history = history
     // The primary needs this member no more.
-    if (history.length === 0) this.#gone = NOTHING_GONE
+    if (history.length === 0) [this.#gone, this.#clearedStamp] = [NOTHING_GONE, 0]
   }
 
   /** This member has no copy any more, because it has no room. */

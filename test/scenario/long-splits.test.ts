@@ -67,6 +67,18 @@ describe('a value that is deleted while a member is cut off', () => {
     }
   })
 
+  it('stays deleted by a clear that its backup has applied before it took over', async () => {
+    const t = await formedWithShortTombstones(8309, 2)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'] as const)))
+    await t.run('2s')
+    t.cut([0], [1])
+    watch(t, products(t, 1).clear())
+    await t.run('30s')
+    t.heal()
+    await t.run('15s')
+    expect(KEYS.filter(key => holds(t, 0, key) || holds(t, 1, key))).toEqual([])
+  })
+
   it('stays deleted if its primary crashes before the end of the split', async () => {
     for (const primary of [0, 1, 2]) expect(new Set(await readAfterSplit('60s', primary))).toEqual(new Set([undefined]))
   })
