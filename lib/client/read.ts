@@ -91,6 +91,8 @@ export class Read implements OpenRead {
   #untilMs = 0
   /** How often the member that was asked has said that it is not the primary. */
   #misroutes = 0
+  /** A primary that has not answered within `timeout`. */
+  #timedOutAt: PeerId | undefined
   /** The way through the backups. Undefined until the first of them is needed. */
   #failover: Failover | undefined
   /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
@@ -199,10 +201,13 @@ export class Read implements OpenRead {
     return this.request.isExact === true ? topology.isCutOff(primary) : !topology.isHealthy(primary)
   }
 
+  /** A read without a loader cannot wait until a silent primary is a suspect. The next one may be lost too. */
   #isPrimaryCutOff(): boolean {
     const { topology } = this.#deps
     const primary = topology.primaryOf(this.partition)
-    return primary !== undefined && primary !== topology.self && topology.isCutOff(primary)
+    if (primary === undefined || primary === topology.self) return false
+    const mayBeOld = this.request.mode === 'stored' && this.request.isExact !== true
+    return topology.isCutOff(primary) || (mayBeOld && primary === this.#timedOutAt)
   }
 
   /**
@@ -279,6 +284,7 @@ export class Read implements OpenRead {
 
   #callFailed(primary: PeerId, failure: CallFailed): void {
     const errorOf = (): MeshError => callError(failure, this.request.definition, primary)
+    if (failure.end === 'timeout') this.#timedOutAt = primary
     if (failure.end !== 'lost' && failure.end !== 'timeout') this.#meshFailed(errorOf())
     else if (this.#leftMs(failure.end === 'timeout' ? errorOf : undefined) > 0) this.#next()
   }

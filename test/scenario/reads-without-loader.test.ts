@@ -46,6 +46,20 @@ describe('a stored value', () => {
     expect(reads.filter(({ value }) => value === undefined).map(({ error }) => String(error))).toEqual([])
   })
 
+  it('is found at a backup that is not level, if the new primary falls silent too', async () => {
+    const t = await withProducts(5, 707, { backups: 2 }, { options: { timeout: '500ms' } })
+    const products = mesh(t, 4).cache<string>('products')
+    await t.until(products.setMany(KEYS.map(key => [key, 'lamp'] as const)))
+    await t.run('1s')
+    t.crash(0)
+    while (mesh(t, 1).members.length === 5) await t.run(10)
+    await t.run('100ms')
+    t.pause(1)
+    const reads = KEYS.map(key => watch(t, products.get(key)))
+    await t.run('2s')
+    expect(reads.filter(({ value }) => value !== 'lamp').map(({ error }) => String(error))).toEqual([])
+  })
+
   it('is found at its backup, even if the link to it is lost for a moment', async () => {
     const t = await withProducts(4, 706, { backups: 1 }, { faults: { delayMsMin: 10, delayMsMax: 10 } })
     const [primary, backup, reader] = [0, 1, 2]
