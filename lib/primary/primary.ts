@@ -17,7 +17,7 @@ import type { Context } from '../topology/context.ts'
 import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
 
 const NO_BYTES = new Uint8Array(0)
-/** A read of a missing key waits this long for the records of other members. */
+/** A read of a missing key waits this long for the records of other members, or while its partition moves. */
 const SYNCING_MS_MAX = 500
 
 /** A change that tells that the row of the key is another one now. */
@@ -129,7 +129,8 @@ export class Primary {
     let withdraw: (() => void) | undefined
     let isOver = false
     if (partitions.isSilent(partition)) return undefined
-    const isWaiting = partitions.whenReady(partition, 'complete', SYNCING_MS_MAX, () => {
+    const waitMs = Math.max(SYNCING_MS_MAX, topology.movingMs(partition))
+    const isWaiting = partitions.whenReady(partition, 'complete', waitMs, () => {
       if (isOver) return
       if (topology.isPrimaryOf(partition)) withdraw = this.#readNow(peer, request, respond)
       else respond({ type: 'notPrimary' })

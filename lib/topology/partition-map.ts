@@ -25,6 +25,8 @@ import type { Runtime } from './runtime.ts'
 
 /** Ranks in the table: the primary and up to three backups. */
 const RANKS = 4
+/** A partition passes from one living member to another within this time, also on a busy machine (PROTOCOL Q4). */
+const MOVE_MS_MAX = 1_500
 
 /** The difference between two partition tables, for this member. */
 export interface PartitionChange {
@@ -41,7 +43,7 @@ export interface PartitionChange {
   readonly won: readonly number[]
 }
 
-export interface PartitionMapDeps extends Pick<Runtime, 'self' | 'mesh' | 'meshClock'> {
+export interface PartitionMapDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock' | 'meshClock'> {
   readonly membership: Pick<Membership, 'view' | 'peers'>
   readonly tableOf?: typeof buildTable | undefined
 }
@@ -62,6 +64,8 @@ export class PartitionMap {
   #processes: ReadonlyMap<PeerId, number>
   /** The number of partitions of this member, counted on request. */
   #owned: number | undefined
+  /** By partition: until when it counts as moving. */
+  readonly #movesUntilMs = new Float64Array(PARTITIONS)
 
   constructor(deps: PartitionMapDeps) {
     this.#deps = deps
@@ -83,6 +87,11 @@ export class PartitionMap {
   primaryPartitions(): number {
     this.#owned ??= this.table.partitionsOf(this.#deps.self).length
     return this.#owned
+  }
+
+  /** How long the partition may still be on its way from a previous primary that lives. */
+  movingMs(partition: number): number {
+    return Math.max(0, (this.#movesUntilMs[partition] as number) - this.#deps.clock.monotonic())
   }
 
   /** Makes the table follow the latest view. */
@@ -116,10 +125,12 @@ export class PartitionMap {
   }
 
   #movesTo(table: PartitionTable): { lost: number[]; won: number[]; isLost: Uint8Array } {
-    const { self } = this.#deps
+    const { self, clock } = this.#deps
     const isLost = new Uint8Array(PARTITIONS)
     const [lost, won]: [number[], number[]] = [[], []]
+    const untilMs = clock.monotonic() + MOVE_MS_MAX
     table.eachMoved(this.table, (partition, from, to) => {
+      this.#movesUntilMs[partition] = from === undefined || this.view.get(from)?.status === 'dead' ? 0 : untilMs
       if (to === self) won.push(partition)
       if (from !== self) return
       lost.push(partition)

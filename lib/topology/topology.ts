@@ -176,6 +176,11 @@ export class Topology {
     return this.#partitions.table.primary(this.#partitions.partitioner.partitionOf(namespace, key))
   }
 
+  /** See `PartitionMap.movingMs`. */
+  movingMs(partition: number): number {
+    return this.#partitions.movingMs(partition)
+  }
+
   isPrimaryOf(partition: number): boolean {
     return this.#partitions.table.primary(partition) === this.self
   }

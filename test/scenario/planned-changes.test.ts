@@ -1,5 +1,5 @@
 /** Members that join or leave: the records move first, and the partitions second (PROTOCOL P5). */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import type { Rebalanced } from '../../lib/observe/stats.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { mesh, products, times, watch, withProducts } from './story.ts'
@@ -26,6 +26,23 @@ it('a newcomer has the records before it has the partitions', async () => {
   expect(moved.value?.records).toBeGreaterThan(50)
   expect(mesh(t, 2).stats().recordsPulledTotal).toBe(0)
   expect(await t.until(products(t, 2).getMany(KEYS))).toEqual(VALUES)
+})
+
+it('a newcomer that is blocked while it takes its partitions causes no call of the origin', async () => {
+  const load = vi.fn((key: string) => `row ${key}`)
+  const t = await withProducts(3, 9610, { load, backups: 0 })
+  const readAll = () => Promise.all(KEYS.map(key => products(t, 0).get(key)))
+  t.crash(2)
+  await t.run('6s')
+  await t.until(readAll())
+  t.restart(2)
+  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  t.pause(2)
+  const reads = watch(t, readAll())
+  await t.run('400ms')
+  t.resume(2)
+  await t.until(reads.promise)
+  expect(load).toHaveBeenCalledTimes(KEYS.length)
 })
 
 it('a newcomer answers its callers while it still waits for records', async () => {
