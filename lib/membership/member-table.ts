@@ -24,13 +24,9 @@ const REFUTE_MS_MAX = 500
  * use up all numbers. Only the member itself may surprise a peer with a high number.
  */
 const INCARNATION_STEP_MAX = 1_000
-/** A change is sent along with this many pings for each doubling of the number of members. */
-const SENDS_PER_DOUBLING = 3
-const RECORDS_PER_PING_MAX = 8
-const QUEUED_MAX = 256
 /** Up to this number of members, a new one is gossiped at once. */
 const GOSSIP_AT_ONCE_MAX = 8
-/** More new members than this in one tick are left to pings and view syncs. */
+/** More new members than this in one tick are left to view syncs. */
 const UNTOLD_MAX = 32
 
 export type Effect =
@@ -58,7 +54,6 @@ export class MemberTable {
   readonly peerStates = new Map<PeerId, PeerState>()
   readonly stats: Stats
   readonly random: Random
-  readonly #news = new PiggybackQueue()
   /** New members that this one has met, and of which no gossip has told yet. */
   readonly #untold = new Set<PeerId>()
   /** The time when each member departed. Its record is dropped a day later. */
@@ -147,19 +142,17 @@ export class MemberTable {
     return wanted.map(record => this.toFields(record))
   }
 
-  /** Records for a ping to this peer: recent changes, and its own record if it must refute it. */
+  /** The record of the peer, if it must refute it. */
   newsFor(peer: PeerId): MemberFields[] {
-    const records = this.#news.take(this.#view)
-    const own = this.#view.get(peer)
-    if (own !== undefined && own.status !== 'alive' && !records.includes(own)) records.push(own)
-    return records.map(record => this.toFields(record))
+    const record = this.#view.get(peer)
+    return record === undefined || isPresent(record) ? [] : [this.toFields(record)]
   }
 
   /**
    * Merges records that another member sent. Returns those records of this view that supersede the received ones,
-   * because the sender does not seem to know them. `isNews`: the records are passed on with pings.
+   * because the sender does not seem to know them.
    */
-  hear(sender: PeerId, records: readonly MemberFields[], nowMs: number, isNews: boolean): MemberRecord[] {
+  hear(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberRecord[] {
     const credible: MemberRecord[] = []
     for (const record of records) {
       if (record.id === this.#self.id) this.#refute(record, records, nowMs)
@@ -167,7 +160,7 @@ export class MemberTable {
       else if (this.#isContestable(record, nowMs)) this.#contest(record, nowMs)
       else credible.push(withoutFirstHand(record))
     }
-    this.#merge(credible, nowMs, isNews)
+    this.#merge(credible, nowMs)
     return records.flatMap(record => {
       const known = this.#view.get(record.id)
       return known !== undefined && supersedes(known, record) ? [known] : []
@@ -210,7 +203,7 @@ export class MemberTable {
   acceptDeath(peerState: PeerState, nowMs: number): void {
     const { contestedDeath } = peerState
     peerState.contestedDeath = undefined
-    if (contestedDeath !== undefined) this.#merge([contestedDeath.record], nowMs, true)
+    if (contestedDeath !== undefined) this.#merge([contestedDeath.record], nowMs)
   }
 
   /**
@@ -251,14 +244,13 @@ export class MemberTable {
   tellOfSelf(self: MemberRecord): void {
     this.#self = self
     this.#view = this.#view.with(self)
-    this.#news.add(self.id, this.#view)
     this.#gossip(self)
   }
 
   /** Nobody hears the member any more. */
   declareDead(id: PeerId, nowMs: number): void {
     const dead = { ...(this.#view.get(id) as MemberRecord), status: 'dead' } as const
-    this.#merge([dead], nowMs, true)
+    this.#merge([dead], nowMs)
     this.#gossip(dead)
   }
 
@@ -271,7 +263,7 @@ export class MemberTable {
    */
   mergeHello(record: MemberFields, nowMs: number): void {
     const before = this.#view.stateHash
-    this.#merge([withoutFirstHand(record)], nowMs, true)
+    this.#merge([withoutFirstHand(record)], nowMs)
     if (this.#view.stateHash === before) return
     if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
     // A data member is new only to the newcomer.
@@ -295,14 +287,13 @@ export class MemberTable {
     this.do({ type: 'gossip', records: [this.toFields(record)] })
   }
 
-  #merge(records: readonly MemberRecord[], nowMs: number, isNews: boolean): void {
+  #merge(records: readonly MemberRecord[], nowMs: number): void {
     const before = this.#view
     this.#view = before.with(...records)
     if (this.#view === before) return
     for (const record of records) {
       const previous = before.get(record.id)
       if (this.#view.get(record.id) !== record || previous === record) continue
-      if (isNews) this.#news.add(record.id, this.#view)
       this.#updatePeerState(previous, record, nowMs)
     }
   }
@@ -358,29 +349,4 @@ export class MemberTable {
 
 function withoutFirstHand({ firstHand: _, ...record }: MemberFields): MemberRecord {
   return record
-}
-
-/**
- * Recent changes that are sent along with pings. Gossip is faster but may be lost, and pings are sent in any case. The
- * number of sends grows with the logarithm of the number of members, so a change reaches all of them. Changes that were
- * sent least go first.
- */
-class PiggybackQueue {
-  readonly #sendsLeft = new Map<PeerId, number>()
-
-  add(id: PeerId, view: View): void {
-    const sends = SENDS_PER_DOUBLING * Math.ceil(Math.log2(view.present().length + 2))
-    // The next view sync finds a change that is dropped here.
-    if (this.#sendsLeft.size < QUEUED_MAX || this.#sendsLeft.has(id)) this.#sendsLeft.set(id, sends)
-  }
-
-  take(view: View): MemberRecord[] {
-    if (this.#sendsLeft.size === 0) return []
-    const freshest = [...this.#sendsLeft].sort(([, a], [, b]) => b - a).slice(0, RECORDS_PER_PING_MAX)
-    for (const [id, left] of freshest) {
-      if (left > 1) this.#sendsLeft.set(id, left - 1)
-      else this.#sendsLeft.delete(id)
-    }
-    return freshest.flatMap(([id]) => view.get(id) ?? [])
-  }
 }

@@ -196,7 +196,7 @@ export class Protocol {
         return this.#withPeer(event.peer, peerState => this.#handleMessage(peerState, event.message, nowMs))
       case 'gossip':
         this.#memberTable.gossipHeard(event.records)
-        this.#merge(event.teller, event.records, nowMs, true)
+        this.#merge(event.teller, event.records, nowMs)
         return
       case 'dialFailed':
         return this.#withPeer(event.peer, peerState => this.#dialFailed(peerState, event, nowMs))
@@ -261,7 +261,7 @@ export class Protocol {
     this.#failureDetector.received(peerState, nowMs)
     switch (message.type) {
       case 'ping': {
-        const news = this.#merge(peer, message.news, nowMs, true)
+        const news = this.#merge(peer, message.news, nowMs)
         const records = [...this.#memberTable.newsFor(peer), ...news].slice(0, NEWS_MAX)
         this.#memberTable.send(peer, { type: 'pong', stateHash: this.view.stateHash, news: records })
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
@@ -269,7 +269,7 @@ export class Protocol {
       case 'pong':
         this.#failureDetector.ponged(peerState)
         peerState.hasAcknowledgedLeave = this.#memberTable.hasLeft
-        this.#sendNews(peer, this.#merge(peer, message.news, nowMs, true))
+        this.#sendNews(peer, this.#merge(peer, message.news, nowMs))
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
       case 'probe':
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
@@ -280,25 +280,25 @@ export class Protocol {
       case 'digest':
         return this.#viewSync.handleDigest(peerState, message)
       case 'swap': {
-        const outdated = this.#merge(peer, message.records, nowMs, false)
+        const outdated = this.#merge(peer, message.records, nowMs)
         const records = [...this.#memberTable.recordsWith(new Set(message.wanted)), ...outdated]
         this.#memberTable.send(peer, { type: 'swapped', round: message.round, records })
         return
       }
       case 'swapped':
-        this.#sendNews(peer, this.#merge(peer, message.records, nowMs, false))
+        this.#sendNews(peer, this.#merge(peer, message.records, nowMs))
         return this.#viewSync.handleSwapped(peerState, message)
       case 'news':
-        return this.#sendNews(peer, this.#merge(peer, message.records, nowMs, true))
+        return this.#sendNews(peer, this.#merge(peer, message.records, nowMs))
       default:
         message satisfies never
     }
   }
 
   /** Merges records that another member sent. Returns newer ones that it does not know yet. */
-  #merge(sender: PeerId, records: readonly MemberFields[], nowMs: number, isNews: boolean): MemberFields[] {
+  #merge(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     if (records.length === 0) return []
-    const outdated = this.#memberTable.hear(sender, records, nowMs, isNews)
+    const outdated = this.#memberTable.hear(sender, records, nowMs)
     for (const { id, status } of records) if (status === 'dead') this.#tellOfDeath(id, nowMs)
     return outdated.map(record => this.#memberTable.toFields(record))
   }

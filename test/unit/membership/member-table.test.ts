@@ -6,83 +6,12 @@ import { only, sent, TestMember } from './test-member.ts'
 
 const DAY_MS = 24 * 3_600_000
 
-/** The number of pings among the effects that carry a record of this member. */
-const sendsOf = (effects: readonly Effect[], id: string): number =>
-  sent(effects, 'ping').filter(({ news }) => news.some(record => record.id === id)).length
-
-/** A member whose peers answer, and that has no changes left to send. */
-function idleMember(...peers: string[]): TestMember {
-  const t = TestMember.meeting(...peers)
-  t.pass(60_000)
-  return t
-}
-
-describe('a change of the view', () => {
-  it('is sent along with a number of pings that grows with the logarithm of the number of members', () => {
-    const t = idleMember('a')
-    expect(sent(t.pass(2_000), 'ping').flatMap(({ news }) => news)).toEqual([])
-    t.gossip('a', record('z'))
-    const effects = t.pass(20_000)
-    // There are three members, so the change is sent 3 × ⌈log2 5⌉ times.
-    expect(sendsOf(effects, 'z')).toBe(9)
-    expect(sendsOf(t.pass(20_000), 'z')).toBe(0)
-  })
-
-  it('is sent more often in a larger mesh', () => {
-    const t = idleMember(...Array.from({ length: 30 }, (_, i) => `p${i}`))
-    t.gossip('p0', record('p1', { incarnation: 2 }))
-    expect(sendsOf(t.pass(60_000), 'p1')).toBe(18)
-  })
-
-  it('is sent along with pongs too, and they count', () => {
-    const t = idleMember('a')
-    t.gossip('a', record('z'))
-    const pongs = Array.from({ length: 20 }, () => {
-      const { stateHash } = t.protocol.view
-      return sent(t.message('a', { type: 'ping', stateHash, news: [] }), 'pong', 'a')[0]
-    })
-    expect(pongs.filter(pong => pong?.news.some(({ id }) => id === 'z'))).toHaveLength(9)
-    expect(sendsOf(t.pass(20_000), 'z')).toBe(0)
-  })
-
-  it('shares its ping with at most eight changes, and those that were sent least go first', () => {
-    const t = idleMember('a')
-    const many = Array.from({ length: 20 }, (_, i) => `z${i}`)
-    t.gossip('a', ...many.map(id => record(id)))
-    const pings = sent(t.pass(2_000), 'ping', 'a')
-    for (const { news } of pings) expect(news).toHaveLength(8)
-    const sentIds = new Set(pings.slice(0, 3).flatMap(({ news }) => news.map(({ id }) => id)))
-    expect([...sentIds].sort()).toEqual(many.sort())
-  })
-
-  it('replaces an older change of the same member, and is sent as often as a new one', () => {
-    const t = idleMember('a')
-    t.gossip('a', record('z'))
-    t.pass(1_600)
-    t.gossip('a', record('z', { incarnation: 2 }))
-    const pings = sent(t.pass(2_000), 'ping', 'a').flatMap(({ news }) => news)
-    expect(new Set(pings.map(({ incarnation }) => incarnation))).toEqual(new Set([2]))
-    t.gossip('a', record('z', { incarnation: 3 }))
-    expect(sendsOf(t.pass(1_800), 'z') + sendsOf(t.pass(20_000), 'z')).toBeGreaterThanOrEqual(9)
-  })
-
-  it('is not sent if it came with a view sync, because the others know it too', () => {
-    const t = idleMember('a')
-    t.message('a', { type: 'swap', round: 0, records: [record('y')], wanted: [] })
-    t.message('a', { type: 'swapped', round: 0, records: [record('z')] })
-    expect([t.status('y'), t.status('z')]).toEqual(['alive', 'alive'])
-    const effects = t.pass(2_000)
-    expect([sendsOf(effects, 'y'), sendsOf(effects, 'z')]).toEqual([0, 0])
-  })
-
-  it('is not sent if it was known before', () => {
-    const t = idleMember('a')
-    t.gossip('a', record('z'))
-    t.pass(1_800)
-    const before = sendsOf(t.pass(20_000), 'z')
-    t.gossip('a', record('z'))
-    expect([before > 0, sendsOf(t.pass(20_000), 'z')]).toEqual([true, 0])
-  })
+it('a ping carries no changes of the view, because its hash starts a view sync', () => {
+  const t = TestMember.meeting('a')
+  t.gossip('a', record('z'))
+  const pings = sent(t.pass(2_000), 'ping', 'a')
+  expect(pings[0]).toMatchObject({ stateHash: t.protocol.view.stateHash })
+  expect(pings.flatMap(({ news }) => news)).toEqual([])
 })
 
 describe('a record with an incarnation far above the known one', () => {
