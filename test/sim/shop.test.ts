@@ -47,9 +47,12 @@ describe('the checkers find', () => {
   it('a new primary that treats the records it still lacks as absent', async () => {
     plant(Partitions.prototype, 'isSyncing', () => false)
     await expectFound(/^(nothing unseen is replaced|acked writes survive|versions rise)/, {
-      from: 9,
-      // After a crash among zones, the new primary may be a member that has no copy.
-      knobs: { ...QUIET, leave: true, rolling: true, crash: true, hosts: 3, zones: true, halfCopies: true }
+      from: 17,
+      // After a crash among zones, the new primary may be a member that has no copy. Lost frames make its takeover long.
+      knobs: {
+        ...{ ...QUIET, leave: true, rolling: true, crash: true, hosts: 3, zones: true, halfCopies: true },
+        ...{ lostLinks: true, loss: true, counts: true, compares: true }
+      }
     })
   })
 
