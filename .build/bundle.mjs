@@ -17,8 +17,17 @@ const root = join(import.meta.dirname, '..')
 const adapter = join(root, 'dist', 'lib', 'adapters', 'libp2p')
 const entry = join(adapter, 'transport.js')
 
+// The peer store of libp2p locks within one process. But the Node variant of its lock library listens to all workers of
+// the application, on a channel that it never closes. That keeps Deno alive. The variant for React Native does neither.
+const locksOfOneProcess = {
+  name: 'locks of one process',
+  resolveId: (id, importer) =>
+    id === './node.js' && /[\\/]mortice[\\/]/.test(importer) ? join(dirname(importer), 'react-native.js') : null
+}
+
 const bundle = await rolldown({
   input: entry,
+  plugins: [locksOfOneProcess],
   platform: 'node',
   // A shim must run before libp2p. It exports nothing, and would otherwise be removed as dead code.
   treeshake: { moduleSideEffects: true },

@@ -20,5 +20,3 @@ console.log(`${own} has read all values of ${other}`)
 await notes.set(`${own} is done`, true)
 while (!(await notes.get(`${other} is done`))) await sleep(20)
 await mesh.leave()
-// Deno does not end by itself after a mesh with sockets.
-process.exit()
