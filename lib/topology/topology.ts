@@ -69,7 +69,9 @@ export class Topology {
     const { certainUntilMs, tickedWallMs } = this.#membership
     // A member that is alone does not have to read the clock for each read.
     if (certainUntilMs === Number.POSITIVE_INFINITY) return true
-    return certainUntilMs > 0 && this.#deps.clock.wall() - tickedWallMs < LEASE_MS
+    const { clock } = this.#deps
+    // Each clock may hide a stall. The monotonic one stands still while a machine sleeps, and the other can be set back.
+    return clock.turnMs() < certainUntilMs && clock.wall() - tickedWallMs < LEASE_MS
   }
 
   /**

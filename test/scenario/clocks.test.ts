@@ -3,7 +3,7 @@ import { noLog } from '../../lib/ports/runtime.ts'
 import { type Process, World } from '../../lib/sim/world.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { cluster } from '../../lib/testing.ts'
-import { formed, mesh, orOurError, products, times, watch } from './story.ts'
+import { formed, keyOf, mesh, orOurError, products, times, watch, withProducts } from './story.ts'
 
 const MINUTE_MS = 60_000
 const DAY_MS = 86_400_000
@@ -157,6 +157,18 @@ describe('a machine with a wrong wall clock', () => {
       }
     }
     expect(memberCounts(t)).toEqual([3, 3, 3])
+  })
+
+  it('lets no frozen member answer with an old value if its wall clock was set back meanwhile', async () => {
+    const t = await withProducts(3, 9740, { backups: 1 })
+    const key = keyOf(t, 0)
+    await t.until(products(t, 0).set(key, 'old'))
+    t.pause(0)
+    await t.run('6s')
+    await t.until(products(t, 1).set(key, 'new'))
+    t.jumpClock(0, -3_600_000)
+    t.resume(0)
+    expect(await t.until(products(t, 0).get(key))).toBe('new')
   })
 
   it('keeps no caller waiting when a wall clock is set back', async () => {
