@@ -49,10 +49,10 @@ describe('the simulator', () => {
 /** Plants another reaction to records about the member itself. */
 function hearAboutSelf(react: (table: MemberTable, record: MemberFields, nowMs: number) => void): void {
   const { hear } = MemberTable.prototype
-  plant(MemberTable.prototype, 'hear', function (this: MemberTable, sender, records, nowMs, isNews) {
+  plant(MemberTable.prototype, 'hear', function (this: MemberTable, sender, records, nowMs) {
     for (const record of records) if (record.id === this.self.id) react(this, record, nowMs)
     const recordsOfOthers = records.filter(record => record.id !== this.self.id)
-    return hear.call(this, sender, recordsOfOthers, nowMs, isNews)
+    return hear.call(this, sender, recordsOfOthers, nowMs)
   })
 }
 
