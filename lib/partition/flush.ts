@@ -48,7 +48,7 @@ function reachedIn(positions: ReadonlyMap<Partition, number>, acks: number): Rea
   for (const [partition, position] of positions) {
     if (partition.isUntold) return { acked: 0, wanted: acks }
     if (partition.role === 'follower') continue
-    const { held, needed } = partition.copiesOf(position, acks)
+    const { held, needed } = partition.followers.copiesOf(position, acks)
     hasTooFew ||= held < needed
     acked = Math.min(acked, held)
   }

@@ -14,7 +14,7 @@ import type { Store } from '../store/store.ts'
 import { versionText } from '../store/version.ts'
 import type { Entry as CacheEntry, Version as EntryVersion } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import type { Entry, EntryPage, EvictedRecord, Lack, Log, MergeTerms } from './partition.ts'
+import type { Entry, EntryPage, EvictedRecord, Lack, Log, MergeTerms } from './entries.ts'
 import { verdictOf } from './verdict.ts'
 import type { WriteLog } from './write-log.ts'
 

@@ -14,7 +14,8 @@ import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import type { Partition, Ranked } from './partition.ts'
+import type { Ranked } from './followers.ts'
+import type { Partition } from './partition.ts'
 
 const ASK_EVERY_MS = 50
 const ANSWER_MS_MAX = 2_000
@@ -94,7 +95,8 @@ export class PlannedChanges {
   /** The replicas of the next table have all records of which this member is primary. */
   #isPrepared(): boolean {
     const { topology, store, partitionAt, isReturning } = this.#deps
-    const isPrepared = (number: number): boolean => !topology.isPrimaryOf(number) || partitionAt(number).isPrepared()
+    const isPrepared = (number: number): boolean =>
+      !topology.isPrimaryOf(number) || partitionAt(number).followers.isPrepared()
     return !isReturning() && store.heldPartitions().every(isPrepared)
   }
 }

@@ -4,7 +4,7 @@
  * Both logs share everything up to their fork. So a record that was changed on one side only is simple. If both sides have
  * changed it, the later version wins, unless the cache can merge both values.
  */
-import type { Entry, MergeTerms } from './partition.ts'
+import type { Entry, MergeTerms } from './entries.ts'
 
 /**
  * - `take`: the other record takes the place of the own one.

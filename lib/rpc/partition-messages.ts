@@ -85,7 +85,7 @@ const history = listOf(object({ stamp: real, member: peerText, apartFrom: real, 
 /** The last time that a record was evicted or a tombstone ended, and the highest version of them. */
 const gone = object({ position: real, stamp: real })
 
-/** The state of a log (`LogState` in `partition/partition.ts`). */
+/** The state of a log (`LogState` in `partition/entries.ts`). */
 export const logState = {
   history,
   upTo: real,
@@ -155,7 +155,7 @@ export const REPLICA_LAYOUTS = {
    * because a write may have been closed since `states`. Then it is no longer in the entries.
    */
   fetched: { entries, isComplete: flag, gone, prints, writers },
-  /** Changes from a primary to a follower (`Part` in `partition/partition.ts`). */
+  /** Changes from a primary to a follower (`Part` in `partition/entries.ts`). */
   follow: {
     parts: listOf(
       object({

@@ -4,7 +4,7 @@
  *
  * A value is the list of the writes in it. So at the end it shows whether a write was lost or made twice.
  */
-import type { Epoch } from '../../lib/partition/history.ts'
+
 import {
   EMPTY_LOG,
   type Entry,
@@ -16,10 +16,11 @@ import {
   type LogState,
   type MergeTerms,
   type Part,
-  Partition,
-  type Ranked,
   type Receipt
-} from '../../lib/partition/partition.ts'
+} from '../../lib/partition/entries.ts'
+import type { Ranked } from '../../lib/partition/followers.ts'
+import type { Epoch } from '../../lib/partition/history.ts'
+import { Partition } from '../../lib/partition/partition.ts'
 import { risersIn } from '../../lib/partition/planned-changes.ts'
 import { verdictOf } from '../../lib/partition/verdict.ts'
 import type { LoggedWrite } from '../../lib/rpc/partition-messages.ts'
@@ -331,7 +332,7 @@ export class World {
   /** One part at a time is on its way to each follower. */
   sendPart(from: Member, to: string): void {
     if (from.underWay.has(to) || !from.toFollow.delete(to)) return
-    const part = from.partition.partFor(to, 1 + this.#dice.below(PAGE_ENTRIES_MAX))
+    const part = from.partition.followers.partFor(to, 1 + this.#dice.below(PAGE_ENTRIES_MAX))
     if (part === undefined) return
     from.underWay.add(to)
     this.send(from, to, { type: 'part', part })
@@ -392,7 +393,7 @@ export class World {
         return this.send(to, from.id, { ...message, type: 'receipt', receipt: partition.followed(message.part) })
       case 'receipt':
         to.underWay.delete(from.id)
-        partition.received(from.id, message.part, message.receipt)
+        partition.followers.received(from.id, message.part, message.receipt)
         if (message.receipt === 'refused' && message.part.epoch === partition.promised) {
           partition.resign()
           to.isContested = true
@@ -511,7 +512,7 @@ export class World {
     const followers = this.rankOf(member.view).slice(1)
     const isHeld = ({ key, position }: Wait): boolean =>
       followers.slice(0, Math.min(this.mode.acks, backupsOf(key, this.mode))).every(id => {
-        const held = partition.heldOf(id)
+        const held = partition.followers.heldOf(id)
         return typeof held === 'number' && held >= position
       })
     const held = member.waits.filter(isHeld)
@@ -540,7 +541,7 @@ export class World {
     const rank = this.rankOf(member.view).slice(0, RANKS).indexOf(member.id)
     const needsAll = rank > 0 && [...member.log.records.values()].every(({ record }) => record.backups >= rank)
     if (needsAll && member.partition.isLevel && member.partition.promised.member === first) return
-    if (this.#isOpen(member, primary) && primary.view.includes(member.id)) primary.partition.heldBy(member.id)
+    if (this.#isOpen(member, primary) && primary.view.includes(member.id)) primary.partition.followers.heldBy(member.id)
   }
 
   #evict({ partition, log }: Member): void {

@@ -1,6 +1,8 @@
 /** The state machine of a partition in random histories. Each planted bug must be found. */
 import { describe, expect, it } from 'vitest'
-import { EMPTY_LOG, Partition } from '../../lib/partition/partition.ts'
+import { EMPTY_LOG } from '../../lib/partition/entries.ts'
+import { Followers } from '../../lib/partition/followers.ts'
+import { Partition } from '../../lib/partition/partition.ts'
 import { plant } from '../plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
 
@@ -63,7 +65,8 @@ it.each(Object.entries(FOUND))('history %s does not show again that %s', seed =>
 })
 
 const prototype = Partition.prototype
-const { answered, followed, partFor, received } = prototype
+const { answered, followed } = prototype
+const { partFor, received } = Followers.prototype
 
 /** Each one breaks a rule of the state machine. */
 const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
@@ -77,13 +80,13 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'a primary that goes on after it was refused': [
     'members that stand still',
     () =>
-      plant(prototype, 'received', function (this: Partition, id, part, receipt) {
+      plant(Followers.prototype, 'received', function (this: Followers<Partition>, id, part, receipt) {
         received.call(this, id, part, receipt === 'refused' ? 'held' : receipt)
       })
   ],
   'a write that is acknowledged when it is sent': [
     'one crash with one acknowledgement',
-    () => plant(prototype, 'heldOf', () => Number.POSITIVE_INFINITY)
+    () => plant(Followers.prototype, 'heldOf', () => Number.POSITIVE_INFINITY)
   ],
   'a new primary that does not merge the logs of others': [
     'splits with a merge function',
@@ -96,7 +99,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'evictions that followers do not hear of': [
     'evictions',
     () =>
-      plant(prototype, 'partFor', function (this: Partition, id, bytesMax) {
+      plant(Followers.prototype, 'partFor', function (this: Followers<Partition>, id, bytesMax) {
         const part = partFor.call(this, id, bytesMax)
         return part && { ...part, evicted: [], prints: undefined }
       })

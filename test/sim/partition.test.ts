@@ -3,8 +3,9 @@
  * fixes only the knobs that its bug needs, and the seed chooses the others.
  */
 import { describe, it } from 'vitest'
+import { EMPTY_LOG } from '../../lib/partition/entries.ts'
 import { StoreLog } from '../../lib/partition/log.ts'
-import { EMPTY_LOG, Partition } from '../../lib/partition/partition.ts'
+import { Partition } from '../../lib/partition/partition.ts'
 import { WriteAcks } from '../../lib/partition/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'

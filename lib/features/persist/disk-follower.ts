@@ -13,8 +13,9 @@
  * A cache with `persist: false` is left out. So is one that no member has declared yet, because it may be such a cache.
  * Then the files do not have the whole log, and say so.
  */
+
+import type { LogState } from '../../partition/entries.ts'
 import { forkOf } from '../../partition/history.ts'
-import type { LogState } from '../../partition/partition.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'

@@ -5,7 +5,7 @@
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
 import { pause } from '../../base/async.ts'
-import { EMPTY_LOG, type Entry, type LogState, withPartition } from '../../partition/partition.ts'
+import { EMPTY_LOG, type Entry, type LogState, withPartition } from '../../partition/entries.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile } from '../../ports/disk.ts'

@@ -21,7 +21,7 @@ function openStream(): Open {
   const sent: number[][] = []
   let isAwaited = false
   const partitionOf = (partition: number, isLevel: boolean) =>
-    ({ isLevelAt: () => isLevel, partFor: () => ({ partition, entries: [] }) }) as unknown as Partition
+    ({ followers: { isLevelAt: () => isLevel, partFor: () => ({ partition, entries: [] }) } }) as unknown as Partition
   const stream = new FollowerStream('b', {
     ...{ clock, timeoutMs: 1_000, stats: {}, pace: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} } },
     tombstoneNews: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import { type Part, Partition } from '../../../lib/partition/partition.ts'
+import type { Part } from '../../../lib/partition/entries.ts'
+import { Partition } from '../../../lib/partition/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
 
 const EPOCH = { stamp: 1, member: 'a', apartFrom: 1 }
@@ -25,16 +26,16 @@ test('a backup is complete, even if the last records end before they are sent', 
   const partition = primary(log)
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
 
-  const first = partition.partFor('b', 1) as Part
+  const first = partition.followers.partFor('b', 1) as Part
   expect([first.entries.map(({ record }) => record.key), first.isComplete]).toEqual([['k1'], false])
   log.records.delete('k2')
-  partition.received('b', first, 'held')
-  expect(partition.isLevelAt('b')).toBe(false)
+  partition.followers.received('b', first, 'held')
+  expect(partition.followers.isLevelAt('b')).toBe(false)
 
-  const last = partition.partFor('b', 1) as Part
+  const last = partition.followers.partFor('b', 1) as Part
   expect([last.entries, last.isComplete]).toEqual([[], true])
-  partition.received('b', last, 'held')
-  expect([partition.isLevelAt('b'), partition.partFor('b', 1)]).toEqual([true, undefined])
+  partition.followers.received('b', last, 'held')
+  expect([partition.followers.isLevelAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
 })
 
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {

@@ -1,0 +1,124 @@
+/** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
+import type { LoggedWrite } from '../rpc/partition-messages.ts'
+import type { StoredRecord } from '../store/record.ts'
+import type { RecordKey } from '../store/scan.ts'
+import type { Course, Epoch, History } from './history.ts'
+
+/** The last change of a key, with the ids of the writes in it. A value and its ids must never part (PROTOCOL Q1). */
+export interface Entry {
+  readonly position: number
+  readonly record: StoredRecord
+  readonly writes: readonly LoggedWrite[]
+}
+
+export interface EvictedRecord extends RecordKey {
+  readonly stamp: number
+}
+
+/** The state of a log, as its member tells it to a new primary. */
+export interface LogState extends Course {
+  /** The highest position of an entry. It is above `upTo` while the member still catches up. */
+  readonly last: number
+  /** The log has the records with at least this many backups. */
+  readonly depth: number
+  /** The last time that a record was evicted or a tombstone ended, and the highest version of them. */
+  readonly gone: Gone
+  /** The highest version that the log has had. */
+  readonly stamp: number
+}
+
+export interface Gone {
+  readonly position: number
+  readonly stamp: number
+}
+
+/** Entries that a member lacks: all behind `after`, and older ones with fewer backups than `below`. */
+export interface Lack {
+  readonly after: number
+  readonly below: number
+}
+
+export interface EntryPage {
+  readonly entries: readonly Entry[]
+  readonly isComplete: boolean
+}
+
+/** For a new primary. Since the member has told its state, more may be `gone`. With the last page come the `prints`. */
+export interface LogPage extends EntryPage, Pick<Part, 'gone' | 'prints'> {}
+
+/** Changes on their way from the primary to one follower. */
+export interface Part {
+  readonly partition: number
+  readonly epoch: Epoch
+  /** The follower begins to follow: it drops what lies behind the fork, and takes over the history. */
+  readonly start: Start | undefined
+  /** The follower drops all records that have none of these prints. */
+  readonly prints: readonly number[] | undefined
+  readonly evicted: readonly EvictedRecord[]
+  readonly entries: readonly Entry[]
+  /** The position of the last entry, or of the whole log if the part is complete. */
+  readonly position: number
+  readonly isComplete: boolean
+  readonly stamp: number
+  /** The follower must know what is gone, even if it has never had it. It may be the next primary. */
+  readonly gone: Gone
+}
+
+export interface Start {
+  readonly fork: number
+  readonly depth: number
+  readonly history: History
+}
+
+/** The answer of a follower. `behind`: it does not follow this epoch, so the primary must ask for its state again. */
+export type Receipt = 'held' | 'refused' | 'behind' | 'room'
+
+/** How a primary takes in the entries of another log. */
+export interface MergeTerms {
+  /** The last position that both logs share. */
+  readonly since: number
+  /** If they share nothing: the version from which on the other side has changed records. */
+  readonly sinceStamp: number
+  /** The same of this side. */
+  readonly ownSinceStamp: number
+  /** Since then, records up to this version were evicted here, or have ended. */
+  readonly goneStamp: number
+  /** The prints of records that are certainly not gone. */
+  readonly held?: ReadonlySet<number> | undefined
+}
+
+/** Reads and changes the logs of this member. */
+export interface Log {
+  read(
+    partition: number,
+    lack: Lack,
+    options: { readonly rank: number; readonly from: number; readonly bytesMax: number }
+  ): EntryPage
+  /** Stores an entry as its primary has it. False if there is no room. */
+  follow(partition: number, entry: Entry): boolean
+  /** The same for a new primary, which has been read and written before. */
+  adopt(partition: number, entry: Entry): void
+  /** Removes the entries behind this position, and the ids of their writes. */
+  cut(partition: number, position: number): void
+  /** Removes the records with fewer backups than this. */
+  dropBelow(partition: number, backups: number): void
+  dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
+  /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
+  printsIn(partition: number, rank: number): readonly number[]
+  /** Removes the records up to `position` that have none of these prints. Those above `stamp` count as changed instead. */
+  dropOthers(partition: number, prints: readonly number[], position: number, stamp: number): readonly EvictedRecord[]
+  /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
+  merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
+}
+
+export const NOTHING_GONE: Gone = { position: 0, stamp: 0 }
+/** The log of a member that has never had the partition. */
+export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, gone: NOTHING_GONE, stamp: 0 }
+
+type Writable<T> = { -readonly [K in keyof T]: T[K] }
+
+/** Fills in what a message leaves out. A copy of each record would cost as much as storing it. */
+export function withPartition(entries: readonly Entry[], partition: number): readonly Entry[] {
+  for (const { record } of entries) (record as Writable<typeof record>).partition = partition
+  return entries
+}

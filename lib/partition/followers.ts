@@ -1,0 +1,354 @@
+/**
+ * The other members of one partition, as its primary sees them: what each of them has, and what it gets next.
+ *
+ *   asked ─▶ heard ─┬─ its log has entries that this one lacks ─▶ merging ─┐
+ *                   └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
+ *                                                                            └─ no replica ─▶ surplus ─▶ released
+ *
+ * `partition.ts` asks and merges. This file takes over from there.
+ */
+import type { PeerId } from '../ports/transport.ts'
+import type { Store } from '../store/store.ts'
+import {
+  EMPTY_LOG,
+  type Entry,
+  type Lack,
+  type Log,
+  type LogState,
+  NOTHING_GONE,
+  type Part,
+  type Receipt,
+  type Start
+} from './entries.ts'
+import type { GoneRecords } from './gone-records.ts'
+import { type Epoch, type History, isSameEpoch } from './history.ts'
+
+/** More than any record has. */
+const RANKS_MAX = 16
+const NONE: readonly never[] = []
+const NO_LACK: Lack = { after: 0, below: 0 }
+
+/** A member, and the rank that it has in a partition. */
+export interface Ranked {
+  readonly id: PeerId
+  readonly rank: number
+}
+
+/** The side of the primary. */
+export interface OwnLog {
+  readonly number: number
+  readonly role: 'follower' | 'taking' | 'primary'
+  readonly epoch: Epoch
+  readonly history: History
+  readonly stamp: number
+  readonly gone: GoneRecords
+  resign(): void
+}
+
+export interface FollowersDeps<P> {
+  readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'hasChanges' | 'raisePosition'>
+  readonly log: Log
+  /** See `Topology.replicasOf`. */
+  replicasOf(partition: number, backups?: number): readonly PeerId[]
+  /** Members that will have a higher rank in the table that comes next. They get the records before that. */
+  nextReplicasOf(partition: number): readonly Ranked[]
+  ask(partition: P, peer: PeerId): void
+  /** There is a part for this follower. `isWrite`: it has a new write, which must not wait with the rest of its partition. */
+  follow(partition: P, peer: PeerId, isWrite?: boolean): void
+  /** Followers have confirmed changes, or the role has changed. */
+  progressed(partition: P): void
+}
+
+/** See the diagram above. `copying`: the new primary begins with the log of this member. */
+type Phase = 'asked' | 'heard' | 'copying' | 'merging' | 'following' | 'surplus' | 'released'
+
+/** Another member, as this primary sees it. */
+export class Other {
+  readonly id: PeerId
+  phase: Phase = 'asked'
+  /** It may have newer records than the primary. */
+  mayBeNewer: boolean
+  state: LogState | undefined
+  /** The last position that its log shares with this one, and that of its entries that are known here. */
+  since = 0
+  known = 0
+  rank = -1
+  lack = NO_LACK
+  /** The entries of the log with which this primary begins, until all of them are here. */
+  copied: readonly Entry[] = NONE
+  start: Start | undefined
+  sent = 0
+  /** More was to follow after the last part. */
+  isPartSent = false
+  held = 0
+  /** It has everything except for changes under way. */
+  isLevel = false
+  hasNoRoom = false
+
+  constructor(id: PeerId, mayBeNewer: boolean) {
+    this.id = id
+    this.mayBeNewer = mayBeNewer
+  }
+
+  /** It may have newer records, and its entries are not here yet. */
+  get isMissing(): boolean {
+    return this.mayBeNewer && this.phase !== 'following' && this.phase !== 'surplus' && this.phase !== 'released'
+  }
+}
+
+export class Followers<P extends OwnLog> {
+  all: readonly Other[] = NONE
+  readonly #primary: P
+  readonly #number: number
+  readonly #deps: FollowersDeps<P>
+
+  constructor(primary: P, deps: FollowersDeps<P>) {
+    this.#primary = primary
+    this.#number = primary.number
+    this.#deps = deps
+  }
+
+  find(id: PeerId): Other | undefined {
+    for (const other of this.all) if (other.id === id) return other
+    return undefined
+  }
+
+  /** An epoch begins with these members, or ends with none. */
+  reset(ids: readonly PeerId[]): void {
+    this.all = ids.length === 0 ? NONE : ids.map(id => new Other(id, true))
+  }
+
+  remove(isRemoved: (other: Other) => boolean): void {
+    this.all = this.all.filter(other => !isRemoved(other))
+  }
+
+  /** A member that has no rank still holds entries. */
+  heldBy(id: PeerId): void {
+    if (this.#primary.role === 'primary' && this.find(id) === undefined) this.askAgain(id, false)
+  }
+
+  askAgain(id: PeerId, mayBeNewer: boolean): void {
+    const known = this.find(id)
+    if (known?.phase === 'asked') {
+      known.mayBeNewer ||= mayBeNewer
+      return
+    }
+    if (known === undefined) this.all = [...this.all, new Other(id, mayBeNewer)]
+    else this.forget(known, mayBeNewer)
+    this.#deps.ask(this.#primary, id)
+  }
+
+  forget(other: Other, mayBeNewer = false): void {
+    Object.assign(other, new Other(other.id, mayBeNewer || other.isMissing))
+  }
+
+  // ── roles ──
+
+  giveRole(other: Other): void {
+    const state = other.state as LogState
+    const rank = this.has(0) ? this.#rankOf(other.id) : -1
+    const isReplica = rank >= 0 && this.has(rank)
+    if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)
+    else if (state.last === 0) this.remove(one => one === other)
+    else {
+      other.phase = 'surplus'
+      other.rank = rank
+      other.sent = this.#last
+    }
+    this.progressed()
+  }
+
+  #lead(other: Other, rank: number, state: LogState): void {
+    const hasAll = state.depth <= rank
+    other.phase = 'following'
+    other.rank = rank
+    other.lack = { after: other.since, below: hasAll ? 0 : state.depth }
+    other.start = { fork: other.since, depth: rank, history: this.#primary.history }
+    other.sent = hasAll ? other.since : 0
+    other.held = 0
+    other.isLevel = false
+    this.#deps.follow(this.#primary, other.id)
+  }
+
+  /** The log has changes behind this position that a member of this rank needs. */
+  has(rank: number, after = 0): boolean {
+    return this.#deps.store.hasChanges(this.#number, rank, after)
+  }
+
+  /** The rank of a replica, or the higher one that it will have soon. -1 for all other members. */
+  #rankOf(id: PeerId): number {
+    const next = this.#deps.nextReplicasOf(this.#number).filter(replica => replica.id === id)
+    return next.length > 0 ? Math.min(...next.map(({ rank }) => rank)) : this.#deps.replicasOf(this.#number).indexOf(id)
+  }
+
+  /** Each replica that the records need follows. */
+  callReplicas(): void {
+    if (!this.has(0)) return
+    const replicas = this.#deps.replicasOf(this.#number)
+    for (let rank = 1; rank < replicas.length && this.has(rank); rank++) this.#call(replicas[rank] as PeerId, rank)
+    for (const { id, rank } of this.#deps.nextReplicasOf(this.#number)) if (this.has(rank)) this.#call(id, rank)
+  }
+
+  /** A replica that is not known here has told that it is empty. */
+  #call(id: PeerId, rank: number, isWrite = false): void {
+    const known = this.find(id)
+    if (known === undefined) {
+      const other = new Other(id, false)
+      this.all = [...this.all, other]
+      this.#lead(other, rank, EMPTY_LOG)
+    } else if (known.phase === 'following') this.#deps.follow(this.#primary, id, isWrite)
+  }
+
+  /** A record with so many backups has changed. */
+  changed(backups: number): void {
+    const replicas = this.#deps.replicasOf(this.#number)
+    for (let rank = 1; rank <= backups && rank < replicas.length; rank++)
+      this.#call(replicas[rank] as PeerId, rank, true)
+    for (const { id, rank } of this.#deps.nextReplicasOf(this.#number))
+      if (rank <= backups) this.#call(id, rank, replicas.length <= backups)
+  }
+
+  /** A record is gone, and each follower has to hear of it. */
+  tellAll(): void {
+    for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
+  }
+
+  /** The table has changed. A member that has another rank now begins again. */
+  ranksChanged(): void {
+    for (const { id, phase, rank } of this.all)
+      if ((phase === 'following' || phase === 'surplus') && this.#rankOf(id) !== rank) this.askAgain(id, false)
+    this.callReplicas()
+    this.progressed()
+  }
+
+  // ── parts ──
+
+  /** The next changes for this member. Undefined if there are none. */
+  partFor(id: PeerId, bytesMax: number): Part | undefined {
+    const other = this.find(id)
+    if (other?.phase === 'released') return this.#release()
+    if (other?.phase !== 'following') return undefined
+    const prints = this.#printsFor(other)
+    const { start, rank, lack, sent } = other
+    const { number: partition, epoch, stamp, gone } = this.#primary
+    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, { rank, from: sent, bytesMax })
+    const evicted = gone.listedSince(sent)
+    // The last entries may have ended meanwhile. Then the follower still has to hear that nothing more comes.
+    const hasNews = entries.length > 0 || gone.last.position > sent || other.isPartSent
+    if (start === undefined && !hasNews) return undefined
+    const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
+    other.start = undefined
+    other.sent = position
+    other.isPartSent = !isComplete
+    return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: gone.last }
+  }
+
+  /** The follower may have records that are gone here, and whose eviction is no longer listed. */
+  #printsFor({ sent, rank }: Other): readonly number[] | undefined {
+    return this.#primary.gone.isListedSince(sent) ? undefined : this.#deps.log.printsIn(this.#number, rank)
+  }
+
+  #release(): Part {
+    const start = { fork: 0, depth: 0, history: [] }
+    const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
+    return { partition: this.#number, epoch: this.#primary.epoch, start, ...nothing, gone: NOTHING_GONE }
+  }
+
+  /** The answer of a follower to a part. */
+  received(id: PeerId, part: Pick<Part, 'epoch' | 'position' | 'isComplete'>, receipt: Receipt): void {
+    const { epoch, position, isComplete } = part
+    const other = this.find(id)
+    if (other === undefined || !isSameEpoch(epoch, this.#primary.epoch)) return
+    if (receipt === 'refused') return this.#primary.resign()
+    if (other.phase === 'released') {
+      this.remove(one => one === other)
+      // A record may have been written meanwhile that needs this member again.
+      this.callReplicas()
+    } else if (receipt === 'behind') this.askAgain(id, false)
+    else if (receipt === 'room') other.hasNoRoom = true
+    else if (other.phase === 'following') {
+      // An entry that the follower still lacks may have been at a lower position before its last change.
+      if (isComplete) other.held = position
+      else this.#deps.follow(this.#primary, id)
+      other.isLevel = isComplete
+    }
+    this.progressed()
+  }
+
+  /**
+   * Tells those who wait for copies. A member drops the records that it need not keep, as soon as the replicas before it
+   * have them.
+   */
+  progressed(): void {
+    for (const other of this.all) {
+      const { phase, rank, sent } = other
+      if (phase !== 'surplus' || !this.#isHeldBefore(rank > 0 ? rank : RANKS_MAX, sent)) continue
+      if (rank > 0 && this.has(rank)) this.#lead(other, other.rank, other.state as LogState)
+      else other.phase = 'released'
+      this.#deps.follow(this.#primary, other.id)
+    }
+    this.#deps.progressed(this.#primary)
+  }
+
+  // ── copies ──
+
+  /** The followers before this rank have all changes up to this position, or have no room. */
+  #isHeldBefore(end: number, position: number): boolean {
+    const replicas = this.#deps.replicasOf(this.#number)
+    for (let rank = 1; rank < end && rank < replicas.length && this.has(rank); rank++) {
+      const id = replicas[rank] as PeerId
+      if (!this.#isHeldBy(id, rank, position) && this.find(id)?.hasNoRoom !== true) return false
+    }
+    return true
+  }
+
+  #isHeldBy(id: PeerId, rank: number, position: number): boolean {
+    const other = this.find(id)
+    const isLevel = other?.phase === 'following' && other.isLevel
+    return isLevel && (other.held >= position || !this.has(rank, other.held))
+  }
+
+  /** The position that this follower has confirmed. Undefined if it does not follow now. */
+  heldOf(id: PeerId): number | 'room' | undefined {
+    const other = this.find(id)
+    if (other?.hasNoRoom === true) return 'room'
+    return other?.phase === 'following' ? other.held : undefined
+  }
+
+  isLevelAt(id: PeerId): boolean {
+    const other = this.find(id)
+    return other?.phase === 'following' && other.isLevel
+  }
+
+  /** Each follower that the records need has them, or has no room. */
+  isBackedUp(): boolean {
+    const replicas = this.#deps.replicasOf(this.#number)
+    return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, 0)
+  }
+
+  /** The members that get a higher rank soon have the records for it, or have no room. */
+  isPrepared(): boolean {
+    const isReady = ({ id, rank }: Ranked): boolean =>
+      !this.has(rank) || this.isLevelAt(id) || this.find(id)?.hasNoRoom === true
+    return this.#primary.role === 'primary' && this.#deps.nextReplicasOf(this.#number).every(isReady)
+  }
+
+  /** How many of the first `wanted` followers have all changes up to this position, and how many should have. */
+  copiesOf(position: number, wanted: number): { readonly held: number; readonly needed: number } {
+    const replicas = this.#deps.replicasOf(this.#number, wanted)
+    let needed = 0
+    while (needed < wanted && needed + 1 < replicas.length && this.has(needed + 1)) needed++
+    let held = 0
+    while (held < needed && this.#isHeldBy(replicas[held + 1] as PeerId, held + 1, position)) held++
+    return { held, needed }
+  }
+
+  /** The follower had no room a minute ago. */
+  tryRoomAgain(id: PeerId): void {
+    if (this.#primary.role === 'primary' && this.find(id)?.hasNoRoom === true) this.askAgain(id, false)
+  }
+
+  get #last(): number {
+    return this.#deps.store.lastPosition(this.#number)
+  }
+}
