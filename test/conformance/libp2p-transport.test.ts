@@ -179,10 +179,7 @@ describe('gossip', () => {
     await b.listen(multiaddr('/ip4/127.0.0.1/tcp/0'))
     const connection = await a.libp2p.dial(multiaddr(`/ip4/127.0.0.1/tcp/${b.port()}`))
     const links = { up: () => [{ id: connection.remotePeer.toString(), connection }] }
-    const [from, to] = [
-      new Libp2pPubSub(a.gossip, links, throwingLog),
-      new Libp2pPubSub(b.gossip, { up: () => [] }, throwingLog)
-    ]
+    const [from, to] = [new Libp2pPubSub(a, links, throwingLog), new Libp2pPubSub(b, { up: () => [] }, throwingLog)]
     const received = new Set<string>()
     to.subscribe('topic', message => received.add(Buffer.from(message).toString()))
     for (const pubsub of [from, to]) {

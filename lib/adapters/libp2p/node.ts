@@ -6,9 +6,8 @@
  * handshake keeps strangers out earlier.
  */
 import './polyfill.ts'
-import { type GossipSub, gossipsub } from '@libp2p/gossipsub'
-import { identify } from '@libp2p/identify'
-import type { Libp2p, PrivateKey, Upgrader } from '@libp2p/interface'
+import { type GossipSub, gossipsub, multicodec } from '@libp2p/gossipsub'
+import { type Libp2p, type PrivateKey, serviceCapabilities, type Topology, type Upgrader } from '@libp2p/interface'
 import { createLibp2p, type Libp2pOptions } from 'libp2p'
 import { MeshError } from '../../base/errors.ts'
 import { GOSSIP_BYTES_MAX } from '../../ports/pubsub.ts'
@@ -18,6 +17,8 @@ import { meshTcp, type TcpInit } from './tcp.ts'
 export interface MeshNode {
   readonly libp2p: Libp2p
   readonly gossip: GossipSub
+  /** The listener of gossipsub for peers that come and go. Undefined while the node does not run. */
+  gossipTopology(): Topology | undefined
   readonly privateKey: PrivateKey
   /** Makes a connection of libp2p from a wire. */
   readonly upgrader: Upgrader
@@ -100,7 +101,6 @@ export async function meshNode(init: TcpInit): Promise<MeshNode> {
       'ERR_MESH_SECRET',
       'Node was started with --tls-keylog, with which the keys of every connection would be logged: leave it out to start'
     )
-  const parts: Partial<Parts> = {}
   const libp2p = await createLibp2p({
     start: false,
     addresses: { listen: [] },
@@ -110,26 +110,26 @@ export async function meshNode(init: TcpInit): Promise<MeshNode> {
     // failure detector of the mesh is more patient.
     connectionMonitor: { enabled: false },
     services: {
-      identify: identify({ timeout: CONNECT_MS_MAX }),
+      // Each member speaks gossipsub, so no peer is asked for its protocols. `pubsub.ts` tells gossipsub of the peers.
+      identify: () => ({ [serviceCapabilities]: ['@libp2p/identify'] }),
       gossip: gossipsub(GOSSIP),
-      parts: components => {
-        parts.transports = components.transportManager
-        parts.addresses = components.addressManager
-        parts.upgrader = components.upgrader
-        parts.privateKey = components.privateKey
-        return {}
-      }
+      parts: (components): Parts => ({
+        transports: components.transportManager,
+        addresses: components.addressManager,
+        registrar: components.registrar,
+        upgrader: components.upgrader,
+        privateKey: components.privateKey
+      })
     }
   })
-  const { transports, addresses, upgrader, privateKey } = parts
-  if (transports === undefined || addresses === undefined || upgrader === undefined || privateKey === undefined)
-    throw new Error('libp2p was built without its parts')
-  return nodeOf(libp2p, libp2p.services.gossip, { transports, addresses, upgrader, privateKey })
+  const { gossip, parts } = libp2p.services
+  return nodeOf(libp2p, gossip, parts as Parts)
 }
 
 interface Parts {
   transports: { listen(addresses: Multiaddr[]): Promise<void>; getAddrs(): Multiaddr[] }
   addresses: object
+  registrar: { getTopologies(protocol: string): Topology[] }
   upgrader: Upgrader
   privateKey: PrivateKey
 }
@@ -138,6 +138,7 @@ function nodeOf(libp2p: Libp2p, gossip: GossipSub, parts: Parts): MeshNode {
   return {
     libp2p,
     gossip,
+    gossipTopology: () => parts.registrar.getTopologies(multicodec)[0],
     privateKey: parts.privateKey,
     upgrader: parts.upgrader,
     listen: multiaddr => parts.transports.listen([multiaddr]),

@@ -4,11 +4,11 @@
  * Each message is sent behind a unique id of sixteen bytes: a random part for this process, and a counter. By this id,
  * gossipsub recognises duplicates. So the same bytes published twice are two messages.
  *
- * gossipsub opens its stream to a peer only once, when the peer is first identified. The stream may end while a
+ * gossipsub opens its stream to a peer only once, when it hears of a connection. The stream may end while a
  * connection to the peer stays open. It may overflow. Or two connections were made at once, and the one with the stream
  * was closed. From then on the peer gets no message, and no event reports it. So every two seconds this member looks
- * for linked peers without such a stream. It offers them to gossipsub again. This needs private fields of gossipsub,
- * and a test checks that they exist. Without them only the hints are lost.
+ * for linked peers without such a stream. It offers them to gossipsub again. This needs a private field of gossipsub,
+ * and a test checks that it exists. Without it only the hints are lost.
  */
 import { randomBytes } from 'node:crypto'
 import { clearInterval, setInterval } from 'node:timers'
@@ -17,7 +17,7 @@ import type { Connection } from '@libp2p/interface'
 import { GOSSIP_BYTES_MAX, type PubSub } from '../../ports/pubsub.ts'
 import type { Cancel, Logger } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { GOSSIP_ID_BYTES } from './node.ts'
+import { GOSSIP_ID_BYTES, type MeshNode } from './node.ts'
 
 const CHECK_EVERY_MS = 2_000
 const COUNTER_BYTES = 8
@@ -29,6 +29,7 @@ export interface LinkedPeers {
 }
 
 export class Libp2pPubSub implements PubSub {
+  readonly #node: MeshNode
   readonly #gossip: GossipSub
   readonly #links: LinkedPeers
   readonly #log: Logger
@@ -38,8 +39,9 @@ export class Libp2pPubSub implements PubSub {
   #isRunning = false
   #checkTimer: NodeJS.Timeout | undefined
 
-  constructor(gossip: GossipSub, links: LinkedPeers, log: Logger) {
-    this.#gossip = gossip
+  constructor(node: MeshNode, links: LinkedPeers, log: Logger) {
+    this.#node = node
+    this.#gossip = node.gossip
     this.#links = links
     this.#log = log
   }
@@ -78,6 +80,9 @@ export class Libp2pPubSub implements PubSub {
   start(): void {
     this.#isRunning = true
     this.#gossip.addEventListener('message', event => this.#onMessage(event.detail.topic, event.detail.data))
+    const { libp2p, gossipTopology } = this.#node
+    libp2p.addEventListener('connection:open', event => this.#offer(event.detail))
+    libp2p.addEventListener('peer:disconnect', event => gossipTopology()?.onDisconnect?.(event.detail))
     for (const topic of this.#listeners.keys()) this.#gossip.subscribe(topic)
     this.#checkTimer = setInterval(() => this.#reopenStreams(), CHECK_EVERY_MS).unref()
   }
@@ -102,18 +107,16 @@ export class Libp2pPubSub implements PubSub {
   }
 
   #reopenStreams(): void {
-    const internals = this.#gossip as unknown as Partial<GossipInternals>
-    if (internals.streamsOutbound === undefined || internals.onPeerConnected === undefined) return
+    const { streamsOutbound } = this.#gossip as { streamsOutbound?: ReadonlyMap<PeerId, unknown> }
     for (const { id, connection } of this.#links.up()) {
-      if (internals.streamsOutbound.has(id)) continue
+      if (streamsOutbound?.has(id) !== false) continue
       this.#log.debug({ peer: id }, 'gossip had no stream to a linked peer and opens one')
-      internals.onPeerConnected(connection.remotePeer, connection)
+      this.#offer(connection)
     }
   }
-}
 
-/** Private fields of gossipsub. */
-interface GossipInternals {
-  streamsOutbound: ReadonlyMap<string, unknown>
-  onPeerConnected(peer: Connection['remotePeer'], connection: Connection): void
+  /** gossipsub opens a stream on this connection, unless it has one to the peer. */
+  #offer(connection: Connection): void {
+    void this.#node.gossipTopology()?.onConnect?.(connection.remotePeer, connection)
+  }
 }

@@ -113,7 +113,7 @@ class Libp2pTransport implements Transport {
       log: node.libp2p.logger.forComponent('cachemesh:relay'),
       directConnectionTo: id => this.#directConnectionTo(id)
     })
-    this.pubsub = new Libp2pPubSub(node.gossip, this.#links, init.log)
+    this.pubsub = new Libp2pPubSub(node, this.#links, init.log)
   }
 
   async start(events: LinkEvents): Promise<readonly Address[]> {
