@@ -132,16 +132,19 @@ export class LoadResults {
 
   /**
    * Callers may share a load without the primary for so long, and its result. The time counts from the beginning of the
-   * load, because this member does not hear of changes since then.
+   * load, because this member may not hear of changes since then. A later version that the caller has seen, or that is
+   * here, ends it at once.
    */
-  isShared(stamp: number): boolean {
-    return this.#deps.meshClock.now() - stampMs(stamp) < LOCAL_RESULT_MS
+  isShared(namespace: string, key: string, stamp: number, seenStamp: number): boolean {
+    const { meshClock, store } = this.#deps
+    const isLatest = stamp >= Math.max(seenStamp, store.stampOf(namespace, key))
+    return isLatest && meshClock.now() - stampMs(stamp) < LOCAL_RESULT_MS
   }
 
   /** The result of a load without the primary, if it is not older than `seenStamp`. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     const known = this.#localResultOf(namespace, key)
-    if (known === undefined || known.stamp < seenStamp || !this.isShared(known.stamp)) return undefined
+    if (known === undefined || !this.isShared(namespace, key, known.stamp, seenStamp)) return undefined
     const { result, stamp } = known
     if (this.#deps.store.tombstoneOver({ namespace, key, lifetime: result.keep }, stamp) !== undefined) return undefined
     const { code, bytes, failure, negative, keep } = result

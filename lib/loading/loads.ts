@@ -116,7 +116,8 @@ export class Loads {
       return undefined
     }
     const latest = singleFlight.localLoad(namespace, encodedKey)
-    const running = latest !== undefined && this.#results.isShared(latest.stamp) ? latest : undefined
+    const isShared = latest && this.#results.isShared(namespace, encodedKey, latest.stamp, request.seenStamp)
+    const running = isShared ? latest : undefined
     const read = { type: 'read', namespace, key: encodedKey, mode: 'load', freshness } as const
     if (running === undefined && this.#results.answerInPause(read, respond)) return undefined
     const load = running ?? singleFlight.beginLocal(namespace, encodedKey, clock.monotonic())

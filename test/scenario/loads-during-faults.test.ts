@@ -4,7 +4,7 @@
  */
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { keyOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { keyOf, mesh, products, times, type Watched, watch, withProducts } from './story.ts'
 
 const ORIGIN_MS = 5
 
@@ -80,4 +80,28 @@ it('a slow load that began before a delete does not answer reads after it', asyn
   const late = watch(t, products(t, reader).get(key))
   await t.run('5s')
   expect([early.value, late.value]).toEqual(['old', 'new'])
+})
+
+it('a process that has deleted a key does not join its own earlier load of it', async () => {
+  let row = 'old'
+  const t: Cluster = await withProducts(3, 9620, {
+    load: async () => {
+      const found = row
+      await t.sleep('1s')
+      return found
+    }
+  })
+  await t.run('6s')
+  const key = keyOf(t, 0)
+  const readWithoutPrimary = async (): Promise<Watched<unknown>> => {
+    t.pause(0)
+    const read = watch(t, products(t, 1).get(key))
+    await t.run('400ms')
+    t.resume(0)
+    return read
+  }
+  await readWithoutPrimary()
+  row = 'new'
+  await t.until(products(t, 1).delete(key))
+  expect(await t.until((await readWithoutPrimary()).promise)).toBe('new')
 })
