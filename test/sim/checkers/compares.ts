@@ -23,7 +23,10 @@ export function oneCompareWins(history: MeshHistory, { loss }: Pick<Knobs, 'loss
       if (before !== undefined && call.expected === null && deletes.mayFollow(nameOf(call), before)) return
       const quietSinceMs = call.expected === null || loss ? history.lastDisturbedMs() : history.lastSeparatedMs()
       if (before === undefined || quietSinceMs >= before.beganMs) return
-      const { acked, backups = 0, beganMs } = before
+      const { acked, backups = 0, beganMs, stableSinceMs } = before
+      // After the network has healed, the sides of a split may take seconds to meet.
+      const separatedMs = history.lastSeparatedMs()
+      if (separatedMs > 0 && stableSinceMs > beganMs && !history.losses.wasInSync(separatedMs, beganMs)) return
       if (backups > 0 && history.losses.mayHaveLost({ sinceMs: beganMs, untilMs: history.nowMs(), acked, backups }))
         return
       throw new Violation(
