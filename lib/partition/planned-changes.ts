@@ -74,10 +74,17 @@ export class PlannedChanges {
       const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), ANSWER_MS_MAX))
       const answers = await Promise.all(others.map(({ id }) => this.#ask(id, request, timeoutMs)))
       const isReady = (answer: boolean | undefined): boolean => answer ?? !isServed
-      const isOver = this.#isPrepared() && answers.every(isReady) && isServed === topology.isServed()
+      const isAgreed = answers.every(isReady) && isServed === topology.isServed()
+      const isOver = isAgreed && (weight === 0 || this.#reachesAll()) && this.#isPrepared()
       if (isOver || topology.state === 'left' || clock.monotonic() >= untilMs) return
       await pause(clock, ASK_EVERY_MS)
     }
+  }
+
+  /** A data member without a link has copied nothing here. Within 3 s it has a link again, or is dead. */
+  #reachesAll(): boolean {
+    const { topology, self } = this.#deps
+    return topology.dataMembers().every(({ id }) => id === self || topology.isReachable(id))
   }
 
   /** Undefined if the peer cannot say. */

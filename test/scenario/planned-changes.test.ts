@@ -2,7 +2,7 @@
 import { expect, it, vi } from 'vitest'
 import type { Rebalanced } from '../../lib/observe/stats.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { mesh, products, times, watch, withProducts } from './story.ts'
+import { errorOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(300, i => `key-${i}`)
 const VALUES = KEYS.map(() => 'x'.repeat(5_000))
@@ -43,6 +43,21 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
   t.resume(2)
   await t.until(reads.promise)
   expect(load).toHaveBeenCalledTimes(KEYS.length)
+})
+
+it('a newcomer that loses its link to the only holder begins no counter anew', async () => {
+  const t = await withProducts(2, 9611, { backups: 1 })
+  const add = (member: number) => mesh(t, member).counter('hits', { ttl: '1h', backups: 1 }).add('home', 1)
+  t.crash(1)
+  await t.run('3s')
+  await t.until(add(0))
+  t.restart(1)
+  while (mesh(t, 0).members.length < 2) await t.run(1)
+  await t.run('100ms')
+  t.pause(0)
+  t.disconnect(1, 0)
+  await t.run('6s')
+  expect(await errorOf(t, add(1))).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
 
 it('a newcomer answers its callers while it still waits for records', async () => {
