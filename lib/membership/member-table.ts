@@ -13,6 +13,8 @@ import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type Vi
 const PEER_STATES_MAX = 4096
 /** The member with the higher id delays its first dial by this time. So two members do not dial each other at once. */
 const FIRST_DIAL_DELAY_MS = 700
+/** A newcomer dials all data members. They give it this time, because a second connection costs as much as the first. */
+const NEWCOMER_DIALS_MS = 1_500
 const DEPARTED_RETENTION_MS = 24 * 3_600_000
 /** If this member learns of its death this soon after a stall, it was declared dead during the stall. */
 const RECENT_STALL_MS = 10_000
@@ -176,8 +178,7 @@ export class MemberTable {
 
   /** A rumour adds no member (PROTOCOL M2). This member dials the address and adds the peer if it answers. */
   #noteRumour(record: MemberFields, nowMs: number): void {
-    if (isPresent(record) && this.peerStates.size < PEER_STATES_MAX)
-      this.peerStateOf(record.id, record.addresses, nowMs)
+    if (isPresent(record) && this.peerStates.size < PEER_STATES_MAX) this.peerStateOf(record, nowMs)
   }
 
   /**
@@ -299,7 +300,7 @@ export class MemberTable {
   }
 
   #updatePeerState(previous: MemberRecord | undefined, record: MemberRecord, nowMs: number): void {
-    const peerState = this.peerStateOf(record.id, record.addresses, nowMs)
+    const peerState = this.peerStateOf(record, nowMs)
     peerState.addresses = record.addresses
     if (isPresent(record)) {
       // A member that is back is dialled at once, and no longer rarely.
@@ -322,13 +323,19 @@ export class MemberTable {
       this.send(peer, { type: 'news', records: [this.toFields(refutedDeath.dead), this.toFields(refutedDeath.alive)] })
   }
 
-  peerStateOf(peer: PeerId, addresses: readonly Address[], nowMs: number): PeerState {
-    const known = this.peerStates.get(peer)
+  peerStateOf(record: MemberRecord, nowMs: number): PeerState {
+    const known = this.peerStates.get(record.id)
     if (known !== undefined) return known
-    const firstDialMs = this.#self.id < peer || this.#self.addresses.length === 0 ? 0 : FIRST_DIAL_DELAY_MS
-    const peerState = new PeerState(peer, addresses, nowMs, firstDialMs)
-    this.peerStates.set(peer, peerState)
+    const peerState = new PeerState(record.id, record.addresses, nowMs, this.#firstDialMs(record))
+    this.peerStates.set(record.id, peerState)
     return peerState
+  }
+
+  #firstDialMs({ id, weight }: MemberRecord): number {
+    const self = this.#self
+    if (self.addresses.length === 0 || (self.weight === 0 && weight > 0)) return 0
+    if (self.weight > 0 && weight === 0) return NEWCOMER_DIALS_MS
+    return self.id < id ? 0 : FIRST_DIAL_DELAY_MS
   }
 
   /** Drops the records of members that departed more than a day ago. By then no member believes that they are alive. */

@@ -181,7 +181,7 @@ export class Protocol {
       case 'weighed':
         return this.#weightChanged(event.change)
       case 'linkUp':
-        return this.#linkUp(event.peer, event.record, event.relay, nowMs)
+        return this.#linkUp(event.record, event.relay, nowMs)
       case 'linkRefused':
         return this.#withPeer(event.peer, peerState => this.#reconnects.dialFailed(peerState, nowMs))
       case 'linkDown':
@@ -236,8 +236,8 @@ export class Protocol {
       this.#memberTable.send(peer, { type: 'news', records: [this.#memberTable.toFields(this.self)] })
   }
 
-  #linkUp(peer: PeerId, record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
-    const peerState = this.#memberTable.peerStateOf(peer, record.addresses, nowMs)
+  #linkUp(record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
+    const peerState = this.#memberTable.peerStateOf(record, nowMs)
     this.#viewSync.linkDown(peerState)
     this.#reconnects.linkUp(peerState, relay, nowMs)
     this.#failureDetector.linkUp(peerState, nowMs)

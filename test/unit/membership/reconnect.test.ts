@@ -224,3 +224,19 @@ describe('a member without addresses', () => {
     expect(receivers(effects, 'probe')).toEqual([])
   })
 })
+
+describe('between a newcomer and a data member', () => {
+  const dialledIn = (t: TestMember, ms: number): string[] => only(t.pass(ms), 'dial').map(({ peer }) => peer)
+
+  it('the newcomer dials first, also with the higher id', () => {
+    const t = new TestMember({ weight: 0 })
+    t.gossip('b', record('a'))
+    expect(dialledIn(t, 200)).toEqual(['a'])
+  })
+
+  it('the data member dials only if the newcomer has not done so', () => {
+    const t = new TestMember()
+    t.gossip('b', record('z', { weight: 0 }))
+    expect([dialledIn(t, 1_400), dialledIn(t, 200)]).toEqual([[], ['z']])
+  })
+})
