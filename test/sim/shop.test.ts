@@ -47,11 +47,11 @@ describe('the checkers find', () => {
   it('a new primary that treats the records it still lacks as absent', async () => {
     plant(Partitions.prototype, 'isSyncing', () => false)
     await expectFound(/^(nothing unseen is replaced|acked writes survive|versions rise)/, {
-      from: 17,
-      // After a crash among zones, the new primary may be a member that has no copy. Lost frames make its takeover long.
+      from: 11,
+      // Among zones, the new primary may be a member without a copy. After a loss of power, many calls wait for it.
       knobs: {
-        ...{ ...QUIET, leave: true, rolling: true, crash: true, hosts: 3, zones: true, halfCopies: true },
-        ...{ lostLinks: true, loss: true, counts: true, compares: true }
+        ...{ ...QUIET, members: 6, zones: true, halfCopies: true, powerLoss: true, minMembers: false },
+        ...{ counts: true, compares: true }
       }
     })
   })
