@@ -286,13 +286,13 @@ export class Partition {
     log.cut(this.number, other.since)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
+    this.gone.last = gone
     for (const entry of other.copied) log.adopt(this.number, entry)
     other.copied = NONE
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
     this.#lacksBelow = 0
-    this.gone.last = gone
     this.stamp = Math.max(stamp, this.stamp)
     this.#deps.store.raisePosition(this.number, Math.max(last, upTo))
     if (prints !== undefined) log.dropOthers(this.number, prints, other.since, gone.stamp)

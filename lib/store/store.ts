@@ -253,11 +253,12 @@ export class Store {
     this.#index.advance(nowMs)
     assertValid(record)
     const lasting = this.#lasting(record, position, nowMs)
-    if (lasting === undefined) {
-      this.drop(record.namespace, record.key)
-      return true
-    }
-    return this.#put(lasting, position)
+    if (lasting !== undefined) return this.#put(lasting, position)
+    this.drop(record.namespace, record.key)
+    // A tombstone may end on its way. Other logs may still have the record that it has deleted.
+    const hidesOlder = record.kind === 'tombstone' || (record.lifetime?.shadowUntilMs ?? 0) > 0
+    if (hidesOlder && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record.stamp)
+    return true
   }
 
   /** The record, or the tombstone that is left of it. Undefined if nobody needs one. */
