@@ -1,7 +1,9 @@
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { MeshError } from '../../lib/base/errors.ts'
+import { encodeKey } from '../../lib/codec/keys.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import { counterNamespaceOf } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
 import { errorOf, formed, keyOf, mesh, primaryOfKey, times, watch } from './story.ts'
 
@@ -256,4 +258,26 @@ describe('a write that reaches its primary late', () => {
     await t.run('5s')
     for (const index of [0, 1, 2]) expect(await t.until(products(t, index).get(key))).toBe('second')
   })
+})
+
+/** Its writer sends it again, and may hear that nothing was done. Then the first copy must not be made later. */
+it('a write that waits for the records of others ends with its link', async () => {
+  const t = await formed(4, { seed: 9630 })
+  const hits = (member: number) => mesh(t, member).counter('hits', { ttl: '1h' })
+  const keys = times(60, i => `page-${i}`)
+  t.pause(2)
+  t.crash(0)
+  await t.run('1500ms')
+  const adds = keys.map(key => watch(t, hits(3).add(key)))
+  await t.run('100ms')
+  const { topology } = t.partsOf(1)
+  const isAtNewPrimary = (key: string): boolean =>
+    topology.primaryOfKey(counterNamespaceOf('hits'), encodeKey(key, 'hits')) === topology.self
+  const waiting = keys.filter((key, i) => adds[i]?.state === 'pending' && isAtNewPrimary(key))
+  t.crash(3)
+  await t.run('100ms')
+  t.resume(2)
+  await t.run('3s')
+  expect(waiting.length).toBeGreaterThan(0)
+  expect(await t.until(Promise.all(waiting.map(key => hits(1).get(key))))).toEqual(waiting.map(() => 0))
 })
