@@ -7,7 +7,7 @@ import type { MemberOptions } from '../../lib/testing.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import type { CacheName } from './checkers/checker.ts'
 import { partitionOfKey } from './inspect.ts'
-import { type Knobs, machineOf, majorityOf } from './knobs.ts'
+import { type Knobs, machineOf, majorityOf, zoneOf } from './knobs.ts'
 import { SHORT_TOMBSTONE_MS } from './trouble.ts'
 
 export const KEYS = ['k0', 'k1', 'k2', 'k3', 'k4', 'k5']
@@ -61,7 +61,7 @@ export function meshOptions(knobs: Knobs, random: Random): (index: number) => Me
       ...common,
       ...(knobs.hosts > 0 && { host: `host-${machine}` }),
       ...(knobs.files && { persist: 'cache' }),
-      ...(knobs.zones && { zone: `zone-${machine % 2}` })
+      ...(knobs.zones && { zone: `zone-${zoneOf(index, knobs)}` })
     }
   }
 }

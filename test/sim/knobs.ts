@@ -154,3 +154,9 @@ export function isPeaceful(knobs: Knobs): boolean {
   const isCutOff = split || oneWay || loss || lostLinks || brokenPaths
   return !(isCutOff || crash || powerLoss || pause || slowLoops || lateWrites)
 }
+
+export const ZONES = 2
+
+export function zoneOf(index: number, knobs: Pick<Knobs, 'hosts'>): number {
+  return machineOf(index, knobs) % ZONES
+}

@@ -27,7 +27,7 @@ interface Loss {
   readonly atMs: number
   /** More than one if their machine lost its power. */
   readonly members: number
-  /** The number of machines before the loss. */
+  /** The number of machines before the loss, or of zones if there are several. */
   readonly hosts: number
 }
 

@@ -7,7 +7,7 @@ import type { Random } from '../../lib/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { ClientCall } from './checkers/checker.ts'
 import { primaryOfKey } from './inspect.ts'
-import { type Knobs, machineOf, majorityOf } from './knobs.ts'
+import { type Knobs, machineOf, majorityOf, ZONES, zoneOf } from './knobs.ts'
 import type { Losses } from './losses.ts'
 
 const CLOCK_JUMP_MS_MAX = 3_600_000
@@ -186,7 +186,9 @@ export class Trouble {
     if (lost.length === 0 || lost.length === live.length) return
     this.#faults++
     this.#hooks.disturb()
-    this.#losses.hostLost(this.#cluster.now, lost.length, new Set(live.map(hostOf)).size)
+    // Copies are spread over zones if there are several. Beyond that, two of them may share a machine (PROTOCOL S1).
+    const hasZones = this.#knobs.zones && new Set(live.map(index => zoneOf(index, this.#knobs))).size > 1
+    this.#losses.hostLost(this.#cluster.now, lost.length, hasZones ? ZONES : new Set(live.map(hostOf)).size)
     this.#cluster.losePower(member)
     for (const index of lost) {
       this.#leaving.delete(index)
