@@ -1,5 +1,5 @@
 /**
- * What one log knows of records that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
+ * The records of one log that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
  *
  * It keeps the position of the last loss and the highest version of all. The last evictions are also listed by name, for
  * followers that lag a little. Another log that lacks more gets the prints of all records, and drops the others.
