@@ -116,8 +116,8 @@ export const DECODERS: readonly Decoder[] = [
   {
     name: 'redis',
     share: 6,
-    // An empty argument has six bytes, and its `Buffer` takes more than a hundred.
-    bytesPerByte: VIEWS,
+    // The stream may come in pieces of one byte, each in a `Buffer` of its own. Measured: 402, and 21 for one piece.
+    bytesPerByte: 512,
     make: hostileRequests,
     read: readRequests,
     isRefusal: neverRefuses,
