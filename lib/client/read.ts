@@ -201,7 +201,7 @@ export class Read implements OpenRead {
     return this.request.isExact === true ? topology.isCutOff(primary) : !topology.isHealthy(primary)
   }
 
-  /** A read without a loader cannot wait until a silent primary is a suspect. The next one may be lost too. */
+  /** For a read without a loader, one timeout is enough. Otherwise the loss of two primaries in a row would fail it. */
   #isPrimaryCutOff(): boolean {
     const { topology } = this.#deps
     const primary = topology.primaryOf(this.partition)

@@ -34,7 +34,7 @@ export interface Ranked {
   readonly rank: number
 }
 
-/** The side of the primary. */
+/** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
 export interface OwnLog {
   readonly number: number
   readonly role: 'follower' | 'taking' | 'primary'

@@ -314,7 +314,7 @@ export class Partition {
     this.role = 'primary'
     this.isDoubted = false
     this.#mergeAll(apartEntries, { ...terms, goneStamp: this.gone.stampSince(terms.since) })
-    // The copied log still has what is gone here. Records that never came here count as gone too.
+    // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const goneStamp = Math.max(goneHere, this.gone.takeCleared())
     if (this.#lacksBelow > 1 || goneStamp > 0) this.#noteGone(goneStamp)
     this.gone.listFrom(this.#last)

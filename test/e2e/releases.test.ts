@@ -118,7 +118,7 @@ async function deploy(
     await replaced?.(place + 1)
   }
   await expectAllValues(members[0] as MemberProcess)
-  // On a busy machine, callers load before the mesh answers. So this is a figure for people, and no test.
+  // This is 0 unless the machine is overloaded. So it is only printed, and `scenario/planned-changes.test.ts` asserts it.
   console.log(`${processes.loads.length - loadsBefore} calls of the origin during the deploy`)
 }
 
