@@ -73,6 +73,8 @@ export interface RegionFollowerDeps
   readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
+  /** The application has just started, and may still declare caches. */
+  readonly isStarting: () => boolean
 }
 
 export class RegionFollower {
@@ -194,6 +196,11 @@ export class RegionFollower {
     return position > this.#positionOf(partition)
   }
 
+  /** Changes from the files were passed over, and are told when their cache is declared. So the positions are too high. */
+  get awaitsCaches(): boolean {
+    return this.#undeclared.size > 0 && this.#deps.isStarting()
+  }
+
   /** Whether the region has these positions of the logs, and all clears up to that time. */
   hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
     for (const { sinceMs } of [this.#clears, ...this.#clearsUnderWay]) if (sinceMs <= atMs) return false
@@ -231,6 +238,7 @@ export class RegionFollower {
 
   /** The positions of this primary that have changed since the last call, or all of them. */
   positions(isForNewcomer = false): readonly Position[] {
+    if (this.awaitsCaches) return []
     const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
     const positions: Position[] = []
     for (const partition of all) {

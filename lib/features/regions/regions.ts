@@ -65,9 +65,10 @@ export class Regions implements NewsReader {
     this.#deps = deps
     const isUntoldTo = (region: string, { namespace, key, partition }: StoredRecord): boolean =>
       this.#followerOf(region)?.isUntold(partition, deps.store.positionOf(namespace, key)) === true
+    const isStarting = (): boolean => deps.clock.monotonic() < this.#declaredByMs
     const awaitsCaches = (): boolean => {
       this.#hasAwaitedCaches = true
-      return deps.clock.monotonic() < this.#declaredByMs
+      return isStarting()
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
       this.#followers.every(({ region }) => region === asker || this.#contacts.isSteadyIn(region))
@@ -77,7 +78,7 @@ export class Regions implements NewsReader {
       isCounter(namespace) ? 'none' : deps.versions.regionsOf(namespace)
     this.#contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
-      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf })
+      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf, isStarting })
     )
     this.#flush = new RegionFlush({ ...deps, followers: this.#followers })
     this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.#flush })
@@ -105,7 +106,7 @@ export class Regions implements NewsReader {
   }
 
   isUntold(partition: number, position: number): boolean {
-    return this.#followers.some(follower => follower.isUntold(partition, position))
+    return this.#followers.some(follower => follower.awaitsCaches || follower.isUntold(partition, position))
   }
 
   forgotten(partition: number): void {

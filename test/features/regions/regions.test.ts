@@ -1,6 +1,6 @@
 /** Two regions of three members each, 80 ms apart. Each has a mesh of its own, and both read the same database. */
 import { describe, expect, it } from 'vitest'
-import type { LoadingCache } from '../../../lib/api/cache.ts'
+import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
@@ -596,6 +596,53 @@ describe('a region whose processes all ended', () => {
     await t.run(NEWS_MS)
     const left = KEYS.map(key => (set.includes(key) && !/^p[45]/.test(key) ? 'new' : undefined))
     for (const index of [0, 2]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
+  })
+
+  describe('and whose application declares its cache some seconds after the start', () => {
+    let row = 'old'
+    const declare = (t: Cluster, index: number): unknown => mesh(t, index).cache('late', { ttl: '1d', load: () => row })
+    const late = (t: Cluster, index: number): Cache<string> => mesh(t, index).cache('late')
+
+    /** The files of the second region have changes of which the first one has not heard. */
+    async function withUntoldChanges(ttl: '1d' | '9s'): Promise<Cluster> {
+      const t = await withCarts(37, twoAndTwo, { persist: 'cache' })
+      for (const index of [0, 1, 2, 3]) declare(t, index)
+      row = 'old'
+      await t.until(late(t, 0).getMany(KEYS))
+      t.cut([0, 1], [2, 3])
+      await t.run('10s')
+      row = 'new'
+      await t.until(Promise.all(KEYS.map(key => late(t, 2).set(key, 'new', { ttl }))))
+      await t.run('2s')
+      for (const index of [2, 3]) t.crash(index)
+      t.heal()
+      await t.run('4s')
+      for (const index of [2, 3]) t.restart(index)
+      await started(t, [2, 3])
+      return t
+    }
+
+    async function leftInFirstRegion(t: Cluster): Promise<unknown[]> {
+      await t.run('2s')
+      return (await t.until(late(t, 0).getMany(KEYS))).filter(value => value !== 'new')
+    }
+
+    it('tells the changes whose values have expired meanwhile', async () => {
+      const t = await withUntoldChanges('9s')
+      await t.run('4s')
+      declare(t, 2)
+      expect(await leftInFirstRegion(t)).toEqual([])
+    })
+
+    it('tells the changes of partitions that have moved meanwhile', async () => {
+      const t = await withUntoldChanges('1d')
+      await t.until(mesh(t, 3).leave())
+      t.restart(3)
+      await started(t, [3])
+      await t.run('1s')
+      declare(t, 2)
+      expect(await leftInFirstRegion(t)).toEqual([])
+    })
   })
 
   it('is filled by a region that was itself filled before', async () => {
