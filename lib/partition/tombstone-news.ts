@@ -28,6 +28,12 @@ export class TombstoneNews {
     return this.#deps.store.rangeTombstonesSince(this.#received.get(peer) ?? 0)
   }
 
+  /** Returns a function that tells whether a peer still lacks one of the tombstones that are here now. */
+  watch(): (peer: PeerId) => boolean {
+    const { laid } = this.#deps.store.rangeTombstonesSince(Number.POSITIVE_INFINITY)
+    return peer => (this.#received.get(peer) ?? 0) < laid && this.unsentTo(peer).tombstones.length > 0
+  }
+
   sent(peer: PeerId, { laid }: Pick<TombstonesToSend, 'laid'>): void {
     this.#received.set(peer, Math.max(laid, this.#received.get(peer) ?? 0))
   }

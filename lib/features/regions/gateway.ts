@@ -1,7 +1,7 @@
 /**
  * Takes in the changes of other regions. The contact passes each part on to the primary in its own region, with the same
  * message. The primary makes the change, and answers when a backup has it. A change that only the primary has would be lost
- * with it, and never sent again.
+ * with it, and never sent again. A clear is answered when all data members have it.
  */
 
 import type { Partitions } from '../../partition/partitions.ts'
@@ -21,7 +21,7 @@ type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
   readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
-  readonly partitions: Pick<Partitions, 'isTaken' | 'confirm' | 'tellOfTombstones'>
+  readonly partitions: Pick<Partitions, 'isTaken' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
@@ -35,9 +35,11 @@ export class Gateway {
     const { server, links, changes, partitions } = deps
     server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
       for (const tombstone of tombstones) changes.clear(tombstone)
-      if (tombstones.length > 0) partitions.tellOfTombstones()
+      const isSpread = tombstones.length === 0 || partitions.spreadTombstones(BACKUP_MS_MAX)
       const mayPassOn = links.regionOf(peer) !== undefined
-      void this.#take(region, parts, mayPassOn).then(held => respond({ type: 'regionChanged', held }))
+      void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>
+        respond(isTold ? { type: 'regionChanged', held } : { type: 'notPrimary' })
+      )
       return undefined
     })
     server.handle('regionRead', (peer, request, respond) => {

@@ -343,6 +343,20 @@ describe('flush with regions', () => {
     }
   })
 
+  it.each(US)('waits until a clear has reached member %i, whose links in its region are silent', async late => {
+    const { t, write, read } = await twoRegions(19)
+    await read(late)
+    write(KEYS, 2)
+    const others = US.filter(index => index !== late)
+    t.cut([late], others)
+    await t.until(products(t, 1).clear())
+    const flush = products(t, 1).flush({ regions: true, timeout: '600ms' })
+    await expect(t.until(flush)).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', missing: ['us'] })
+    t.heal()
+    await t.until(products(t, 1).flush({ regions: true }))
+    expect(await read(late)).toEqual([2])
+  })
+
   it('names the region that has not heard of them', async () => {
     const { t } = await twoRegions(20)
     t.cut(EU, US)
