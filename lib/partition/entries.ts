@@ -96,8 +96,8 @@ export interface Log {
   ): EntryPage
   /** Stores an entry as its primary has it. False if there is no room. */
   follow(partition: number, entry: Entry): boolean
-  /** The same for a new primary, which has been read and written before. */
-  adopt(partition: number, entry: Entry): void
+  /** The same for a new primary, which has been read and written before. False if it has a later version, and keeps it. */
+  adopt(partition: number, entry: Entry): boolean
   /** Removes the entries behind this position, and the ids of their writes. */
   cut(partition: number, position: number): void
   /** Removes the records with fewer backups than this. */

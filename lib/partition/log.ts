@@ -65,12 +65,12 @@ export class StoreLog implements Log {
     return store.follow({ position, record }, nowMs)
   }
 
-  adopt(partition: number, entry: Entry): void {
-    const { namespace, key, stamp, backups } = entry.record
-    // Without backups, the other member may never have had the latest record, and have got an old one from a third one.
-    if (backups === 0 && this.#deps.store.stampOf(namespace, key) > stamp) return
+  adopt(partition: number, entry: Entry): boolean {
+    const { namespace, key, stamp } = entry.record
+    if (this.#deps.store.stampOf(namespace, key) > stamp) return false
     this.follow(partition, entry)
     this.#deps.onMerged(entry.record)
+    return true
   }
 
   cut(partition: number, position: number): void {

@@ -287,7 +287,7 @@ export class Partition {
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
     this.gone.last = gone
-    for (const entry of other.copied) log.adopt(this.number, entry)
+    const outdated = other.copied.filter(entry => !log.adopt(this.number, entry))
     other.copied = NONE
     this.#history = history
     this.#upTo = upTo
@@ -297,7 +297,7 @@ export class Partition {
     this.#deps.store.raisePosition(this.number, Math.max(last, upTo))
     if (prints !== undefined) log.dropOthers(this.number, prints, other.since, gone.stamp)
     other.phase = 'heard'
-    this.#begin(own, terms, goneHere)
+    this.#begin([...own, ...outdated], terms, goneHere)
   }
 
   #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = 0): void {

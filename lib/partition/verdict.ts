@@ -1,8 +1,7 @@
 /**
  * Decides between two records of one key: that of the primary, and that of another log.
  *
- * Both logs share everything up to their fork. So a record that was changed on one side only is simple. If both sides have
- * changed it, the later version wins, unless the cache can merge both values.
+ * The later version wins. If both logs have changed the key since their fork, the cache may merge both values instead.
  */
 import type { Entry, MergeTerms } from './entries.ts'
 
@@ -22,6 +21,7 @@ export function verdictOf(own: Omit<Entry, 'writes'> | undefined, other: Entry, 
     return own.position > since ? 'keep' : 'renew'
   }
   if (own.position > since) return 'both'
-  // The other log may be half a copy, with an older record from before the fork.
-  return other.position > since || stamp > own.record.stamp ? 'take' : 'keep'
+  if (stamp > own.record.stamp) return 'take'
+  // The other log has lacked this record, and may have got an older one from a third log.
+  return other.position > since ? 'renew' : 'keep'
 }

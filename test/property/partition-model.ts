@@ -121,8 +121,9 @@ export class ModelLog implements Log {
     return true
   }
 
-  adopt(partition: number, entry: Entry): void {
-    this.follow(partition, entry)
+  adopt(partition: number, entry: Entry): boolean {
+    const ownStamp = this.records.get(entry.record.key)?.record.stamp ?? 0
+    return ownStamp <= entry.record.stamp && this.follow(partition, entry)
   }
 
   cut(_: number, position: number): void {

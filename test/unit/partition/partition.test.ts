@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { Part } from '../../../lib/partition/entries.ts'
+import { EMPTY_LOG, NOTHING_GONE, type Part } from '../../../lib/partition/entries.ts'
 import { Partition } from '../../../lib/partition/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
 
@@ -59,4 +59,28 @@ test('a second backup that becomes the first one says what it lacks, until it ha
   expect(depthAfter({ start: { fork: 0, depth: 2, history } })).toBe(2)
   expect(depthAfter({ start: { fork: 12, depth: 1, history }, position: 7, isComplete: false })).toBe(2)
   expect(depthAfter({})).toBe(1)
+})
+
+test.each([
+  ['begins with that log', false],
+  ['merges that log', true]
+])('a primary keeps its record if another log has got an older one since their fork, and it %s', (_, isLate) => {
+  let nowMs = 0
+  const log = new ModelLog(
+    { members: 2, backups: 1, acks: 1 },
+    () => ++nowMs,
+    () => {}
+  )
+  const partition = primary(log)
+  const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
+  partition.changed(log.put(newer, []))
+  const history = [...partition.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1 }]
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  if (isLate) partition.late()
+
+  partition.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
+  const entries = [{ position: 2, record: older, writes: [] }]
+  partition.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect(log.records.get('k')?.record).toBe(newer)
+  expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
