@@ -220,9 +220,10 @@ export class ViewSync {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
     if (isCertain) {
-      // A process that has started since does not know whether the others have declared this member dead.
-      const isNew = this.#trusted?.get(peer)?.instanceId !== this.#memberTable.view.get(peer)?.instanceId
-      if (isNew) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
+      // A process that has joined or come back since does not know whether the others have declared this member dead.
+      const before = this.#trusted?.get(peer)
+      const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
+      if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
       return this.#becomeCertain()
     }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))

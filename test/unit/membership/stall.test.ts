@@ -45,6 +45,16 @@ describe('a member that stalled for 2.5 s', () => {
     expect(only(effects, 'declaredDead')).toEqual([{ type: 'declaredDead', wasAsleep: true }])
   })
 
+  it('counts as declared dead if that peer was dead before, and may have slept too', () => {
+    const t = TestMember.linkedTo('a', 'b')
+    t.linkDown('a')
+    t.gossip('b', { ...record('a'), status: 'dead' })
+    t.nowMs += 5_000
+    t.tick()
+    const effects = t.agrees('a', t.linkUp('a', { incarnation: 9 }))
+    expect(only(effects, 'declaredDead')).toEqual([{ type: 'declaredDead', wasAsleep: true }])
+  })
+
   it('stays certain after a shorter stall', () => {
     const { t, effects } = asleep(2_400, 'a', 'b')
     expect(t.isCertain).toBe(true)
