@@ -126,8 +126,9 @@ export class Losses {
       const remaining = this.#leaves
         .filter(leave => leave.atMs > windowMs && leave.atMs < atMs)
         .map(leave => leave.remaining)
-      // Replicas are on different machines if there are enough machines and no member has just started.
-      const isSpread = hosts > backups && !this.#startedAtMs.some(startedMs => startedMs > inSyncMs && startedMs < atMs)
+      // Replicas are on different machines if there are enough machines, and all of them have their share.
+      const hasNewcomer = this.#startedAtMs.some(startedMs => startedMs > inSyncMs - SPREAD_MS && startedMs < atMs)
+      const isSpread = hosts > backups && !hasNewcomer && !this.wasSeparated(inSyncMs, atMs)
       lost += isSpread ? 1 : members
       if (lost > Math.min(allowed, ...remaining.map(liveCount => liveCount - 1))) return true
     }
