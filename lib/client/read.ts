@@ -181,9 +181,14 @@ export class Read implements OpenRead {
 
   // ── without the primary ──
 
-  #askBackups(): void {
+  /** Undefined if only the primary may answer. */
+  #wayThroughBackups(): Failover | undefined {
     if (mayAskBackups(this.request)) this.#failover ??= new Failover(this, this.#deps)
-    const asked = this.#failover?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
+    return this.#failover
+  }
+
+  #askBackups(): void {
+    const asked = this.#wayThroughBackups()?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
     asked
       .then(answer => {
         const found = answer ?? this.#localLoad?.recentResult()
@@ -294,14 +299,18 @@ export class Read implements OpenRead {
     if (leftMs > 0) this.#nextAfter(this.#deps.topology.change(Math.min(leftMs, CHANGE_WAIT_MS_MAX)))
   }
 
-  /** Makes the two views equal. If that did not help, the peer may need a moment to learn of a death. */
+  /**
+   * Makes the two views equal. If that did not help, the peer may need a moment to learn of a death. It is a backup by its
+   * own view, so it is asked as one.
+   */
   #misrouted(primary: PeerId): void {
     if (this.#leftMs() === 0) return
     const { topology } = this.#deps
     this.#misroutes++
+    if (primary === topology.self) return this.#nextAfter(topology.change(VIEW_SYNC_MS_MAX))
+    this.#wayThroughBackups()?.treatAsBackup(primary)
+    if (this.#misroutes === 2) return this.#next()
     const changed = topology.change(VIEW_SYNC_MS_MAX)
-    if (primary === topology.self) return this.#nextAfter(changed)
-    this.#failover?.treatAsBackup(primary)
     this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)
   }
 

@@ -1,4 +1,4 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
 import { copy, keysHeldBy, loseLinksTo, storesOf, withoutStreams } from './copied.ts'
@@ -92,6 +92,14 @@ describe('a read whose primary cannot be reached', () => {
     expect(['ERR_MESH_TIMEOUT', 'ERR_MESH_UNAVAILABLE']).toContain(error.code)
     expect(t.now - beganMs).toBeGreaterThanOrEqual(5_000)
   })
+})
+
+it('a member that does not know yet that it is primary answers as a backup, before any pause', async () => {
+  const { t, get } = await meshWithBackups(308, [])
+  vi.spyOn(t.partsOf(0).topology, 'isPrimaryOf').mockReturnValue(false)
+  const read = get(3)
+  await t.run(19)
+  expect([read.value?.value, read.value?.from]).toEqual(['v1', 'backup'])
 })
 
 describe('a read whose primary stalls', () => {
