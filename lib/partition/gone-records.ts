@@ -48,7 +48,7 @@ export class GoneRecords {
     this.#listed = listed.filter(({ position }) => position > this.#listedFrom)
   }
 
-  /** A new primary lists the evictions of its own epoch only. */
+  /** Nothing is listed up to this position. For example, a new primary lists the evictions of its own epoch only. */
   listFrom(position: number): void {
     this.#listed = NONE
     this.#listedFrom = position

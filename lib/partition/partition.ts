@@ -392,10 +392,12 @@ export class Partition {
   }
 
   /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
-  cleared(position: number, stamp: number): void {
+  cleared(position: number, stamp: number, isLate: boolean): void {
     this.recordEnded(position, stamp)
-    if (this.role === 'primary') this.#noteGone(stamp)
-    else this.gone.clearedAhead(stamp)
+    if (this.role !== 'primary') return this.gone.clearedAhead(stamp)
+    this.#noteGone(stamp)
+    // A follower may have got the record without the tombstone, so it needs the prints.
+    if (isLate) this.gone.listFrom(this.#last)
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */

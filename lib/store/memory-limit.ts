@@ -53,8 +53,8 @@ export interface RemovalHooks {
   evicted: ((entry: Evicted) => void) | undefined
   /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
   ended: ((partition: number, position: number, stamp: number) => void) | undefined
-  /** The same for a record that a range tombstone has removed. */
-  cleared: RemovalHooks['ended']
+  /** The same for a record that a range tombstone has removed. `isLate`: the tombstone has ended, so others refuse it. */
+  cleared: ((partition: number, position: number, stamp: number, isLate: boolean) => void) | undefined
   /** All copies of a partition were evicted. */
   givenUp: ((partition: number) => void) | undefined
   /** A value was evicted or has expired. The application may listen to this. */

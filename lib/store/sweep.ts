@@ -46,7 +46,8 @@ export class Sweep {
     return this.mayFindCovered || this.#isFinding
   }
 
-  isCovered(id: number): boolean {
+  /** With `nowMs`, a tombstone that has ended by then does not count. */
+  isCovered(id: number, nowMs?: number): boolean {
     if (this.#lapsLeft === 0 || id === NO_RECORD) return false
     const { records } = this.#index
     const stamp = records.rows.getDouble(id, STAMP)
@@ -59,7 +60,7 @@ export class Sweep {
       },
       lifetime: { tags: records.tagsOf(id) }
     }
-    return this.#tombstones.tombstoneOver(target, stamp) !== undefined
+    return this.#tombstones.tombstoneOver(target, stamp, nowMs) !== undefined
   }
 
   /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */
@@ -67,8 +68,9 @@ export class Sweep {
     if (!this.isCovered(id)) return id
     const { records } = this.#index
     const [partition, position, stamp] = [records.partitionOf(id), records.rows.positionOf(id), records.stampOf(id)]
+    const isLate = !this.isCovered(id, this.#index.nowMs)
     if (!this.#evictor.drop(this.#index.usageOf(id), id)) return id
-    this.#evictor.hooks.cleared?.(partition, position, stamp)
+    this.#evictor.hooks.cleared?.(partition, position, stamp, isLate)
     return NO_RECORD
   }
 

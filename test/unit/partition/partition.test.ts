@@ -84,3 +84,20 @@ test.each([
   expect(log.records.get('k')?.record).toBe(newer)
   expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
+
+test.each([
+  [false, undefined],
+  [true, []]
+])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, prints) => {
+  const log = new ModelLog(
+    { members: 2, backups: 1, acks: 1 },
+    () => 1,
+    () => {}
+  )
+  const partition = primary(log)
+  partition.changed(log.put(log.recordOf('k', ['w']), []))
+  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  log.records.delete('k')
+  partition.cleared(1, 1, isLate)
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
+})

@@ -62,7 +62,7 @@ describe('a tag tombstone', () => {
   })
 
   it('is reported for each record that it removes, because others may have an older one without the tag', () => {
-    const cleared: number[][] = []
+    const cleared: unknown[][] = []
     store.removalHooks.cleared = (...record) => cleared.push(record)
     store.put(record('one', 5, ['a']))
     store.put(record('other', 5, ['b']))
@@ -70,7 +70,16 @@ describe('a tag tombstone', () => {
     const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0 }, 1e6)
     expect(changes.map(({ record }) => record.key)).toEqual(['one', 'other'])
     store.expire(NOW_MS)
-    expect(cleared).toEqual([[0, 1, 5]])
+    expect(cleared).toEqual([[0, 1, 5, false]])
+  })
+
+  it('is reported as late if it has ended before it removes a record', () => {
+    const cleared: unknown[][] = []
+    store.removalHooks.cleared = (...record) => cleared.push(record)
+    store.put(record('one', 5, ['a']))
+    store.addRangeTombstone(tombstone('a', 9))
+    store.expire(NOW_MS + 5_000)
+    expect(cleared).toEqual([[0, 1, 5, true]])
   })
 
   it('covers all caches if it names none', () => {
