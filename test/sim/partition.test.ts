@@ -24,11 +24,9 @@ const ONLY_LATE_WRITES = { ...WITHOUT_FAULTS, leave: false, rolling: false, late
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a merge that replaces a newer record by an older one', async () => {
-    const { merge } = StoreLog.prototype
-    plant(StoreLog.prototype, 'merge', function (this: StoreLog, partition, entry, terms) {
-      // The own record counts as unchanged since the fork, and the other one as changed.
-      const position = Number.MAX_SAFE_INTEGER
-      return merge.call(this, partition, { ...entry, position }, { ...terms, since: position - 1 })
+    plant(StoreLog.prototype, 'merge', function (this: StoreLog, partition, entry) {
+      this.follow(partition, entry)
+      return entry.record
     })
     await expectFound(/^versions rise/, { from: 2, knobs: WITH_BACKUPS })
   })
