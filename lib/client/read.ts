@@ -309,6 +309,7 @@ export class Read implements OpenRead {
     this.#misroutes++
     if (primary === topology.self) return this.#nextAfter(topology.change(VIEW_SYNC_MS_MAX))
     this.#wayThroughBackups()?.treatAsBackup(primary)
+    // No pause before the first round of backups. Otherwise the 100 ms pass, and the read calls the origin.
     if (this.#misroutes === 2) return this.#next()
     const changed = topology.change(VIEW_SYNC_MS_MAX)
     this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)

@@ -96,7 +96,7 @@ export interface Log {
   ): EntryPage
   /** Stores an entry as its primary has it. False if there is no room. */
   follow(partition: number, entry: Entry): boolean
-  /** The same for a new primary, which has been read and written before. False if it has a later version, and keeps it. */
+  /** Stores an entry of the log that a new primary begins with. False if this member keeps a later version instead. */
   adopt(partition: number, entry: Entry): boolean
   /** Removes the entries behind this position, and the ids of their writes. */
   cut(partition: number, position: number): void

@@ -287,6 +287,7 @@ export class Partition {
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
     this.gone.last = gone
+    // These are merged later, so that followers get the newer record of this member.
     const outdated = other.copied.filter(entry => !log.adopt(this.number, entry))
     other.copied = NONE
     this.#history = history

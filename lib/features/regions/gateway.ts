@@ -35,6 +35,7 @@ export class Gateway {
     const { server, links, changes, partitions } = deps
     server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
       for (const tombstone of tombstones) changes.clear(tombstone)
+      // Any reply but `regionChanged` makes the other region send the message again.
       const isSpread = tombstones.length === 0 || partitions.spreadTombstones(BACKUP_MS_MAX)
       const mayPassOn = links.regionOf(peer) !== undefined
       void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>

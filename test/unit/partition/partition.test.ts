@@ -5,6 +5,16 @@ import { ModelLog } from '../../property/partition-model.ts'
 
 const EPOCH = { stamp: 1, member: 'a', apartFrom: 1 }
 
+/** Each new record has a later version. */
+function emptyLog(): ModelLog {
+  let nowMs = 0
+  return new ModelLog(
+    { members: 2, backups: 1, acks: 1 },
+    () => ++nowMs,
+    () => {}
+  )
+}
+
 /** The primary `a` and its backup `b`. */
 function primary(log: ModelLog): Partition {
   const partition = new Partition(0, {
@@ -17,12 +27,7 @@ function primary(log: ModelLog): Partition {
 }
 
 test('a backup is complete, even if the last records end before they are sent', () => {
-  let nowMs = 0
-  const log = new ModelLog(
-    { members: 2, backups: 1, acks: 1 },
-    () => ++nowMs,
-    () => {}
-  )
+  const log = emptyLog()
   const partition = primary(log)
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
 
@@ -39,11 +44,7 @@ test('a backup is complete, even if the last records end before they are sent', 
 })
 
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
-  const log = new ModelLog(
-    { members: 2, backups: 1, acks: 1 },
-    () => 1,
-    () => {}
-  )
+  const log = emptyLog()
   const backup = new Partition(0, {
     ...{ self: 'b', store: log, log },
     ...{ replicasOf: () => ['a', 'c', 'b'], nextReplicasOf: () => [] },
@@ -65,12 +66,7 @@ test.each([
   ['begins with that log', false],
   ['merges that log', true]
 ])('a primary keeps its record if another log has got an older one since their fork, and it %s', (_, isLate) => {
-  let nowMs = 0
-  const log = new ModelLog(
-    { members: 2, backups: 1, acks: 1 },
-    () => ++nowMs,
-    () => {}
-  )
+  const log = emptyLog()
   const partition = primary(log)
   const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
   partition.changed(log.put(newer, []))
@@ -89,11 +85,7 @@ test.each([
   [false, undefined],
   [true, []]
 ])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, prints) => {
-  const log = new ModelLog(
-    { members: 2, backups: 1, acks: 1 },
-    () => 1,
-    () => {}
-  )
+  const log = emptyLog()
   const partition = primary(log)
   partition.changed(log.put(log.recordOf('k', ['w']), []))
   partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
