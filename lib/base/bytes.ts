@@ -99,11 +99,6 @@ export class ByteWriter {
     return true
   }
 
-  /** The memory with the written bytes. It may be larger than the one that was given. */
-  get memory(): Uint8Array {
-    return this.#bytes
-  }
-
   /** Returns the written bytes without a copy. The writer must not be used again. */
   finish(): Uint8Array {
     return this.#bytes.subarray(0, this.#length)

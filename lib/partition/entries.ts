@@ -1,6 +1,6 @@
 /** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
-import type { StoredRecord } from '../store/record.ts'
+import type { Copy, StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Course, Epoch, History } from './history.ts'
 
@@ -87,13 +87,16 @@ export interface MergeTerms {
   readonly held?: ReadonlySet<number> | undefined
 }
 
+export interface PageOptions {
+  readonly rank: number
+  readonly from: number
+  readonly bytesMax: number
+  readonly copy?: Copy | undefined
+}
+
 /** Reads and changes the logs of this member. */
 export interface Log {
-  read(
-    partition: number,
-    lack: Lack,
-    options: { readonly rank: number; readonly from: number; readonly bytesMax: number }
-  ): EntryPage
+  read(partition: number, lack: Lack, options: PageOptions): EntryPage
   /** Stores an entry as its primary has it. False if there is no room. */
   follow(partition: number, entry: Entry): boolean
   /** Stores an entry of the log that a new primary begins with. False if this member keeps a later version instead. */

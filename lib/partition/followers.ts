@@ -8,6 +8,7 @@
  * `partition.ts` asks and merges. This file takes over from there.
  */
 import type { PeerId } from '../ports/transport.ts'
+import type { Copy } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import {
   EMPTY_LOG,
@@ -224,14 +225,14 @@ export class Followers<P extends OwnLog> {
   // ── parts ──
 
   /** The next changes for this member. Undefined if there are none. */
-  partFor(id: PeerId, bytesMax: number): Part | undefined {
+  partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
     if (other?.phase === 'released') return this.#release()
     if (other?.phase !== 'following') return undefined
     const prints = this.#printsFor(other)
     const { start, rank, lack, sent } = other
     const { number: partition, epoch, stamp, gone } = this.#primary
-    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, { rank, from: sent, bytesMax })
+    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, { rank, from: sent, bytesMax, copy })
     const evicted = gone.listedSince(sent)
     // The last entries may have ended meanwhile. Then the follower still has to hear that nothing more comes.
     const hasNews = entries.length > 0 || gone.last.position > sent || other.isPartSent

@@ -14,7 +14,7 @@ import type { Store } from '../store/store.ts'
 import { versionText } from '../store/version.ts'
 import type { Entry as CacheEntry, Version as EntryVersion } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import type { Entry, EntryPage, EvictedRecord, Lack, Log, MergeTerms } from './entries.ts'
+import type { Entry, EntryPage, EvictedRecord, Lack, Log, MergeTerms, PageOptions } from './entries.ts'
 import { verdictOf } from './verdict.ts'
 import type { WriteLog } from './write-log.ts'
 
@@ -43,13 +43,9 @@ export class StoreLog implements Log {
     this.#deps = deps
   }
 
-  read(
-    partition: number,
-    { after, below }: Lack,
-    { rank, from, bytesMax }: { readonly rank: number; readonly from: number; readonly bytesMax: number }
-  ): EntryPage {
+  read(partition: number, { after, below }: Lack, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
     const { store, writeLog } = this.#deps
-    const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from }, bytesMax)
+    const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from, copy }, bytesMax)
     const entries = changes.map(({ position, record }) => ({
       position,
       record,

@@ -109,9 +109,7 @@ export class WriteLog {
     position: number
   ): void {
     if (id.untilMs < nowMs || id.number < (this.#writers.get(id.instanceId)?.openFrom ?? 0)) return
-    // This member has not taken over the write to the origin.
-    const ownReply = 'taken' in reply && reply.taken ? { ...reply, taken: false } : reply
-    this.remember(id, ownReply, nowMs, { partition, namespace, key, position })
+    this.remember(id, ownReply(reply), nowMs, { partition, namespace, key, position })
   }
 
   /**
@@ -203,6 +201,12 @@ export class WriteLog {
       if (writer.lastDeadlineMs < nowMs && writer.replies.size === 0) this.#writers.delete(instanceId)
     }
   }
+}
+
+/** This member has not taken over the write to the origin. And the frame of the reply may be overwritten. */
+function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
+  if (reply.type === 'applied') return { ...reply, reply: Buffer.from(reply.reply) }
+  return 'taken' in reply && reply.taken ? { ...reply, taken: false } : reply
 }
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]

@@ -13,7 +13,8 @@
  *    - A frame over `FRAME_BYTES_MAX` is a bug of the caller, and `send` throws.
  * 4. A frame of up to `COPIED_FRAME_BYTES_MAX` is copied before `send` returns true, so the caller may use its memory
  *    again. A larger one belongs to the transport. A frame given to `onFrame` belongs to the receiver. It may be a view
- *    of a larger buffer, so the receiver copies the parts that it stores for long.
+ *    of a larger buffer, so the receiver copies the parts that it stores for long. After `release`, the transport may
+ *    overwrite it.
  * 5. `connect` resolves once the link is up, with the id that the peer has proved.
  *    - An address of this member resolves with `self`, and no link is made.
  *    - It rejects within `CONNECT_MS_MAX` with a message that says why. The error is `NoAnswer` if nobody has answered
@@ -46,6 +47,8 @@ export interface Transport {
   connect(address: Address, how?: { readonly anew: boolean }): Promise<PeerId>
   connectThrough(relay: PeerId, peer: PeerId): Promise<void>
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean
+  /** Nothing refers to this received frame any more, or to a part of it. A receiver need not say so. */
+  release(frame: Uint8Array): void
   close(peer: PeerId, reason: string): void
 }
 
@@ -72,7 +75,7 @@ export type Lane = 'data' | 'bulk'
 export const FRAME_BYTES_MAX = 16 * 1024 * 1024
 
 /** `send` copies frames of up to this size, in bytes. */
-export const COPIED_FRAME_BYTES_MAX = 64 * 1024
+export const COPIED_FRAME_BYTES_MAX = 384 * 1024
 
 /** Every `connect` settles within this time. */
 export const CONNECT_MS_MAX = 3_000
@@ -114,6 +117,7 @@ export function noTransport(self: PeerId): Transport {
       throw new Error(`this member has no transport and cannot reach ${peer}`)
     },
     send: () => false,
+    release: () => {},
     close: () => {}
   }
 }

@@ -98,6 +98,7 @@ export class Links implements LinkEvents {
     const { clock, throttledLog } = deps
     this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers() })
     this.#inbox = new Inbox({
+      onSpent: bytes => deps.transport.release(bytes),
       clock,
       throttledLog,
       onMessage: (peer, call, message) => this.#dispatch(peer, call, message)
@@ -205,7 +206,7 @@ export class Links implements LinkEvents {
     link.lastFrameAtMs = this.#deps.clock.monotonic()
     this.#deps.client.heard(peer)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
-    this.#inbox.add(peer, frame.messages)
+    this.#inbox.add(peer, frame.messages, bytes)
   }
 
   #compareViews(peer: PeerId, link: Link, viewHash: number): void {
@@ -301,16 +302,28 @@ export class Links implements LinkEvents {
     return this.#close(peer, reason)
   }
 
-  #dispatch(peer: PeerId, call: number, message: Message): void {
+  /** Returns true if nothing refers to the bytes of the message any more. */
+  #dispatch(peer: PeerId, call: number, message: Message): boolean {
     // A member of another region must not change who is here, or who has which partition.
-    if (this.regionOf(peer) !== undefined && !REGION_MESSAGES.has(message.type)) return
+    if (this.regionOf(peer) !== undefined && !REGION_MESSAGES.has(message.type)) return true
+    const { server, client } = this.#deps
     const listener = this.#listeners.get(message.type)
-    if (listener !== undefined) return listener(peer, message as never)
-    if (message.type === 'cancel') return this.#deps.server.cancel(peer, call)
-    if (message.type === 'traceparent') return this.#deps.server.traceparent(peer, call, message.text)
-    if (this.#deps.server.handles(message.type)) return this.#deps.server.request(peer, call, message as Request)
-    if (message.type !== 'hello') this.#deps.client.reply(peer, call, message as Reply)
+    if (listener !== undefined) listener(peer, message as never)
+    else if (message.type === 'cancel') server.cancel(peer, call)
+    else if (message.type === 'traceparent') server.traceparent(peer, call, message.text)
+    else if (server.handles(message.type)) return isStored(message, server.request(peer, call, message as Request))
+    else if (message.type !== 'hello') client.reply(peer, call, message as Reply)
+    return message.type === 'followed'
   }
+}
+
+/** Whether the store has a copy of all values of this request. Features may keep the bytes of their changes. */
+function isStored(request: Message, reply: Reply | undefined): boolean {
+  if (request.type !== 'change') return reply?.type === 'followed'
+  return (
+    reply?.type === 'changed' &&
+    request.changes.every(({ change }) => change.type === 'write' && change.origin === 'none')
+  )
 }
 
 /**
@@ -331,12 +344,18 @@ const WAITING_MAX = 1_024
 export interface InboxDeps {
   readonly clock: Clock
   readonly throttledLog: ThrottledLog
-  readonly onMessage: (peer: PeerId, call: number, message: Message) => void
+  /** Returns true if nothing refers to the bytes of the message any more. */
+  readonly onMessage: (peer: PeerId, call: number, message: Message) => boolean
+  /** That is so for all messages of this frame. */
+  readonly onSpent: (bytes: Uint8Array) => void
 }
 
 interface WaitingFrame {
   readonly peer: PeerId
   readonly messages: readonly FramedMessage[]
+  readonly bytes: Uint8Array
+  /** The messages that wait, or whose bytes may still be in use. */
+  unspent: number
 }
 
 export class Inbox {
@@ -352,9 +371,9 @@ export class Inbox {
     this.#deps = deps
   }
 
-  add(peer: PeerId, messages: readonly FramedMessage[]): void {
+  add(peer: PeerId, messages: readonly FramedMessage[], bytes: Uint8Array): void {
     if (messages.length === 0) return
-    this.#frames.push({ peer, messages })
+    this.#frames.push({ peer, messages, bytes, unspent: messages.length })
     this.#waitingMessages += messages.length
     if (this.#waitingMessages > WAITING_MAX) this.finish()
     else this.#handle(SLICE_MESSAGES - this.#handledInTurn)
@@ -371,7 +390,8 @@ export class Inbox {
   }
 
   #handleNext(): void {
-    const { peer, messages } = this.#frames[0] as WaitingFrame
+    const frame = this.#frames[0] as WaitingFrame
+    const { peer, messages } = frame
     const { call, message } = messages[this.#handledOfFirst++] as FramedMessage
     // All counts change first, because the handler may add messages, or end a link, which calls `finish`.
     this.#waitingMessages--
@@ -380,16 +400,17 @@ export class Inbox {
       this.#frames.shift()
       this.#handledOfFirst = 0
     }
-    this.#deliver(peer, call, message)
+    if (this.#deliver(peer, call, message) && --frame.unspent === 0) this.#deps.onSpent(frame.bytes)
   }
 
-  #deliver(peer: PeerId, call: number, message: Message): void {
+  #deliver(peer: PeerId, call: number, message: Message): boolean {
     try {
-      this.#deps.onMessage(peer, call, message)
+      return this.#deps.onMessage(peer, call, message)
     } catch (err) {
       // No caller here could catch the error. It must neither end the process nor stop the next message.
       const complaint = { err, peer, type: message.type }
       this.#deps.throttledLog.error(complaint, 'a message of another member failed inside cachemesh')
+      return false
     }
   }
 

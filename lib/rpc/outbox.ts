@@ -12,6 +12,7 @@
  * `post` returns a `Departure`, which tells whether the message has left. Until then, later callers of the same read
  * may join it (PROTOCOL Q5). If a call fails before that, the peer cannot have seen it.
  */
+import { SpareMemory } from '../base/spare-memory.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'
 import { COPIED_FRAME_BYTES_MAX, FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../ports/transport.ts'
@@ -35,9 +36,11 @@ const QUEUED_BYTES_TOTAL_MAX = 128 * 1024 * 1024
 /** For the header of a frame and its first message. */
 const HEADER_ROOM_BYTES = 64
 /** Most frames fit into memory of this size. */
-const FRAME_MEMORY_BYTES = COPIED_FRAME_BYTES_MAX
-/** The memory of so many frames is kept for the next ones. */
-const SPARE_MAX = 8
+const FRAME_MEMORY_BYTES = 64 * 1024
+/** A question to each of 300 members would take 19 MB. So only the first frames of a turn begin with that much memory. */
+const ROOMY_FRAMES_MAX = 8
+
+const frameMemory = new SpareMemory()
 
 export interface OutboxDeps {
   readonly transport: Transport
@@ -54,11 +57,6 @@ export class Outbox {
   /** Peers with messages of this turn. */
   #peersToFlush: PeerLanes[] = []
   #queuedBytes = 0
-  /**
-   * Memory of frames that were sent. New memory for each frame would make the engine collect the whole heap of the
-   * application up to ten times a second, because it counts all memory that it has not collected yet.
-   */
-  readonly #spare: Uint8Array[] = []
 
   constructor(deps: OutboxDeps) {
     this.#deps = deps
@@ -160,13 +158,9 @@ export class Outbox {
       this.#countQueued(queue, -bytes.length)
       this.#deps.stats.framesSentTotal++
       frame.departure.sent = true
-      this.#reuse(frame.builder.memory)
+      // The transport has copied the frame (guarantee 4).
+      if (bytes.length <= COPIED_FRAME_BYTES_MAX) frameMemory.release(bytes)
     }
-  }
-
-  /** The transport has copied the frame (guarantee 4). */
-  #reuse(memory: Uint8Array): void {
-    if (memory.length === FRAME_MEMORY_BYTES && this.#spare.length < SPARE_MAX) this.#spare.push(memory)
   }
 
   /** The last frame of the lane if `size` more bytes fit, and otherwise a new one. */
@@ -183,10 +177,8 @@ export class Outbox {
 
   #memoryFor(messageBytes: number): Uint8Array {
     const bytes = messageBytes + HEADER_ROOM_BYTES
-    if (bytes > FRAME_MEMORY_BYTES) return Buffer.allocUnsafeSlow(Math.min(bytes, FRAME_BYTES_MAX))
-    // A question to each of 300 members would take 19 MB, and start a full garbage collection. Small memory grows.
-    const isToMany = this.#peersToFlush.length >= SPARE_MAX
-    return this.#spare.pop() ?? Buffer.allocUnsafeSlow(isToMany ? 2 * bytes : FRAME_MEMORY_BYTES)
+    const bytesMin = this.#peersToFlush.length < ROOMY_FRAMES_MAX ? FRAME_MEMORY_BYTES : 0
+    return frameMemory.take(Math.max(bytesMin, Math.min(bytes, FRAME_BYTES_MAX)))
   }
 
   #countQueued(queue: LaneQueue, bytes: number): void {

@@ -96,23 +96,25 @@ export class Server {
     for (const serve of held) serve()
   }
 
-  request(peer: PeerId, call: number, request: Request): void {
+  /** Returns the final reply, if it was given at once. */
+  request(peer: PeerId, call: number, request: Request): Reply | undefined {
     const open = this.#open.get(peer) ?? new Map<number, Cancel>()
     this.#open.set(peer, open)
     // A peer that uses a call number twice must not leave the earlier request open for ever.
     this.cancel(peer, call)
-    if (open.size >= REQUESTS_PER_PEER_MAX) return this.#refuse(peer, call)
+    if (open.size >= REQUESTS_PER_PEER_MAX) return void this.#refuse(peer, call)
     this.#stats.requestsServedTotal++
-    let isFinished = false
+    let last: Reply | undefined
     const respond = (reply: Reply): void => {
-      if (isFinished) return
-      isFinished = reply.type !== 'waiting' && !('last' in reply && !reply.last)
-      if (isFinished) open.delete(call)
+      if (last !== undefined) return
+      if (reply.type !== 'waiting' && !('last' in reply && !reply.last)) last = reply
+      if (last !== undefined) open.delete(call)
       if (!this.#outbox.post(peer, call, reply)) this.#refuse(peer, call, reply.type === 'changed')
     }
     const serve = () => this.#guarded(peer, request, respond, () => this.serve(peer, request, respond))
     const withdraw = this.#traceparents.size === 0 ? serve() : this.#inTrace(peer, call, request, serve)
-    if (!isFinished && withdraw !== undefined) open.set(call, withdraw)
+    if (last === undefined && withdraw !== undefined) open.set(call, withdraw)
+    return last
   }
 
   traceparent(peer: PeerId, call: number, text: string): void {

@@ -26,6 +26,10 @@ export interface StoredRecord {
   readonly lifetime?: Lifetime | undefined
 }
 
+/** A reader may copy small values itself. It gets the memory of the record, which the next change may overwrite. */
+export type Copy = (bytes: Uint8Array) => Uint8Array
+export const IN_PLACE: Copy = bytes => bytes
+
 /** The cost beside key and value: a row, a bucket, the first word of the cell, and rounding. */
 const OVERHEAD_BYTES = 80
 

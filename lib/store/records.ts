@@ -14,7 +14,7 @@
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { joinLifetime, type Lifetime, shadowIn, splitLifetime, tagsIn } from './lifetime.ts'
-import { keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
+import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
 import {
   BACKUPS_MASK,
   BACKUPS_SHIFT,
@@ -125,13 +125,12 @@ export class Records implements CellDirectory {
     this.rows.remove(id)
   }
 
-  /** With `isView` the bytes are the memory of the record itself. The next change of the store may overwrite them. */
-  read(id: number, namespace: string, key: string, isView = false): StoredRecord {
+  read(id: number, namespace: string, key: string, copy?: Copy): StoredRecord {
     const { rows } = this
     const words = rows.wordsOf(id)
     const start = rows.startOf(id)
     const flags = words[start + FLAGS] as number
-    let bytes = this.#readValue(id, flags, words[start + LENGTHS] as number, words[start + CELL] as number, isView)
+    let bytes = this.#readValue(id, flags, words[start + LENGTHS] as number, words[start + CELL] as number, copy)
     let lifetime: Lifetime | undefined
     if ((flags & FLAG.hasLifetime) !== 0) ({ lifetime, value: bytes } = splitLifetime(bytes))
     return {
@@ -176,14 +175,14 @@ export class Records implements CellDirectory {
   shadowUntilMs(id: number): number {
     const flags = this.rows.get(id, FLAGS)
     if ((flags & FLAG.hasLifetime) === 0) return 0
-    return shadowIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), true))
+    return shadowIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), IN_PLACE))
   }
 
   /** A view that the next change of the store may overwrite. */
   tagsOf(id: number): Uint8Array {
     const flags = this.rows.get(id, FLAGS)
     if ((flags & FLAG.hasLifetime) === 0) return NO_BYTES
-    return tagsIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), true))
+    return tagsIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), IN_PLACE))
   }
 
   costOf(id: number): number {
@@ -243,12 +242,12 @@ export class Records implements CellDirectory {
     writeKey(key, this.rows.hasFlag(id, FLAG.wideKey), memory, keyAt)
   }
 
-  #readValue(id: number, flags: number, lengths: number, cell: number, isView: boolean): Uint8Array {
+  #readValue(id: number, flags: number, lengths: number, cell: number, copy: Copy | undefined): Uint8Array {
     if ((flags & FLAG.largeValue) !== 0) return this.#largeValues.get(id) as Uint8Array
     const valueLength = lengths & VALUE_MASK
     if (valueLength === 0) return NO_BYTES
     const at = (cell & OFFSET_MASK) + 1
-    if (isView) return this.#slab.bytesOf(cell).subarray(at << 2, (at << 2) + valueLength)
+    if (copy !== undefined) return copy(this.#slab.bytesOf(cell).subarray(at << 2, (at << 2) + valueLength))
     const words = (valueLength + 3) >>> 2
     if (words > POOLED_WORDS_MAX) return this.#slab.bytesOf(cell).slice(at << 2, (at << 2) + valueLength)
     if (this.#poolUsed + words > POOL_WORDS) {

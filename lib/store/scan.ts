@@ -3,7 +3,7 @@
  *
  * Not promised: a snapshot. A record that changes between two pages of changes is in the later one.
  */
-import { entryBytes, type StoredRecord } from './record.ts'
+import { type Copy, entryBytes, type StoredRecord } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG } from './rows.ts'
 
@@ -28,8 +28,7 @@ export interface ChangesQuery {
   readonly below: number
   /** The last position of the page before. */
   readonly from: number
-  /** The bytes of the records are not copied. They are valid until the next change of the store. */
-  readonly inPlace?: boolean
+  readonly copy?: Copy | undefined
 }
 
 export interface ChangesPage {
@@ -45,14 +44,14 @@ const PAGE_CHANGES_MAX = 1_024
  * have an older record of the key that it does not cover.
  */
 export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: number): ChangesPage {
-  const { partition, rank, after, below, from, inPlace } = query
+  const { partition, rank, after, below, from, copy } = query
   const { records } = index
   const changes: PositionedRecord[] = []
   let bytes = 0
   for (const id of index.idsAfter(partition, below > 0 ? from : Math.max(from, after))) {
     const [backups, position] = [records.backupsOf(id), records.rows.positionOf(id)]
     if (backups < rank || (position <= after && backups >= below)) continue
-    const record = records.read(id, index.usageOf(id).name, records.key(id), inPlace)
+    const record = records.read(id, index.usageOf(id).name, records.key(id), copy)
     bytes += entryBytes(record) + record.namespace.length
     const isFull = bytes > bytesMax || changes.length === PAGE_CHANGES_MAX
     if (isFull && changes.length > 0) return { changes, isComplete: false }

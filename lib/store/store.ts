@@ -33,7 +33,7 @@ import { shadowOf, withShadow } from './lifetime.ts'
 import { Evictor, type NewsReader, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
-import { entryBytes, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
+import { entryBytes, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
 import { RecordIndex } from './record-index.ts'
 import { KEY_UNITS_MAX } from './records.ts'
 import { EXPIRES_AT, FLAG, FLAGS, NO_RECORD, PARTITIONS_MAX } from './rows.ts'
@@ -164,7 +164,7 @@ export class Store {
    */
   valueInPlace(namespace: string, key: string, nowMs: number): StoredRecord | undefined {
     const id = this.#findUsed(namespace, key, nowMs)
-    return id === NO_RECORD ? undefined : this.#records.read(id, namespace, key, true)
+    return id === NO_RECORD ? undefined : this.#records.read(id, namespace, key, IN_PLACE)
   }
 
   #findUsed(namespace: string, key: string, nowMs: number): number {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { FrameReader } from '../../lib/adapters/libp2p/frame-stream.ts'
+import { FrameReader, frameMemory } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { AllocationMeter } from '../fuzz/allocation.ts'
 
 const header = (bytes: number) => {
@@ -25,6 +25,20 @@ test('the reader delivers whole large frames, wherever their bytes are divided',
     expect(received.map(frame => frame.byteLength)).toEqual(frames.map(frame => frame.byteLength))
     expect(received.every((frame, i) => Buffer.compare(frame, frames[i]!) === 0)).toBe(true)
   }
+})
+
+test('the reader needs no new memory for frames of changing sizes, if they are released', () => {
+  const blocks = new Set<ArrayBufferLike>()
+  const reader = new FrameReader(2 ** 24, frame => {
+    blocks.add(frame.buffer)
+    frameMemory.release(frame)
+  })
+  for (let i = 0; i < 500; i++) {
+    const bytes = 20_000 + ((i * 7_919) % 200_000)
+    const wire = Buffer.concat([header(bytes), Buffer.alloc(bytes)])
+    for (let at = 0; at < wire.byteLength; at += 16_384) reader.push(wire.subarray(at, at + 16_384))
+  }
+  expect(blocks.size).toBeLessThan(50)
 })
 
 test('the reader allocates memory for the received bytes, not for the announced length', { tags: ['long'] }, () => {

@@ -76,6 +76,7 @@ export class Victim {
             throw new Error(`${peer} cannot be reached`)
           },
           send: (_peer, _lane, frame) => this.#frameSent(frame),
+          release: () => {},
           close: () => {
             this.#closed++
           }

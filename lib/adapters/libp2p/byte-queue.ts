@@ -37,6 +37,15 @@ export class ByteQueue {
     this.#blockBytes += part.byteLength
   }
 
+  /** Copies the rest of the part that was pushed last, so that its memory can be used again. */
+  letGoOf(part: Uint8Array): void {
+    const place = this.#parts.length - 1
+    if (this.#parts[place] !== part) return
+    const takenBytes = place === this.#first ? this.#firstBytesTaken : 0
+    this.#parts[place] = new Uint8Array(part.subarray(takenBytes))
+    this.#firstBytesTaken -= takenBytes
+  }
+
   /** Moves bytes from the front of the queue to `to`. The queue must have enough. */
   take(bytes: number, to: Uint8Array, at: number): void {
     this.#bytes -= bytes

@@ -2,9 +2,8 @@
  * Frames over one lane of the muxer. Each frame is sent behind its length in four bytes, big-endian.
  *
  * A stream keeps the order of bytes but not their division. The bytes of one `send` may arrive in many pieces, and
- * those of many sends in one. A frame that lies within one piece is delivered without a copy, as a view of the piece.
- * It belongs to the receiver, but it keeps the whole piece in memory, up to 16 KiB. So a receiver copies what it stores
- * for long.
+ * those of many sends in one. A frame belongs to the receiver. It may be a view of larger memory, so a receiver copies
+ * the parts that it stores for long.
  *
  * `onEnd` reports the end of the stream once. The stream ends when it closes here, when the peer closes its half, or
  * when the peer breaks the rules. `onEnd` does not follow a call of `abort` or `close`.
@@ -12,7 +11,12 @@
  * Not promised: a limit for the pace of frames. They are delivered as they arrive, and the receiver limits its own
  * work.
  */
+import { SpareMemory } from '../../base/spare-memory.ts'
 import type { MuxStream } from './muxer.ts'
+import { isLent } from './read-memory.ts'
+
+/** Memory for received frames. */
+export const frameMemory = new SpareMemory()
 
 export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
@@ -177,12 +181,13 @@ export class FrameReader {
   #begin(piece: Uint8Array, at: number, frameBytes: number): number {
     this.#headerBytes = 0
     if (piece.byteLength - at >= frameBytes) {
-      this.#onFrame(piece.subarray(at, at + frameBytes))
+      const frame = piece.subarray(at, at + frameBytes)
+      this.#onFrame(isLent(piece) ? copyOf(frame, frameBytes) : frame)
       return frameBytes
     }
     this.#frameBytes = frameBytes
     this.#bodyBytes = 0
-    this.#body = Buffer.allocUnsafeSlow(this.#bodyBytesFor(piece.byteLength - at))
+    this.#body = frameMemory.take(this.#bodyBytesFor(piece.byteLength - at))
     return 0
   }
 
@@ -207,8 +212,15 @@ export class FrameReader {
 
   #enlarged(body: Buffer, bytes: number): Buffer {
     if (bytes <= body.byteLength) return body
-    const larger = Buffer.allocUnsafeSlow(this.#bodyBytesFor(bytes))
-    larger.set(body.subarray(0, this.#bodyBytes))
+    const larger = copyOf(body.subarray(0, this.#bodyBytes), this.#bodyBytesFor(bytes))
+    frameMemory.release(body)
     return larger
   }
+}
+
+/** Memory of this length that begins with the bytes. */
+function copyOf(bytes: Uint8Array, length: number): Buffer {
+  const copy = frameMemory.take(length)
+  copy.set(bytes)
+  return copy
 }

@@ -39,8 +39,8 @@ import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type Send
 import type { Uint8ArrayList } from 'uint8arraylist'
 import { COPIED_FRAME_BYTES_MAX, type Lane } from '../../ports/transport.ts'
 import { ByteQueue } from './byte-queue.ts'
-import { takePiece } from './piece-memory.ts'
-import { Wire } from './wire.ts'
+import { ownBytes } from './read-memory.ts'
+import { pieceMemory, Wire } from './wire.ts'
 
 export const WINDOW_BYTES = 512 * 1024
 
@@ -226,10 +226,11 @@ export class MuxStream extends AbstractStream {
       return
     }
     this.#queue.push(head)
-    this.#queue.push(body.byteLength > COPIED_FRAME_BYTES_MAX ? body : new Uint8Array(body))
+    this.#queue.push(body)
     this.#muxer.wire.atOnce(() => {
       while (this.#sendQueued());
     })
+    if (body.byteLength <= COPIED_FRAME_BYTES_MAX) this.#queue.letGoOf(body)
     if (this.#sendCredit > 0) this.#muxer.requestTurn(this)
   }
 
@@ -312,7 +313,7 @@ export class MuxStream extends AbstractStream {
   /** The bytes belong at its end. Credit for the peer goes with them, which saves a write and a wakeup of the peer. */
   #newPiece(bytes: number): Buffer {
     const credit = this.#takeCredit(WINDOW_BYTES / 8)
-    const piece = takePiece((credit > 0 ? 2 : 1) * HEAD_BYTES + bytes)
+    const piece = pieceMemory.take((credit > 0 ? 2 : 1) * HEAD_BYTES + bytes)
     if (credit > 0) writeHead(piece, 'credit', this.number, credit)
     writeHead(piece, 'data', this.number, bytes, piece.byteLength - bytes - HEAD_BYTES)
     this.#sendCredit -= bytes
@@ -330,7 +331,7 @@ export class MuxStream extends AbstractStream {
     if (this.onBytes !== undefined && this.readBuffer.byteLength === 0 && this.readStatus === 'readable') {
       this.onBytes(bytes)
       this.#returnCredit()
-    } else this.onData(bytes)
+    } else this.onData(ownBytes(bytes))
   }
 
   protected override dispatchReadBuffer(): void {

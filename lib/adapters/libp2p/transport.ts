@@ -17,7 +17,9 @@
  *
  * Not promised: that a frame taken by `send` leaves at once, or that a dead peer is noticed.
  */
+
 import { setMaxListeners } from 'node:events'
+import { frameMemory } from './frame-stream.ts'
 import './polyfill.ts'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Connection, Stream } from '@libp2p/interface'
@@ -167,6 +169,10 @@ class Libp2pTransport implements Transport {
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.byteLength <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
     return this.#state === 'started' && this.#events.withoutEvents(() => this.#links.send(peer, lane, frame))
+  }
+
+  release(frame: Uint8Array): void {
+    frameMemory.release(frame)
   }
 
   close(peer: PeerId, reason: string): void {

@@ -11,13 +11,17 @@ import type { Socket } from 'node:net'
 import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
-import { releasePiece } from './piece-memory.ts'
+import { SpareMemory } from '../../base/spare-memory.ts'
+import { ownBytes, readFrom } from './read-memory.ts'
 
 /** The most bytes that may wait in the socket. They keep it busy for a turn, and do not delay an urgent frame for long. */
 export const WIRE_BYTES_MAX = 128 * 1024
 
 /** After this time without a byte, the system asks whether the other machine still knows the connection. */
 const KEEP_ALIVE_MS = 30_000
+
+/** Memory for pieces on their way to a socket. */
+export const pieceMemory = new SpareMemory()
 
 export class Wire extends AbstractMultiaddrConnection {
   onChunk: ((chunk: Uint8Array) => void) | undefined
@@ -27,17 +31,18 @@ export class Wire extends AbstractMultiaddrConnection {
   readonly #pieces: Uint8Array[] = []
   readonly #pieceWritten = (error?: Error | null): void => {
     const piece = this.#pieces.shift()
-    if (piece !== undefined && !error) releasePiece(piece)
+    if (piece !== undefined && !error) pieceMemory.release(piece)
   }
 
   constructor(socket: Socket, init: Pick<AbstractMultiaddrConnectionInit, 'direction' | 'log' | 'remoteAddr'>) {
     super(init)
     this.#socket = socket
     socket.setKeepAlive(true, KEEP_ALIVE_MS)
-    socket.on('data', chunk => (this.onChunk === undefined ? this.onData(chunk) : this.onChunk(chunk)))
+    readFrom(socket, chunk => (this.onChunk === undefined ? this.onData(ownBytes(chunk)) : this.onChunk(chunk)))
     socket.on('drain', () => {
       this.onWritable()
-      this.safeDispatchEvent('drain')
+      // libp2p passes this event on to each stream, and a socket drains after each large frame.
+      if (this.writableNeedsDrain) this.safeDispatchEvent('drain')
     })
     socket.on('end', () => this.onTransportClosed())
     socket.on('close', () => this.onTransportClosed())
@@ -54,7 +59,7 @@ export class Wire extends AbstractMultiaddrConnection {
     if (this.#socket.writable) this.#socket.write(bytes)
   }
 
-  /** The same for a piece of `takePiece`. Its memory is used again as soon as the socket has written it. */
+  /** The same for a piece of `pieceMemory`. Its memory is used again as soon as the socket has written it. */
   writePiece(piece: Uint8Array): void {
     if (!this.#socket.writable) return
     this.#pieces.push(piece)

@@ -19,7 +19,7 @@ import { forkOf } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
-import { entryBytes } from '../../store/record.ts'
+import { entryBytes, IN_PLACE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Topology } from '../../topology/topology.ts'
@@ -146,7 +146,7 @@ export class DiskFollower {
       this.#isInFile[partition] = 1
     }
     const after = isWhole ? 0 : position
-    const query = { partition, rank: 0, after, below: 0, from: after, inPlace: true }
+    const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
     const { changes, isComplete } = store.changesIn(query, bytesMax)
     const entries = changes
       .filter(({ record }) => this.#isWritten(partition, record))

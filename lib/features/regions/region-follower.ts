@@ -22,7 +22,7 @@ import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
-import type { StoredRecord } from '../../store/record.ts'
+import { IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Context } from '../../topology/context.ts'
@@ -363,7 +363,7 @@ export class RegionFollower {
     const { store, partitions } = this.#deps
     const history = partitions.historyOf(partition)
     const after = this.#positionOf(partition)
-    const query = { partition, rank: 0, after, below: 0, from: after, inPlace: true }
+    const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
     const { changes: all, isComplete } = store.changesIn(query, bytesMax)
     const position = isComplete ? store.lastPosition(partition) : (all.at(-1)?.position ?? after)
     const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))

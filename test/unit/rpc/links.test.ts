@@ -7,7 +7,7 @@ import type { PeerId } from '../../../lib/ports/transport.ts'
 import { Client } from '../../../lib/rpc/client.ts'
 import { FrameBuilder } from '../../../lib/rpc/frame.ts'
 import { Links } from '../../../lib/rpc/links.ts'
-import { MEMBERSHIP_MESSAGES, type Message, type MessageOf } from '../../../lib/rpc/messages.ts'
+import { MEMBERSHIP_MESSAGES, type Message, type MessageOf, type Reply } from '../../../lib/rpc/messages.ts'
 import { Outbox } from '../../../lib/rpc/outbox.ts'
 import { Server } from '../../../lib/rpc/server.ts'
 import { MeshClock } from '../../../lib/store/version.ts'
@@ -63,7 +63,7 @@ function setup(region = '') {
   links.refused.on(peer => said.push(`refused ${peer}`))
   links.listen(MEMBERSHIP_MESSAGES, (peer, { type }) => said.push(`${type} from ${peer}`))
   links.listen(['releaseLease'], (peer, { type }) => said.push(`${type} of ${peer}`))
-  return { clock, transport, stats, links, said, warned }
+  return { clock, transport, stats, server, links, said, warned }
 }
 
 describe('a link', () => {
@@ -218,5 +218,37 @@ describe('a link', () => {
     links.onFrame('ghost', 'data', frame(helloOf('ghost')))
     expect(said).toEqual([])
     expect(stats.framesReceivedTotal).toBe(0)
+  })
+})
+
+describe('a received frame', () => {
+  const id = { instanceId: 1, number: 1, openFrom: 1, untilMs: 9 }
+  const changeOf = (origin: 'none' | 'behind'): Message => {
+    const terms = { ttlMs: 1, keep: undefined, backups: 1, backupAcks: 0, origin, fencingToken: 0 }
+    const change = { type: 'write', namespace: 'n', key: 'k', bytes: Uint8Array.of(1), ...terms } as const
+    return { type: 'change', changes: [{ id, change }] }
+  }
+  const [write, writeBehind] = [changeOf('none'), changeOf('behind')]
+  const done: Reply = { type: 'changed', last: true, replies: [] }
+
+  it.each<[string, number, Message[], Reply]>([
+    ['is released when the store has its values', 1, [write, write], done],
+    ['is kept while a write waits', 0, [write], { type: 'waiting' }],
+    ['is kept while some of its writes have no reply', 0, [write], { ...done, last: false }],
+    [
+      'is kept after an error, because earlier writes may still wait',
+      0,
+      [write],
+      { type: 'internalError', reason: '' }
+    ],
+    ['is kept if a feature may hold a value', 0, [write, writeBehind], done],
+    ['is kept if it has a reply for a caller', 0, [{ type: 'absent' }, write], done]
+  ])('%s', (_, released, messages, reply) => {
+    const { links, server, transport } = setup()
+    server.answer('change', () => reply)
+    links.onUp('peer')
+    links.onFrame('peer', 'bulk', frame(helloOf('peer')))
+    links.onFrame('peer', 'data', frame(...messages))
+    expect(transport.released).toHaveLength(released)
   })
 })

@@ -1,0 +1,50 @@
+import { describe, expect, it } from 'vitest'
+import { Copies, SpareMemory } from '../../../lib/base/spare-memory.ts'
+
+describe('spare memory', () => {
+  it('gives a released block to one user, even if it was released twice', () => {
+    const memory = new SpareMemory()
+    const first = memory.take(50_000)
+    memory.release(first)
+    memory.release(first.subarray(10))
+    const [second, third] = [memory.take(40_000), memory.take(40_000)]
+    expect([second.buffer === first.buffer, third.buffer === first.buffer, second.length]).toEqual([
+      true,
+      false,
+      40_000
+    ])
+  })
+
+  it('does not use a block that is too small, or far too large', () => {
+    const memory = new SpareMemory()
+    const first = memory.take(50_000)
+    memory.release(first)
+    expect([60_000, 5_000].map(bytes => memory.take(bytes).buffer === first.buffer)).toEqual([false, false])
+  })
+
+  it('ignores memory from elsewhere, which may hold other frames too', () => {
+    const memory = new SpareMemory()
+    const foreign = new Uint8Array(8_192)
+    memory.release(foreign)
+    expect(memory.take(8_192).buffer).not.toBe(foreign.buffer)
+  })
+
+  it('keeps 16 blocks at most', () => {
+    const memory = new SpareMemory()
+    const takeMany = () => Array.from({ length: 40 }, () => memory.take(8_192))
+    const released = takeMany()
+    for (const bytes of released) memory.release(bytes)
+    expect(takeMany().filter(({ buffer }) => released.some(bytes => bytes.buffer === buffer))).toHaveLength(16)
+  })
+})
+
+it('copies keep their bytes until they are released, whatever other copies do', () => {
+  const [copies, others] = [new Copies(), new Copies()]
+  const values = Array.from({ length: 100 }, (_, i) => new Uint8Array(1 + ((i * 997) % 8_192)).fill(i))
+  const copied = values.map(value => {
+    others.copy(new Uint8Array(4_000).fill(0xff))
+    others.release()
+    return copies.copy(value)
+  })
+  expect(copied.map((copy, i) => Buffer.compare(copy, values[i]!))).toEqual(values.map(() => 0))
+})
