@@ -56,8 +56,10 @@ export interface FollowersDeps<P> {
   ask(partition: P, peer: PeerId): void
   /** There is a part for this follower. `isWrite`: it has a new write, which must not wait with the rest of its partition. */
   follow(partition: P, peer: PeerId, isWrite?: boolean): void
-  /** Followers have confirmed changes, or the role has changed. */
+  /** The role has changed, or the phase of another member. */
   progressed(partition: P): void
+  /** A follower has confirmed changes, and nothing else is new. */
+  confirmed(partition: P): void
 }
 
 /** See the diagram above. `copying`: the new primary begins with the log of this member. */
@@ -272,15 +274,20 @@ export class Followers<P extends OwnLog> {
       if (isComplete) other.held = position
       else this.#deps.follow(this.#primary, id)
       other.isLevel = isComplete
+      this.#releaseSurplus()
+      return this.#deps.confirmed(this.#primary)
     }
     this.progressed()
   }
 
-  /**
-   * Tells those who wait for copies. A member drops the records that it need not keep, as soon as the replicas before it
-   * have them.
-   */
+  /** Tells those who wait for copies. */
   progressed(): void {
+    this.#releaseSurplus()
+    this.#deps.progressed(this.#primary)
+  }
+
+  /** A member drops the records that it need not keep, as soon as the replicas before it have them. */
+  #releaseSurplus(): void {
     for (const other of this.all) {
       const { phase, rank, sent } = other
       if (phase !== 'surplus' || !this.#isHeldBefore(rank > 0 ? rank : RANKS_MAX, sent)) continue
@@ -288,7 +295,6 @@ export class Followers<P extends OwnLog> {
       else other.phase = 'released'
       this.#deps.follow(this.#primary, other.id)
     }
-    this.#deps.progressed(this.#primary)
   }
 
   // ── copies ──

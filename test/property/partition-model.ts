@@ -249,7 +249,8 @@ class Member {
       progressed: ({ role }) => {
         if (role !== 'primary') this.waits = []
         else world.confirm(this)
-      }
+      },
+      confirmed: () => world.confirm(this)
     })
   }
 }

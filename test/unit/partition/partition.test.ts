@@ -20,7 +20,7 @@ function primary(log: ModelLog): Partition {
   const partition = new Partition(0, {
     ...{ self: 'a', store: log, log },
     ...{ replicasOf: () => ['a', 'b'], nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {} }
+    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
   })
   partition.take(EPOCH, [])
   return partition
@@ -48,7 +48,7 @@ test('a second backup that becomes the first one says what it lacks, until it ha
   const backup = new Partition(0, {
     ...{ self: 'b', store: log, log },
     ...{ replicasOf: () => ['a', 'c', 'b'], nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {} }
+    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
   })
   const history = [{ ...EPOCH, from: 0 }]
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
