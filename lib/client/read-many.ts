@@ -18,7 +18,7 @@ import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { callError, unexpected } from './call-errors.ts'
-import type { Found, ReadRequest } from './read-request.ts'
+import type { ReadRequest, Stored } from './read-request.ts'
 import { type Reads, timeoutError, type WaitLimits } from './reads.ts'
 
 /** Single reads under way at the same time. A member accepts many more, so there is room for other callers. */
@@ -65,6 +65,15 @@ export class ValueRoom {
   }
 }
 
+/** The result for one key. Undefined if it has no value. */
+export type Found = { readonly value: unknown } | { readonly error: unknown } | undefined
+
+/** Throws the error of the key. */
+export function valueIn(found: Found): unknown {
+  if (found !== undefined && 'error' in found) throw found.error
+  return found?.value
+}
+
 /** `absent`: the primary has no value. `alone`: the key needs a single read. */
 type Finding = Found | 'absent' | 'alone'
 
@@ -79,6 +88,8 @@ export interface ManyRequest {
   readonly near: (index: number) => NearEntry | undefined
   /** The single read of a key, by its index. */
   readonly alone: (index: number) => ReadRequest
+  /** Runs as soon as a value is here, and keeps none of its bytes. They lie in a frame or in the store. */
+  readonly decode: (index: number, stored: Stored | NearEntry) => unknown
   readonly room: ValueRoom
 }
 
@@ -121,8 +132,7 @@ export class ReadMany {
       }
       request.room.check(request.definition.name)
       const result = await reads.read(single, { signal, timeoutMs: leftMs }).catch((error: unknown) => ({ error }))
-      if (result !== undefined && 'bytes' in result) request.room.take(result.bytes)
-      found[index] = result
+      found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
     const isOpen = (index: number) => found[index] === 'alone' || (request.loads && found[index] === 'absent')
     await readEach([...found.keys()].filter(isOpen), readsMax, readAlone)
@@ -143,7 +153,7 @@ export class ReadMany {
     for (let index = 0; index < encodedKeys.length; index++) {
       const near = request.near(index)
       if (near !== undefined) {
-        found[index] = near
+        found[index] = decoded(request, index, near)
         continue
       }
       const primary = topology.primaryOfKey(definition.namespace, encodedKeys[index] as string)
@@ -155,8 +165,7 @@ export class ReadMany {
     for (const [primary, indexes] of byPrimary) {
       if (primary === undefined) continue
       if (!(definition.backups > 0 ? topology.isHealthy(primary) : topology.isReachable(primary))) continue
-      if (primary === topology.self)
-        for (const index of indexes) found[index] = this.#findHere(request, encodedKeys[index] as string)
+      if (primary === topology.self) for (const index of indexes) found[index] = this.#findHere(request, index)
       else
         for (let from = 0; from < indexes.length; from += KEYS_MAX)
           calls.push(this.#ask(primary, indexes.slice(from, from + KEYS_MAX), request, found, timeoutMs))
@@ -164,24 +173,25 @@ export class ReadMany {
     return calls
   }
 
-  #findHere({ definition: { namespace, counters }, room }: ManyRequest, key: string): Finding {
+  #findHere(request: ManyRequest, index: number): Finding {
     const { primary } = this.#deps
+    const { namespace, counters } = request.definition
+    const key = request.encodedKeys[index] as string
     const found = primary.plainValue(namespace, key)
     if (found === undefined) return primary.isAbsent(namespace, key) ? 'absent' : 'alone'
     counters.reads.local++
-    if (!room.take(found.bytes)) return 'absent'
-    // The store may use this memory for another value before all members have answered.
-    return { bytes: found.bytes.slice(), negative: found.negative }
+    return taken(request, index, found)
   }
 
   #ask(
     primary: PeerId,
     indexes: readonly number[],
-    { definition, encodedKeys, loads, room }: ManyRequest,
+    request: ManyRequest,
     found: Finding[],
     timeoutMs: number
   ): Promise<void> {
     const { client } = this.#deps
+    const { definition, encodedKeys, loads, room } = request
     const { namespace, counters, backups } = definition
     let next = 0
     const takePart = ({ states, ends, bytes: all }: MessageOf<'found'>): void => {
@@ -193,7 +203,7 @@ export class ReadMany {
           counters.reads.primary++
           const bytes = all.subarray(begin, ends[i] ?? begin)
           begin += bytes.length
-          found[index] = room.take(bytes) ? { bytes, negative: state === 'negative' } : 'absent'
+          found[index] = taken(request, index, { bytes, negative: state === 'negative' })
         } else if (state === 'absent') found[index] = 'absent'
         else if (state === 'alone') room.expectLarge()
       }
@@ -217,6 +227,19 @@ export class ReadMany {
         resolve()
       })
     })
+  }
+}
+
+/** A value without room is dropped. The call fails later, when its requests have ended. */
+function taken(request: ManyRequest, index: number, stored: Stored | NearEntry): Finding {
+  return request.room.take(stored.bytes) ? decoded(request, index, stored) : 'absent'
+}
+
+function decoded({ decode }: ManyRequest, index: number, stored: Stored | NearEntry): Found {
+  try {
+    return { value: decode(index, stored) }
+  } catch (error) {
+    return { error }
   }
 }
 

@@ -61,9 +61,6 @@ export interface Answer extends Stored {
   readonly primary: PeerId | undefined
 }
 
-/** The result for one key of many. */
-export type Found = Stored | undefined | { readonly error: unknown }
-
 /**
  * A failed load, before it becomes an error. Each caller gets its own error, so that none shares a stack or a field.
  */

@@ -19,7 +19,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
-import type { Answer, Found, ReadRequest, Stored } from './read-request.ts'
+import type { Answer, ReadRequest, Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
 const CALLERS_MAX = 262_144
@@ -199,10 +199,4 @@ export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stor
     answer.value = value
   }
   return value
-}
-
-/** Throws the error of one key of many. */
-export function storedIn(found: Found): Stored | undefined {
-  if (found !== undefined && 'error' in found) throw found.error
-  return found
 }

@@ -313,7 +313,8 @@ export class Links implements LinkEvents {
     else if (message.type === 'traceparent') server.traceparent(peer, call, message.text)
     else if (server.handles(message.type)) return isStored(message, server.request(peer, call, message as Request))
     else if (message.type !== 'hello') client.reply(peer, call, message as Reply)
-    return message.type === 'followed'
+    // The values of `found` are decoded at once (`client/read-many.ts`).
+    return message.type === 'followed' || message.type === 'found'
   }
 }
 

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { cacheDefinition } from '../../../lib/api/cache-options.ts'
 import { ReadMany, ValueRoom } from '../../../lib/client/read-many.ts'
-import type { ReadRequest } from '../../../lib/client/read-request.ts'
+import type { ReadRequest, Stored } from '../../../lib/client/read-request.ts'
 import { CallFailed, type CallTerms, type Client } from '../../../lib/rpc/client.ts'
 import type { MessageOf, Reply, Request } from '../../../lib/rpc/messages.ts'
 import { fake, fakeTopology } from '../fake-context.ts'
@@ -30,6 +30,7 @@ async function readThree(end: Reply | CallFailed) {
     definition: cacheDefinition('c', { ttl: '1h', backups: 0 }),
     encodedKeys: ['sa', 'sb', 'sc'],
     ...{ loads: false, isBatched: false, near: () => undefined, room: new ValueRoom() },
+    decode: (_: number, { bytes }: Stored) => [...bytes],
     alone: (index: number) => {
       alone.push(index)
       return {} as ReadRequest
@@ -40,7 +41,7 @@ async function readThree(end: Reply | CallFailed) {
   return { codes, alone }
 }
 
-const FOUND = { bytes: VALUE, negative: false }
+const FOUND = { value: [1] }
 
 it.each([
   ['is overloaded', { type: 'overloaded' } as const, 'ERR_MESH_OVERLOADED'],
