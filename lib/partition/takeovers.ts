@@ -21,6 +21,8 @@ const RETAKE_MS = 10
 export interface TakeoversDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology'> {
   readonly store: Pick<Store, 'setRole'>
   readonly partitionAt: (number: number) => Partition
+  /** The partitions in which this member is first in rank, and that are not complete. */
+  readonly syncing: ReadonlySet<Partition>
 }
 
 export class Takeovers {
@@ -118,12 +120,11 @@ export class Takeovers {
 
   /** This member is first in rank, and another one has had a higher epoch. */
   retake(): void {
-    const { topology, self } = this.#deps
     if (this.#isStopped) return
-    const given = topology
-      .table()
-      .partitionsOf(self)
-      .filter(number => this.#deps.partitionAt(number).role === 'follower' && !this.#queue.has(number))
+    const given = [...this.#deps.syncing]
+      .filter(({ number, role }) => role === 'follower' && !this.#queue.has(number))
+      .map(({ number }) => number)
+      .sort((a, b) => a - b)
     if (given.length > 0) this.take(given)
   }
 }

@@ -35,14 +35,15 @@ const GRACE_MS = 500
 
 export type CallEnd = 'lost' | 'timeout' | 'overloaded'
 
-/** A call that ended without a reply. `sent` is false if the peer cannot have seen the request. */
-export class CallFailed extends Error {
+/**
+ * A call that ended without a reply. `sent` is false if the peer cannot have seen the request. It is no `Error`, because
+ * a lost link ends thousands of calls in one turn, and each would take a stack trace.
+ */
+export class CallFailed {
   readonly end: CallEnd
   readonly sent: boolean
 
   constructor(end: CallEnd, sent: boolean) {
-    super(`call ${end}`)
-    this.name = 'CallFailed'
     this.end = end
     this.sent = sent
   }
@@ -148,7 +149,7 @@ export class Client {
     return {
       traceparent: context.traceparent,
       onEnd: result => {
-        if (result instanceof CallFailed) context.error = result
+        if (result instanceof CallFailed) context.error = new Error(`call ${result.end}`)
         ended()
         onEnd(result)
       }

@@ -251,3 +251,10 @@ it('a clear whose caller crashes halfway reaches the primary from a backup, and 
   expect(await t.until(mesh(t, 2).cache('products').get(key))).toBeUndefined()
   expect(mesh(t, 0).stats().partitionsWithoutBackup).toBe(0)
 })
+
+it('members come to rest after a clear, and count no request as overloaded', async () => {
+  const t = await withProducts(3, 4_711)
+  await t.until(products(t, 0).clear())
+  await t.run('10s')
+  expect(times(3, index => mesh(t, index).stats().requestsOverloadedTotal)).toEqual([0, 0, 0])
+})
