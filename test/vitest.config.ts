@@ -13,12 +13,16 @@ const ALONE = [
 /** These stories run once more, with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
-/** Tests of sockets and processes wait most of the time. So they begin first, and the others run beside them. */
+/**
+ * Tests of sockets and processes wait most of the time. So they begin first, and the others run beside them. The long
+ * histories of the simulator follow, so that none of them runs alone at the end.
+ */
 class WaitingFirst extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
     const sorted = await super.sort(files)
-    const waits = ({ moduleId }: TestSpecification): boolean => /\/test\/(e2e|next|conformance)\//.test(moduleId)
-    return [...sorted.filter(waits), ...sorted.filter(file => !waits(file))]
+    const isIn = (folders: RegExp) => (file: TestSpecification) => folders.test(file.moduleId)
+    const [waiting, long] = [isIn(/\/test\/(e2e|next|conformance)\//), isIn(/\/test\/(sim|fuzz)\//)]
+    return [...new Set([...sorted.filter(waiting), ...sorted.filter(long), ...sorted])]
   }
 }
 

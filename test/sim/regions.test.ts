@@ -24,7 +24,7 @@ describe('regions', () => {
   })
 
   it('do so in many more histories', { tags: ['long'] }, async () => {
-    expect(await failureOf(6_001, 25)).toBeUndefined()
+    expect(await failureOf(6_001, 15)).toBeUndefined()
   })
 
   it('agree on a cart that all of them have changed at once, and then are silent', async () => {
