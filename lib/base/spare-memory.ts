@@ -7,40 +7,63 @@
 
 /** Node takes smaller buffers from memory that they share. */
 const SMALL_BYTES_MAX = 2 * 1024
-/** Sizes are rounded up to this, so that a block fits the next frame too. */
-const STEP_BYTES = 4 * 1024
 /** The memory of a rare large value is not kept. */
 const BLOCK_BYTES_MAX = 512 * 1024
 /** A block may never come back. So it is used only for bytes that fill this share of it. */
 const FILLED_SHARE_MIN = 1 / 4
 const SPARE_MAX = 16
 
+/** Marks the memory of a block. A `WeakMap` would make each garbage collection visit the blocks that never came back. */
+const BLOCK = Symbol('block')
+
+type Memory = ArrayBufferLike & { [BLOCK]?: Block }
+
+interface Block {
+  readonly owner: SpareMemory
+  readonly bytes: Buffer
+  isSpare: boolean
+}
+
 export class SpareMemory {
-  readonly #blocks = new WeakSet<ArrayBufferLike>()
-  /** The block that was released last is the last one. It is the most likely to be in the cache of the processor. */
-  readonly #spare: { readonly block: ArrayBufferLike; readonly bytes: number }[] = []
+  /** Later ones are taken first, because they are more likely to be in the cache of the processor. */
+  readonly #spare: Block[] = []
 
   /** The memory is not zeroed. */
-  take(bytes: number): Buffer {
-    if (bytes <= SMALL_BYTES_MAX || bytes > BLOCK_BYTES_MAX) return Buffer.allocUnsafe(bytes)
-    const place = this.#spare.findLastIndex(spare => spare.bytes >= bytes && spare.bytes * FILLED_SHARE_MIN <= bytes)
-    const block = place === -1 ? undefined : this.#spare.splice(place, 1)[0]?.block
-    return Buffer.from(block ?? this.#newBlock(bytes), 0, bytes)
+  take(length: number): Buffer {
+    if (length <= SMALL_BYTES_MAX || length > BLOCK_BYTES_MAX) return Buffer.allocUnsafe(length)
+    const { bytes } = this.#takeSpare(length) ?? this.#newBlock(length)
+    return bytes.length === length ? bytes : bytes.subarray(0, length)
   }
 
   /** Nobody reads these bytes any more, or any other view of their block. Memory from elsewhere is ignored. */
-  release({ buffer: block }: Uint8Array): void {
-    if (!this.#blocks.has(block) || this.#spare.some(spare => spare.block === block)) return
-    if (this.#spare.push({ block, bytes: block.byteLength }) > SPARE_MAX) this.#spare.shift()
+  release(bytes: Uint8Array): void {
+    const block = (bytes.buffer as Memory)[BLOCK]
+    if (block?.owner !== this || block.isSpare) return
+    block.isSpare = true
+    if (this.#spare.push(block) > SPARE_MAX) this.#spare.shift()
   }
 
-  #newBlock(bytes: number): ArrayBufferLike {
-    const { buffer } = Buffer.allocUnsafeSlow(Math.ceil(bytes / STEP_BYTES) * STEP_BYTES)
-    this.#blocks.add(buffer)
-    return buffer
+  #takeSpare(length: number): Block | undefined {
+    for (let place = this.#spare.length - 1; place >= 0; place--) {
+      const block = this.#spare[place] as Block
+      if (block.bytes.length < length || block.bytes.length * FILLED_SHARE_MIN > length) continue
+      this.#spare[place] = this.#spare.at(-1) as Block
+      this.#spare.pop()
+      block.isSpare = false
+      return block
+    }
+    return undefined
+  }
+
+  #newBlock(length: number): Block {
+    const bytes = Buffer.allocUnsafeSlow(length)
+    const block = { owner: this, bytes, isSpare: false }
+    ;(bytes.buffer as Memory)[BLOCK] = block
+    return block
   }
 }
 
+const COPIES_BLOCK_BYTES_MIN = 4 * 1024
 const COPIES_BLOCK_BYTES_MAX = 64 * 1024
 const forCopies = new SpareMemory()
 
@@ -66,7 +89,7 @@ export class Copies {
   #blockFor(bytes: number): Uint8Array {
     const last = this.#blocks.at(-1)
     if (last !== undefined && this.#usedBytes + bytes <= last.length) return last
-    const size = last === undefined ? STEP_BYTES : Math.min(4 * last.length, COPIES_BLOCK_BYTES_MAX)
+    const size = last === undefined ? COPIES_BLOCK_BYTES_MIN : Math.min(4 * last.length, COPIES_BLOCK_BYTES_MAX)
     const { buffer, byteOffset, length } = forCopies.take(Math.max(size, bytes))
     // The views of a Buffer take longer to make.
     const block = new Uint8Array(buffer, byteOffset, length)
