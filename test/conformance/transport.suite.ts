@@ -74,6 +74,18 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
       return [a, b]
     }
 
+    test('4: a frame keeps its bytes while others are released, and later ones arrive', async () => {
+      const [a, b] = await pair()
+      await exchange(world, a, b, 24)
+      const isKept = (_: Uint8Array, place: number): boolean => place % 5 === 0
+      const kept = [...a.frames(b, 'data'), ...b.frames(a, 'data')].filter(isKept)
+      const copies = kept.map(frame => Buffer.from(frame))
+      for (const frame of a.frames(b, 'data')) if (!kept.includes(frame)) a.transport.release(frame)
+      for (const frame of b.frames(a, 'data')) if (!kept.includes(frame)) b.transport.release(frame)
+      await exchange(world, a, b, 24)
+      expect(copies.map((copy, i) => copy.compare(kept[i]!))).toEqual(copies.map(() => 0))
+    })
+
     test('5: connect resolves with the id of the peer, and each side gets one onUp', async () => {
       const [a, b] = [await join(), await join()]
       expect(await connect(a, b)).toBe(b.id)

@@ -7,7 +7,7 @@ const part = fc.oneof(
   fc.integer({ min: 1_000, max: 3_000 }).map(length => new Uint8Array(length).map((_, i) => i))
 )
 
-test('a byte queue returns all bytes in order, whatever the sizes of the reads', () => {
+test('a byte queue returns all bytes in order, whatever the sizes of the reads, also of parts that it has let go', () => {
   fc.assert(
     fc.property(fc.array(fc.tuple(part, fc.nat(4_000)), { maxLength: 200 }), steps => {
       const queue = new ByteQueue()
@@ -20,9 +20,12 @@ test('a byte queue returns all bytes in order, whatever the sizes of the reads',
         output.push(to.subarray(1, -1))
       }
       for (const [bytes, taken] of steps) {
-        queue.push(bytes)
+        const lent = bytes.slice()
+        queue.push(lent)
         input.push(bytes)
         take(Math.min(taken, queue.byteLength))
+        queue.letGoOf(lent)
+        lent.fill(0xee)
       }
       take(queue.byteLength)
       expect(queue.byteLength).toBe(0)
