@@ -13,7 +13,6 @@ import type { Row } from './report.ts'
 import { interleaved } from './rounds.ts'
 import type { Listening, ServerPlan } from './server.ts'
 
-export const VALUE_BYTES = 1_024
 /** Long enough for V8 to compile the code that is measured. A real process runs for days. */
 const WARM_UP = { callers: 64, ms: 2_000 } as const
 /** The additional time that an order may take on a busy machine. */
@@ -64,10 +63,10 @@ export class Field {
       await this.add(name, { ...mesh, dataMembers: addresses, copying: NO_COPIES, cache: `bench ${name}`, near })
   }
 
-  async echo(name: string, servers = 1, isEncrypted = false): Promise<void> {
+  async echo(name: string, valueBytes: number, servers = 1, isEncrypted = false): Promise<void> {
     const ports: number[] = []
     for (let i = 0; i < servers; i++) {
-      const [address = ''] = await this.#serve({ kind: 'echo', valueBytes: VALUE_BYTES, isEncrypted })
+      const [address = ''] = await this.#serve({ kind: 'echo', valueBytes, isEncrypted })
       ports.push(Number(address.split(':')[1]))
     }
     await this.add(name, { kind: 'echo', ports, isEncrypted })

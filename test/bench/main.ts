@@ -22,6 +22,7 @@ printLine(`Node ${machine.node}, ${machine.cores} cores, ${machine.cpu}; load be
 printLine(
   `Medians of ${options.rounds} interleaved rounds of ${options.sliceMs} ms. Client and server are two processes of this machine.`
 )
+printLine(`A value over the network has ${options.valueBytes} bytes.`)
 printLine('The links of cachemesh are encrypted, except by a socket file. Those of the others are bare TCP.')
 
 const processes = new Processes()
@@ -38,8 +39,8 @@ for (const section of options.sections) {
 }
 if (leftOut.length > 0) printLine(`\nLeft out: ${leftOut.join('; ')}.`)
 if (options.json !== undefined) {
-  const { rounds, sliceMs } = options
-  writeFileSync(options.json, jsonOf(reports, { machine, rounds, sliceMs, leftOut }))
+  const { rounds, sliceMs, valueBytes } = options
+  writeFileSync(options.json, jsonOf(reports, { machine, rounds, sliceMs, valueBytes, leftOut }))
   printLine(`\nWritten to ${options.json}.`)
 }
 process.exit()

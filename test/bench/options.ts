@@ -8,6 +8,8 @@ export interface BenchOptions {
   readonly rounds: number
   /** How long each contender runs in each round. */
   readonly sliceMs: number
+  /** The size of a value in the sections `get`, `many`, `set` and `members`. */
+  readonly valueBytes: number
   readonly sections: readonly Section[]
   /** Entries of the memory section. */
   readonly entries: number
@@ -16,15 +18,19 @@ export interface BenchOptions {
 
 /** With fewer rounds, the median would be mostly noise. */
 const ROUNDS = { min: 5, max: 1_000 }
+/** `getMany` and `setMany` move a hundred values in one call. */
+const VALUE_BYTES = { min: 1, max: 100_000 }
 const USAGE =
   `Known are --rounds N (${ROUNDS.min} or more), --only NAME[,NAME] (${SECTIONS.join(', ')}), ` +
+  `--bytes N (of a value, up to ${VALUE_BYTES.max}), ` +
   '--quick (short slices and a small memory section) and --json FILE.'
 
 export function benchOptions(): BenchOptions {
-  const { rounds, only, quick, json } = commandLine(
+  const { rounds, only, bytes, quick, json } = commandLine(
     {
       rounds: { type: 'string', default: `${ROUNDS.min}` },
       only: { type: 'string' },
+      bytes: { type: 'string', default: '1024' },
       quick: { type: 'boolean', default: false },
       json: { type: 'string' }
     },
@@ -32,5 +38,13 @@ export function benchOptions(): BenchOptions {
   )
   const sections = namesOption('only', only, SECTIONS, USAGE)
   const entries = quick ? 20_000 : 1_000_000
-  return { rounds: numberOption('rounds', rounds, ROUNDS, USAGE), sliceMs: quick ? 60 : 400, sections, entries, json }
+  const valueBytes = numberOption('bytes', bytes, VALUE_BYTES, USAGE)
+  return {
+    rounds: numberOption('rounds', rounds, ROUNDS, USAGE),
+    sliceMs: quick ? 60 : 400,
+    valueBytes,
+    sections,
+    entries,
+    json
+  }
 }

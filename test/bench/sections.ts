@@ -2,7 +2,7 @@
 
 import { join } from 'node:path'
 import type { Operation } from './client.ts'
-import { Field, VALUE_BYTES } from './field.ts'
+import { Field } from './field.ts'
 import { NO_COPIES, ONE_BACKUP } from './mesh-options.ts'
 import type { BenchOptions, Section } from './options.ts'
 import type { Processes } from './processes.ts'
@@ -26,26 +26,26 @@ export const measures: Record<
 > = {
   get: {
     about:
-      'get of 1 KB from another process. cachemesh has an encrypted link, and all others have bare TCP. By a socket ' +
+      'get from another process. cachemesh has an encrypted link, and all others have bare TCP. By a socket ' +
       'file, as between processes of one host, the link of cachemesh is not encrypted. ' +
       'The echo sends the same bytes without a cache, and shows what Node can do on this machine.',
     async measure(options, field) {
-      await remoteField(field)
-      await field.fill({ value: 'buffer', bytes: VALUE_BYTES })
+      await remoteField(field, options)
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
       return { cases: await byCallers(CALLERS, 'get', options, field) }
     }
   },
   many: {
-    about: '100 keys of 1 KB in one call: getMany. memjs has no such call, and makes 100 gets at once.',
+    about: '100 keys in one call: getMany. memjs has no such call, and makes 100 gets at once.',
     async measure(options, field) {
-      await remoteField(field)
-      await field.fill({ value: 'buffer', bytes: VALUE_BYTES })
+      await remoteField(field, options)
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
       return { cases: await byCallers([1, 16], 'many', options, field) }
     }
   },
   set: {
     about:
-      'set of 1 KB in another process, which answers when the value is stored, and setMany of 100 keys. By default, a third ' +
+      'set in another process, which answers when the value is stored, and setMany of 100 keys. By default, a third ' +
       'process gets a backup.',
     async measure(options, field) {
       await field.mesh('cachemesh', 2, ONE_BACKUP)
@@ -54,7 +54,7 @@ export const measures: Record<
       await field.mesh('  without a backup', 1)
       await field.mesh('  without one, by a socket file', 1, NO_COPIES, true)
       await field.redisAndMemcached()
-      await field.fill({ value: 'buffer', bytes: VALUE_BYTES })
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
       const single = await byCallers([1, 64], 'set', options, field)
       const names = field.names.filter(name => !name.startsWith('memcached'))
       const rows = await field.measure(names, options.rounds, { operation: 'setMany', callers: 1, ms: options.sliceMs })
@@ -63,12 +63,12 @@ export const measures: Record<
   },
   members: {
     about:
-      `get of 1 KB with 64 callers in a mesh of ${MEMBERS} members, beside a bare TCP echo in as many processes. Each ` +
+      `get with 64 callers in a mesh of ${MEMBERS} members, beside a bare TCP echo in as many processes. Each ` +
       'process gets only a few calls at once.',
     async measure(options, field) {
       await field.mesh('cachemesh', MEMBERS - 1)
-      await field.echo('bare TCP echo', MEMBERS - 1)
-      await field.fill({ value: 'buffer', bytes: VALUE_BYTES })
+      await field.echo('bare TCP echo', options.valueBytes, MEMBERS - 1)
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
       return { cases: await byCallers([64], 'get', options, field) }
     }
   },
@@ -145,12 +145,12 @@ export async function measured(
   return { section, about, cases, notes }
 }
 
-async function remoteField(field: Field): Promise<void> {
+async function remoteField(field: Field, { valueBytes }: BenchOptions): Promise<void> {
   await field.mesh('cachemesh', 1)
   await field.mesh(BY_SOCKET_FILE, 1, NO_COPIES, true)
   await field.redisAndMemcached()
-  await field.echo('bare TCP echo')
-  await field.echo('  by TLS', 1, true)
+  await field.echo('bare TCP echo', valueBytes)
+  await field.echo('  by TLS', valueBytes, 1, true)
 }
 
 async function byCallers(
