@@ -5,15 +5,15 @@
  * application. With new memory for each frame, a busy member reaches that ten times a second.
  */
 
-/** Node takes smaller buffers from memory that they share. */
+/** Smaller buffers come from the pool of Node. */
 const SMALL_BYTES_MAX = 2 * 1024
 /** The memory of a rare large value is not kept. */
 const BLOCK_BYTES_MAX = 512 * 1024
-/** A block may never come back. So it is used only for bytes that fill this share of it. */
+/** A user need not release its block. So it gets a spare one only if it needs this share of it. */
 const FILLED_SHARE_MIN = 1 / 4
 const SPARE_MAX = 16
 
-/** Marks the memory of a block. A `WeakMap` would make each garbage collection visit the blocks that never came back. */
+/** Marks the memory of a block. A `WeakMap` would make each garbage collection visit the blocks that were never released. */
 const BLOCK = Symbol('block')
 
 type Memory = ArrayBufferLike & { [BLOCK]?: Block }
@@ -25,7 +25,6 @@ interface Block {
 }
 
 export class SpareMemory {
-  /** Later ones are taken first, because they are more likely to be in the cache of the processor. */
   readonly #spare: Block[] = []
 
   /** The memory is not zeroed. */

@@ -203,7 +203,10 @@ export class WriteLog {
   }
 }
 
-/** This member has not taken over the write to the origin. And the frame of the reply may be overwritten. */
+/**
+ * The reply as this member keeps it. Its bytes are copied, because the transport may overwrite their frame. `taken` is
+ * false, because this member has not taken over the write to the origin.
+ */
 function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
   if (reply.type === 'applied') return { ...reply, reply: Buffer.from(reply.reply) }
   return 'taken' in reply && reply.taken ? { ...reply, taken: false } : reply

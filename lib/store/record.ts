@@ -26,8 +26,9 @@ export interface StoredRecord {
   readonly lifetime?: Lifetime | undefined
 }
 
-/** A reader may copy small values itself. It gets the memory of the record, which the next change may overwrite. */
+/** Copies a small value for a reader, in place of the store. It gets the memory of the record itself. */
 export type Copy = (bytes: Uint8Array) => Uint8Array
+/** Makes no copy. The bytes are valid until the next change of the store. */
 export const IN_PLACE: Copy = bytes => bytes
 
 /** The cost beside key and value: a row, a bucket, the first word of the cell, and rounding. */

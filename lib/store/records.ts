@@ -125,6 +125,7 @@ export class Records implements CellDirectory {
     this.rows.remove(id)
   }
 
+  /** With `copy`, the caller decides where a small value lies, and how long it is valid. */
   read(id: number, namespace: string, key: string, copy?: Copy): StoredRecord {
     const { rows } = this
     const words = rows.wordsOf(id)

@@ -28,6 +28,7 @@ export interface ChangesQuery {
   readonly below: number
   /** The last position of the page before. */
   readonly from: number
+  /** Without it, the bytes of the records stay valid for ever. */
   readonly copy?: Copy | undefined
 }
 

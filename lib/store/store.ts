@@ -392,7 +392,7 @@ export class Store {
       if (!isNew) this.#records.change(existing, record)
       this.#index.attach(usage, isNew ? this.#records.add(usage.id, record, hash) : existing, position)
     } else if (!isNew) this.#records.remove(existing)
-    // A little maintenance after each write. Only new keys can fill the store with expired values.
+    // A little maintenance after each write. The sweep runs only for new keys, because only they add records.
     if (isNew) this.#sweep.sweep(ROWS_SWEPT_PER_PUT)
     this.#records.compact(record.bytes.length + record.key.length)
     this.#finish()

@@ -3,7 +3,7 @@
  * sweep also moves records to another eviction order, if this member has become primary of their partition, or is no more.
  *
  * No record needs a timer, and no tombstone a scan. The sweep looks at one row after the other, and begins again at the
- * end. Each new key looks at a few rows, so that a cache which is written fast does not fill with expired values. The rest
+ * end. It looks at a few rows for each new key, so that a fast writer does not fill the store with expired values. The rest
  * is done while nobody uses the store (`expiry-timer.ts`). A read that finds such a record removes it too.
  *
  * After another tombstone, the sweep looks once at all rows for records that are covered. From then on there are none,

@@ -1,5 +1,5 @@
 /**
- * The memory into which all sockets of this thread read.
+ * One buffer into which the sockets of this thread read.
  *
  * By default, Node takes new memory for each read, and TLS reads 16 KB at a time. A frame that comes in several reads
  * then needs its memory twice. `base/spare-memory.ts` says why new memory is expensive.
@@ -26,12 +26,13 @@ export function sharedReads(socketOf: () => Socket): { readonly onread: OnReadOp
   return { onread: { buffer: memory, callback } }
 }
 
-/** A chunk may only be lent: the next read overwrites it. So a reader copies each part that it keeps or passes on. */
+/** The next read may overwrite a chunk. So the reader must copy each part that it needs after it has returned. */
 export function readFrom(socket: Socket, reader: (chunk: Uint8Array) => void): void {
   readers.set(socket, reader)
   socket.on('data', reader)
 }
 
+/** The bytes lie in the shared buffer, so the next read overwrites them. */
 export function isLent(bytes: Uint8Array): boolean {
   return bytes.buffer === buffer
 }
