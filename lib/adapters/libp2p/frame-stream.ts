@@ -13,7 +13,6 @@
  */
 import { SpareMemory } from '../../base/spare-memory.ts'
 import type { MuxStream } from './muxer.ts'
-import { isLent } from './read-memory.ts'
 
 /** Memory for received frames. */
 export const frameMemory = new SpareMemory()
@@ -181,8 +180,7 @@ export class FrameReader {
   #begin(piece: Uint8Array, at: number, frameBytes: number): number {
     this.#headerBytes = 0
     if (piece.byteLength - at >= frameBytes) {
-      const frame = piece.subarray(at, at + frameBytes)
-      this.#onFrame(isLent(piece) ? copyOf(frame, frameBytes) : frame)
+      this.#onFrame(piece.subarray(at, at + frameBytes))
       return frameBytes
     }
     this.#frameBytes = frameBytes
@@ -212,15 +210,9 @@ export class FrameReader {
 
   #enlarged(body: Buffer, bytes: number): Buffer {
     if (bytes <= body.byteLength) return body
-    const larger = copyOf(body.subarray(0, this.#bodyBytes), this.#bodyBytesFor(bytes))
+    const larger = frameMemory.take(this.#bodyBytesFor(bytes))
+    larger.set(body.subarray(0, this.#bodyBytes))
     frameMemory.release(body)
     return larger
   }
-}
-
-/** Memory of this length that begins with the bytes. */
-function copyOf(bytes: Uint8Array, length: number): Buffer {
-  const copy = frameMemory.take(length)
-  copy.set(bytes)
-  return copy
 }

@@ -22,7 +22,7 @@
  */
 import './polyfill.ts'
 import { constants } from 'node:crypto'
-import { connect, Socket } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
 import { connect as connectTls, createSecureContext, type SecureContext, TLSSocket } from 'node:tls'
 import { publicKeyFromRaw } from '@libp2p/crypto/keys'
@@ -31,7 +31,6 @@ import { peerIdFromPublicKey } from '@libp2p/peer-id'
 import { whenAborted } from '../../base/async.ts'
 import { STRANGERS } from '../../ports/transport.ts'
 import { isFinalIdentity, isIdentityOf, type MeshKey, withMoreToTry } from '../mesh-keys.ts'
-import { sharedReads } from './read-memory.ts'
 
 /** A connection whose other end has proved the key of the mesh, and then its own. */
 export interface Admitted {
@@ -51,7 +50,7 @@ export type Open = (signal: AbortSignal) => Promise<Duplex>
 
 export function socketTo(address: { host: string; port: number } | { path: string }) {
   return async (signal: AbortSignal): Promise<Socket> => {
-    const socket: Socket = connect({ ...address, noDelay: true, ...('path' in address && sharedReads(() => socket)) })
+    const socket = connect({ ...address, noDelay: true })
     const cancel = whenAborted(signal, () => socket.destroy(signal.reason))
     // If TLS began earlier, Node would lose the key when it tries the next address of a name.
     await next(socket, 'connect').finally(cancel)
@@ -82,9 +81,8 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
   const raw = await open(signal)
   const cancel = whenAborted(signal, () => raw.destroy(signal.reason))
   try {
-    const socket: TLSSocket = connectTls({
+    const socket = connectTls({
       socket: raw,
-      ...readsOf(raw, () => socket),
       secureContext: secureContext(),
       pskCallback: () => key,
       checkServerIdentity: () => new Error('the listener showed a certificate instead of the key')
@@ -107,8 +105,7 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
     isStranger = known === undefined && isFinalIdentity(identity)
     return known
   }
-  const socket: TLSSocket = new TLSSocket(raw, {
-    ...readsOf(raw, () => socket),
+  const socket = new TLSSocket(raw, {
     isServer: true,
     secureContext: secureContext(),
     // The types of this option lack the field. TLS servers of Node pass it here too.
@@ -120,11 +117,6 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
     throw isStranger ? new StrangerError() : error
   }
   return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'listener', privateKey) }
-}
-
-/** A relayed connection is decrypted during the read of another socket, so the two cannot share their memory. */
-function readsOf(raw: Duplex, socketOf: () => Socket): object {
-  return raw instanceof Socket ? sharedReads(socketOf) : {}
 }
 
 /** Undefined if the connection was made by a certificate instead of the key. */

@@ -39,7 +39,6 @@ import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type Send
 import type { Uint8ArrayList } from 'uint8arraylist'
 import { COPIED_FRAME_BYTES_MAX, type Lane } from '../../ports/transport.ts'
 import { ByteQueue } from './byte-queue.ts'
-import { ownBytes } from './read-memory.ts'
 import { pieceMemory, Wire } from './wire.ts'
 
 export const WINDOW_BYTES = 512 * 1024
@@ -331,7 +330,7 @@ export class MuxStream extends AbstractStream {
     if (this.onBytes !== undefined && this.readBuffer.byteLength === 0 && this.readStatus === 'readable') {
       this.onBytes(bytes)
       this.#returnCredit()
-    } else this.onData(ownBytes(bytes))
+    } else this.onData(bytes)
   }
 
   protected override dispatchReadBuffer(): void {

@@ -12,7 +12,6 @@ import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
 import { SpareMemory } from '../../base/spare-memory.ts'
-import { ownBytes, readFrom } from './read-memory.ts'
 
 /** The most bytes that may wait in the socket. They keep it busy for a turn, and do not delay an urgent frame for long. */
 export const WIRE_BYTES_MAX = 128 * 1024
@@ -38,7 +37,7 @@ export class Wire extends AbstractMultiaddrConnection {
     super(init)
     this.#socket = socket
     socket.setKeepAlive(true, KEEP_ALIVE_MS)
-    readFrom(socket, chunk => (this.onChunk === undefined ? this.onData(ownBytes(chunk)) : this.onChunk(chunk)))
+    socket.on('data', (chunk: Uint8Array) => (this.onChunk === undefined ? this.onData(chunk) : this.onChunk(chunk)))
     socket.on('drain', () => {
       this.onWritable()
       // libp2p passes this event on to each stream, and a socket drains after each large frame.
