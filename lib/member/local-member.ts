@@ -42,11 +42,6 @@ const COPY_MS_MAX = 1_000
 const RETURN_MS_MAX = 10_000
 /** A newcomer takes its partitions after this time, even if copies are missing. */
 const WEIGHTLESS_MS_MAX = 10 * 60_000
-/** The parts of its weight that a newcomer takes before the whole. */
-const STEPS = [1 / 16, 1 / 4, 1 / 2]
-/** A newcomer takes so many partitions at once. In a mesh of nine or more, that is its whole share. */
-const STEP_PARTITIONS_MAX = 512
-const STEP_MS_MAX = 1_000
 /** How often `ready` checks whether enough partitions have finished syncing. */
 const SYNC_CHECK_MS = 20
 /** The latest warnings, for reports to other members. */
@@ -120,15 +115,9 @@ export class LocalMember implements Mesh {
   async #takeWeight(seat: string | undefined): Promise<void> {
     const { clock } = this.#ports
     const { weight } = this.#settings
-    const { partitions, membership, store, topology } = this.modules
+    const { partitions, membership } = this.modules
     if (weight === 0) return
     await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, seat !== undefined)
-    // Reads of a partition wait while it changes hands. With fewer partitions at a time, they wait less.
-    const isLarge = topology.nextTable().partitionsOf(this.id).length > STEP_PARTITIONS_MAX
-    for (const share of isLarge && store.size > 0 && seat === undefined ? STEPS : []) {
-      membership.takeWeight(weight * share)
-      await waitUntil(clock, clock.monotonic() + STEP_MS_MAX, () => partitions.syncing === 0)
-    }
     membership.takeWeight(weight, seat)
     // All others come back too, and until then a read would have to load what they bring.
     if (seat !== undefined) await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)

@@ -161,7 +161,7 @@ export class Followers<P extends OwnLog> {
     this.progressed()
   }
 
-  #lead(other: Other, rank: number, state: LogState): void {
+  #lead(other: Other, rank: number, state: LogState, isWrite = false): void {
     const hasAll = state.depth <= rank
     other.phase = 'following'
     other.rank = rank
@@ -170,7 +170,7 @@ export class Followers<P extends OwnLog> {
     other.sent = hasAll ? other.since : 0
     other.held = 0
     other.isLevel = false
-    this.#deps.follow(this.#primary, other.id)
+    this.#deps.follow(this.#primary, other.id, isWrite)
   }
 
   /** The log has changes behind this position that a member of this rank needs. */
@@ -180,8 +180,8 @@ export class Followers<P extends OwnLog> {
 
   /** The rank of a replica, or the higher one that it will have soon. -1 for all other members. */
   #rankOf(id: PeerId): number {
-    const next = this.#deps.nextReplicasOf(this.#number).filter(replica => replica.id === id)
-    return next.length > 0 ? Math.min(...next.map(({ rank }) => rank)) : this.#deps.replicasOf(this.#number).indexOf(id)
+    for (const next of this.#deps.nextReplicasOf(this.#number)) if (next.id === id) return next.rank
+    return this.#deps.replicasOf(this.#number).indexOf(id)
   }
 
   /** Each replica that the records need follows. */
@@ -198,7 +198,7 @@ export class Followers<P extends OwnLog> {
     if (known === undefined) {
       const other = new Other(id, false)
       this.all = [...this.all, other]
-      this.#lead(other, rank, EMPTY_LOG)
+      this.#lead(other, rank, EMPTY_LOG, isWrite)
     } else if (known.phase === 'following') this.#deps.follow(this.#primary, id, isWrite)
   }
 

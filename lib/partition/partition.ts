@@ -118,9 +118,7 @@ export class Partition {
   take(epoch: NewEpoch, others: readonly PeerId[]): void {
     if (others.length === 0 && this.promised === NO_EPOCH && this.#history === NONE && this.#last === 0)
       return this.#takeUnused(epoch)
-    // A primary that leaves counts too. Its last confirmed writes may still be on their way.
-    const mayOtherWrite = others.includes(this.promised.member)
-    this.mayAnswer = (this.isLevel || this.role === 'primary') && !this.isDoubted && !mayOtherWrite
+    this.mayAnswer = this.#mayAnswerWithout(others)
     this.resign()
     if (this.promised.member !== this.#deps.self) this.#lastForeign = this.promised
     this.epoch = epoch
@@ -142,10 +140,15 @@ export class Partition {
     this.#deps.progressed(this)
   }
 
-  /** This member is first in rank, and takes the partition later. Until then it answers nothing. */
-  postpone(): void {
-    this.mayAnswer = false
+  /** This member is first in rank, and takes the partition later. `others` as in `take`. */
+  postpone(others: readonly PeerId[]): void {
+    this.mayAnswer = this.#mayAnswerWithout(others)
     this.#deps.progressed(this)
+  }
+
+  /** A primary that leaves is among the others too. Its last confirmed writes may still be on their way. */
+  #mayAnswerWithout(others: readonly PeerId[]): boolean {
+    return (this.isLevel || this.role === 'primary') && !this.isDoubted && !others.includes(this.promised.member)
   }
 
   /** Another member is primary. The entries stay until it has merged them. */

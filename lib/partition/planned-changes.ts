@@ -8,6 +8,7 @@
  * of a deploy take their weight together. One after the other, each would make all others wait for new copies.
  */
 import { pause } from '../base/async.ts'
+import type { PartitionTable } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -108,8 +109,18 @@ export class PlannedChanges {
   }
 }
 
-/** Members that rank higher in the next row of the table than in the present one. */
-export function risersIn(next: readonly PeerId[], now: readonly PeerId[]): Ranked[] {
-  const isRising = ({ id, rank }: Ranked): boolean => !now.includes(id) || rank < now.indexOf(id)
-  return next.map((id, rank) => ({ id, rank })).filter(isRising)
+type Ranks = Pick<PartitionTable, 'ranks' | 'replicaAt' | 'rankOf'>
+
+const NOBODY: readonly Ranked[] = []
+
+/** Members that rank higher in the next table than in the present one. Each new table asks this for all own partitions. */
+export function risersIn(next: Ranks, now: Ranks, partition: number): readonly Ranked[] {
+  if (next === now) return NOBODY
+  const risers: Ranked[] = []
+  for (let rank = 0; rank < next.ranks; rank++) {
+    const id = next.replicaAt(partition, rank) as PeerId
+    const rankNow = now.rankOf(id, partition)
+    if (rankNow < 0 || rank < rankNow) risers.push({ id, rank })
+  }
+  return risers
 }

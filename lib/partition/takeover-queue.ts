@@ -1,21 +1,26 @@
 /**
  * Spreads a large takeover over several turns (PROTOCOL P3).
  *
- * A new primary asks each other member about each of its partitions. That makes about 4,096 questions in a mesh of any size,
- * because more members have fewer partitions each. The exception is a start of many members at once:
+ * A new primary asks each other member about each of its partitions, and decides when the last answer comes. For the 1,365
+ * partitions of a third member, that would be one long turn, and the reads of all of them would wait for its end. So the
+ * partitions are taken in slices. A partition for which a caller waits does not wait itself.
+ *
+ * A slice with many questions is followed by a longer pause. That serves a start of many members at once:
  *
  *   1. 300 members are about to take their weight. This one is the first, so it gets all partitions.
- *   2. It would ask 1.2 million questions in one turn.
+ *   2. It would ask 1.2 million questions.
  *   3. A moment later the others have their weight too, and this member keeps 14 partitions.
  *
- * So most partitions wait here, and are lost again before their turn comes. A partition for which a caller waits does not
- * wait itself.
+ * So most partitions wait here, and are lost again before their turn comes.
  */
+import { PARTITIONS } from '../placement/hash.ts'
 import type { Cancel, Clock } from '../ports/runtime.ts'
 
-/** Partitions times members. So many questions take some milliseconds. */
+/** A slice takes some milliseconds, even in a new process. A question is one partition at one member. */
+const PARTITIONS_PER_SLICE_MAX = 128
 const QUESTIONS_PER_SLICE_MAX = 16_384
-const SLICE_EVERY_MS = 200
+const QUESTIONS_PER_MS = 80
+const PAUSE_MS_MIN = 10
 
 type Take = (partitions: readonly number[]) => void
 
@@ -23,6 +28,8 @@ export interface TakeoverQueueDeps {
   readonly clock: Pick<Clock, 'after' | 'defer'>
   /** The number of members that a new primary has to ask. */
   readonly countOthers: () => number
+  /** Members are about to answer the questions about this partition. */
+  readonly isAsking: (partition: number) => boolean
 }
 
 export class TakeoverQueue {
@@ -40,8 +47,9 @@ export class TakeoverQueue {
     const [all, size] = [kept.concat(passing), this.#sliceSize()]
     const count = all.length <= size ? size : Math.min(kept.length, size)
     for (const partition of all.slice(count)) this.#waiting.set(partition, take)
-    take(all.slice(0, count))
-    this.#sliceLater()
+    const first = all.slice(0, count)
+    take(first)
+    this.#sliceAfter(first)
   }
 
   has(partition: number): boolean {
@@ -71,12 +79,17 @@ export class TakeoverQueue {
     this.#takeNow(wanted)
   }
 
-  #sliceLater(): void {
+  /** Questions are cheap, and answers are not. If the next slice did not wait for them, they would pile up before reads. */
+  #sliceAfter(last: readonly number[]): void {
+    const { clock, countOthers, isAsking } = this.#deps
     this.#cancelSlice()
     if (this.#waiting.size === 0) return
-    this.#cancelSlice = this.#deps.clock.after(SLICE_EVERY_MS, () => {
-      this.#takeNow([...this.#waiting.keys()].slice(0, this.#sliceSize()))
-      this.#sliceLater()
+    const pauseMs = Math.max(PAUSE_MS_MIN, (this.#sliceSize() * countOthers()) / QUESTIONS_PER_MS)
+    this.#cancelSlice = clock.after(pauseMs, () => {
+      if (last.some(isAsking)) return this.#sliceAfter(last)
+      const next = [...this.#waiting.keys()].slice(0, this.#sliceSize())
+      this.#takeNow(next)
+      this.#sliceAfter(next)
     })
   }
 
@@ -90,7 +103,9 @@ export class TakeoverQueue {
     }
   }
 
+  /** A member that is alone asks nobody, and has nothing to decide. */
   #sliceSize(): number {
-    return Math.ceil(QUESTIONS_PER_SLICE_MAX / Math.max(1, this.#deps.countOthers()))
+    const others = this.#deps.countOthers()
+    return others < 1 ? PARTITIONS : Math.min(PARTITIONS_PER_SLICE_MAX, Math.ceil(QUESTIONS_PER_SLICE_MAX / others))
   }
 }

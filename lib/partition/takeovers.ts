@@ -35,7 +35,16 @@ export class Takeovers {
 
   constructor(deps: TakeoversDeps) {
     this.#deps = deps
-    this.#queue = new TakeoverQueue({ clock: deps.clock, countOthers: () => deps.topology.members().length - 1 })
+    this.#queue = new TakeoverQueue({
+      clock: deps.clock,
+      countOthers: () => deps.topology.members().length - 1,
+      isAsking: number => this.#isAsking(deps.partitionAt(number))
+    })
+  }
+
+  /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
+  #isAsking({ role, awaited }: Partition): boolean {
+    return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
   }
 
   stop(): void {
@@ -60,7 +69,8 @@ export class Takeovers {
     const kept = won.filter(number => next.primary(number) === self)
     const passing = kept.length === won.length ? [] : won.filter(number => next.primary(number) !== self)
     this.#queue.add(kept, passing, numbers => this.take(numbers, apartFromMs, isFirst))
-    for (const number of won) if (this.#queue.has(number)) this.#deps.partitionAt(number).postpone()
+    const others = this.#othersWithRecords(isFirst)
+    for (const number of won) if (this.#queue.has(number)) this.#deps.partitionAt(number).postpone(others)
   }
 
   /** Begins an epoch in these partitions now. */

@@ -19,6 +19,9 @@ import { assert } from '../base/assert.ts'
 import { hash52, hash64, PARTITIONS, type Salt } from './hash.ts'
 import { OPEN, openRows, type RankedMembers, rowsOf } from './ranking.ts'
 
+/** Among fewer members, one of them is in a third of the rows or more. */
+const MEMBERS_MIN_FOR_CHANGES = 12
+
 export interface Placed {
   readonly id: string
   /** Members with the same seat have the same partitions, one after the other. Default the id. */
@@ -63,7 +66,7 @@ export class PartitionTable {
 
   /** The rows of this table for other members. Those that may change are open. Undefined if it is faster to begin anew. */
   rowsFor(members: readonly Placed[], ranks: number, ranked: RankedMembers): Uint16Array | undefined {
-    if (ranks !== this.ranks) return undefined
+    if (ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_CHANGES) return undefined
     const indexBefore = new Map(this.#places.map((place, index) => [place, index]))
     const indexNow = new Uint16Array(this.#places.length).fill(OPEN)
     const changed: number[] = []

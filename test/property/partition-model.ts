@@ -291,9 +291,15 @@ export class World {
   }
 
   risersFor({ id: self, view, planned }: Member): Ranked[] {
-    const now = this.rankOf(view).slice(0, RANKS)
-    const rowWith = (id: string): string[] => this.rankOf([...view, id]).slice(0, RANKS)
-    return [...planned].flatMap(id => risersIn(rowWith(id), now)).filter(({ id }) => id !== self)
+    const tableOf = (members: readonly string[]) => {
+      const row = this.rankOf(members).slice(0, RANKS)
+      return {
+        ranks: row.length,
+        replicaAt: (_: number, rank: number) => row[rank],
+        rankOf: (id: string) => row.indexOf(id)
+      }
+    }
+    return risersIn(tableOf([...new Set([...view, ...planned])]), tableOf(view), 0).filter(({ id }) => id !== self)
   }
 
   play(): void {

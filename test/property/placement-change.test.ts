@@ -79,7 +79,7 @@ it('makes the same table from the one before as from nothing', () => {
   const changes = fc.array(change, { minLength: 4, maxLength: 8 })
   fc.assert(
     fc.property(
-      fc.oneof(manyMembers, someMembers(8)),
+      fc.oneof(manyMembers, someMembers(12)),
       changes,
       anySalt,
       copiesKept,

@@ -200,7 +200,8 @@ describe('a write whose primary crashes before the reply', () => {
     await t.run(20)
     t.crash(2)
     while (mesh(t, 1).members.some(({ id }) => id === mesh(t, 2).id)) await t.run(10)
-    // The new primary looks the key up before it applies this write.
+    // A `set` does not wait for the records of the second backup.
+    while (mesh(t, 1).stats().partitionsSyncing > 0) await t.run(10)
     await t.until(products(t, 3).set(key, 'second'))
     await t.run('30s')
     expect(writing.value, 'the write was applied, and its writer must learn that').toEqual(expect.any(String))

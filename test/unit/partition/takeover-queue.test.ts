@@ -4,13 +4,20 @@ import { TakeoverQueue } from '../../../lib/partition/takeover-queue.ts'
 import { Process, World } from '../../../lib/sim/world.ts'
 
 /** With 8,192 other members, a slice has two partitions. */
-function queueAmong(others: number): { world: World; queue: TakeoverQueue; taken: (readonly number[])[] } {
+function queueAmong(others: number, kept = [1], passing = [2, 3, 4, 5, 6]) {
   const world = new World(drained)
-  const queue = new TakeoverQueue({ clock: world.clockOf(new Process('a', 0)), countOthers: () => others })
+  const asking = new Set<number>()
+  const queue = new TakeoverQueue({
+    clock: world.clockOf(new Process('a', 0)),
+    countOthers: () => others,
+    isAsking: partition => asking.has(partition)
+  })
   const taken: (readonly number[])[] = []
-  queue.add([1], [2, 3, 4, 5, 6], partitions => taken.push(partitions))
-  return { world, queue, taken }
+  queue.add(kept, passing, partitions => taken.push(partitions))
+  return { world, queue, taken, asking }
 }
+
+const MANY = Array.from({ length: 300 }, (_, partition) => partition)
 
 it('takes all partitions at once if that makes few questions', () => {
   expect(queueAmong(100).taken).toEqual([[1, 2, 3, 4, 5, 6]])
@@ -31,4 +38,18 @@ it('takes the partitions for which callers wait at the end of the turn, together
   expect(taken.slice(1)).toEqual([[6, 4]])
   await world.run(1_000)
   expect(taken.slice(2)).toEqual([[2, 3], [5]])
+})
+
+it('takes the next slice only when the members have answered the last one', async () => {
+  const { world, taken, asking } = queueAmong(2, MANY, [])
+  asking.add(5)
+  await world.run(1_000)
+  expect(taken.map(slice => slice.length)).toEqual([128])
+  asking.clear()
+  await world.run(20)
+  expect(taken.map(slice => slice.length)).toEqual([128, 128, 44])
+})
+
+it('takes all partitions at once if the member is alone', () => {
+  expect(queueAmong(0, MANY, []).taken).toEqual([MANY])
 })

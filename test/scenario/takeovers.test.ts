@@ -1,0 +1,63 @@
+/** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
+import { expect, it } from 'vitest'
+import type { Cluster } from '../../lib/testing.ts'
+import { keysHeldBy } from './copied.ts'
+import { keysOf, mesh, products, watch, withProducts } from './story.ts'
+
+/** Each message takes 10 ms, so a slice takes 20 ms or more. */
+const SLOW = { faults: { delayMsMin: 10, delayMsMax: 10 } }
+
+const syncing = (t: Cluster, index: number): number => mesh(t, index).stats().partitionsSyncing
+
+async function untilSyncing(t: Cluster, index: number): Promise<void> {
+  for (let ms = 0; syncing(t, index) === 0; ms++) {
+    expect(ms, 'the member takes partitions').toBeLessThan(10_000)
+    await t.world.run(1)
+  }
+}
+
+it('a newcomer answers reads before it has taken its other partitions', async () => {
+  const t = await withProducts(3, 9_100, {}, SLOW)
+  const keys = keysOf(t, 2, 20)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
+  await t.until(mesh(t, 2).leave())
+  await t.run('3s')
+  t.restart(2)
+  await untilSyncing(t, 2)
+  expect(await t.until(Promise.all(keys.map(key => products(t, 2).get(key))))).toEqual(keys)
+  expect(syncing(t, 2)).toBeGreaterThan(512)
+  await t.run('1s')
+  expect(syncing(t, 2)).toBe(0)
+})
+
+it('the backup of a dead primary answers at once, also in partitions that it takes later', async () => {
+  const t = await withProducts(3, 9_101, {}, SLOW)
+  const keys = keysHeldBy(t, 20, 2, 1)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
+  await t.run('1s')
+  t.crash(2)
+  await untilSyncing(t, 1)
+  const reading = watch(t, Promise.all(keys.map(key => products(t, 1).get(key))))
+  await t.world.run(1)
+  expect(reading.value).toEqual(keys)
+})
+
+it('the first write of a partition reaches its backup while older copies still wait', async () => {
+  const t = await withProducts(3, 9_102, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 1, 0) as [string]
+  t.crash(2)
+  await untilSyncing(t, 1)
+  const writing = watch(t, products(t, 1).set(key, 1, { backupAcks: 1 }))
+  await t.run(100)
+  expect(writing.state).toBe('fulfilled')
+})
+
+it('a write that waits for a dead backup gets the next one without delay', async () => {
+  const t = await withProducts(3, 9_103, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 0, 2, 1) as [string]
+  t.crash(2)
+  const writing = watch(t, products(t, 0).set(key, 1, { backupAcks: 1 }))
+  await untilSyncing(t, 0)
+  await t.run(100)
+  expect(writing.state).toBe('fulfilled')
+})
