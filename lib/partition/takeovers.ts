@@ -6,7 +6,7 @@ import type { PeerId } from '../ports/transport.ts'
 import type { Store } from '../store/store.ts'
 import { stampOf } from '../store/version.ts'
 import type { Context } from '../topology/context.ts'
-import { isSameEpoch } from './history.ts'
+import { isBefore, isSameEpoch, type NewEpoch } from './history.ts'
 import type { Partition } from './partition.ts'
 import { TakeoverQueue } from './takeover-queue.ts'
 
@@ -64,40 +64,48 @@ export class Takeovers {
 
   /** The partitions are new here. Some of them may have to wait for their turn. */
   win(won: readonly number[], apartFromMs: number, isFirst: boolean): void {
-    const { topology, self } = this.#deps
+    const { topology, self, partitionAt } = this.#deps
     const next = topology.nextTable()
     const kept = won.filter(number => next.primary(number) === self)
     const passing = kept.length === won.length ? [] : won.filter(number => next.primary(number) !== self)
-    this.#queue.add(kept, passing, numbers => this.take(numbers, apartFromMs, isFirst))
+    // Questions share a message only if their partitions have one epoch. So all slices get the same.
+    let epoch = this.#nextEpoch(apartFromMs)
+    this.#queue.add(kept, passing, numbers => {
+      const isOutdated = numbers.some(number => !isBefore(partitionAt(number).promised, epoch))
+      if (isOutdated) epoch = this.#nextEpoch(apartFromMs)
+      this.#begin(numbers, epoch, this.#othersWithRecords(isFirst))
+    })
     const others = this.#othersWithRecords(isFirst)
-    for (const number of won) if (this.#queue.has(number)) this.#deps.partitionAt(number).postpone(others)
+    for (const number of won) if (this.#queue.has(number)) partitionAt(number).postpone(others)
   }
 
-  /** Begins an epoch in these partitions now. */
-  take(won: readonly number[], apartFromMs = this.#deps.meshClock.now(), isFirst = false): void {
-    const { self, store, clock } = this.#deps
-    const epoch = { stamp: this.#nextEpoch(), member: self, apartFrom: stampOf(apartFromMs) }
-    const others = this.#othersWithRecords(isFirst)
-    for (const partition of won) {
-      this.#queue.remove(partition)
-      store.setRole(partition, true)
-      this.#deps.partitionAt(partition).take(epoch, others)
+  /** Begins another epoch in these partitions now. */
+  take(numbers: readonly number[]): void {
+    this.#begin(numbers, this.#nextEpoch(this.#deps.meshClock.now()), this.#othersWithRecords(false))
+  }
+
+  #begin(numbers: readonly number[], epoch: NewEpoch, others: readonly PeerId[]): void {
+    const { store, clock, partitionAt } = this.#deps
+    for (const number of numbers) {
+      this.#queue.remove(number)
+      store.setRole(number, true)
+      partitionAt(number).take(epoch, others)
     }
     if (others.length === 0) return
-    const begin = (): void => {
-      for (const partition of won)
-        if (isSameEpoch(this.#deps.partitionAt(partition).promised, epoch)) this.#deps.partitionAt(partition).late()
+    const goOn = (): void => {
+      for (const partition of numbers.map(partitionAt)) if (isSameEpoch(partition.promised, epoch)) partition.late()
     }
     const wait = (parts: number): void => {
-      clock.after(SILENT_MS / SILENT_PARTS, () => (parts === 1 ? begin() : wait(parts - 1)))
+      clock.after(SILENT_MS / SILENT_PARTS, () => (parts === 1 ? goOn() : wait(parts - 1)))
     }
     wait(SILENT_PARTS)
   }
 
   /** It is above all epochs that this member has heard of. A newcomer may have begun one with a clock that runs ahead. */
-  #nextEpoch(): number {
-    this.lastEpochStamp = Math.max(this.lastEpochStamp + 1, Math.ceil(stampOf(this.#deps.meshClock.now())))
-    return this.lastEpochStamp
+  #nextEpoch(apartFromMs: number): NewEpoch {
+    const { meshClock, self } = this.#deps
+    this.lastEpochStamp = Math.max(this.lastEpochStamp + 1, Math.ceil(stampOf(meshClock.now())))
+    return { stamp: this.lastEpochStamp, member: self, apartFrom: stampOf(apartFromMs) }
   }
 
   /** All data members, and those that are joining or leaving. At the start of a mesh, any member may have files. */

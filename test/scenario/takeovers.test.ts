@@ -1,5 +1,6 @@
 /** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
+import { Partition } from '../../lib/partition/partition.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
 import { keysOf, mesh, products, watch, withProducts } from './story.ts'
@@ -60,4 +61,15 @@ it('a write that waits for a dead backup gets the next one without delay', async
   await untilSyncing(t, 0)
   await t.run(100)
   expect(writing.state).toBe('fulfilled')
+})
+
+it('the slices share one epoch, so later questions about them share a message', async () => {
+  const t = await withProducts(3, 9_104, {}, SLOW)
+  await t.until(mesh(t, 2).leave())
+  await t.run('3s')
+  const take = vi.spyOn(Partition.prototype, 'take')
+  t.restart(2)
+  await t.run('3s')
+  expect(take.mock.calls.length).toBeGreaterThan(1_000)
+  expect(new Set(take.mock.calls.map(([epoch]) => epoch.stamp)).size).toBe(1)
 })
