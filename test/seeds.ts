@@ -1,7 +1,5 @@
-/** Random histories: two of them in `npm test`, and all of them in `npm run test:all`. */
+/** Random histories: the first one in `npm test`, and all of them in `npm run test:all`. */
 import { it } from 'vitest'
-
-const IN_SHORT_RUN = 2
 
 export function withSeeds(
   name: string,
@@ -9,5 +7,5 @@ export function withSeeds(
   test: (seed: number) => Promise<void>
 ): void {
   for (let seed = from; seed < from + count; seed++)
-    it(`${name} (seed ${seed})`, { tags: seed < from + IN_SHORT_RUN ? [] : ['long'] }, () => test(seed))
+    it(`${name} (seed ${seed})`, { tags: seed === from ? [] : ['long'] }, () => test(seed))
 }

@@ -1,3 +1,4 @@
+import { availableParallelism } from 'node:os'
 import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { FailuresFirst } from './reporter.ts'
@@ -12,6 +13,18 @@ const ALONE = [
 
 /** These stories run once more, with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
+
+/** Members under test warn on purpose. Simulated ones live for a moment, and a large heap collects most of them young. */
+const FOR_SIMULATORS = [
+  '--no-warnings',
+  '--single-threaded-gc',
+  '--min-semi-space-size=64',
+  '--max-semi-space-size=64',
+  '--initial-old-space-size=512'
+]
+
+/** More processes than cores, because a part of them waits for sockets and timers. */
+const WORKERS = availableParallelism() + 1
 
 /**
  * Tests of sockets and processes wait most of the time. So they begin first, and the others run beside them. The long
@@ -48,12 +61,11 @@ export default defineConfig({
           name: 'inside',
           include: ['test/**/*.test.ts'],
           exclude: ALONE,
-          maxWorkers: '100%',
+          maxWorkers: WORKERS,
           // A new process for each file takes a third of the processor time. So files share the loaded modules, and no
           // test may leave them changed.
           isolate: false,
-          // Members under test warn on purpose.
-          execArgv: ['--no-warnings', '--single-threaded-gc'],
+          execArgv: FOR_SIMULATORS,
           restoreMocks: true
         }
       },
@@ -62,14 +74,14 @@ export default defineConfig({
         test: {
           name: 'core',
           include: CORE,
-          maxWorkers: '100%',
-          execArgv: ['--no-warnings', '--single-threaded-gc'],
+          maxWorkers: WORKERS,
+          execArgv: FOR_SIMULATORS,
           setupFiles: ['test/without-features.ts']
         }
       },
       {
         extends: true,
-        test: { name: 'alone', include: ALONE, maxWorkers: '100%', setupFiles: ['test/e2e/node-warnings.ts'] }
+        test: { name: 'alone', include: ALONE, maxWorkers: WORKERS, setupFiles: ['test/e2e/node-warnings.ts'] }
       }
     ]
   }

@@ -74,7 +74,7 @@ it('plans a move for each partition whose primary differs between two tables', {
   )
 })
 
-it('makes the same table from the one before as from nothing', () => {
+it('makes the same table from the one before as from nothing', { tags: ['long'] }, () => {
   const change = fc.record({ by: member, departed: fc.nat(47), isJoin: fc.boolean() })
   const changes = fc.array(change, { minLength: 4, maxLength: 8 })
   fc.assert(

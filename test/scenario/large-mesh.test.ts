@@ -8,7 +8,9 @@ const MEMBERS = 18
 const VIRTUAL_MS_MAX: Partial<Record<EventName, number>> = { start: 3_000, 'zone back': 3_000, deploy: 12_000 }
 const TABLES_MAX: Partial<Record<EventName, number>> = { crash: 2, rest: 0, join: 2, 'zone back': 20 }
 
-it('callers notice nothing of crashes, joins, a lost zone and a deploy, and members do little for them', async () => {
+it('callers notice nothing of crashes, joins, a lost zone and a deploy, and members do little for them', {
+  tags: ['long']
+}, async () => {
   const mesh = new LargeMesh(MEMBERS, 1)
   for (const event of EVENTS) {
     await mesh.approach(event)

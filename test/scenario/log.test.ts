@@ -173,7 +173,7 @@ describe('the warnings of a split', () => {
     expect(warned().flat()).toEqual([])
   })
 
-  it('come once for a large mesh, with the right numbers', async () => {
+  it('come once for a large mesh, with the right numbers', { tags: ['long'] }, async () => {
     const { t, warned } = await warningMesh(24, 9467)
     const [small, large] = [times(10, i => i), times(14, i => i + 10)]
     t.cut(small, large)

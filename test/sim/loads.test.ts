@@ -22,7 +22,7 @@ const IMPATIENT_CALLERS = {
 }
 const FAILING_ORIGIN = { failingOrigin: true, downOrigin: true }
 
-describe('the checkers find', () => {
+describe('the checkers find', { tags: ['long'] }, () => {
   it('a primary that is not told when a caller gives up', async () => {
     plant(Client.prototype, 'cancel', () => {})
     await expectFound(/^aborted when the last has gone/, { from: 80, knobs: IMPATIENT_CALLERS, loadRules: ['aborts'] })

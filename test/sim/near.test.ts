@@ -15,7 +15,7 @@ const QUIET: Partial<Knobs> = {
 }
 const FOUND = /^(near entries keep up|deletes stay deleted|reads go forward)/
 
-describe('the checkers find', () => {
+describe('the checkers find', { tags: ['long'] }, () => {
   it('a near entry that answers for longer than two seconds', async () => {
     const { keep } = NearCache.prototype
     plant(NearCache.prototype, 'keep', function (this: NearCache, encodedKey, key, fetched, ageMs) {

@@ -22,7 +22,7 @@ describe('a mesh whose processes end and come back', () => {
   })
 })
 
-it('random restarts find tombstones that are not written', async () => {
+it('random restarts find tombstones that are not written', { tags: ['long'] }, async () => {
   const { changes } = DiskFollower.prototype
   plant(DiskFollower.prototype, 'changes', function (this: DiskFollower) {
     const all = changes.call(this)

@@ -23,7 +23,7 @@ const QUIET: Partial<Knobs> = {
   ...{ shop: true, copies: true, backups: 1, acks: 1 }
 }
 
-describe('the checkers find', () => {
+describe('the checkers find', { tags: ['long'] }, () => {
   it('a read that sometimes fails and does not load', async () => {
     const { read } = Reads.prototype
     let reads = 0

@@ -56,7 +56,7 @@ function hearAboutSelf(react: (table: MemberTable, record: MemberFields, nowMs: 
   })
 }
 
-describe('the checkers find', () => {
+describe('the checkers find', { tags: ['long'] }, () => {
   it('a primary that forgets its running loads', async () => {
     plant(SingleFlight.prototype, 'openLoad', () => undefined)
     await expectFound(/^one origin call/, { from: 2 })

@@ -1,4 +1,5 @@
 /** A value that goes from command to command is the same as one that is decoded for each. */
+import { deepStrictEqual } from 'node:assert'
 import { expect, it } from 'vitest'
 import { defaultCodec } from '../../../lib/codec/values.ts'
 import { COMMAND_NAMES } from '../../../lib/features/structures/commands.ts'
@@ -42,7 +43,7 @@ it('keeps the bytes equal to the value', () => {
     const expiresAt = Number.POSITIVE_INFINITY
     const before = bytes && Buffer.from(bytes)
     const result = run(command, given, bytes && { bytes, expiresAt, live }, terms)
-    expect(bytes && Buffer.from(bytes), 'the old bytes stay as they are').toEqual(before)
+    deepStrictEqual(bytes && Buffer.from(bytes), before, 'the old bytes stay as they are')
     live = result.live
     const { change } = result
     if (result.refusal === '') {
@@ -55,7 +56,7 @@ it('keeps the bytes equal to the value', () => {
       if (live !== undefined && bytes?.buffer === change.bytes.buffer) edits++
       bytes = change.bytes
     }
-    expect(bytes && defaultCodec.decode(bytes)).toEqual(value)
+    deepStrictEqual(bytes && defaultCodec.decode(bytes), value)
     // Now and then another member has changed the value, or a read has decoded it.
     if (dice.chance(0.05)) live = undefined
   }

@@ -118,7 +118,7 @@ describe('a cache that follows a table', () => {
     expect((await slow.get('lamp'))?.name).toBe('Bright lamp')
   })
 
-  it('hears of thousands of changes in one transaction', async () => {
+  it('hears of thousands of changes in one transaction', { tags: ['long'] }, async () => {
     await database.exec("INSERT INTO products SELECT id, 'old', 'many' FROM generate_series(1, 2500) id")
     await followed()
     const ids = Array.from({ length: 2_500 }, (_, i) => String(i + 1))
@@ -265,7 +265,7 @@ describe('a cache of lists', () => {
 })
 
 describe('a database that does not answer', () => {
-  it('is told by the numbers and a warning, and with `maxLag` no row gets too old', async () => {
+  it('is told by the numbers and a warning, and with `maxLag` no row gets too old', { tags: ['long'] }, async () => {
     await setUp(['products'])
     const warnings: string[] = []
     mesh.on('warning', ({ message }) => warnings.push(message))

@@ -130,7 +130,7 @@ describe('a gate', () => {
     expect([stats.loadsRefusedTotal, gates.queued, clock.armed]).toEqual([1, 0, 0])
   })
 
-  it('has a queue of 262,144 calls. Refreshes leave half of it to users', () => {
+  it('has a queue of 262,144 calls. Refreshes leave half of it to users', { tags: ['long'] }, () => {
     const half = 131_072
     for (let i = 0; i <= half; i++) call(`r${i}`, 'refresh')
     expect(events).toEqual([`r${half} full 1000`])
