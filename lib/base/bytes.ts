@@ -4,6 +4,7 @@
  * The reader trusts nothing. Before it allocates, it checks each length against the limit of its caller and the bytes
  * that are left. So a hostile length costs a comparison and not a gigabyte.
  */
+import { codeUnitAt } from './code-unit.ts'
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
@@ -90,7 +91,7 @@ export class ByteWriter {
     const { length } = value
     const at = this.#length + 4
     for (let i = 0; i < length; i++) {
-      const unit = value.charCodeAt(i)
+      const unit = codeUnitAt(value, i)
       if (unit > 0x7f) return false
       bytes[at + i] = unit
     }
@@ -213,7 +214,7 @@ export class ByteReader {
   #isAsciiText(text: string, at: number, length: number): boolean {
     if (text.length !== length) return false
     for (let i = 0; i < length; i++) {
-      const unit = text.charCodeAt(i)
+      const unit = codeUnitAt(text, i)
       if (unit !== this.#bytes[at + i] || unit > 0x7f) return false
     }
     return true

@@ -14,6 +14,7 @@
  * The hash does not keep the salt secret. A 64-bit salt does not protect against somebody who sees many hashes, but no
  * hash leaves the process from here.
  */
+import { codeUnitAt } from '../base/code-unit.ts'
 export interface Salt {
   readonly low: number
   readonly high: number
@@ -106,6 +107,6 @@ function halfSip(text: string, salt: Salt, width: 32 | 64, word: 0 | 1): number 
 
 /** Two code units. The last word has the remaining one and, in its highest byte, the length in bytes. */
 function wordAt(text: string, i: number, length: number): number {
-  if (i + 1 < length) return text.charCodeAt(i) | (text.charCodeAt(i + 1) << 16)
-  return (i < length ? text.charCodeAt(i) : 0) | ((length * 2) << 24)
+  if (i + 1 < length) return codeUnitAt(text, i) | (codeUnitAt(text, i + 1) << 16)
+  return (i < length ? codeUnitAt(text, i) : 0) | ((length * 2) << 24)
 }

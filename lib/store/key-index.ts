@@ -7,6 +7,7 @@
  *
  * The index never shrinks. It keeps 4 bytes for each record of the time with the most records.
  */
+import { codeUnitAt } from '../base/code-unit.ts'
 import { BUCKET_NEXT, HASH, NO_RECORD, type RowTable } from './rows.ts'
 
 const CHUNK_BITS = 12
@@ -115,8 +116,8 @@ export function hashOf(key: string, { low, high }: HashSeed): number {
   const rounds = (length >> 1) + 4
   for (let i = 0, r = 0; r < rounds; r++, i += 2) {
     let m = 0
-    if (i + 1 < length) m = key.charCodeAt(i) | (key.charCodeAt(i + 1) << 16)
-    else if (i <= length) m = (i < length ? key.charCodeAt(i) : 0) | (length << 24)
+    if (i + 1 < length) m = codeUnitAt(key, i) | (codeUnitAt(key, i + 1) << 16)
+    else if (i <= length) m = (i < length ? codeUnitAt(key, i) : 0) | (length << 24)
     else if (r === rounds - 3) v2 ^= 0xff
     v3 ^= m
     v0 = (v0 + v1) | 0
@@ -148,17 +149,17 @@ export function hash64Of(key: string, seed: HashSeed): HashSeed {
 
 /** A key takes one byte for each code unit if all units fit, which is nearly always so. Otherwise it takes two. */
 export function isWideKey(key: string): boolean {
-  for (let i = 0; i < key.length; i++) if (key.charCodeAt(i) > 0xff) return true
+  for (let i = 0; i < key.length; i++) if (codeUnitAt(key, i) > 0xff) return true
   return false
 }
 
 export function writeKey(key: string, isWide: boolean, bytes: Uint8Array, from: number): void {
   if (!isWide) {
-    for (let i = 0; i < key.length; i++) bytes[from + i] = key.charCodeAt(i)
+    for (let i = 0; i < key.length; i++) bytes[from + i] = codeUnitAt(key, i)
     return
   }
   for (let i = 0; i < key.length; i++) {
-    const unit = key.charCodeAt(i)
+    const unit = codeUnitAt(key, i)
     bytes[from + i * 2] = unit & 0xff
     bytes[from + i * 2 + 1] = unit >>> 8
   }
@@ -167,10 +168,10 @@ export function writeKey(key: string, isWide: boolean, bytes: Uint8Array, from: 
 /** Compares the key with its bytes, unit by unit, and allocates nothing. The caller has compared the lengths. */
 export function isKeyAt(key: string, isWide: boolean, bytes: Uint8Array, from: number): boolean {
   if (!isWide) {
-    for (let i = 0; i < key.length; i++) if (bytes[from + i] !== key.charCodeAt(i)) return false
+    for (let i = 0; i < key.length; i++) if (bytes[from + i] !== codeUnitAt(key, i)) return false
     return true
   }
-  for (let i = 0; i < key.length; i++) if (unitAt(bytes, from + i * 2) !== key.charCodeAt(i)) return false
+  for (let i = 0; i < key.length; i++) if (unitAt(bytes, from + i * 2) !== codeUnitAt(key, i)) return false
   return true
 }
 
