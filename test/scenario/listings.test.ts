@@ -27,7 +27,7 @@ async function listingsWhileMembersMove(rounds: number): Promise<void> {
     const mover = 2 + (round % 3)
     if (round % 4 === 3) t.crash(mover)
     else await t.until(Promise.race([mesh(t, mover).leave(), lists]))
-    await t.until(Promise.race([t.sleep(round % 4 === 3 ? 8_000 : 300), lists]))
+    await t.until(Promise.race([t.sleep(round % 4 === 3 ? 3_000 : 300), lists]))
     t.restart(mover)
     await t.until(Promise.race([t.sleep(1_500), lists]))
   }

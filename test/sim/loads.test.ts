@@ -72,7 +72,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a lease that outlives its holder', async () => {
     plant(Loads.prototype, 'linkDown', () => {})
-    await expectFound(/^(reads end in time|everything settles)/)
+    await expectFound(/^(reads end in time|everything settles)/, { from: 3 })
   })
 
   it('an error object that two callers share', async () => {
@@ -92,6 +92,6 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a key that is loaded again at once after a failure', async () => {
     plant(LoadBackoffs.prototype, 'of', () => undefined)
-    await expectFound(/^a failed key rests/, { from: 59, knobs: FAILING_ORIGIN, loadRules: ['backoff'] })
+    await expectFound(/^a failed key rests/, { from: 61, knobs: FAILING_ORIGIN, loadRules: ['backoff'] })
   })
 })

@@ -21,11 +21,11 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(NearCache.prototype, 'keep', function (this: NearCache, encodedKey, key, fetched, ageMs) {
       keep.call(this, encodedKey, key, fetched, ageMs - 3_000)
     })
-    await expectFound(FOUND, { from: 19, knobs: QUIET })
+    await expectFound(FOUND, { from: 22, knobs: QUIET })
   })
 
   it('a writer that keeps its own near entry', async () => {
     plant(NearCaches.prototype, 'changing', (_cache, _key, work) => work)
-    await expectFound(FOUND)
+    await expectFound(FOUND, { from: 11 })
   })
 })

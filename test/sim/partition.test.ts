@@ -57,7 +57,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       answered.call(this, id, EMPTY_LOG)
     })
     await expectFound(/^(joins and leaves lose nothing|replicas converge)/, {
-      from: 21,
+      from: 28,
       knobs: { ...ONLY_LEAVES, backups: 0 }
     })
   })

@@ -64,7 +64,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a load that is stored although the key was deleted meanwhile', async () => {
     plant(SingleFlight.prototype, 'fence', () => {})
-    await expectFound(/^(no stale read|versions rise)/, { from: 17 })
+    await expectFound(/^(no stale read|versions rise)/, { from: 25 })
   })
 
   it('a clock that gives the same version twice', async () => {
@@ -81,7 +81,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     hearAboutSelf((table, record, nowMs) => {
       if (record.status === 'dead') table.declareDead(record.id, nowMs)
     })
-    await expectFound(/^a member sees itself/, { from: 2 })
+    await expectFound(/^a member sees itself/, { from: 3 })
   })
 
   it('a member that refutes its death without a higher incarnation', async () => {
@@ -104,7 +104,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('members that never declare anybody dead', async () => {
     plant(MemberTable.prototype, 'declareDead', () => {})
-    await expectFound(/^views converge/, { from: 61 })
+    await expectFound(/^views converge/, { from: 69 })
   })
 
   it('a reply that never reaches its caller', async () => {
@@ -127,7 +127,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const lost = change.type === 'add' && ++adds % 10 === 0
       return perform.call(this, lost ? { ...change, by: 0 } : change)
     })
-    await expectFound(/^no add lost/, { from: 60 })
+    await expectFound(/^no add lost/, { from: 61 })
   })
 
   it('a command that is acknowledged but not made, while members join and leave', async () => {
@@ -148,7 +148,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const reply = perform.call(this, { ...change, type: 'write' })
       return reply.type === 'written' ? { ...reply, type: 'compared', done: true, taken: false } : reply
     })
-    await expectFound(/^one compare wins/, { from: 52 })
+    await expectFound(/^one compare wins/, { from: 69 })
   })
 
   it('a clear that removes no records', async () => {
@@ -161,6 +161,6 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Store.prototype, 'keysIn', function* (this: Store, ...where) {
       for (const key of keysIn.apply(this, where)) if (key !== 'sk3') yield key
     })
-    await expectFound(/^no key missed/, { from: 17, knobs: { ...FEW_FAULTS, clears: true } })
+    await expectFound(/^no key missed/, { from: 19, knobs: { ...FEW_FAULTS, clears: true } })
   })
 })

@@ -1,5 +1,4 @@
 /** A value that goes from command to command is the same as one that is decoded for each. */
-import { deepStrictEqual } from 'node:assert'
 import { expect, it } from 'vitest'
 import { defaultCodec } from '../../../lib/codec/values.ts'
 import { COMMAND_NAMES } from '../../../lib/features/structures/commands.ts'
@@ -43,7 +42,7 @@ it('keeps the bytes equal to the value', () => {
     const expiresAt = Number.POSITIVE_INFINITY
     const before = bytes && Buffer.from(bytes)
     const result = run(command, given, bytes && { bytes, expiresAt, live }, terms)
-    deepStrictEqual(bytes && Buffer.from(bytes), before, 'the old bytes stay as they are')
+    expect(bytes && Buffer.from(bytes), 'the old bytes stay as they are').toEqual(before)
     live = result.live
     const { change } = result
     if (result.refusal === '') {
@@ -56,7 +55,7 @@ it('keeps the bytes equal to the value', () => {
       if (live !== undefined && bytes?.buffer === change.bytes.buffer) edits++
       bytes = change.bytes
     }
-    deepStrictEqual(bytes && defaultCodec.decode(bytes), value)
+    expect(bytes && defaultCodec.decode(bytes)).toEqual(value)
     // Now and then another member has changed the value, or a read has decoded it.
     if (dice.chance(0.05)) live = undefined
   }
