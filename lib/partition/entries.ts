@@ -70,6 +70,11 @@ export interface Start {
   readonly history: History
 }
 
+/** The primary has all records, and the follower need not keep them. */
+export function isRelease({ start }: Pick<Part, 'start'>): boolean {
+  return start?.history.length === 0
+}
+
 /** The answer of a follower. `behind`: it does not follow this epoch, so the primary must ask for its state again. */
 export type Receipt = 'held' | 'refused' | 'behind' | 'room'
 

@@ -7,7 +7,7 @@ import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import { type Receipt, withPartition } from './entries.ts'
+import { isRelease, type Receipt, withPartition } from './entries.ts'
 import { completed } from './grown-records.ts'
 import { isSameEpoch } from './history.ts'
 import type { Partition } from './partition.ts'
@@ -67,8 +67,7 @@ export class PeerRequests {
     const { store, stats } = this.#deps
     if (part.partition >= PARTITIONS) return 'refused'
     this.#deps.takeovers.heardEpoch(part.epoch.stamp)
-    // The primary has all records, and this member need not keep them.
-    if (part.start?.history.length === 0) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)
+    if (isRelease(part)) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)
     const whole = completed(part, store)
     if (whole === undefined) return 'behind'
     withPartition(whole.entries, part.partition)

@@ -326,6 +326,7 @@ export class Store {
 
   /** Removes the records of a partition that a member of this rank does not have. Returns their number. */
   dropExcess(partition: number, rank: number): number {
+    if (this.countOf(partition, rank) === this.countOf(partition, 0)) return 0
     return this.#dropIf(this.#index.idsIn(partition), id => this.#records.backupsOf(id) < rank)
   }
 

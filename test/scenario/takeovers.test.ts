@@ -3,7 +3,7 @@ import { expect, it, vi } from 'vitest'
 import { Partition } from '../../lib/partition/partition.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
-import { keysOf, mesh, products, watch, withProducts } from './story.ts'
+import { keysOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 /** Each message takes 10 ms, so a slice takes 20 ms or more. */
 const SLOW = { faults: { delayMsMin: 10, delayMsMax: 10 } }
@@ -72,4 +72,21 @@ it('the slices share one epoch, so later questions about them share a message', 
   await t.run('3s')
   expect(take.mock.calls.length).toBeGreaterThan(1_000)
   expect(new Set(take.mock.calls.map(([epoch]) => epoch.stamp)).size).toBe(1)
+})
+
+it('a member drops the records that a newcomer has taken in many turns', async () => {
+  const t = await withProducts(3, 9_105)
+  await t.until(mesh(t, 2).leave())
+  await t.until(products(t, 0).setMany(times(60_000, i => [`key-${i}`, i])))
+  const { store } = t.partsOf(0)
+  const drops: number[] = []
+  let size = store.size
+  t.world.onStep = () => {
+    if (store.size < size) drops.push(size - store.size)
+    size = store.size
+  }
+  t.restart(2)
+  await t.run('8s')
+  expect(store.size).toBeLessThan(45_000)
+  expect(Math.max(...drops)).toBeLessThan(4_200)
 })
