@@ -42,11 +42,6 @@ export class Takeovers {
     })
   }
 
-  /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
-  #isAsking({ role, awaited }: Partition): boolean {
-    return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
-  }
-
   stop(): void {
     this.#isStopped = true
     this.#queue.stop()
@@ -99,6 +94,11 @@ export class Takeovers {
       clock.after(SILENT_MS / SILENT_PARTS, () => (parts === 1 ? goOn() : wait(parts - 1)))
     }
     wait(SILENT_PARTS)
+  }
+
+  /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
+  #isAsking({ role, awaited }: Partition): boolean {
+    return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
   }
 
   /** It is above all epochs that this member has heard of. A newcomer may have begun one with a clock that runs ahead. */

@@ -15,6 +15,7 @@
  * hash leaves the process from here.
  */
 import { codeUnitAt } from '../base/code-unit.ts'
+
 export interface Salt {
   readonly low: number
   readonly high: number
