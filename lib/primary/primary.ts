@@ -116,7 +116,10 @@ export class Primary {
     return this.#readAfterStore(peer, request, respond) ?? this.loads.join(peer, request, respond)
   }
 
-  /** While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). */
+  /**
+   * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). A
+   * record that is here waits only until the epoch has begun, because a later read would get it then.
+   */
   #readWhenComplete(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
     const { partitions, topology } = this.#deps
     const { namespace, key } = request
@@ -130,10 +133,12 @@ export class Primary {
     let isOver = false
     if (partitions.isSilent(partition)) return undefined
     const waitMs = Math.max(SYNCING_MS_MAX, topology.movingMs(partition))
-    const isWaiting = partitions.whenReady(partition, 'complete', waitMs, () => {
+    const until = here === undefined || partitions.isTaken(partition) ? 'complete' : 'taken'
+    const isWaiting = partitions.whenReady(partition, until, waitMs, isReady => {
       if (isOver) return
-      if (topology.isPrimaryOf(partition)) withdraw = this.#readNow(peer, request, respond)
-      else respond({ type: 'notPrimary' })
+      if (!topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
+      else if (isReady && until === 'taken') withdraw = this.read(peer, request, respond)
+      else withdraw = this.#readNow(peer, request, respond)
     })
     if (!isWaiting) return undefined
     return () => {

@@ -1,5 +1,6 @@
 /** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
 import { expect, it, vi } from 'vitest'
+import { Inquiries } from '../../lib/partition/inquiries.ts'
 import { Partition } from '../../lib/partition/partition.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
@@ -89,4 +90,20 @@ it('a member drops the records that a newcomer has taken in many turns', async (
   await t.run('8s')
   expect(store.size).toBeLessThan(45_000)
   expect(Math.max(...drops)).toBeLessThan(4_200)
+})
+
+it('a newcomer answers with its copy as soon as its epoch has begun, although it still fetches', async () => {
+  const t = await withProducts(3, 9_106, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 0) as [string]
+  await t.until(products(t, 0).set(key, 1))
+  await t.until(mesh(t, 2).leave())
+  await t.run('3s')
+  // Nothing was written since the last takeover. So the newcomer asks for records without backups, and here in vain.
+  const fetch = vi.spyOn(Inquiries.prototype, 'fetch').mockImplementation(() => {})
+  t.restart(2)
+  await untilSyncing(t, 2)
+  const reading = watch(t, products(t, 2).get(key))
+  await t.run(100)
+  expect(fetch).toHaveBeenCalled()
+  expect(reading.value).toBe(1)
 })
