@@ -118,7 +118,7 @@ export class Partition {
   take(epoch: NewEpoch, others: readonly PeerId[]): void {
     if (others.length === 0 && this.promised === NO_EPOCH && this.#history === NONE && this.#last === 0)
       return this.#takeUnused(epoch)
-    this.mayAnswer = this.#mayAnswerWithout(others)
+    this.mayAnswer = this.#mayAnswerAlone(others)
     this.resign()
     if (this.promised.member !== this.#deps.self) this.#lastForeign = this.promised
     this.epoch = epoch
@@ -142,12 +142,12 @@ export class Partition {
 
   /** This member is first in rank, and takes the partition later. `others` as in `take`. */
   postpone(others: readonly PeerId[]): void {
-    this.mayAnswer = this.#mayAnswerWithout(others)
+    this.mayAnswer = this.#mayAnswerAlone(others)
     this.#deps.progressed(this)
   }
 
-  /** A primary that leaves is among the others too. Its last confirmed writes may still be on their way. */
-  #mayAnswerWithout(others: readonly PeerId[]): boolean {
+  /** False while the previous primary is among `others`, even if it leaves. Its last writes may still be on their way. */
+  #mayAnswerAlone(others: readonly PeerId[]): boolean {
     return (this.isLevel || this.role === 'primary') && !this.isDoubted && !others.includes(this.promised.member)
   }
 

@@ -99,7 +99,7 @@ export class Primary {
 
   /** Answers at once, or when the load of the key ends. The returned function ends the wait. */
   read(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
-    return this.#readWhenComplete(peer, request, respond) ?? this.#readNow(peer, request, respond)
+    return this.#readWhileSyncing(peer, request, respond) ?? this.#readNow(peer, request, respond)
   }
 
   #readNow(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
@@ -117,10 +117,10 @@ export class Primary {
   }
 
   /**
-   * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). A
-   * record that is here waits only until the epoch has begun, because a later read would get it then.
+   * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). If
+   * a record is here, the read waits only until the epoch has begun. Then it begins again, and may wait once more.
    */
-  #readWhenComplete(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
+  #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
     const { partitions, topology } = this.#deps
     const { namespace, key } = request
     const partition = topology.partitionOf(namespace, key)
