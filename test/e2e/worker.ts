@@ -35,7 +35,8 @@ async function ask(path: string, body?: unknown): Promise<string> {
 try {
   const mesh = await createMesh(options)
   const cache = mesh.cache('products', { ttl: '1h', load: (key: string) => ask(`/load/${key}`) })
-  await mesh.ready({ members, timeout: '5m' })
+  // While a member still joins, a key may be loaded twice.
+  await mesh.ready({ members, warm: 1, timeout: '5m' })
   // The server answers when all workers have sent this request.
   await ask('/ready')
   const values = await Promise.all(Array.from({ length: callers }, () => cache.get('lamp')))
