@@ -28,7 +28,7 @@ import type { LoadResult } from './run-loader.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
 
 const UNKNOWN_BACK_OFF_MS = 100
-/** Results of loads without the primary. They serve later callers, and this member if it becomes primary. */
+/** Results of loads without a primary that may store them. They serve later callers, and this member as primary. */
 const LOCAL_RESULTS_MAX = 1_000
 const LOCAL_RESULT_MS = 2_000
 const LOCAL_RESULT_BYTES_MAX = 64 * 1024
@@ -47,7 +47,8 @@ export interface LoadResultsDeps {
   readonly keyHistory: KeyHistory
   readonly cacheEvents: CacheEventBus
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver'>
-  /** Stores a loaded value. False if this member may not do so now. */
+  readonly partitions: { isTaken(partition: number): boolean }
+  /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
   readonly loadRules: LoadRules
 }
@@ -98,9 +99,11 @@ export class LoadResults {
     const wasOpen = load.isOpen
     singleFlight.end(load)
     this.#updateBackoff(load, wasOpen, result)
-    this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, result))
     const isStorable = result.code === 'value' && result.ttlMs > 0
-    if (isStorable && load.isLocal) this.#rememberLocalResult(load, result)
+    // Before its epoch has begun, this member may still get another log. So it stores nothing.
+    const isLocal = load.isLocal || (wasOpen && !this.#deps.partitions.isTaken(load.partition))
+    this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, isLocal, result))
+    if (isStorable && isLocal) this.#rememberLocalResult(load, result)
     else if (isStorable && !wasOpen) stats.loadsFencedTotal++
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
@@ -108,7 +111,7 @@ export class LoadResults {
     const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     const record = { namespace, key, partition, stamp, kind: 'value', bytes, negative, backups, ...expiry } as const
     const isInvalidated = result.code === 'value' && store.tombstoneOver(record, stamp) !== undefined
-    const isStored = isStorable && wasOpen && !isInvalidated && this.#deps.keep(record)
+    const isStored = isStorable && wasOpen && !isLocal && !isInvalidated && this.#deps.keep(record)
     if (isStored) emitFill(this.#deps.cacheEvents, load, result)
     if (isInvalidated) this.#sendBackLateWaiters(load)
     this.#answer(load, result, isStored ? record : undefined)
@@ -121,13 +124,15 @@ export class LoadResults {
   }
 
   #rememberLocalResult({ namespace, key, stamp }: PendingLoad, result: LoadResult): void {
-    if (result.bytes.length > LOCAL_RESULT_BYTES_MAX) return
+    const name = recordName(namespace, key)
+    // A result that is used again gets no more time.
+    if (result.bytes.length > LOCAL_RESULT_BYTES_MAX || this.#localResults.get(name)?.stamp === stamp) return
     const nowMs = this.#deps.clock.monotonic()
-    for (const [name, { untilMs }] of this.#localResults) {
+    for (const [oldest, { untilMs }] of this.#localResults) {
       if (untilMs > nowMs && this.#localResults.size < LOCAL_RESULTS_MAX) break
-      this.#localResults.delete(name)
+      this.#localResults.delete(oldest)
     }
-    this.#localResults.set(recordName(namespace, key), { result, stamp, untilMs: nowMs + LOCAL_RESULT_MS })
+    this.#localResults.set(name, { result, stamp, untilMs: nowMs + LOCAL_RESULT_MS })
   }
 
   /**
@@ -152,15 +157,15 @@ export class LoadResults {
   }
 
   /**
-   * This member is primary now, and uses such a result of its own (PROTOCOL F4). It does so once, and only if it has no
-   * newer record.
+   * This member is primary now, and uses such a result of its own (PROTOCOL F4). It stores the result once, and only if
+   * it has no newer record.
    */
   finishWithLocalResult(load: PendingLoad): boolean {
-    const { singleFlight, keyHistory, store } = this.#deps
+    const { singleFlight, keyHistory, store, partitions } = this.#deps
     const { namespace, key } = load
     const known = load.isOpen && load.reason === 'miss' ? this.#localResultOf(namespace, key) : undefined
     if (known === undefined) return false
-    this.forgetLocalResult(namespace, key)
+    if (partitions.isTaken(load.partition)) this.forgetLocalResult(namespace, key)
     const isOver = store.stampOf(namespace, key) >= known.stamp
     if (isOver || store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
       return false
@@ -182,12 +187,18 @@ export class LoadResults {
     if (this.#localResults.size > 0) this.#localResults.delete(recordName(namespace, key))
   }
 
-  #historyOf({ holder }: PendingLoad, wasOpen: boolean, { code, failure, ttlMs, negative }: LoadResult): string {
+  forgetLocalResults(): void {
+    this.#localResults.clear()
+  }
+
+  #historyOf({ holder }: PendingLoad, wasOpen: boolean, isLocal: boolean, result: LoadResult): string {
+    const { code, failure, ttlMs, negative } = result
     const by = holder === undefined ? 'here' : `by ${holder}`
     if (code === 'ERR_MESH_LOAD') return `load ${by} failed: ${decodeFailure(failure).message}`
     if (code !== 'value') return `load ${by} failed with ${code}: ${failure}`
     const outcome = negative ? 'nothing was found' : 'loaded'
     if (ttlMs <= 0) return `${outcome} ${by}, not kept`
+    if (isLocal) return `${outcome} ${by}, not kept: no primary could store it yet`
     if (wasOpen) return `${outcome} ${by}, kept for ${Math.round(ttlMs)} ms`
     return `${outcome} ${by}, not kept: the key was changed or has moved meanwhile`
   }

@@ -175,6 +175,12 @@ export class Loads {
     this.#results.forgetLocalResult(namespace, key)
   }
 
+  /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
+  softened(matches: (load: PendingLoad) => boolean): void {
+    this.#deps.singleFlight.fenceMatching(matches)
+    this.#results.forgetLocalResults()
+  }
+
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
     if (this.#results.finishWithLocalResult(load) || this.#joinLocal(load) || this.#askOutside(load)) return

@@ -14,7 +14,6 @@
 import { isInRange, type KeyRange, rangeOf } from '../codec/keys.ts'
 import { decodeTags, NO_TAGS } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
-import type { SingleFlight } from '../loading/single-flight.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -28,8 +27,7 @@ const RECORDS_PER_SLICE = 256
 const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
-  readonly primary: Pick<Primary, 'perform'>
-  readonly singleFlight: Pick<SingleFlight, 'fenceMatching'>
+  readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'heldPartitions' | 'namesIn' | 'record'>
 }
@@ -84,7 +82,7 @@ export class Clears {
     const namespaces = this.#deps.topology.versionsOf(namespace)
     // The tags of a value are known only when its load ends, and no tombstone will tell.
     const range = rangeOf((kind === 'prefix' && texts[0]) || '')
-    this.#deps.singleFlight.fenceMatching(load => namespaces.includes(load.namespace) && isInRange(load.key, range))
+    this.#deps.primary.loads.softened(load => namespaces.includes(load.namespace) && isInRange(load.key, range))
     if (kind === 'tag') {
       const isSelected = ({ lifetime }: StoredRecord): boolean => {
         const tags = decodeTags(lifetime?.tags ?? NO_TAGS)

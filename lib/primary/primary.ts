@@ -49,9 +49,7 @@ export class Primary {
   }
 
   #keepLoaded(record: StoredRecord): boolean {
-    const { partitions, store } = this.#deps
-    // Before its epoch has begun, this member may still get another log.
-    if (!partitions.isTaken(record.partition)) return false
+    const { store } = this.#deps
     // The load hides the change before it, of which the `NewsReader` may not have heard.
     const news = store.isUntold(record.namespace, record.key) ? 'successor' : undefined
     const shadowed = store.shadowed({ ...record, news })

@@ -107,3 +107,40 @@ it('a newcomer answers with its copy as soon as its epoch has begun, although it
   expect(fetch).toHaveBeenCalled()
   expect(reading.value).toBe(1)
 })
+
+/**
+ * Member 2 has loaded the key, and could not store the value. It needs more time to begin its epoch than a read waits,
+ * because it is starved and member 1 is silent.
+ */
+async function loadedBeforeEpoch(): Promise<{ t: Cluster; key: string; recover: () => Promise<void> }> {
+  let loads = 0
+  const t = await withProducts(4, 9_107, { load: () => ++loads, staleIfError: '1h' }, SLOW)
+  const [key] = keysHeldBy(t, 1, 3, 2) as [string]
+  t.crash(3)
+  await untilSyncing(t, 2)
+  t.pause(1)
+  t.slow(2, 250, { isStarved: true })
+  expect(await t.until(products(t, 2).get(key))).toBe(1)
+  expect(t.partsOf(2).store.size).toBe(0)
+  const recover = (): Promise<void> => {
+    t.resume(1)
+    t.slow(2, 0)
+    return t.run(300)
+  }
+  return { t, key, recover }
+}
+
+it('a value that is loaded before the epoch has begun is not loaded again', async () => {
+  const { t, key, recover } = await loadedBeforeEpoch()
+  expect(await t.until(products(t, 2).get(key))).toBe(1)
+  await recover()
+  expect(await t.until(products(t, 0).get(key))).toBe(1)
+  expect(t.partsOf(2).store.size).toBe(1)
+})
+
+it.each([{ soft: false }, { soft: true }])('a clear ends such a value too (%o)', async options => {
+  const { t, key, recover } = await loadedBeforeEpoch()
+  await recover()
+  await t.until(products(t, 0).clear(options))
+  expect(await t.until(products(t, 2).get(key))).toBe(2)
+})
