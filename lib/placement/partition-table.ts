@@ -17,7 +17,7 @@
  */
 import { assert } from '../base/assert.ts'
 import { hash52, hash64, PARTITIONS, type Salt } from './hash.ts'
-import { OPEN, openRows, type RankedMembers, rowsOf } from './ranking.ts'
+import { OPEN, type RankedMembers, Ranking } from './ranking.ts'
 
 /** Among fewer members, one of them is in a third of the rows or more. */
 const MEMBERS_MIN_FOR_CHANGES = 12
@@ -64,9 +64,9 @@ export class PartitionTable {
     return this.#indexOf.has(id)
   }
 
-  /** The rows of this table for other members. Those that may change are open. Undefined if it is faster to begin anew. */
-  rowsFor(members: readonly Placed[], ranks: number, ranked: RankedMembers): Uint16Array | undefined {
-    if (ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_CHANGES) return undefined
+  /** Gives the next table the rows that stay, unless it is faster to begin anew. */
+  handRowsTo(ranking: Ranking, members: readonly Placed[]): void {
+    if (ranking.ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_CHANGES) return
     const indexBefore = new Map(this.#places.map((place, index) => [place, index]))
     const indexNow = new Uint16Array(this.#places.length).fill(OPEN)
     const changed: number[] = []
@@ -76,11 +76,7 @@ export class PartitionTable {
       else indexNow[was] = index
     }
     // Each of them costs a look at all rows.
-    if (changed.length * (ranks + 1) > members.length) return undefined
-    const rows = this.#rows.map(index => indexNow[index] as number)
-    for (let at = 0; at < rows.length; at++) if (rows[at] === OPEN) rows[at - (at % ranks)] = OPEN
-    for (const member of changed) openRows(rows, ranks, ranked, member)
-    return rows
+    if (changed.length * (this.ranks + 1) <= members.length) ranking.keep(this.#rows, indexNow, changed)
   }
 
   /** The id of the primary. Undefined if there is no data member. */
@@ -172,9 +168,9 @@ export function buildTable(
 ): PartitionTable {
   const placed = dataMembersOf(members)
   assert(placed.length < OPEN, 'a mesh has fewer than 65,535 data members')
-  const ranks = Math.min(replicaCount, placed.length)
-  const ranked = rankedMembersOf(placed, salt)
-  return new PartitionTable(placed, ranks, rowsOf(ranked, ranks, before?.rowsFor(placed, ranks, ranked)))
+  const ranking = new Ranking(rankedMembersOf(placed, salt), Math.min(replicaCount, placed.length))
+  before?.handRowsTo(ranking, placed)
+  return new PartitionTable(placed, ranking.ranks, ranking.finish())
 }
 
 function dataMembersOf(members: readonly Placed[]): readonly Placed[] {

@@ -2,11 +2,11 @@
  * Ranks the members of each partition by the rule of `partition-table.ts`.
  *
  * A process builds a table when it joins and when another member does. The code is not compiled yet then, and all requests
- * wait. So this is one function over arrays for all rows. For 4 members it takes about 1 ms, for 32 members 6 ms, and for
- * 100 members 17 ms. The first call takes some 10 ms more.
+ * wait. So the work for one row is a function of its own, which V8 compiles once. It compiled one function for all rows
+ * several times, and that cost more than the tables did.
  *
- * A member that joins, leaves or changes its weight touches few rows. `openRows` finds them, and only they are ranked
- * again. So the next table of 100 members takes some 2 ms.
+ * A member that joins, leaves or changes its weight touches few rows. `keep` finds them, and only they are ranked again.
+ * So the next table of 100 members takes some 2 ms instead of 17.
  */
 import { PARTITIONS } from './hash.ts'
 import { throwDie, weigh } from './rendezvous.ts'
@@ -27,27 +27,55 @@ export const OPEN = 0xffff
 /** Below all scores. The member has a rank already. */
 const RANKED = -1
 
-/** The members of each partition by rank, one row after the other. Ranks the open rows, and keeps the others. */
-export function rowsOf(
-  { idLows, idHighs, weights, sites, siteCount }: RankedMembers,
-  ranks: number,
-  rows: Uint16Array = new Uint16Array(PARTITIONS * ranks).fill(OPEN)
-): Uint16Array {
-  const count = weights.length
-  // A single member holds every partition, and its index is 0.
-  if (count <= 1) return rows.fill(0)
-  const hasEqualWeights = weights.every(weight => weight === weights[0])
-  const [scores, dice] = [new Float64Array(count), new Float64Array(count)]
-  const lastPartitionOfSite = new Int32Array(siteCount).fill(-1)
-  for (let partition = 0, at = 0; partition < PARTITIONS; partition++) {
-    if (rows[at] !== OPEN) {
-      at += ranks
-      continue
-    }
+export class Ranking {
+  /** The members of each partition by rank, one row after the other. All rows are open at first. */
+  readonly rows: Uint16Array
+  readonly ranks: number
+  readonly #members: RankedMembers
+  readonly #hasEqualWeights: boolean
+  /** By member, in the row that is being ranked. */
+  readonly #dice: Float64Array
+  readonly #scores: Float64Array
+  readonly #lastPartitionOfSite: Int32Array
+
+  constructor(members: RankedMembers, ranks: number) {
+    const { weights, siteCount } = members
+    this.rows = new Uint16Array(PARTITIONS * ranks).fill(OPEN)
+    this.ranks = ranks
+    this.#members = members
+    this.#hasEqualWeights = weights.every(weight => weight === weights[0])
+    this.#dice = new Float64Array(weights.length)
+    this.#scores = new Float64Array(weights.length)
+    this.#lastPartitionOfSite = new Int32Array(siteCount).fill(-1)
+  }
+
+  /** Takes over the rows of another table, if all their members are still here. `newcomers` may open them again. */
+  keep(rowsBefore: Uint16Array, indexNow: Uint16Array, newcomers: readonly number[]): void {
+    for (let partition = 0; partition < PARTITIONS; partition++)
+      this.#keepRow(partition, rowsBefore, indexNow, newcomers)
+  }
+
+  /** Ranks the open rows. */
+  finish(): Uint16Array {
+    const { rows, ranks } = this
+    // A single member holds every partition, and its index is 0.
+    if (this.#dice.length <= 1) return rows.fill(0)
+    for (let partition = 0; partition < PARTITIONS; partition++)
+      if (rows[partition * ranks] === OPEN) this.#rankRow(partition)
+    return rows
+  }
+
+  #rankRow(partition: number): void {
+    const { idLows, idHighs, weights, sites, siteCount } = this.#members
+    const { rows, ranks } = this
+    const dice = this.#dice
+    const scores = this.#scores
+    const lastPartitionOfSite = this.#lastPartitionOfSite
+    const count = dice.length
     for (let member = 0; member < count; member++) {
       const die = throwDie(idLows[member] as number, idHighs[member] as number, partition)
       dice[member] = die
-      scores[member] = hasEqualWeights ? die : weigh(die, weights[member] as number)
+      scores[member] = this.#hasEqualWeights ? die : weigh(die, weights[member] as number)
     }
     for (let rank = 0; rank < ranks; rank++) {
       // Three declarations. Before V8 has compiled the loop, a list of three takes most of its time.
@@ -68,43 +96,43 @@ export function rowsOf(
         bestScore = score
         isBestAtNewSite = isAtNewSite
       }
-      rows[at++] = best
+      rows[partition * ranks + rank] = best
       scores[best] = RANKED
       lastPartitionOfSite[sites[best] as number] = partition
     }
   }
-  return rows
-}
 
-/**
- * Opens the rows in which a new member may get a rank. It gets none if all replicas have higher scores, unless two of them
- * share a site and it brings a new one.
- */
-export function openRows(
-  rows: Uint16Array,
-  ranks: number,
-  { idLows, idHighs, weights, sites }: RankedMembers,
-  member: number
-): void {
-  const dieIn = (partition: number, index: number): number =>
-    throwDie(idLows[index] as number, idHighs[index] as number, partition)
-  const weight = weights[member] as number
-  // Among equal weights the dice decide, and they cost a tenth of a score.
-  const isBelow = (die: number, otherDie: number, otherWeight: number): boolean =>
-    otherWeight === weight ? die < otherDie : weigh(die, weight) < weigh(otherDie, otherWeight)
-  for (let partition = 0, first = 0; partition < PARTITIONS; partition++, first += ranks) {
-    if (rows[first] === OPEN) continue
-    const die = dieIn(partition, member)
-    let isLower = true
-    let isAtNewSite = true
-    let areSitesShared = false
-    for (let at = first; at < first + ranks; at++) {
-      const replica = rows[at] as number
-      isLower &&= isBelow(die, dieIn(partition, replica), weights[replica] as number)
-      if (sites[replica] === sites[member]) isAtNewSite = false
-      for (let other = first; other < at; other++)
-        if (sites[rows[other] as number] === sites[replica]) areSitesShared = true
+  /**
+   * A newcomer gets no rank if all replicas have higher scores, unless two of them share a site and it brings a new one.
+   */
+  #keepRow(partition: number, rowsBefore: Uint16Array, indexNow: Uint16Array, newcomers: readonly number[]): void {
+    const { idLows, idHighs, weights, sites } = this.#members
+    const { rows, ranks } = this
+    const first = partition * ranks
+    const end = first + ranks
+    let isOpen = false
+    for (let at = first; at < end; at++) {
+      rows[at] = indexNow[rowsBefore[at] as number] as number
+      isOpen ||= rows[at] === OPEN
     }
-    if (!isLower || (isAtNewSite && areSitesShared)) rows[first] = OPEN
+    for (let i = 0; i < newcomers.length && !isOpen; i++) {
+      const member = newcomers[i] as number
+      const weight = weights[member] as number
+      const die = throwDie(idLows[member] as number, idHighs[member] as number, partition)
+      let isAtNewSite = true
+      let areSitesShared = false
+      for (let at = first; at < end; at++) {
+        const replica = rows[at] as number
+        const otherWeight = weights[replica] as number
+        const otherDie = throwDie(idLows[replica] as number, idHighs[replica] as number, partition)
+        // Among equal weights the dice decide, and they cost a tenth of a score.
+        isOpen ||= otherWeight === weight ? die >= otherDie : weigh(die, weight) >= weigh(otherDie, otherWeight)
+        if (sites[replica] === sites[member]) isAtNewSite = false
+        for (let other = first; other < at; other++)
+          if (sites[rows[other] as number] === sites[replica]) areSitesShared = true
+      }
+      isOpen ||= isAtNewSite && areSitesShared
+    }
+    if (isOpen) rows[first] = OPEN
   }
 }
