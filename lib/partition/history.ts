@@ -59,6 +59,12 @@ export function reached({ history, upTo }: Course): History {
   return history.filter(({ from }) => from < upTo)
 }
 
+/** The log has followed this epoch last, and has all that the epoch began with. The epoch may have no entries of its own. */
+export function hasFollowed({ history, upTo }: Course, epoch: Epoch): boolean {
+  const last = history.at(-1)
+  return last !== undefined && isSameEpoch(last, epoch) && last.from <= upTo
+}
+
 /** A member takes thousands of empty partitions with one epoch, so their logs share one history. */
 const historiesOfEmptyLogs = new WeakMap<NewEpoch, History>()
 

@@ -39,6 +39,7 @@ import {
   type Epoch,
   forkOf,
   type History,
+  hasFollowed,
   isBefore,
   isSameEpoch,
   knownUpTo,
@@ -306,7 +307,8 @@ export class Partition {
 
   #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = 0): void {
     this.#lacksBelow = Math.max(this.#depth, this.#lacksBelow)
-    this.#epochBefore = lastEpoch(reached({ history: this.#history, upTo: this.#upTo }))
+    const course = { history: this.#history, upTo: this.#upTo }
+    this.#epochBefore = hasFollowed(course, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(course))
     if (isBefore(this.#epochBefore, this.#lastForeign)) {
       // Another member was primary after this log ended. Only that one has its changes of records without backups.
       this.#deps.log.dropBelow(this.number, 1)
@@ -314,7 +316,7 @@ export class Partition {
       this.#epochBefore = this.#lastForeign
     }
     this.#depth = 0
-    this.#history = withEpoch({ history: this.#history, upTo: this.#upTo }, this.epoch)
+    this.#history = withEpoch(course, this.epoch)
     this.role = 'primary'
     this.isDoubted = false
     this.#mergeAll(apartEntries, { ...terms, goneStamp: this.gone.stampSince(terms.since) })

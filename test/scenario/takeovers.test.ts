@@ -92,21 +92,35 @@ it('a member drops the records that a newcomer has taken in many turns', async (
   expect(Math.max(...drops)).toBeLessThan(4_200)
 })
 
-it('a newcomer answers with its copy as soon as its epoch has begun, although it still fetches', async () => {
+it('a newcomer answers with its copy as soon as its epoch has begun, although it is still syncing', async () => {
   const t = await withProducts(3, 9_106, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 0) as [string]
   await t.until(products(t, 0).set(key, 1))
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
-  // Nothing was written since the last takeover. So the newcomer asks for records without backups, and here in vain.
-  const fetch = vi.spyOn(Inquiries.prototype, 'fetch').mockImplementation(() => {})
+  vi.spyOn(Partition.prototype, 'isComplete', 'get').mockReturnValue(false)
   t.restart(2)
   await untilSyncing(t, 2)
   const reading = watch(t, products(t, 2).get(key))
   await t.run(100)
-  expect(fetch).toHaveBeenCalled()
   expect(reading.value).toBe(1)
 })
+
+it.each([0, 1])(
+  'a newcomer fetches nothing if nothing was written since the last takeover (%i backups)',
+  async backups => {
+    const t = await withProducts(3, 9_108, { backups })
+    const keys = keysOf(t, 2, 20)
+    await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
+    await t.until(mesh(t, 2).leave())
+    await t.run('3s')
+    const fetch = vi.spyOn(Inquiries.prototype, 'fetch')
+    t.restart(2)
+    await t.run('3s')
+    expect(await t.until(Promise.all(keys.map(key => products(t, 2).get(key))))).toEqual(keys)
+    expect(fetch.mock.calls.length).toBe(0)
+  }
+)
 
 /**
  * Member 2 has loaded the key, and could not store the value. It needs more time to begin its epoch than a read waits,
