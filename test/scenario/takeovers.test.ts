@@ -1,5 +1,6 @@
 /** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
 import { expect, it, vi } from 'vitest'
+import { Followers } from '../../lib/partition/followers.ts'
 import { Inquiries } from '../../lib/partition/inquiries.ts'
 import { Partition } from '../../lib/partition/partition.ts'
 import type { Cluster } from '../../lib/testing.ts'
@@ -73,6 +74,34 @@ it('the slices share one epoch, so later questions about them share a message', 
   await t.run('3s')
   expect(take.mock.calls.length).toBeGreaterThan(1_000)
   expect(new Set(take.mock.calls.map(([epoch]) => epoch.stamp)).size).toBe(1)
+})
+
+it('a later slice gets a higher epoch if another member has begun one meanwhile', async () => {
+  const t = await withProducts(3, 9_109, {}, SLOW)
+  await t.until(mesh(t, 2).leave())
+  await t.run('3s')
+  const postpone = vi.spyOn(Partition.prototype, 'postpone')
+  t.restart(2)
+  await untilSyncing(t, 2)
+  const last = postpone.mock.contexts.at(-1) as Partition
+  const other = { stamp: t.partsOf(0).meshClock.stamp(), member: mesh(t, 0).id }
+  last.promise(other)
+  await t.run('1s')
+  expect(last.role).toBe('primary')
+  expect(last.epoch.stamp).toBeGreaterThan(other.stamp)
+})
+
+it('a write that waits for its backup does not lift the transfer rate for a newcomer', async () => {
+  const t = await withProducts(3, 9_110, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 0, 1) as [string]
+  await t.until(mesh(t, 2).leave())
+  await t.run('3s')
+  vi.spyOn(Followers.prototype, 'heldOf').mockReturnValue(0)
+  const writing = watch(t, products(t, 0).set(key, 1, { backupAcks: 1 }))
+  t.restart(2)
+  while (t.partsOf(2).store.size === 0 && writing.state === 'pending') await t.run(10)
+  expect(writing.state).toBe('pending')
+  expect(mesh(t, 0).stats().recordsPushedTotal).toBe(1)
 })
 
 it('a member drops the records that a newcomer has taken in many turns', async () => {
