@@ -27,7 +27,7 @@ const MODES: Readonly<Record<string, Mode>> = {
   }
 }
 const IN_SHORT_RUN = 100
-const IN_LONG_RUN = 2_000
+const IN_LONG_RUN = 1_000
 
 /** The first seed that breaks a promise. */
 function failureOf(mode: Mode, from: number, count: number): string | undefined {

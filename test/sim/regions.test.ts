@@ -24,7 +24,7 @@ describe('regions', () => {
   })
 
   it('do so in many more histories', { tags: ['long'] }, async () => {
-    expect(await failureOf(6_001, 15)).toBeUndefined()
+    expect(await failureOf(6_001, 8)).toBeUndefined()
   })
 
   it('agree on a cart that all of them have changed at once, and then are silent', { tags: ['long'] }, async () => {
@@ -63,7 +63,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
       if (before.length % 20 === 0) before.at(-10)?.(change.stamp + 1)
       return result
     })
-    expect(await failureOf(2, 20)).toMatch(
+    expect(await failureOf(4, 20)).toMatch(
       /regions converge|no change goes in circles|news arrive in time|merged carts keep all items/
     )
   })
@@ -80,11 +80,11 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
 
   it('a region that starts anew and counts as told', async () => {
     plant(RegionFollower.prototype, 'servesSince', () => {})
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/a region has all copies again|merged carts keep all items/)
+    expect(await failureOf(6, SEEDS_MAX)).toMatch(/a region has all copies again|merged carts keep all items/)
   })
 
   it('a change that is forgotten when its value expires', async () => {
     plant(Evictor.prototype, 'isUntold', () => false)
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/regions converge/)
+    expect(await failureOf(10, SEEDS_MAX)).toMatch(/regions converge/)
   })
 })

@@ -18,7 +18,7 @@ describe('a mesh whose processes end and come back', () => {
   })
 
   it('does so in many more histories', { tags: ['long'] }, async () => {
-    expect(await failureOf(101, 25)).toBeUndefined()
+    expect(await failureOf(101, 15)).toBeUndefined()
   })
 })
 

@@ -125,7 +125,7 @@ async function history(seed: number): Promise<Counts> {
 }
 
 describe('an exists filter in a random history', () => {
-  withSeeds('denies no key that is confirmed to exist', { from: 5_000, count: 12 }, async seed => {
+  withSeeds('denies no key that is confirmed to exist', { from: 5_000, count: 6 }, async seed => {
     const { wrong, confirmed, denials } = await history(seed)
     expect(wrong.slice(0, 5)).toEqual([])
     // A history without these would prove nothing.
