@@ -1,6 +1,7 @@
 import { execFile } from 'node:child_process'
 import { connect } from 'node:net'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { Stream } from '@libp2p/interface'
 import { multiaddr } from '@multiformats/multiaddr'
@@ -168,6 +169,28 @@ describe('gossip', () => {
       hub.pubsub.publish('topic', new Uint8Array(10))
       return receivers.size === 16
     }, 'all sixteen still receive gossip')
+  })
+
+  test('a listener neither passes a message on nor offers it to its peers', async () => {
+    const hub = await member()
+    const received: string[] = []
+    hub.pubsub.subscribe('topic', message => received.push(`hub: ${Buffer.from(message)}`))
+    const spokes = await Promise.all(Array.from({ length: 8 }, () => member()))
+    for (const [i, spoke] of spokes.entries()) {
+      spoke.pubsub.subscribe('topic', message => received.push(`${i}: ${Buffer.from(message)}`))
+      await spoke.transport.connect(hub.address)
+    }
+    await settle(() => {
+      hub.pubsub.publish('topic', Buffer.from('hello'))
+      return spokes.every((_, i) => received.includes(`${i}: hello`))
+    }, 'all receive gossip of the hub')
+    await settle(() => {
+      spokes[0]!.pubsub.publish('topic', Buffer.from('news'))
+      return received.includes('hub: news')
+    }, 'the hub receives gossip')
+    // gossipsub makes its offers once a second.
+    await sleep(2_500)
+    expect(new Set(received.filter(text => text.endsWith('news')))).toEqual(new Set(['hub: news']))
   })
 
   test('a peer receives gossip again after the stream to it has failed, even if the connection stays open', async () => {

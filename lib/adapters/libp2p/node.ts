@@ -63,7 +63,10 @@ const GOSSIP = {
   // Each message goes directly to all listeners, because all members are linked. A tree would need several hops, and
   // seconds of repair after a restart. With `D: 0` there is none, so a listener does not pass a message on.
   floodPublish: true,
-  ...{ D: 0, Dlo: 0, Dhi: 0, Dout: 0, Dscore: 0, Dlazy: 0 },
+  ...{ D: 0, Dlo: 0, Dhi: 0, Dout: 0, Dscore: 0 },
+  // By default, each listener offers a message to a quarter of its peers, three times. That grows with the square of the
+  // members. Without offers nobody asks for a message, so it is kept only until the next heartbeat.
+  ...{ Dlazy: 0, gossipFactor: 0, mcacheGossip: 1, mcacheLength: 1 },
   batchPublish: true,
   allowPublishToZeroTopicPeers: true,
   ignoreDuplicatePublishError: true,
