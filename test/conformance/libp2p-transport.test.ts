@@ -222,6 +222,8 @@ describe('gossip', () => {
     expect(meshsub).toHaveLength(1)
     meshsub[0]!.abort(new Error('this test aborts it'))
     await publishUntilReceived('a message after the stream has failed')
+    const { score } = b.gossip as unknown as { score: { deliveryRecords: { records: Map<string, unknown> } } }
+    expect(score.deliveryRecords.records.size, 'notes that gossipsub keeps of deliveries').toBe(0)
   })
 })
 

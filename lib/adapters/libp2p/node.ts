@@ -72,7 +72,8 @@ const GOSSIP = {
   ignoreDuplicatePublishError: true,
   doPX: false,
   tagMeshPeers: false,
-  seenTTL: 30_000,
+  // No member passes a message on, so a duplicate can only come at once.
+  seenTTL: 2_000,
   // gossipsub may send several messages together, so a stream must take more than the largest one. A receiver that gets
   // too much drops the stream.
   maxInboundDataLength: 16 * GOSSIP_BYTES_MAX,
@@ -92,7 +93,7 @@ const GOSSIP = {
   },
   // The default treats peers with the same address as one attacker with many names. With 15 members on a host, none
   // would receive anything.
-  scoreParams: { IPColocationFactorWeight: 0, behaviourPenaltyWeight: 0 }
+  scoreParams: { IPColocationFactorWeight: 0, behaviourPenaltyWeight: 0, retainScore: 0 }
 } satisfies Parameters<typeof gossipsub>[0]
 
 /** Node accepts underscores instead of dashes in its options. */
@@ -126,7 +127,19 @@ export async function meshNode(init: TcpInit): Promise<MeshNode> {
     }
   })
   const { gossip, parts } = libp2p.services
+  keepNoDeliveries(gossip)
   return nodeOf(libp2p, gossip, parts as Parts)
+}
+
+/**
+ * gossipsub notes each delivery for two minutes, to score its peers. All peers have the secret, so no score counts here.
+ * The notes have no limit and no option, and take some 50 MB at a thousand messages a second. A test fails if these private
+ * functions move.
+ */
+function keepNoDeliveries(gossip: object): void {
+  const ignore = (): void => {}
+  const { score = {} } = gossip as { score?: object }
+  Object.assign(score, { validateMessage: ignore, deliverMessage: ignore, duplicateMessage: ignore })
 }
 
 interface Parts {
