@@ -338,19 +338,18 @@ export class MemberTable {
     return self.id < id ? 0 : FIRST_DIAL_DELAY_MS
   }
 
-  /** Drops the records of members that departed more than a day ago. By then no member believes that they are alive. */
+  /**
+   * Drops the records of members that departed more than a day ago. By then no member believes that they are alive.
+   * A peer without a record is forgotten when its next dial fails.
+   */
   prune(nowMs: number): void {
     if (nowMs < this.#nextPruneAtMs) return
     this.#nextPruneAtMs = nowMs + PRUNE_EVERY_MS
     const expired = [...this.#departedSinceMs]
-      .filter(([, sinceMs]) => nowMs - sinceMs > DEPARTED_RETENTION_MS)
+      .filter(([id, sinceMs]) => nowMs - sinceMs > DEPARTED_RETENTION_MS || this.#view.get(id) === undefined)
       .map(([id]) => id)
-    if (expired.length === 0) return
-    for (const id of expired) {
-      this.#departedSinceMs.delete(id)
-      if (this.peerStates.get(id)?.isLinked !== true) this.peerStates.delete(id)
-    }
-    this.#view = this.#view.without(new Set(expired))
+    for (const id of expired) this.#departedSinceMs.delete(id)
+    if (expired.length > 0) this.#view = this.#view.without(new Set(expired))
   }
 }
 

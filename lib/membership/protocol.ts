@@ -351,11 +351,11 @@ export class Protocol {
   #tick(isSettlingAwaited: boolean, nowMs: number): void {
     this.#tickedAtMs = nowMs
     if (this.#memberTable.hasLeft) return this.#repeatLeave(nowMs)
+    this.#reconnects.tick(nowMs)
     let pings = 0
     for (const peerState of this.#memberTable.peerStates.values()) {
-      if (!peerState.isLinked) this.#reconnects.tick(peerState, nowMs)
-      else if (isSettlingAwaited && pings < PINGS_PER_TICK_MAX && this.#pingIfViewDiffers(peerState, nowMs)) pings++
-      if (peerState.relay !== undefined) this.#reconnects.dialIfDue(peerState, nowMs)
+      const mayPing = isSettlingAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX
+      if (mayPing && this.#pingIfViewDiffers(peerState, nowMs)) pings++
       if (peerState.contestedDeath !== undefined && nowMs >= peerState.contestedDeath.untilMs)
         this.#memberTable.acceptDeath(peerState, nowMs)
       this.#viewSync.tick(peerState, nowMs)

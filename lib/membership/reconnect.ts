@@ -20,6 +20,8 @@ const REDIAL_MS_MAX = 2_000
 const RECENT_DEPARTURE_MS = 60_000
 const REDIAL_SELDOM_MS = 30_000
 const DIALS_MAX = 64
+/** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
+const DIALS_MAX_FOR_ABSENT = 32
 const RELAYS_MAX = 3
 /** A peer with a relayed link is dialled this often. */
 const DIRECT_EVERY_MS = 10_000
@@ -80,14 +82,28 @@ export class Reconnects {
     this.#memberTable.peerStates.delete(peer)
   }
 
-  tick(peerState: PeerState, nowMs: number): void {
+  /** The most urgent dials come first, and among equal ones the longest due. So each dead member gets its turn. */
+  tick(nowMs: number): void {
+    const due: { readonly peerState: PeerState; readonly everyMs: number }[] = []
+    for (const peerState of this.#memberTable.peerStates.values()) {
+      if (peerState.isLinked ? peerState.relay === undefined : !this.#review(peerState, nowMs)) continue
+      if (nowMs >= peerState.nextDialAtMs) due.push({ peerState, everyMs: this.#redialMsMax(peerState, nowMs) })
+    }
+    due.sort((a, b) => a.everyMs - b.everyMs || a.peerState.nextDialAtMs - b.peerState.nextDialAtMs)
+    for (const { peerState } of due) this.dialIfDue(peerState, nowMs)
+  }
+
+  /** Adjusts the dials of a peer without a link to its record. False if it needs none any more. */
+  #review(peerState: PeerState, nowMs: number): boolean {
     const known = this.#memberTable.view.get(peerState.peer)
     const hasDeparted = known === undefined || !isPresent(known)
-    if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0))
-      return this.forget(peerState.peer)
+    if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {
+      this.forget(peerState.peer)
+      return false
+    }
     // Another member has met the peer again, while this one still dials it rarely.
     if (!hasDeparted && peerState.nextDialAtMs - nowMs > REDIAL_MS_MAX) peerState.nextDialAtMs = nowMs + REDIAL_MS
-    this.dialIfDue(peerState, nowMs)
+    return true
   }
 
   dialIfDue(peerState: PeerState, nowMs: number): void {
@@ -96,19 +112,24 @@ export class Reconnects {
     if (hasDirectLink || nowMs < nextDialAtMs || addresses.length === 0) return
     if (this.#memberTable.hasLeft || this.#memberTable.view.get(peer)?.status === 'left') return
     const sinceMs = this.#runningDials.get(peer)
+    const isAbsent = !isPresentIn(this.#memberTable.view, peer)
+    const isFull = this.#runningDials.size >= (isAbsent ? DIALS_MAX_FOR_ABSENT : DIALS_MAX)
     // A dial from before the peer was reported back may hang in a split that has healed. It does not block a new one.
-    if (sinceMs === undefined ? this.#runningDials.size >= DIALS_MAX : peerState.reportedBackAtMs <= sinceMs) return
+    if (sinceMs === undefined ? isFull : peerState.reportedBackAtMs <= sinceMs) return
     this.#runningDials.set(peer, nowMs)
-    const isGone = dialFailures >= FAILURES_MAX && !isPresentIn(this.#memberTable.view, peer)
-    this.#memberTable.do({ type: 'dial', peer, addresses, isGone })
+    this.#memberTable.do({ type: 'dial', peer, addresses, isGone: isAbsent && dialFailures >= FAILURES_MAX })
   }
 
   #redialMs(peerState: PeerState, nowMs: number): number {
-    const known = this.#memberTable.view.get(peerState.peer)
-    const isPresentMember = known !== undefined && isPresent(known)
-    const isRecent = nowMs - (peerState.silentSinceMs ?? nowMs) < RECENT_DEPARTURE_MS
-    const capMs = isPresentMember ? REDIAL_MS_MAX_PRESENT : isRecent ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
-    const backoffMs = Math.min(capMs, REDIAL_MS * 2 ** Math.min(peerState.dialFailures, 16))
+    const backoffMs = Math.min(
+      this.#redialMsMax(peerState, nowMs),
+      REDIAL_MS * 2 ** Math.min(peerState.dialFailures, 16)
+    )
     return backoffMs * (0.75 + this.#memberTable.random.float() / 2)
+  }
+
+  #redialMsMax({ peer, silentSinceMs }: PeerState, nowMs: number): number {
+    if (isPresentIn(this.#memberTable.view, peer)) return REDIAL_MS_MAX_PRESENT
+    return nowMs - (silentSinceMs ?? nowMs) < RECENT_DEPARTURE_MS ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
   }
 }

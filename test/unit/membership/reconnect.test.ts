@@ -4,6 +4,7 @@ import { record } from '../../member-record.ts'
 import { only, receivers, TestMember } from './test-member.ts'
 
 const dialled = (effects: readonly Effect[]): string[] => only(effects, 'dial').map(({ peer }) => peer)
+const ids = (prefix: string, count: number): string[] => Array.from({ length: count }, (_, i) => `${prefix}${i}`)
 
 describe('a dial', () => {
   it('follows at once when a stable link goes down, and its failure is gossiped as a death', () => {
@@ -179,13 +180,63 @@ describe('a dial', () => {
     expect(t.status('z')).toBe('dead')
   })
 
-  it('is one of at most 64, even after a flood of rumours', () => {
+  it('is one of at most 64, and one of at most 32 after a flood of rumours', () => {
     const t = new TestMember()
-    t.gossip('b', ...Array.from({ length: 3_000 }, (_, i) => record(`z${i}`, { firstHand: false })))
+    t.gossip('b', ...ids('z', 3_000).map(id => record(id, { firstHand: false })))
     const dials = dialled(t.pass(1_000))
-    expect(dials).toHaveLength(64)
+    expect(dials).toHaveLength(32)
     for (const peer of dials.slice(0, 10)) t.dialFailed(peer)
     expect(dialled(t.pass(200))).toHaveLength(10)
+    t.gossip('b', ...ids('a', 100).map(id => record(id)))
+    expect(dialled(t.pass(1_000))).toHaveLength(32)
+  })
+})
+
+describe('a member that has seen many crashes', () => {
+  function withDead(count: number): TestMember {
+    const t = new TestMember()
+    for (const id of ids('d', count)) t.gossip('b', record(id))
+    for (const id of ids('d', count)) t.gossip('b', record(id, { status: 'dead' }))
+    return t
+  }
+
+  /** The machines are gone, so each dial fails only after 3 s. The last ones are still under way. */
+  function inVain(t: TestMember, ms: number): string[] {
+    const byTick: string[][] = []
+    for (let tick = 0; tick < ms / 200; tick++) {
+      for (const peer of byTick[tick - 15] ?? []) t.dialFailed(peer)
+      byTick.push(dialled(t.pass(200)))
+    }
+    return byTick.flat()
+  }
+
+  it('dials a living member at once if their link breaks', () => {
+    const t = withDead(1_000)
+    t.meet('z')
+    inVain(t, 10_000)
+    expect(dialled(t.linkDown('z'))).toEqual(['z'])
+  })
+
+  it('dials each dead member in turn, because it may live behind a split', () => {
+    const t = withDead(1_000)
+    expect(new Set(inVain(t, 200_000)).size).toBe(1_000)
+  })
+
+  it('dials only the latest 1,024 of them', () => {
+    const t = withDead(1_500)
+    const failAtOnce = (): string[] => dialled(t.pass(200)).filter(peer => t.dialFailed(peer))
+    for (let tick = 0; tick < 310; tick++) failAtOnce()
+    expect(new Set(Array.from({ length: 500 }, failAtOnce).flat())).toEqual(new Set(ids('d', 1_500).slice(-1_024)))
+  })
+
+  it('still dials after their records have ended during a dial', () => {
+    const t = withDead(100)
+    const dials = dialled(t.pass(1_000))
+    t.nowMs += 25 * 3_600_000
+    t.tick()
+    for (const peer of dials) t.dialFailed(peer)
+    t.gossip('b', ...ids('a', 100).map(id => record(id)))
+    expect(dialled(t.pass(1_000))).toHaveLength(64)
   })
 })
 
