@@ -154,7 +154,7 @@ class Libp2pTransport implements Transport {
     before?.controller.abort(new Error('a later dial has taken its place'))
     const controller = new AbortController()
     const result = this.#events
-      .withoutEvents(() => this.#connect(address, controller.signal))
+      .withoutEvents(() => this.#connect(address, controller))
       .finally(() => {
         if (this.#dials.get(address)?.controller === controller) this.#dials.delete(address)
       })
@@ -216,15 +216,17 @@ class Libp2pTransport implements Transport {
 
   // Dialing ---------------------------------------------------------------------------------------------------------
 
-  async #connect(address: Address, replaced: AbortSignal): Promise<PeerId> {
+  async #connect(address: Address, controller: AbortController): Promise<PeerId> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
     const { host, port } = parseAddress(address)
     if (this.#ownAddresses.includes(address)) return this.self
     const known = this.#peerAt(address)
     if (known !== undefined) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
+    const { signal } = controller
+    // Node would keep a signal from `AbortSignal.any` for ever, because libp2p leaves a listener on it.
     const timeout = AbortSignal.timeout(CONNECT_MS_MAX - CONNECT_SLACK_MS)
-    const signal = AbortSignal.any([timeout, replaced])
+    timeout.addEventListener('abort', () => controller.abort(timeout.reason), { once: true })
     try {
       // Without `force`, libp2p would return an older connection to the same address, which may be dying.
       const connection = await this.#node.libp2p.dial(multiaddr(multiaddrText(host, port)), { signal, force: true })
@@ -237,7 +239,7 @@ class Libp2pTransport implements Transport {
       if (error instanceof Error && error.name === 'InvalidPeerIdError') return this.self
       if (timeout.aborted) throw new NoAnswer('no answer in time', { cause: error })
       if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
-      throw new Error(reasonOf(replaced.aborted ? replaced.reason : error), { cause: error })
+      throw new Error(reasonOf(signal.aborted ? signal.reason : error), { cause: error })
     }
   }
 
