@@ -10,6 +10,7 @@
 import { encodeKey, type Key } from '../../codec/keys.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { LoadRules } from '../../loading/load-rules.ts'
+import type { Membership } from '../../membership/membership.ts'
 import type { View } from '../../membership/view.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { NUMBERED } from '../../placement/partitioner.ts'
@@ -20,6 +21,7 @@ import { FilterQuorum } from './quorum.ts'
 
 export interface ExistsFiltersDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox'> {
+  readonly membership: Pick<Membership, 'peers'>
   readonly store: Pick<Store, 'valueInPlace'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'mayBeOld'>
   readonly loadRules: Pick<LoadRules, 'isInformed'>
@@ -27,13 +29,14 @@ export interface ExistsFiltersDeps
 
 export class ExistsFilters {
   readonly #deps: ExistsFiltersDeps
-  readonly #quorum = new FilterQuorum()
+  readonly #quorum: FilterQuorum
 
   constructor(deps: ExistsFiltersDeps) {
     this.#deps = deps
-    const { clock, links, outbox } = deps
+    const { clock, links, outbox, membership } = deps
+    this.#quorum = new FilterQuorum(peer => membership.peers.hasEnded(peer))
     links.up.on(({ peer }) => {
-      const members = this.#quorum.lost
+      const members = this.#quorum.lost(clock.monotonic())
       if (members.length > 0) outbox.post(peer, 0, { type: 'lost', members })
     })
     links.listen(['lost'], (_, { members }) => this.#quorum.addLost(members, clock.monotonic()))

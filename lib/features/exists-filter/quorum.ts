@@ -8,7 +8,7 @@
  * So no member denies a key for `GRACE_MS` after a loss (PROTOCOL F10). After that,
  * the majority goes on without the lost ones. The minority denies nothing and confirms no `add`, until the others are
  * back. If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two
- * would switch the filter off, and not just half of them.
+ * would switch the filter off, and not just half of them. A process that has certainly ended counts for no side.
  *
  * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member
  * denies a key, while both sides exchange their records.
@@ -26,18 +26,30 @@ const JOIN_MS = 1_000
 
 type Listed = Pick<MemberRecord, 'id' | 'status'>
 
+interface Lost {
+  readonly atMs: number
+  hasEnded: boolean
+}
+
 export class FilterQuorum {
+  readonly #hasEnded: (id: PeerId) => boolean
   #present: ReadonlySet<PeerId> = new Set()
-  readonly #lostAtMs = new Map<PeerId, number>()
+  readonly #lost = new Map<PeerId, Lost>()
   #joinedAtMs = Number.NEGATIVE_INFINITY
 
+  constructor(hasEnded: (id: PeerId) => boolean) {
+    this.#hasEnded = hasEnded
+  }
+
   /** The members that were lost, and may go on behind a split. */
-  get lost(): readonly PeerId[] {
-    return [...this.#lostAtMs.keys()]
+  lost(nowMs: number): readonly PeerId[] {
+    this.#forget(nowMs)
+    return [...this.#lost].filter(([, { hasEnded }]) => !hasEnded).map(([id]) => id)
   }
 
   /** `statusOf` tells how a member has left the view. */
   update(dataMembers: readonly Listed[], statusOf: (id: PeerId) => Listed['status'] | undefined, nowMs: number): void {
+    this.#forget(nowMs)
     const before = this.#present
     this.#present = new Set(dataMembers.map(({ id }) => id))
     // The others are not lost: they have said that they leave, or have weight 0 now.
@@ -47,21 +59,33 @@ export class FilterQuorum {
     )
     for (const id of this.#present) {
       // A restarted member is here too, and the process before it is certainly dead.
-      this.#lostAtMs.delete(id)
+      this.#lost.delete(id)
       if (!before.has(id)) this.#joinedAtMs = nowMs
     }
   }
 
   /** A member that joins during a split hears from the others which members they have lost. */
   addLost(ids: readonly PeerId[], nowMs: number): void {
-    for (const id of ids) if (!this.#present.has(id) && this.#lostAtMs.size < LOST_MAX) this.#lostAtMs.set(id, nowMs)
+    for (const id of ids)
+      if (!this.#present.has(id) && this.#lost.size < LOST_MAX)
+        this.#lost.set(id, { atMs: nowMs, hasEnded: this.#hasEnded(id) })
   }
 
   /** No member that may be alive is missing, so every member will hear of a change. */
   isComplete(nowMs: number): boolean {
-    const wasLostLately = [...this.#lostAtMs.values()].some(atMs => nowMs - atMs < GRACE_MS)
-    if (!wasLostLately && this.#isMajority()) this.#lostAtMs.clear()
-    return this.#lostAtMs.size === 0
+    this.#forget(nowMs)
+    return this.#lost.size === 0
+  }
+
+  /** It runs before each change too. A restarted process has a new id, so losses that are days apart would add up. */
+  #forget(nowMs: number): void {
+    let wasLostLately = false
+    for (const [id, lost] of this.#lost) {
+      lost.hasEnded ||= this.#hasEnded(id)
+      if (nowMs - lost.atMs < GRACE_MS) wasLostLately = true
+      else if (lost.hasEnded) this.#lost.delete(id)
+    }
+    if (this.#lost.size > 0 && !wasLostLately && this.#isMajority()) this.#lost.clear()
   }
 
   mayDeny(nowMs: number): boolean {
@@ -69,9 +93,9 @@ export class FilterQuorum {
   }
 
   #isMajority(): boolean {
-    const [present, lost] = [this.#present.size, this.#lostAtMs.size]
+    const [present, lost] = [this.#present.size, this.#lost.size]
     if (present !== lost) return present > lost
-    return lowest(this.#present) < lowest(this.#lostAtMs.keys())
+    return lowest(this.#present) < lowest(this.#lost.keys())
   }
 }
 

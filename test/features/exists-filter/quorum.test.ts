@@ -15,8 +15,8 @@ function view(
   quorum.update(dataMembers, id => departed[id], nowMs)
 }
 
-function quorumOf(members: string): FilterQuorum {
-  const quorum = new FilterQuorum()
+function quorumOf(members: string, ended = ''): FilterQuorum {
+  const quorum = new FilterQuorum(id => ended.includes(id))
   view(quorum, members, -10_000)
   return quorum
 }
@@ -53,15 +53,22 @@ describe('the quorum of a filter', () => {
   })
 
   it('counts the lost members after a restart in the minority', () => {
-    const quorum = new FilterQuorum()
+    const quorum = new FilterQuorum(() => false)
     view(quorum, 'ab', 0)
     quorum.addLost(['a', 'c', 'd', 'e'], 0)
-    expect([quorum.lost, quorum.isComplete(60_000)]).toEqual([['c', 'd', 'e'], false])
+    expect([quorum.lost(0), quorum.isComplete(60_000)]).toEqual([['c', 'd', 'e'], false])
     quorum.addLost(
       Array.from({ length: 5_000 }, (_, i) => `x${i}`),
       0
     )
-    expect(quorum.lost).toHaveLength(1_024)
+    expect(quorum.lost(0)).toHaveLength(1_024)
+  })
+
+  it('waits for a process that has ended, but neither counts it nor tells others of it', () => {
+    const quorum = quorumOf('abcde', 'cd')
+    view(quorum, 'ab', 0, { c: 'dead', d: 'dead', e: 'dead' })
+    expect(quorum.lost(0)).toEqual(['e'])
+    expect([quorum.isComplete(GRACE_MS - 1), quorum.isComplete(GRACE_MS)]).toEqual([false, true])
   })
 
   it('is a majority in the half with the lowest id', () => {
