@@ -47,6 +47,8 @@ export interface ClusterOptions {
   options?: MemberOptions | ((index: number) => MemberOptions)
   /** The faults of the network. Default: 0.2 to 2 ms of delay and no losses. */
   faults?: Partial<NetworkFaults>
+  /** A restarted process gets a new id, as a real one does: `member-2` comes back as `member-2.7`. Default: false. */
+  newIds?: boolean
 }
 
 /**
@@ -149,7 +151,7 @@ export class Cluster {
   /** Ends the link between two members, like a router that forgets its connections. They may dial again. */
   disconnect(from: number, to: number): void {
     this.world.note(`disconnect ${from} > ${to}`)
-    this.#node(from).transport.close(nameOf(this.#index(to)), 'disconnected')
+    this.#node(from).transport.close(this.#node(to).mesh.id, 'disconnected')
   }
 
   /** Kills the process of a member. All that it stored is lost. */
@@ -265,14 +267,15 @@ export class Cluster {
   }
 
   #start(index: number, clockAheadMs?: number): ClusterNode {
-    const { options, start } = this.#options
+    const { options, start, newIds } = this.#options
     const memberOptions = typeof options === 'function' ? options(index) : options
     const name = nameOf(index)
     const label = `${name}@${this.world.nowMs}`
     const random = this.random.fork(label)
     const usualSkewMs = (random.float() * 2 - 1) * WALL_SKEW_MS_MAX
     const process = new Process(name, clockAheadMs ?? usualSkewMs)
-    const transport = this.network.transport(process, name, addressOf(index), [''], memberOptions?.region)
+    const id = newIds && index < this.#nodes.length ? `${name}.${this.#processCount}` : name
+    const transport = this.network.transport(process, id, addressOf(index), [''], memberOptions?.region)
     const settings = meshSettings(
       {
         ...memberOptions,
@@ -294,7 +297,7 @@ export class Cluster {
       clock: this.world.clockOf(process),
       random: random.fork('mesh'),
       transport,
-      pubsub: this.network.pubsub(process, name),
+      pubsub: this.network.pubsub(process, id),
       detach: this.#engine.detach,
       tracing: this.#engine.tracing,
       log: settings.log || noLog,

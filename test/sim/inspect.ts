@@ -3,7 +3,6 @@
  * placement is computed anew from the members, so that a checker notices a mesh that places wrongly.
  */
 
-import type { Member } from '../../lib/api/member.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { encodeKey } from '../../lib/codec/keys.ts'
 import { partitionOf, saltOf } from '../../lib/placement/hash.ts'
@@ -62,7 +61,10 @@ export function storedKeysOf(
   live: readonly number[],
   keys: Readonly<Record<string, readonly string[]>>
 ): StoredKey[] {
-  const members = live.map(member => (cluster.meshes[member] as Mesh).members.find(({ self }) => self) as Member)
+  const members = live.map(member => {
+    const { id, seat, weight, host, zone } = cluster.partsOf(member).membership.self
+    return { id, weight, host, seat: seat || undefined, zone: zone || undefined }
+  })
   const table = buildTable(members, saltOf(MESH_NAME), BACKUPS_MAX + 1)
   return Object.entries(keys).flatMap(([name, keysOfCache]) =>
     keysOfCache

@@ -80,6 +80,8 @@ export interface Knobs {
   readonly lostMinute: boolean
   /** Some processes start with a wall clock that is wrong by up to five minutes. */
   readonly wrongClocks: boolean
+  /** A restarted process has a new id, as a real one has. */
+  readonly newIds: boolean
 }
 
 export function chooseKnobs(random: Random): Knobs {
@@ -134,7 +136,8 @@ export function chooseKnobs(random: Random): Knobs {
     minMembers: quarter(),
     stoppedClocks: half(),
     lostMinute: random.float() < 0.1,
-    wrongClocks: quarter()
+    wrongClocks: quarter(),
+    newIds: half()
   }
 }
 

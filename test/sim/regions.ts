@@ -68,6 +68,7 @@ class RegionHistory implements History {
         mesh.on('ready', () => this.#declare(mesh))
       },
       options: index => ({ region: `r${regionOf(index)}`, tombstoneTtl: '20s', ...files }),
+      newIds: seed % 2 === 1,
       faults: { betweenRegionsMs: this.#distanceMs, loss: chosen.float() < 0.3 ? 0.01 : 0 }
     })
     this.#t = t
@@ -290,7 +291,7 @@ class RegionHistory implements History {
   async #judge(round: number): Promise<void> {
     for (const mesh of this.#t.meshes) {
       const ids = mesh.members.map(({ id }) => id).sort()
-      const own = membersOf(regionOf(this.#t.meshes.indexOf(mesh))).map(index => `member-${index}`)
+      const own = membersOf(regionOf(this.#t.meshes.indexOf(mesh))).map(index => this.#t.meshes[index]?.id)
       if (ids.join() !== own.join()) throw new Error(`views stay in their region: ${mesh.id} sees ${ids}`)
     }
     for (const key of KEYS) {

@@ -57,7 +57,8 @@ class RestartHistory implements History {
     this.#t = cluster(MEMBERS, {
       seed,
       start: mesh => mesh.cache<number>('things', { ttl: '1h', backupAcks: 1, tags: value => [`t${value % 3}`] }),
-      options: { persist: 'cache' }
+      options: { persist: 'cache' },
+      newIds: seed % 2 === 1
     })
     this.#random = this.#t.random.fork('restarts')
     this.#disks = this.#t.random.fork('disks')

@@ -159,6 +159,7 @@ class Simulation {
       seed,
       start: (mesh, index) => this.#declareCaches(mesh, index),
       options: meshOptions(this.#knobs, random.fork('options')),
+      newIds: this.#knobs.newIds,
       faults: {
         loss: this.#knobs.loss ? 0.02 : 0,
         gossipLoss: this.#knobs.gossipLoss ? 0.5 : 0,

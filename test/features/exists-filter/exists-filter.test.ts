@@ -199,21 +199,18 @@ describe('an exists filter', () => {
     expect(await countLoaded(setup, 0, times(200, missingKey))).toBeLessThan(10)
   })
 
-  // A real process has a new id after each start. So other members stand for the later processes here.
   it.each([
-    { what: 'machines that fail one after the other', fault: 'losePower', pause: '12s' },
+    { what: 'a machine that fails again and again', fault: 'losePower', pause: '12s' },
     { what: 'a process that crashes after each start', fault: 'crash', pause: '500ms' }
   ] as const)('goes on after $what', async ({ fault, pause }) => {
-    const setup = await startMesh(7)
+    const setup = await startMesh(4, { newIds: true })
     const { t } = setup
-    const later = [3, 4, 5, 6]
-    await t.until(Promise.all(later.map(index => mesh(t, index).leave())))
     await t.until(products(t, 0).exists.fill(times(100, existingKey)))
-    for (const index of later) {
-      t.restart(index)
-      await t.run('2s')
-      t[fault](index)
+    for (let round = 0; round < 5; round++) {
+      t[fault](3)
       await t.run(pause)
+      t.restart(3)
+      await t.run('2s')
     }
     await t.run('6s')
     await t.until(products(t, 0).exists.add(existingKey(100)))

@@ -22,6 +22,7 @@ async function history(seed: number): Promise<Counts> {
   const random = seededRandom(seed)
   const counts: Counts = { wrong: [], confirmed: 0, denials: 0 }
   const t: Cluster = cluster(SIZE, {
+    newIds: seed % 2 === 1,
     seed,
     faults: { loss: 0, gossipLoss: 0.3 },
     start: member =>
