@@ -101,9 +101,9 @@ export class LoadResults {
     this.#updateBackoff(load, wasOpen, result)
     const isStorable = result.code === 'value' && result.ttlMs > 0
     // Before its epoch has begun, this member may still get another log. So it stores nothing.
-    const isLocal = load.isLocal || (wasOpen && !this.#deps.partitions.isTaken(load.partition))
-    this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, isLocal, result))
-    if (isStorable && isLocal) this.#rememberLocalResult(load, result)
+    const hasNoPrimary = load.isLocal || (wasOpen && !this.#deps.partitions.isTaken(load.partition))
+    this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
+    if (isStorable && hasNoPrimary) this.#rememberLocalResult(load, result)
     else if (isStorable && !wasOpen) stats.loadsFencedTotal++
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
@@ -111,7 +111,7 @@ export class LoadResults {
     const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     const record = { namespace, key, partition, stamp, kind: 'value', bytes, negative, backups, ...expiry } as const
     const isInvalidated = result.code === 'value' && store.tombstoneOver(record, stamp) !== undefined
-    const isStored = isStorable && wasOpen && !isLocal && !isInvalidated && this.#deps.keep(record)
+    const isStored = isStorable && wasOpen && !hasNoPrimary && !isInvalidated && this.#deps.keep(record)
     if (isStored) emitFill(this.#deps.cacheEvents, load, result)
     if (isInvalidated) this.#sendBackLateWaiters(load)
     this.#answer(load, result, isStored ? record : undefined)
@@ -191,14 +191,14 @@ export class LoadResults {
     this.#localResults.clear()
   }
 
-  #historyOf({ holder }: PendingLoad, wasOpen: boolean, isLocal: boolean, result: LoadResult): string {
+  #historyOf({ holder }: PendingLoad, wasOpen: boolean, hasNoPrimary: boolean, result: LoadResult): string {
     const { code, failure, ttlMs, negative } = result
     const by = holder === undefined ? 'here' : `by ${holder}`
     if (code === 'ERR_MESH_LOAD') return `load ${by} failed: ${decodeFailure(failure).message}`
     if (code !== 'value') return `load ${by} failed with ${code}: ${failure}`
     const outcome = negative ? 'nothing was found' : 'loaded'
     if (ttlMs <= 0) return `${outcome} ${by}, not kept`
-    if (isLocal) return `${outcome} ${by}, not kept: no primary could store it yet`
+    if (hasNoPrimary) return `${outcome} ${by}, not kept: no primary could store it yet`
     if (wasOpen) return `${outcome} ${by}, kept for ${Math.round(ttlMs)} ms`
     return `${outcome} ${by}, not kept: the key was changed or has moved meanwhile`
   }

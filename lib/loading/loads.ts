@@ -176,7 +176,7 @@ export class Loads {
   }
 
   /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
-  softened(matches: (load: PendingLoad) => boolean): void {
+  softCleared(matches: (load: PendingLoad) => boolean): void {
     this.#deps.singleFlight.fenceMatching(matches)
     this.#results.forgetLocalResults()
   }

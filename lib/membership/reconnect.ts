@@ -86,7 +86,7 @@ export class Reconnects {
   tick(nowMs: number): void {
     const due: { readonly peerState: PeerState; readonly everyMs: number }[] = []
     for (const peerState of this.#memberTable.peerStates.values()) {
-      if (peerState.isLinked ? peerState.relay === undefined : !this.#review(peerState, nowMs)) continue
+      if (peerState.isLinked ? peerState.relay === undefined : !this.#adjustToRecord(peerState, nowMs)) continue
       if (nowMs >= peerState.nextDialAtMs) due.push({ peerState, everyMs: this.#redialMsMax(peerState, nowMs) })
     }
     due.sort((a, b) => a.everyMs - b.everyMs || a.peerState.nextDialAtMs - b.peerState.nextDialAtMs)
@@ -94,7 +94,7 @@ export class Reconnects {
   }
 
   /** Adjusts the dials of a peer without a link to its record. False if it needs none any more. */
-  #review(peerState: PeerState, nowMs: number): boolean {
+  #adjustToRecord(peerState: PeerState, nowMs: number): boolean {
     const known = this.#memberTable.view.get(peerState.peer)
     const hasDeparted = known === undefined || !isPresent(known)
     if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {

@@ -2,11 +2,10 @@
  * Ranks the members of each partition by the rule of `partition-table.ts`.
  *
  * A process builds a table when it joins and when another member does. The code is not compiled yet then, and all requests
- * wait. So the work for one row is a function of its own, which V8 compiles once. It compiled one function for all rows
- * several times, and that cost more than the tables did.
+ * wait. So each row is ranked in a call of its own. V8 needs less time to compile that than one loop over all rows.
  *
- * A member that joins, leaves or changes its weight touches few rows. `keep` finds them, and only they are ranked again.
- * So the next table of 100 members takes some 2 ms instead of 17.
+ * A member that joins, leaves or changes its weight touches few rows. `keep` takes over all others, so only those few are
+ * ranked again.
  */
 import { PARTITIONS } from './hash.ts'
 import { throwDie, weigh } from './rendezvous.ts'

@@ -82,7 +82,7 @@ export class Clears {
     const namespaces = this.#deps.topology.versionsOf(namespace)
     // The tags of a value are known only when its load ends, and no tombstone will tell.
     const range = rangeOf((kind === 'prefix' && texts[0]) || '')
-    this.#deps.primary.loads.softened(load => namespaces.includes(load.namespace) && isInRange(load.key, range))
+    this.#deps.primary.loads.softCleared(load => namespaces.includes(load.namespace) && isInRange(load.key, range))
     if (kind === 'tag') {
       const isSelected = ({ lifetime }: StoredRecord): boolean => {
         const tags = decodeTags(lifetime?.tags ?? NO_TAGS)

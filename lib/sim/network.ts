@@ -215,7 +215,7 @@ export class Network {
   }
 
   isCut(from: PeerId, to: PeerId): boolean {
-    return this.#cuts.size > 0 && this.#cuts.has(`${placeOf(from)}>${placeOf(to)}`)
+    return this.#cuts.size > 0 && this.#cuts.has(`${memberNameOf(from)}>${memberNameOf(to)}`)
   }
 
   /** True while frames may be lost or held back. */
@@ -343,7 +343,7 @@ export class Network {
 }
 
 /** An id without the number that a restart has added. A cut holds for the next process too. */
-export function placeOf(id: PeerId): string {
+export function memberNameOf(id: PeerId): string {
   const dot = id.indexOf('.')
   return dot < 0 ? id : id.slice(0, dot)
 }

@@ -1,4 +1,4 @@
-import { placeOf } from '../../../lib/sim/network.ts'
+import { memberNameOf } from '../../../lib/sim/network.ts'
 import { isWrite, nameOf } from './changes.ts'
 import type { Checker, ClientCall, MeshHistory } from './checker.ts'
 
@@ -17,10 +17,10 @@ export class Newcomers {
 
   get hooks(): Required<Pick<Checker, 'memberStarts' | 'viewChanged'>> {
     return {
-      memberStarts: member => void this.#aloneUntilMs.set(placeOf(member), Number.POSITIVE_INFINITY),
+      memberStarts: member => void this.#aloneUntilMs.set(memberNameOf(member), Number.POSITIVE_INFINITY),
       viewChanged: ({ member, view }) => {
-        if (view.length > 1 && this.#aloneUntilMs.get(placeOf(member)) === Number.POSITIVE_INFINITY)
-          this.#aloneUntilMs.set(placeOf(member), this.#history.nowMs())
+        if (view.length > 1 && this.#aloneUntilMs.get(memberNameOf(member)) === Number.POSITIVE_INFINITY)
+          this.#aloneUntilMs.set(memberNameOf(member), this.#history.nowMs())
       }
     }
   }
