@@ -29,7 +29,6 @@ const HELLO_MS_MAX = 3_000
  * one range of ports.
  */
 const STRANGER_QUIET_MS = 600_000
-const REFUSED_PEERS_MAX = 1_024
 /** All that a member of another region may send (`region-messages.ts`). */
 const REGION_MESSAGES: ReadonlySet<MessageType> = new Set([
   ...(['regionChanges', 'regionChanged', 'regionRead', 'regionValue', 'regionStarted', 'regionTold'] as const),
@@ -88,8 +87,6 @@ export class Links implements LinkEvents {
   readonly #listeners = new Map<string, (peer: PeerId, message: never) => void>()
   readonly #links = new Map<PeerId, Link>()
   readonly #helloDeadlines = new Map<PeerId, Cancel>()
-  /** Peers whose refusal was logged. */
-  readonly #refusedPeers = new Set<string>()
   readonly #clockVote: ClockVote
   readonly #inbox: Inbox
 
@@ -294,11 +291,10 @@ export class Links implements LinkEvents {
   }
 
   #refuse(peer: PeerId, reason: string): false {
-    // A stranger that dials every second must not fill the log.
-    if (!this.#refusedPeers.has(peer) && this.#refusedPeers.size < REFUSED_PEERS_MAX) {
-      this.#refusedPeers.add(peer)
-      this.#deps.log.warn({ peer, reason, code: 'CACHEMESH_LINK_REFUSED' }, `refused a link to ${peer}: ${reason}`)
-    }
+    this.#deps.throttledLog.warn(
+      { err: reason, peer, type: 'link', code: 'CACHEMESH_LINK_REFUSED', quietMs: STRANGER_QUIET_MS },
+      `refused a link to ${peer}: ${reason}`
+    )
     return this.#close(peer, reason)
   }
 

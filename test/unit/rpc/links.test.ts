@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { ThrottledLog } from '../../../lib/observe/log.ts'
+import { LINES_PER_TYPE_MAX, ThrottledLog } from '../../../lib/observe/log.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
 import { noTracing } from '../../../lib/ports/tracing.ts'
@@ -140,6 +140,21 @@ describe('a link', () => {
     expect(warned).toEqual([expect.stringMatching(reason)])
     links.onDown('peer', 'closed')
     expect(said).toEqual(['refused peer'])
+  })
+
+  it('that is refused is logged, however many were refused before', () => {
+    const { clock, links, warned } = setup()
+    const refuse = (peer: string): void => {
+      links.onUp(peer)
+      links.onFrame(peer, 'data', frame(helloOf(peer, { placement: 6 })))
+      links.onDown(peer, 'closed')
+    }
+    for (let i = 0; i < 2_000; i++) refuse(`peer-${i}`)
+    expect(warned).toHaveLength(LINES_PER_TYPE_MAX)
+    clock.pass(600_000)
+    refuse('last')
+    refuse('last')
+    expect(warned.slice(LINES_PER_TYPE_MAX)).toEqual([expect.stringContaining('refused a link to last')])
   })
 
   it('to another region is a contact, which can change nothing but values', () => {
