@@ -101,10 +101,10 @@ export class LoadResults {
     this.#updateBackoff(load, wasOpen, result)
     const isStorable = result.code === 'value' && result.ttlMs > 0
     // Before its epoch has begun, this member may still get another log. So it stores nothing.
-    const hasNoPrimary = load.isLocal || (wasOpen && !this.#deps.partitions.isTaken(load.partition))
+    const hasNoPrimary = wasOpen && (load.isLocal || !this.#deps.partitions.isTaken(load.partition))
     this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
     if (isStorable && hasNoPrimary) this.#rememberLocalResult(load, result)
-    else if (isStorable && !wasOpen) stats.loadsFencedTotal++
+    else if (isStorable && !wasOpen && !load.isLocal) stats.loadsFencedTotal++
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })

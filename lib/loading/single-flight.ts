@@ -62,7 +62,7 @@ export class PendingLoad {
   background = false
   /** A source outside of the mesh was asked for the value. */
   hasAskedOutside = false
-  /** False if the key was changed or has moved, or if its primary could not be asked. */
+  /** False if the key was changed or has moved. */
   isOpen = true
   /** Stops the timer of the lease, the loader, or the wait for another load. */
   stop: () => void = () => {}
@@ -91,7 +91,7 @@ export class PendingLoad {
 export class SingleFlight {
   readonly #open = new Map<string, PendingLoad>()
   readonly #leasedLoads = new Map<number, PendingLoad>()
-  /** Loads that run here without the primary. */
+  /** The open loads that run here without the primary. */
   readonly #local = new Map<string, PendingLoad>()
 
   get size(): number {
@@ -112,7 +112,7 @@ export class SingleFlight {
   }
 
   localLoad(namespace: string, key: string): PendingLoad | undefined {
-    return this.#local.get(recordName(namespace, key))
+    return this.#local.size === 0 ? undefined : this.#local.get(recordName(namespace, key))
   }
 
   begin(namespace: string, key: string, partition: number, reason: LoadReason, nowMs: number): PendingLoad {
@@ -121,10 +121,10 @@ export class SingleFlight {
     return load
   }
 
-  /** For callers that cannot reach the primary. */
+  /** For callers that cannot reach the primary. It closes an earlier such load, which is too old for them. */
   beginLocal(namespace: string, key: string, nowMs: number): PendingLoad {
+    this.#close(this.localLoad(namespace, key))
     const load = new PendingLoad(namespace, key, NO_PARTITION, 'miss', nowMs)
-    load.isOpen = false
     this.#local.set(recordName(namespace, key), load)
     return load
   }
@@ -141,33 +141,32 @@ export class SingleFlight {
     return this.#leasedLoads.get(stamp)
   }
 
-  /** The key was changed, so no caller joins its load any more, and the result is not stored. */
+  /** The key was changed, so no caller joins its loads any more, and their results are not stored. */
   fence(namespace: string, key: string): void {
-    const load = this.openLoad(namespace, key)
-    if (load !== undefined) this.#close(load)
+    this.#close(this.openLoad(namespace, key))
+    this.#close(this.localLoad(namespace, key))
   }
 
   /** The same for all loads that a soft clear concerns, or whose partition has moved. */
   fenceMatching(matches: (load: PendingLoad) => boolean): void {
-    for (const load of [...this.#open.values()]) if (matches(load)) this.#close(load)
+    for (const load of [...this.#open.values(), ...this.#local.values()]) if (matches(load)) this.#close(load)
   }
 
   /** The load has a result, or no caller waits for it. */
   end(load: PendingLoad): void {
     load.stop()
-    if (load.isOpen) this.#close(load)
+    this.#close(load)
     this.#leasedLoads.delete(load.stamp)
-    const name = recordName(load.namespace, load.key)
-    if (this.#local.get(name) === load) this.#local.delete(name)
   }
 
   heldBy(peer: PeerId): PendingLoad[] {
     return [...this.#leasedLoads.values()].filter(load => load.holder === peer)
   }
 
-  #close(load: PendingLoad): void {
+  #close(load: PendingLoad | undefined): void {
+    if (!load?.isOpen) return
     load.isOpen = false
-    const name = recordName(load.namespace, load.key)
-    if (this.#open.get(name) === load) this.#open.delete(name)
+    const loads = load.isLocal ? this.#local : this.#open
+    loads.delete(recordName(load.namespace, load.key))
   }
 }

@@ -187,3 +187,25 @@ it.each([{ soft: false }, { soft: true }])('a clear ends such a value too (%o)',
   await t.until(products(t, 0).clear(options))
   expect(await t.until(products(t, 2).get(key))).toBe(2)
 })
+
+it('a soft clear closes a load that began without the primary, so the next primary does not store its value', async () => {
+  let row = 'old'
+  const load = async (): Promise<string> => {
+    const value = row
+    await t.sleep('1s')
+    return value
+  }
+  const t: Cluster = await withProducts(3, 9_108, { load, staleIfError: '1h' })
+  const [key] = keysHeldBy(t, 1, 0, 1) as [string]
+  // A process that has just started does not load by itself so soon (PROTOCOL Q4).
+  await t.run('5s')
+  t.pause(0)
+  const reading = watch(t, products(t, 1).get(key))
+  await t.run('500ms')
+  expect(mesh(t, 1).stats().loadsUnstoredTotal).toBe(1)
+  row = 'new'
+  t.crash(0)
+  await t.until(products(t, 2).clear({ soft: true }))
+  expect(reading.value).toBeUndefined()
+  expect([await t.until(products(t, 2).get(key)), reading.value]).toEqual(['new', 'old'])
+})
