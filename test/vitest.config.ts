@@ -49,6 +49,7 @@ export default defineConfig({
     reporters: [new FailuresFirst()],
     sequence: { sequencer: WaitingFirst },
     includeTaskLocation: true,
+    globalSetup: 'test/temporary-folder.ts',
     setupFiles: ['test/property-seed.ts', 'test/equal-bytes.ts'],
     tags: [{ name: 'long', description: 'not part of `npm test`, but of `npm run test:all`' }],
     // A test that hangs ends after this time. No test depends on it.
