@@ -104,7 +104,7 @@ export interface Cache<V, K extends Key = string> {
    * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
    * the new one. If `fn` returns undefined, nothing is written.
    *
-   * The value keeps its running TTL. A missing value is loaded only if the cache has a `store`.
+   * The value keeps its running TTL. A missing or stale value is loaded only if the cache has a `store`.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
@@ -141,8 +141,8 @@ export interface Cache<V, K extends Key = string> {
    */
   transaction<R>(key: K, work: TransactionWork<R>): Promise<R>
   /**
-   * Gives the value a new TTL, which begins now. Returns false if there is no value. The version stays, unless an
-   * earlier TTL would have ended later.
+   * Gives the value a new TTL, which begins now. Returns false if there is no fresh value. The version stays,
+   * unless an earlier TTL would have ended later.
    *
    * @example await sessions.touch(id, '30m')
    */

@@ -121,7 +121,6 @@ const CLEAR: ReadonlySet<string> = new Set([...PREFIX, 'soft'])
 /** For each call, the arguments before the options, and the names of the options. */
 const SHAPES = {
   get: { before: ['key'], options: GET },
-  peek: { before: ['key'], options: CALL },
   getMany: { before: ['keys'], options: new Set([...GET, 'maxBytes']) },
   getEntry: { before: ['key'], options: GET },
   has: { before: ['key'], options: CALL },
@@ -258,6 +257,8 @@ export function lifetimeTermsOf(
   value: unknown,
   options: KeepOptions | undefined
 ): LifetimeTerms | undefined {
+  // A deleted value has no stale windows.
+  if (options?.ttl === ELAPSED_MS) return undefined
   return keepTermsOf(definition, tagsOf(definition, key, value, options?.tags))
 }
 

@@ -10,6 +10,7 @@ import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
+import { PLAIN_TERMS } from '../store/lifetime.ts'
 import type { CacheDefinition, LoadContext, LoadMany, May, Version } from '../topology/cache-definition.ts'
 import {
   type AckOptions,
@@ -58,6 +59,8 @@ export function compareOf(
   options: SetOptions | undefined
 ): ChangeOf<'compareAndSet'> {
   const keepTtl = expected !== null && options?.ttl === undefined
+  // A value that keeps its TTL keeps its tags too, unless this call or the function of the cache gives others.
+  const keepsTags = keepTtl && options?.tags === undefined && definition.tagsOf === undefined
   return {
     type: 'compareAndSet',
     ...addressOf(definition, key),
@@ -65,8 +68,7 @@ export function compareOf(
     bytes: bytesOf(definition, key, next),
     ttlMs: keepTtl ? 0 : ttlMsOf(definition, options),
     keepTtl,
-    // A value that keeps its TTL keeps its tags too, unless this call gives others.
-    keep: keepTtl && options?.tags === undefined ? undefined : lifetimeTermsOf(definition, key, next, options),
+    keep: keepsTags ? undefined : (lifetimeTermsOf(definition, key, next, options) ?? PLAIN_TERMS),
     ...backupTermsOf(definition, 'cache', options),
     ...CACHE_ONLY
   }

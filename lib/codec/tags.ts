@@ -45,3 +45,7 @@ export function decodeTags(bytes: Uint8Array): readonly string[] {
 export function isTag(tag: unknown): boolean {
   return typeof tag === 'string' && tag !== '' && isWellFormed(tag) && utf8Bytes(tag) <= TAG_BYTES_MAX
 }
+
+export function hasOneOf(encoded: Uint8Array | undefined, tags: readonly string[]): boolean {
+  return tags.length > 0 && decodeTags(encoded ?? NO_TAGS).some(tag => tags.includes(tag))
+}

@@ -10,7 +10,7 @@
  */
 import { recordName } from '../base/bytes.ts'
 import { decodeFailure } from '../codec/errors.ts'
-import { NO_TAGS } from '../codec/tags.ts'
+import { hasOneOf, NO_TAGS } from '../codec/tags.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
 import type { KeyHistory } from '../observe/key-history.ts'
 import type { Stats } from '../observe/stats.ts'
@@ -95,27 +95,46 @@ export class LoadResults {
 
   /** Stores the result if the load is still open, and answers the waiters. */
   finish(load: PendingLoad, result: LoadResult): boolean {
-    const { stats, singleFlight, store } = this.#deps
+    const { stats, singleFlight, partitions, keyHistory } = this.#deps
     const wasOpen = load.isOpen
     singleFlight.end(load)
     this.#updateBackoff(load, wasOpen, result)
-    const isStorable = result.code === 'value' && result.ttlMs > 0
     // Before its epoch has begun, this member may still get another log. So it stores nothing.
-    const hasNoPrimary = wasOpen && (load.isLocal || !this.#deps.partitions.isTaken(load.partition))
-    this.#deps.keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
-    if (isStorable && hasNoPrimary) this.#rememberLocalResult(load, result)
-    else if (isStorable && !wasOpen && !load.isLocal) stats.loadsFencedTotal++
+    const hasNoPrimary = wasOpen && (load.isLocal || !partitions.isTaken(load.partition))
+    keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
+    const isInvalidated = this.#isInvalidated(load, result)
+    let stored: StoredRecord | undefined
+    if (isInvalidated) this.#sendBackLateWaiters(load)
+    else if (this.#isStorable(load, result)) {
+      if (hasNoPrimary) this.#rememberLocalResult(load, result)
+      else if (wasOpen) stored = this.#store(load, result)
+      else if (!load.isLocal) stats.loadsFencedTotal++
+    }
+    this.#answer(load, result, stored)
+    return stored !== undefined
+  }
+
+  #isInvalidated({ namespace, key, stamp, staleTags }: PendingLoad, { code, keep }: LoadResult): boolean {
+    if (code !== 'value') return false
+    const tombstone = this.#deps.store.tombstoneOver({ namespace, key, lifetime: keep }, stamp)
+    return tombstone !== undefined || hasOneOf(keep?.tags, staleTags)
+  }
+
+  /** If the origin has no row any more, the old value must end, even with a `negativeTtl` of 0. */
+  #isStorable({ namespace, key }: PendingLoad, { code, ttlMs, negative }: LoadResult): boolean {
+    return code === 'value' && (ttlMs > 0 || (negative && this.#stored(namespace, key) !== undefined))
+  }
+
+  /** Undefined if the store refuses the record. */
+  #store(load: PendingLoad, result: LoadResult): StoredRecord | undefined {
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
     const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     const record = { namespace, key, partition, stamp, kind: 'value', bytes, negative, backups, ...expiry } as const
-    const isInvalidated = result.code === 'value' && store.tombstoneOver(record, stamp) !== undefined
-    const isStored = isStorable && wasOpen && !hasNoPrimary && !isInvalidated && this.#deps.keep(record)
-    if (isStored) emitFill(this.#deps.cacheEvents, load, result)
-    if (isInvalidated) this.#sendBackLateWaiters(load)
-    this.#answer(load, result, isStored ? record : undefined)
-    return isStored
+    if (!this.#deps.keep(record)) return undefined
+    emitFill(this.#deps.cacheEvents, load, result)
+    return record
   }
 
   /** They may have come after the invalidation. Those from before the load get its value, so none waits for ever. */

@@ -176,8 +176,10 @@ export class Loads {
   }
 
   /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
-  softCleared(matches: (load: PendingLoad) => boolean): void {
-    this.#deps.singleFlight.fenceMatching(matches)
+  softCleared(hasKey: (load: PendingLoad) => boolean, tags: readonly string[] | undefined): void {
+    const { singleFlight } = this.#deps
+    if (tags === undefined) singleFlight.fenceMatching(hasKey)
+    else singleFlight.noteStaleTags(hasKey, tags)
     this.#results.forgetLocalResults()
   }
 

@@ -9,7 +9,7 @@ import { isMeshError, LoadError, MeshError } from '../base/errors.ts'
 import { ttlMs } from '../base/units.ts'
 import { decodeFailure, encodeFailure } from '../codec/errors.ts'
 import type { Key } from '../codec/keys.ts'
-import { decodeTags, NO_TAGS } from '../codec/tags.ts'
+import { decodeTags } from '../codec/tags.ts'
 import { cutText } from '../codec/text.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock, Logger, Random } from '../ports/runtime.ts'
@@ -139,15 +139,15 @@ export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chose
     const keepMs = negative
       ? Math.min(chosen.ttlMs ?? definition.negativeTtlMs, definition.negativeTtlMs)
       : (chosen.ttlMs ?? run.ttlMs)
-    // A negative result has no tags, because it expires soon.
-    const tags = negative ? NO_TAGS : tagsOf(definition, run.key, value, chosen.tags ?? run.tags)
+    // The function `tags` of the cache expects a value. A negative result is never answered stale.
+    const tags = tagsOf(definition, run.key, value, chosen.tags ?? run.tags ?? (negative ? [] : undefined))
     return {
       code: 'value',
       bytes,
       failure: '',
       negative,
       ttlMs: fits(deps, definition, bytes) ? jittered(deps, definition, keepMs) : 0,
-      keep: negative ? undefined : keepTermsOf(definition, tags),
+      keep: keepTermsOf(negative ? undefined : definition, tags),
       backups: definition.backups,
       loadMs
     }

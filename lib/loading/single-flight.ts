@@ -46,6 +46,7 @@ export interface LocalLoadRequest {
 }
 
 const NO_PARTITION = -1
+const STALE_TAGS_MAX = 1_024
 
 export class PendingLoad {
   readonly namespace: string
@@ -62,6 +63,8 @@ export class PendingLoad {
   background = false
   /** A source outside of the mesh was asked for the value. */
   hasAskedOutside = false
+  /** Tags that were invalidated softly since the load began. A value with one of them is not stored. */
+  readonly staleTags: string[] = []
   /** False if the key was changed or has moved. */
   isOpen = true
   /** Stops the timer of the lease, the loader, or the wait for another load. */
@@ -149,7 +152,15 @@ export class SingleFlight {
 
   /** The same for all loads that a soft clear concerns, or whose partition has moved. */
   fenceMatching(matches: (load: PendingLoad) => boolean): void {
-    for (const load of [...this.#open.values(), ...this.#local.values()]) if (matches(load)) this.#close(load)
+    for (const load of this.#openLoads()) if (matches(load)) this.#close(load)
+  }
+
+  /** The tags of a value are known only when its load ends. A load that has too many to remember is closed. */
+  noteStaleTags(matches: (load: PendingLoad) => boolean, tags: readonly string[]): void {
+    for (const load of this.#openLoads().filter(matches)) {
+      if (load.staleTags.length + tags.length > STALE_TAGS_MAX) this.#close(load)
+      else load.staleTags.push(...tags)
+    }
   }
 
   /** The load has a result, or no caller waits for it. */
@@ -161,6 +172,10 @@ export class SingleFlight {
 
   heldBy(peer: PeerId): PendingLoad[] {
     return [...this.#leasedLoads.values()].filter(load => load.holder === peer)
+  }
+
+  #openLoads(): PendingLoad[] {
+    return [...this.#open.values(), ...this.#local.values()]
   }
 
   #close(load: PendingLoad | undefined): void {

@@ -95,7 +95,8 @@ export class BackupReads {
     if (definition === undefined || loader === undefined) return undefined
     const decodedKey = decodeKey(key)
     const call = (context: LoadContext): May<unknown> => loader(decodedKey, context)
-    return { definition, encodedKey: key, load: call, ttlMs: definition.ttlMs, tags: undefined, freshness, seenStamp }
+    const { loadMany, ttlMs } = definition
+    return { definition, encodedKey: key, load: call, loadMany, ttlMs, tags: undefined, freshness, seenStamp }
   }
 
   /**

@@ -163,7 +163,8 @@ export class Changes {
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, meshClock, versions } = this.#deps
     const found = this.valueAt(request)
-    if (found === undefined) return only({ type: 'touched', existed: false })
+    // A stale value may come from a soft delete, and must not become fresh again.
+    if (found === undefined || freshUntil(found) <= meshClock.now()) return only({ type: 'touched', existed: false })
     const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs)
     const reply = { type: 'touched', existed: true } as const
     if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)

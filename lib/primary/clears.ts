@@ -2,7 +2,7 @@
  * Clears a cache, a part of it, or some tags at this member (PROTOCOL T4). A clear has a stamp, so it may arrive twice.
  *
  *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it ends (PROTOCOL F3)
- *   soft clear ─▶ close running loads ─▶ a soft delete for each key, in slices ─▶ reply after the last one
+ *   soft clear ─▶ tell running loads ─▶ a soft delete for each key, in slices ─▶ reply after the last one
  *
  * A range tombstone cannot make values stale, because each one needs a version and an expiry of its own (PROTOCOL T6).
  * So this member goes through its records in slices, and serves other requests in between. Values that are written or
@@ -11,12 +11,12 @@
  * Not promised for a soft clear: that keys which move meanwhile become stale. The new primary may be done before they
  * arrive. Nor that the backups know of the change when the reply is sent. They hear of it shortly after.
  */
-import { isInRange, type KeyRange, rangeOf } from '../codec/keys.ts'
-import { decodeTags, NO_TAGS } from '../codec/tags.ts'
+import { isInRange, rangeOf } from '../codec/keys.ts'
+import { hasOneOf } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
-import type { StoredRecord } from '../store/record.ts'
+import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 import type { Primary } from './primary.ts'
@@ -37,10 +37,9 @@ type Respond = (reply: Reply) => void
 
 /** The records that become stale. */
 interface Selection {
-  /** All versions of the cache. An empty namespace means all caches. */
-  readonly namespaces: readonly string[]
-  readonly range: KeyRange
-  readonly isSelected: (record: StoredRecord) => boolean
+  readonly hasKey: (name: RecordKey) => boolean
+  /** A record needs one of them. Undefined if its tags do not count. */
+  readonly tags: readonly string[] | undefined
 }
 
 export class Clears {
@@ -71,26 +70,21 @@ export class Clears {
     if (this.#walks >= WALKS_MAX) return respond({ type: 'overloaded' })
     this.#walks++
     respond({ type: 'waiting' })
-    this.#walk(this.#begin(clear), this.#deps.store.heldPartitions(), () => {
+    const selection = this.#selectionOf(clear)
+    this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
+    this.#walk(selection, this.#deps.store.heldPartitions(), () => {
       this.#walks--
       this.#clear({ ...clear, stamp: 0 }, respond)
     })
   }
 
-  /** Running loads must not store their results as fresh values. */
-  #begin({ kind, namespace, texts }: Clear): Selection {
-    const namespaces = this.#deps.topology.versionsOf(namespace)
-    // The tags of a value are known only when its load ends, and no tombstone will tell.
+  #selectionOf({ kind, namespace, texts }: Clear): Selection {
+    const versions = this.#deps.topology.versionsOf(namespace)
     const range = rangeOf((kind === 'prefix' && texts[0]) || '')
-    this.#deps.primary.loads.softCleared(load => namespaces.includes(load.namespace) && isInRange(load.key, range))
-    if (kind === 'tag') {
-      const isSelected = ({ lifetime }: StoredRecord): boolean => {
-        const tags = decodeTags(lifetime?.tags ?? NO_TAGS)
-        return texts.some(text => tags.includes(text))
-      }
-      return { namespaces, range, isSelected }
+    return {
+      hasKey: name => (namespace === ALL_CACHES || versions.includes(name.namespace)) && isInRange(name.key, range),
+      tags: kind === 'tag' ? texts : undefined
     }
-    return { namespaces, range, isSelected: () => true }
   }
 
   #walk(selection: Selection, partitions: number[], onDone: () => void): void {
@@ -104,14 +98,15 @@ export class Clears {
   }
 
   /** Returns how many records it has looked at. A member with a million records has about sixty in a partition. */
-  #softenIn(partition: number, { namespaces, range, isSelected }: Selection): number {
+  #softenIn(partition: number, { hasKey, tags }: Selection): number {
     const { primary, store, meshClock, topology } = this.#deps
     if (!topology.isPrimaryOf(partition)) return 1
     const listed = store.namesIn(partition, 0)
     for (const { namespace: cache, key } of listed) {
-      if (!(namespaces.includes(cache) || namespaces.includes(ALL_CACHES)) || !isInRange(key, range)) continue
+      if (!hasKey({ namespace: cache, key })) continue
       const record = store.record(cache, key)
-      if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now() || !isSelected(record)) continue
+      if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) continue
+      if (tags !== undefined && !hasOneOf(record.lifetime?.tags, tags)) continue
       const backupFields = { backups: record.backups, backupAcks: 0 }
       primary.perform({ type: 'remove', namespace: cache, key, soft: true, row: '', ...backupFields, ...CACHE_ONLY })
     }

@@ -36,6 +36,9 @@ export interface LifetimeTerms {
   readonly tags: Uint8Array
 }
 
+/** Terms that have the same effect as none. */
+export const PLAIN_TERMS: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: NO_TAGS }
+
 const SHADOW_OFFSET = 26
 const LIFETIME_BYTES_MIN = 34
 
@@ -53,7 +56,7 @@ interface Expiring {
 /** The times of a value that is stored now. */
 export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | undefined): Expiry {
   const freshUntilMs = nowMs + ttlMs
-  if (terms === undefined) return { expiresAtMs: freshUntilMs, lifetime: undefined }
+  if (terms === undefined || isPlain(terms)) return { expiresAtMs: freshUntilMs, lifetime: undefined }
   const { revalidateMs, staleMs, ahead, tags } = terms
   return {
     expiresAtMs: freshUntilMs + Math.max(revalidateMs, staleMs),
@@ -67,6 +70,10 @@ export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | 
       tags
     }
   }
+}
+
+function isPlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms): boolean {
+  return revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0
 }
 
 /** The times of the same value with a new TTL. Its windows and tags stay. */
@@ -129,7 +136,7 @@ export function softened(
 
 /** The same times, with the tags of `terms`. */
 export function expiryWithTags({ expiresAtMs, lifetime }: Expiring, terms?: LifetimeTerms | undefined): Expiry {
-  if (terms === undefined) return { expiresAtMs, lifetime }
+  if (terms === undefined || (lifetime === undefined && terms.tags.length === 0)) return { expiresAtMs, lifetime }
   return { expiresAtMs, lifetime: { ...(lifetime ?? plainLifetime(expiresAtMs)), tags: terms.tags } }
 }
 

@@ -251,3 +251,13 @@ describe('warm', () => {
     expect((await errorOf(t, cache.warm(['k']))).message).toMatch(/Declare it with load/)
   })
 })
+
+it('getOrSetMany stores the right rows if the caller changes its array meanwhile', async () => {
+  const t = await withProducts(3, 1142)
+  const keys = ['c', 'a', 'b']
+  const reading = products(t, 0).getOrSetMany(keys, missing => missing.map(key => `row ${key}`))
+  keys.sort()
+  expect(await t.until(reading)).toEqual(['row c', 'row a', 'row b'])
+  await t.run('100ms')
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(['row a', 'row b', 'row c'])
+})

@@ -261,3 +261,49 @@ describe('a soft clear', () => {
     expect(entries.every(entry => entry?.stale)).toBe(true)
   })
 })
+
+describe('a soft invalidation of a tag during a load', () => {
+  it.each([
+    ['the cache', 'red', 2],
+    ['the mesh', 'red', 2],
+    ['the cache', 'blue', 1]
+  ])('by %s, of the tag %s, leaves the value of load %i', async (by, tag, load) => {
+    const { t, origin, cache, get, key } = await startMesh(1130, { staleIfError: '1h', tags: () => ['red'] })
+    origin.ms = 1_000
+    const loading = cache(1).get(key)
+    await t.run('500ms')
+    await t.until((by === 'the mesh' ? mesh(t, 2) : cache(2)).invalidateTag(tag, { soft: true }))
+    expect([await t.until(loading), await get(key)]).toEqual([1, load])
+  })
+})
+
+describe('a stale value', () => {
+  it('does not become fresh again by a touch', async () => {
+    const { t, cache, get, softDelete, key } = await startMesh(1131, { staleIfError: '1h' })
+    await get(key)
+    await softDelete(key)
+    expect([await t.until(cache(1).touch(key, '1h')), await get(key)]).toEqual([false, 2])
+  })
+
+  it('is not the base of an update that goes to the origin', async () => {
+    const { t, cache, get, softDelete, key } = await startMesh(1132, { staleWhileRevalidate: '1h', store: () => {} })
+    await get(key)
+    await softDelete(key)
+    expect(await t.until(cache(1).update(key, row => 10 * (row as number)))).toBe(20)
+  })
+
+  it('ends if the origin has no row any more, even with a negativeTtl of 0', async () => {
+    const { t, cache, get, softDelete, key } = await startMesh(1133, { staleWhileRevalidate: '1h', negativeTtl: 0 })
+    await get(key)
+    await softDelete(key)
+    expect(await t.until(cache(1).getOrSet(key, () => undefined as never))).toBe(1)
+    await t.run('100ms')
+    expect(await get(key, 2, { load: false })).toBeUndefined()
+  })
+
+  it('is not left by a write whose expiresAt has passed', async () => {
+    const { t, cache, get, key } = await startMesh(1134, { staleWhileRevalidate: '1h' })
+    await t.until(cache(1).set(key, 7, { expiresAt: 0 }))
+    expect(await get(key, 2, { load: false })).toBeUndefined()
+  })
+})

@@ -298,3 +298,20 @@ describe('a load that runs during invalidateTag', () => {
     }
   })
 })
+
+it('an update gives the value the tags that the function of the cache finds in it', async () => {
+  const t = await withProducts(3, 1140, { tags: (colours: string[]) => colours } as never)
+  await t.until(products(t, 0).set('hat', ['red']))
+  for (const colours of [['blue'], []]) {
+    await t.until(products(t, 1).update('hat', () => colours))
+    expect((await t.until(products(t, 2).getEntry('hat')))?.tags).toEqual(colours)
+  }
+})
+
+it('a result that found nothing keeps the tags of its call', async () => {
+  const t = await withProducts(3, 1141, { negativeTtl: '1h' })
+  const read = (row: string | null) => t.until(products(t, 0).getOrSet('hat', () => row, { tags: ['red'] }))
+  expect([await read(null), await read('new')]).toEqual([null, null])
+  await t.until(products(t, 1).invalidateTag('red'))
+  expect(await read('new')).toBe('new')
+})
