@@ -21,8 +21,6 @@ import type { OriginPermits, PermitAnswer } from './permits.ts'
  * serves each of them in the end, and `loadTimeout` limits the wait.
  */
 const QUEUED_MAX = 262_144
-/** Refused callers should wait this long. It is a guess, because nothing shows when a permit will be free. */
-const RETRY_AFTER_MS = 1_000
 
 export type GateRefusal = 'full' | 'late' | 'open'
 /** No caller waits for a refresh. */
@@ -203,6 +201,7 @@ class Gate {
       this.#asked--
       // The end of a call leads to the next question.
       if (answer === 'unreachable') this.#startWithoutPermits(false)
+      else if (answer === 'late') this.#goOn()
       else if ('end' in answer) this.#startNext(answer)
       else this.#breakerIsOpen(answer.retryAfterMs)
     }
@@ -231,7 +230,7 @@ class Gate {
   #refuse({ refuse, cancelTimer }: QueuedCall, why: GateRefusal): void {
     cancelTimer()
     this.#deps.stats.loadsRefusedTotal++
-    refuse(why, why === 'open' ? this.retryAfterMs : RETRY_AFTER_MS)
+    refuse(why, this.retryAfterMs)
   }
 
   #takeFirst(): QueuedCall | undefined {

@@ -29,13 +29,16 @@ export const COORDINATOR_KEY = 'guard'
 const NAMESPACES_MAX = 4_096
 /** One call in so many needs no permit. */
 const FREE_PART = 4
+/** The number of a permit has 32 bits in messages. */
+const PERMIT_MAX = 2 ** 32 - 1
 
 type PermitTerms = Pick<MessageOf<'askPermit'>, 'loadConcurrency' | 'breakerFailures' | 'breakerOpenMs' | 'lifeMs'>
 
-/** The right to call the origin once. Exactly one of the other answers comes instead. */
+/** The right to call the origin once, or why there is none. `late`: the line at the coordinator was too long. */
 export type PermitAnswer =
   | { readonly end: (outcome: CallOutcome) => void }
   | { readonly retryAfterMs: number }
+  | 'late'
   | 'unreachable'
 
 export type OriginPermitsDeps = Pick<
@@ -78,7 +81,8 @@ export class OriginPermits {
     const terms = { loadConcurrency, breakerFailures, breakerOpenMs, lifeMs: 2 * loadTimeoutMs }
     const request = { type: 'askPermit', namespace, ...terms } as const
     const answered = (reply: Reply | CallFailed): void => {
-      if (reply instanceof CallFailed || reply.type !== 'permit') return onAnswer('unreachable')
+      if (reply instanceof CallFailed) return onAnswer(reply.end === 'timeout' ? 'late' : 'unreachable')
+      if (reply.type !== 'permit') return onAnswer('unreachable')
       const { permit, retryAfterMs } = reply
       if (permit === 0) return onAnswer({ retryAfterMs })
       onAnswer({ end: outcome => this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome }) })
@@ -175,7 +179,8 @@ class Coordinator {
       this.#line.delete(asking)
       let permit = 0
       if (retryAfterMs === 0) {
-        permit = ++this.#lastPermit
+        permit = (this.#lastPermit % PERMIT_MAX) + 1
+        this.#lastPermit = permit
         const isProbe = this.#breaker.callBegins()
         this.#held.set(permit, { peer: asking.peer, untilMs: nowMs + this.#terms.lifeMs, isProbe })
       }

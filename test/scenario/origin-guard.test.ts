@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { coordinatorOf, formed, mesh, orOurError, times } from './story.ts'
+import { coordinatorOf, formed, mesh, orOurError, products, times, withProducts } from './story.ts'
 
 const CAP = 20
 /** Several caches, so that a test can choose one by its coordinator. */
@@ -234,4 +234,22 @@ describe('an origin that is down', () => {
     // The next coordinator begins to count anew.
     expect(origin.beganMs.length - before).toBeLessThanOrEqual(CAP)
   })
+})
+
+it('loads that have waited for loadTimeout do not make others run without a permit', async () => {
+  const calls = { running: 0, max: 0 }
+  const load = async (): Promise<string> => {
+    calls.max = Math.max(calls.max, ++calls.running)
+    await t.sleep('900ms')
+    calls.running--
+    return 'row'
+  }
+  const t: Cluster = await withProducts(4, 1143, { load, loadConcurrency: 4, loadTimeout: '1s' })
+  const reads: Promise<unknown>[] = []
+  for (const i of times(100, i => i)) {
+    reads.push(orOurError(products(t, i % 4).get(`key ${i}`)))
+    await t.run('40ms')
+  }
+  await t.until(Promise.all(reads))
+  expect(calls.max).toBe(4)
 })
