@@ -14,11 +14,10 @@ import { CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, overloaded, unavailable } from './call-errors.ts'
+import { callError, isOverloaded, OVERLOADED_PAUSE_MS, overloaded, unavailable } from './call-errors.ts'
 
 /** A member refuses if the views differ. */
 const REFUSALS_MAX = 8
-const OVERLOADED_MS = 100
 
 export type AskDeps = Pick<Context, 'clock' | 'client' | 'server' | 'topology'>
 
@@ -56,14 +55,13 @@ export async function askMember<Target extends PeerId | undefined | null>(
       if (member !== topology.self) client.begin(member, request, { timeoutMs: leftMs }, resolve)
       else server.serveSelf(request, reply => reply.type !== 'waiting' && resolve(reply))
     })
-    const end = reply instanceof CallFailed ? reply.end : reply.type
-    if (end === 'overloaded') {
+    if (isOverloaded(reply)) {
       error = overloaded(cache, { cache: cache.name, member })
-      await pause(clock, Math.min(OVERLOADED_MS, leftMs))
+      await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
     } else if (reply instanceof CallFailed) {
       // The member may have done it. Without a link, it has the rest of the time to come back.
       error = callError({ end: 'timeout' }, cache, member)
-    } else if (end === 'notPrimary') {
+    } else if (reply.type === 'notPrimary') {
       refusals++
       await topology.syncViewWith(member)
     } else return { member, reply }

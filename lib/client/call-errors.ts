@@ -129,3 +129,10 @@ export function unexpected({ name }: About, reply: Reply | ChangeAnswer): MeshEr
     { cache: name }
   )
 }
+
+/** The member, or the link to it, had no room for the request or its reply. So it may be asked again after a pause. */
+export function isOverloaded(end: Reply | CallFailed): boolean {
+  return ('end' in end ? end.end : end.type) === 'overloaded'
+}
+
+export const OVERLOADED_PAUSE_MS = 100

@@ -3,12 +3,12 @@
  *
  * These requests return stored values only. A key gets a single read if it has to be loaded, has moved, or has a large
  * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
- * each load is shared with other callers. A member that is overloaded or broken is not asked again, because a thousand
- * single reads would not help it.
+ * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
+ * no single reads, because a thousand of them would not help it.
  *
  * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
  */
-import { unlessAborted } from '../base/async.ts'
+import { pause, unlessAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -17,7 +17,7 @@ import { CallFailed, type Slowness } from '../rpc/client.ts'
 import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, unexpected } from './call-errors.ts'
+import { callError, isOverloaded, OVERLOADED_PAUSE_MS, unexpected } from './call-errors.ts'
 import type { ReadRequest, Stored } from './read-request.ts'
 import { type Reads, timeoutError, type WaitLimits } from './reads.ts'
 
@@ -190,7 +190,8 @@ export class ReadMany {
     found: Finding[],
     timeoutMs: number
   ): Promise<void> {
-    const { client } = this.#deps
+    const { client, clock } = this.#deps
+    const untilMs = clock.monotonic() + timeoutMs
     const { definition, encodedKeys, loads, room } = request
     const { namespace, counters, backups } = definition
     let next = 0
@@ -211,6 +212,7 @@ export class ReadMany {
     // A backup may have the value, or this process may load it.
     const isPrimaryNeeded = backups === 0 && !loads
     const keys = indexes.map(index => encodedKeys[index] as string)
+    const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs - clock.monotonic())
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
         if (why === 'slow' || isPrimaryNeeded) return
@@ -219,6 +221,8 @@ export class ReadMany {
       }
       const terms = { timeoutMs, onPart: takePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys }, terms, reply => {
+        if (isOverloaded(reply) && untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS)
+          return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
         if (!(reply instanceof CallFailed) && reply.type === 'found') takePart(reply)
         else {
           const error = errorOf(definition, reply, primary, isPrimaryNeeded)

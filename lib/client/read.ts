@@ -5,6 +5,7 @@
  *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
  *         │                             │      ├─ slow: a backup is asked too, and is faster ─▶ answer
  *         │                             │      ├─ not the primary: make both views equal     ─▶ next
+ *         │                             │      ├─ overloaded: wait a moment                  ─▶ next
  *         │                             │      ├─ no link: wait for one, or for a new view   ─▶ next
  *         │                             │      └─ link lost, or no answer in time            ─▶ next
  *         │                    no value │
@@ -17,7 +18,7 @@
  * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
  * longer and must not be made twice.
  */
-import { inThisContext } from '../base/async.ts'
+import { inThisContext, pause } from '../base/async.ts'
 import type { MeshError } from '../base/errors.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
@@ -33,7 +34,15 @@ import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Departure } from '../rpc/outbox.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, isNoAnswer, unavailable, unexpected } from './call-errors.ts'
+import {
+  callError,
+  isNoAnswer,
+  isOverloaded,
+  OVERLOADED_PAUSE_MS,
+  overloaded,
+  unavailable,
+  unexpected
+} from './call-errors.ts'
 import { type Backups, Failover, type HedgeBudget } from './failover.ts'
 import { LocalLoad } from './local-load.ts'
 import {
@@ -93,6 +102,8 @@ export class Read implements OpenRead {
   #misroutes = 0
   /** A primary that has not answered within `timeout`. */
   #timedOutAt: PeerId | undefined
+  /** A primary that has had no room for the read. */
+  #overloadedAt: PeerId | undefined
   /** The way through the backups. Undefined until the first of them is needed. */
   #failover: Failover | undefined
   /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
@@ -136,7 +147,8 @@ export class Read implements OpenRead {
 
   get isServed(): boolean {
     if (this.#isLoadingHere) return true
-    return this.#call !== undefined && this.#call.waits > 0 && this.#deps.topology.isHealthy(this.#call.peer)
+    const peer = this.#call !== undefined && this.#call.waits > 0 ? this.#call.peer : this.#overloadedAt
+    return peer !== undefined && this.#deps.topology.isHealthy(peer)
   }
 
   askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void {
@@ -267,7 +279,8 @@ export class Read implements OpenRead {
     const terms = { timeoutMs: this.attemptMs, loadMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request), terms, reply => {
       cancelHedge?.()
-      if (reply instanceof CallFailed) this.#callFailed(primary, reply)
+      if (isOverloaded(reply)) this.#waitForRoom(primary)
+      else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
       else onReply(reply)
     })
     const cancel = (): void => {
@@ -290,8 +303,16 @@ export class Read implements OpenRead {
   #callFailed(primary: PeerId, failure: CallFailed): void {
     const errorOf = (): MeshError => callError(failure, this.request.definition, primary)
     if (failure.end === 'timeout') this.#timedOutAt = primary
-    if (failure.end !== 'lost' && failure.end !== 'timeout') this.#meshFailed(errorOf())
-    else if (this.#leftMs(failure.end === 'timeout' ? errorOf : undefined) > 0) this.#next()
+    if (this.#leftMs(failure.end === 'timeout' ? errorOf : undefined) > 0) this.#next()
+  }
+
+  /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
+  #waitForRoom(primary: PeerId): void {
+    const { definition } = this.request
+    this.#overloadedAt = primary
+    if (this.#untilMs - this.#deps.clock.monotonic() > OVERLOADED_PAUSE_MS)
+      this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
+    else this.#meshFailed(overloaded(definition, { cache: definition.name, member: primary }))
   }
 
   #waitForLink(): void {

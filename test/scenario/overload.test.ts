@@ -3,6 +3,7 @@
  * the slow one, and must not keep readers waiting because of the dead one.
  */
 import { expect, it } from 'vitest'
+import type { Cache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { mesh, products, times, withProducts } from './story.ts'
 
@@ -95,4 +96,31 @@ it.each([
   t.pause(0)
   const tookMs = await readFor(t, 6, [1, 2, 3])
   expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
+})
+
+/** Member 0 holds no keys, so all of its reads go over one link. */
+async function burstOf(
+  count: number,
+  value: unknown,
+  read: (cache: Cache<unknown>, keys: string[]) => Promise<unknown[]>
+) {
+  let loads = 0
+  const options = (index: number) => ({ memory: '400mb', weight: index }) as const
+  const t = await withProducts(2, 8490, { backups: 0, load: () => ++loads }, { options })
+  const keys = times(count, i => `key ${i}`)
+  await t.until(products(t, 1).setMany(keys.map(key => [key, value])))
+  await t.run('5s')
+  const values = await t.until(read(products(t, 0), keys))
+  const wasOverloaded = t.meshes.some(member => member.stats().requestsOverloadedTotal > 0)
+  return { loads, found: values.filter(each => each !== undefined).length, wasOverloaded }
+}
+
+it('a getMany gets all values, although they do not fit into the link at once', async () => {
+  const outcome = await burstOf(1_200, new Uint8Array(45_000), (cache, keys) => cache.getMany(keys))
+  expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: true })
+})
+
+it('more reads than a member accepts at once call no loader', { tags: ['long'] }, async () => {
+  const outcome = await burstOf(20_000, 1, (cache, keys) => Promise.all(keys.map(key => cache.get(key))))
+  expect(outcome).toEqual({ loads: 0, found: 20_000, wasOverloaded: true })
 })
