@@ -99,8 +99,11 @@ interface WrapOptions {
   readonly raw?: boolean
 }
 
-/** A failure is not remembered, and a function may take its time. */
-const LIKE_CACHE_MANAGER = { errorBackoff: 0, loadTimeout: '1m' } as const
+/**
+ * A failure is not remembered, and a function may take its time. Functions have no limit, because one may wait for
+ * another one of the same cache.
+ */
+const LIKE_CACHE_MANAGER = { errorBackoff: 0, loadTimeout: '1m', loadConcurrency: 1_000_000 } as const
 
 /** The `Cache` of cache-manager. Its methods are bound, because applications may take them apart. */
 export class MeshCacheManager implements Cache {

@@ -32,6 +32,12 @@ describe.each([
 ])('the cache of %s', (_, makeCache) => {
   const cache: Cache = makeCache()
 
+  it('wraps a burst of functions that call wrap themselves', async () => {
+    const ids = Array.from({ length: 200 }, (_, id) => id)
+    const page = (id: number) => cache.wrap(`page ${id}`, () => cache.wrap(`user ${id}`, () => id))
+    expect(await Promise.all(ids.map(page))).toEqual(ids)
+  })
+
   it('reads, writes and deletes', async () => {
     expect(await cache.set('a', { price: 7 })).toEqual({ price: 7 })
     expect(await cache.get('a')).toEqual({ price: 7 })
