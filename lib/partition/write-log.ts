@@ -203,13 +203,9 @@ export class WriteLog {
   }
 }
 
-/**
- * The reply as this member keeps it. Its bytes are copied, because the transport may overwrite their frame. `taken` is
- * false, because this member has not taken over the write to the origin.
- */
+/** The reply as this member keeps it. Its bytes are copied, because the transport may overwrite their frame. */
 function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
-  if (reply.type === 'applied') return { ...reply, reply: Buffer.from(reply.reply) }
-  return 'taken' in reply && reply.taken ? { ...reply, taken: false } : reply
+  return reply.type === 'applied' ? { ...reply, reply: Buffer.from(reply.reply) } : reply
 }
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]

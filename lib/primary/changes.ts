@@ -115,13 +115,13 @@ export class Changes {
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
     const record = this.put(request, 'value', bytes, expiry, mark)
-    return { reply: { type: 'written', stamp: record.stamp, taken: false }, record }
+    return { reply: { type: 'written', stamp: record.stamp }, record }
   }
 
   /** Deletes the key, even if it has no value here. A running load may be about to bring one. */
   remove(request: ChangeOf<'remove'>, mark = OWN_CHANGE): Made<MessageOf<'removed'>> {
     const stamp = this.rowVersions.stampOf(request)
-    if (stamp !== undefined) return only({ type: 'removed', existed: false, stamp, taken: false })
+    if (stamp !== undefined) return only({ type: 'removed', existed: false, stamp })
     const made = this.#remove(request, mark)
     this.rowVersions.remember(request, made.reply.stamp)
     return made
@@ -132,7 +132,7 @@ export class Changes {
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
     if (request.soft && found !== undefined) return this.#soften(request, found)
     const record = this.delete(request, mark)
-    return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp, taken: false }, record }
+    return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
   }
 
   /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (PROTOCOL T6). */
@@ -141,19 +141,18 @@ export class Changes {
     const existed = freshUntil(found) > nowMs
     const expiry = softened(found, nowMs, this.#deps.catalog.definition(request.namespace))
     const record = expiry === undefined ? this.delete(request) : this.put(found, 'value', found.bytes, expiry)
-    return { reply: { type: 'removed', existed, stamp: record.stamp, taken: false }, record }
+    return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
   }
 
   compareAndSet(request: ChangeOf<'compareAndSet'>): Made<MessageOf<'compared' | 'tooLarge'>> {
     const { namespace, key, bytes, ttlMs, keepTtl, keep } = request
     const found = this.valueAt(request)
-    if ((found?.stamp ?? 0) !== request.expectedStamp)
-      return only({ type: 'compared', done: false, stamp: 0, taken: false })
+    if ((found?.stamp ?? 0) !== request.expectedStamp) return only({ type: 'compared', done: false, stamp: 0 })
     const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
     const record = this.put(request, 'value', bytes, expiry)
-    return { reply: { type: 'compared', done: true, stamp: record.stamp, taken: false }, record }
+    return { reply: { type: 'compared', done: true, stamp: record.stamp }, record }
   }
 
   /**

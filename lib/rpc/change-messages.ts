@@ -93,10 +93,9 @@ export const CHANGE_LAYOUTS = {
 
 /** The replies to a change that was made. They travel with its record to other members. */
 export const MADE_LAYOUTS = {
-  /** `taken`: the primary stores the value in the origin later. If false, a write-behind is left to the writer. */
-  written: { stamp: real, taken: flag },
-  removed: { existed: flag, stamp: real, taken: flag },
-  compared: { done: flag, stamp: real, taken: flag },
+  written: { stamp: real },
+  removed: { existed: flag, stamp: real },
+  compared: { done: flag, stamp: real },
   touched: { existed: flag },
   /** `done` is false if the sum could not be exact any more. */
   added: { done: flag, value: real, expiresAtMs: real },
@@ -113,8 +112,8 @@ export const CHANGE_REPLY_LAYOUTS = {
   /** The fencing token (`fencingToken`), and a version that orders this write among other writes of the key to the origin. */
   tokenIssued: { state: oneOf('open', 'busy', 'differs', 'full'), fencingToken: real, stamp: real },
   originStoredNoted: {},
-  /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). `taken` as in `written`. */
-  underReplicated: { stamp: real, taken: flag, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },
+  /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). */
+  underReplicated: { stamp: real, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },
   /** The write was made here, and another member is primary now. Sent again, it is made there only if it was lost. */
   moved: {},
   notPrimary: {},
@@ -126,7 +125,9 @@ export const CHANGE_REPLY_LAYOUTS = {
   /** Nothing was done. The write needs the old value, whose replicas were all lost a moment ago (PROTOCOL Q8). */
   replicasLost: { leftMs: real },
   /** Nothing was done. The write needs the old value, which another region may still have to tell (PROTOCOL R8). */
-  regionUntold: { region: regionName, leftMs: real }
+  regionUntold: { region: regionName, leftMs: real },
+  /** Nothing was done. The write is for the queue of write-behind, and this member has no `store` (PROTOCOL F8). */
+  noQueue: {}
 } as const
 
 export const CHANGES_LAYOUTS = {

@@ -12,6 +12,7 @@ import {
   flag,
   listOf,
   name,
+  namespaceText,
   object,
   optional,
   peerText,
@@ -40,6 +41,9 @@ const start = { region: regionName, sinceMs: real }
 /** The application has changed this key in the region of the sender. If the regions keep copies, its value comes along. */
 const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 
+/** Caches of which the sender has forgotten changes. None of their values in the partition can be trusted. */
+const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
+
 export const REGION_LAYOUTS = {
   /** The receiver passes each part on to the primary in its own region. */
   regionChanges: {
@@ -48,8 +52,7 @@ export const REGION_LAYOUTS = {
     parts: listOf(
       object({
         partition: count,
-        /** The sender has forgotten some changes, so no value of the partition can be trusted. */
-        isWhole: flag,
+        forgotten,
         changes: listOf(change, CHANGES_MAX, 'changes')
       }),
       PARTS_MAX,
@@ -83,7 +86,7 @@ export const REGION_LAYOUTS = {
   regionPositions: {
     ...start,
     positions: listOf(
-      object({ partition: count, epoch: real, member: peerText, position: real }),
+      object({ partition: count, epoch: real, member: peerText, position: real, forgotten }),
       PARTS_MAX,
       'positions'
     )

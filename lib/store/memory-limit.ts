@@ -67,9 +67,9 @@ export interface RemovalHooks {
  */
 export interface NewsReader {
   /** The reader may not have heard of the change at this position. */
-  isUntold(partition: number, position: number): boolean
+  isUntold(namespace: string, partition: number, position: number): boolean
   /** Such a change was dropped, because there was no room for its tombstone. */
-  forgotten(partition: number): void
+  forgotten(namespace: string, partition: number): void
 }
 
 export class Evictor {
@@ -136,7 +136,7 @@ export class Evictor {
   isUntold(id: number): boolean {
     const { records } = this.#index
     if (this.newsReader === undefined || !records.rows.hasFlag(id, FLAG.change | FLAG.successor)) return false
-    return this.newsReader.isUntold(records.partitionOf(id), records.rows.positionOf(id))
+    return this.newsReader.isUntold(this.#index.usageOf(id).name, records.partitionOf(id), records.rows.positionOf(id))
   }
 
   /** Removes a record that was deleted with its range. False if it stays as a tombstone, for the `NewsReader`. */
@@ -212,7 +212,7 @@ export class Evictor {
     assert(id !== NO_RECORD, 'a store that is full holds something')
     if (this.#index.reorder(id)) return
     this.#stats.tombstonesEvictedTotal++
-    if (this.isUntold(id)) this.newsReader?.forgotten(this.#index.records.partitionOf(id))
+    if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, this.#index.records.partitionOf(id))
     this.#addPending(usage, id)
     this.#index.remove(usage, id)
   }

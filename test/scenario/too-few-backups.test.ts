@@ -16,8 +16,7 @@ function underReplicated(reply: ChangeResult): ChangeResult {
   if (reply instanceof CallFailed) return reply
   const isMade = reply.type === 'written' || reply.type === 'removed' || (reply.type === 'compared' && reply.done)
   if (!isMade) return reply
-  const { stamp, taken } = reply
-  return { type: 'underReplicated', stamp, taken, acked: 0, wanted: 1, missing: ['member-9'] }
+  return { type: 'underReplicated', stamp: reply.stamp, acked: 0, wanted: 1, missing: ['member-9'] }
 }
 
 /** From now on, each write at another member seems to have too few backups. */

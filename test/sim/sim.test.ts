@@ -146,7 +146,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Primary.prototype, 'perform', function (this: Primary, change) {
       if (change.type !== 'compareAndSet') return perform.call(this, change)
       const reply = perform.call(this, { ...change, type: 'write' })
-      return reply.type === 'written' ? { ...reply, type: 'compared', done: true, taken: false } : reply
+      return reply.type === 'written' ? { ...reply, type: 'compared', done: true } : reply
     })
     await expectFound(/^one compare wins/, { from: 69 })
   })

@@ -6,15 +6,19 @@
  */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
+import { stampMs } from '../../store/version.ts'
 import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
 import { type PendingWrite, WriteBehind } from './write-behind.ts'
+
+/** After this time, other regions may load the key without asking this one, and so get the old row (PROTOCOL R6). */
+const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
   const { random } = modules
   const onStored = (write: PendingWrite) => tellStored(modules, write)
   const behind = new WriteBehind({ ...modules, random: random.fork('behind'), onStored })
-  const writes = new OriginWrites({ ...modules, random: random.fork('writes'), behind })
+  const writes = new OriginWrites({ ...modules, random: random.fork('writes') })
   return {
     calls: { writeWithStore: (definition, write, timeoutMs) => writes.run(definition, write, timeoutMs) },
     changes: new OriginChanges({ ...modules, random: random.fork('owner'), behind }),
@@ -32,14 +36,15 @@ export function originWrites(modules: Modules): Feature {
 }
 
 /**
- * Tells the new primary of a value that this member has stored late. The new primary may have loaded the old value.
- * Undefined if this member is still primary.
+ * Tells the primary of a value that this member has stored, because the old row may have been loaded meanwhile.
+ * Undefined if this member is still primary, and the value was stored in time or has been replaced.
  */
 function tellStored(
-  { writeClient, topology, timeoutMs, log }: Modules,
+  { writeClient, topology, meshClock, store, timeoutMs, log }: Modules,
   { namespace, key, partition, stamp }: PendingWrite
 ): Promise<void> | undefined {
-  if (topology.primaryOf(partition) === topology.self) return undefined
+  const isLate = meshClock.now() - stampMs(stamp) > LATE_MS && store.stampOf(namespace, key) <= stamp
+  if (topology.primaryOf(partition) === topology.self && !isLate) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},

@@ -9,6 +9,7 @@ import { BACKUPS_MAX } from '../../rpc/fields.ts'
 import { CACHE_ONLY, type Change, type ChangeOf, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
 import { expiryFrom, expiryWithTags } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
+import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { FencingTokens } from './fencing-tokens.ts'
 import type { WriteBehind } from './write-behind.ts'
@@ -16,6 +17,7 @@ import type { WriteBehind } from './write-behind.ts'
 export interface OriginChangesDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog'> {
   readonly primary: Primary
+  readonly store: Pick<Store, 'renew'>
   readonly behind: WriteBehind
 }
 
@@ -52,11 +54,12 @@ export class OriginChanges implements ChangeRules {
     const { behind } = this.#deps
     const { namespace, key } = write
     const bytes = write.type === 'remove' ? undefined : write.bytes
+    if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
     if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) return only({ type: 'overloaded' })
-    const { reply, record } = this.#inCache(write)
-    if (record === undefined || reply.type === 'tooLarge') return only(reply)
-    const taken = behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
-    return { reply: { ...reply, taken }, record }
+    const made = this.#inCache(write)
+    const { record } = made
+    if (record !== undefined) behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
+    return made
   }
 
   #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
@@ -75,7 +78,7 @@ export class OriginChanges implements ChangeRules {
     // The origin has the value already. So even one that is too large is not refused.
     const canStay = token !== undefined && this.#changes.excess(namespace, key, bytes, expiry) === undefined
     const record = canStay ? this.#changes.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
-    const made = { stamp: record.stamp, taken: false }
+    const made = { stamp: record.stamp }
     return {
       reply: write.type === 'write' ? { type: 'written', ...made } : { type: 'compared', done: true, ...made },
       record
@@ -108,17 +111,18 @@ export class OriginChanges implements ChangeRules {
   }
 
   /**
-   * The previous primary has stored a queued write (PROTOCOL F8). A value here may have been loaded before that, so
-   * only this version may stay.
+   * A queued write was stored late, or by the previous primary (PROTOCOL F8). A value here may have been loaded before
+   * that, so only this version may stay. It counts as a change again, because followers may have loaded too.
    */
   #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
-    const { primary } = this.#deps
+    const { primary, store } = this.#deps
     const found = primary.stored(namespace, key)
     const reply = { type: 'originStoredNoted' } as const
     if (found === undefined) return { reply, record: this.#changes.delete({ namespace, key }) }
     if (found.stamp !== stamp) return { reply, record: this.#leaveEmpty({ namespace, key }) }
     primary.loads.changed(namespace, key)
-    return only(reply)
+    store.renew(namespace, key)
+    return { reply, record: found }
   }
 
   /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */

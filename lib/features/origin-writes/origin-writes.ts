@@ -4,7 +4,8 @@
  *   through: fencing token from the primary ─▶ `store`, in this process ─▶ cached with the token ─▶ answer
  *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_STORE
  *              └─ the version differs ─▶ false, nothing was stored
- *   behind:  cached at the primary ─▶ answer; the primary stores it later, or this member if the primary has no `store`
+ *   behind:  cached at the primary ─▶ answer; the primary stores it later
+ *              └─ the primary has no `store` ─▶ through
  *
  * If this process has not declared a `store`, the write goes to the cache alone.
  *
@@ -18,22 +19,21 @@ import type { StorableWrite as Write } from '../../api/feature-calls.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
-import type { OnWritten, WriteClient } from '../../client/write.ts'
+import type { WriteClient } from '../../client/write.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
 import type { CacheDefinition } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import { startStore, type WriteBehind } from './write-behind.ts'
+import { startStore } from './write-behind.ts'
 
 /** The pause before a writer asks again for a token of a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
 const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
-const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0, taken: false }
+const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
-export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
+export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'tracing'> {
   readonly writeClient: WriteClient
-  readonly behind: WriteBehind
 }
 
 type IssuedToken = MessageOf<'tokenIssued'>
@@ -45,25 +45,13 @@ export class OriginWrites {
     this.#deps = deps
   }
 
-  run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
-    return definition.writeBehind === undefined
-      ? this.#through(definition, write, timeoutMs)
-      : this.#behind(definition, write, timeoutMs)
-  }
-
-  async #behind<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
-    const { behind, topology, writeClient } = this.#deps
-    const { namespace, key } = write
-    const bytes = bytesOf(write)
-    // Checked before the write, because the primary may leave the storing to this member.
-    if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) throw overloaded(definition)
-    // Also called if too few backups have the write, because the origin must get what the primary has.
-    const onWritten: OnWritten = ({ taken, stamp }) => {
-      if (taken) return
-      const partition = topology.partitionOf(namespace, key)
-      behind.take({ namespace, key, partition, bytes, stamp })
+  async run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
+    if (definition.writeBehind !== undefined) {
+      const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
+      const reply = await this.#deps.writeClient.run(definition, queued, timeoutMs)
+      if (reply.type !== 'noQueue') return reply as ReplyTo<W>
     }
-    return writeClient.run(definition, { ...write, origin: 'behind' }, timeoutMs, onWritten)
+    return this.#through(definition, write, timeoutMs)
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {

@@ -5,9 +5,8 @@
  *              ▲                         ├─ a newer write was taken meanwhile ─▶ waiting
  *              └─ after a pause ◀────────┴─ failed ─▶ for longer than retryFor: given up, counted and logged
  *
- * The primary queues the writes of a key, because it orders them. If it has no `store`, the writer does this. The queue
- * copies the bytes, because the record may be evicted, expire or move. Only one call of `store` runs for a key at a
- * time, so newer values are stored later.
+ * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
+ * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
  *
  * A load would bring back the old value of the origin. So it waits until the write is stored, and that write has no
  * delay any more. When a partition moves, its waiting writes are stored at once. Then the new primary is told, because
@@ -34,7 +33,7 @@ const RETRY_LEAVING_MS_MAX = 500
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
-  /** Called after each stored write. It tells the new primary if the key has moved, and otherwise returns undefined. */
+  /** Called after each stored write. It returns undefined if no member has to be told. */
   readonly onStored: (write: PendingWrite) => Promise<void> | undefined
 }
 
@@ -53,8 +52,6 @@ class QueuedWrite {
   /** When the latest value was queued. */
   queuedAtMs: number
   failures = 0
-  /** The write that is being stored. `write` may be newer. */
-  storing: PendingWrite | undefined
   disarm: Cancel = () => {}
   call: StoreCall | undefined
   /** Loads that wait until the write is stored. */
@@ -91,12 +88,15 @@ export class WriteBehind {
     return this.#size
   }
 
-  /** Whether a write can be queued. It is also true if this member does not store the cache. */
+  /** False if this member has not declared the cache with write-behind. */
+  hasQueueFor(namespace: string): boolean {
+    return this.#termsOf(namespace) !== undefined
+  }
+
   hasRoom(namespace: string, key: string, bytes: number): boolean {
     const terms = this.#termsOf(namespace)
     const queue = this.#queues.get(namespace)
-    if (terms === undefined) return true
-    if (this.#isStopped) return false
+    if (terms === undefined || this.#isStopped) return false
     if (queue === undefined) return true
     const known = queue.byKey.get(key)
     const after = queue.bytes + bytes - (known?.write.bytes?.length ?? 0)
@@ -107,14 +107,9 @@ export class WriteBehind {
     return hasRoom
   }
 
-  /** False if this member has no write-behind for the cache. */
-  take(write: PendingWrite): boolean {
-    const terms = this.#termsOf(write.namespace)
-    if (terms === undefined) return false
-    if (this.#isStopped) {
-      this.#lost(1, 'values were written after this member had left')
-      return true
-    }
+  /** Call it only if `hasRoom` is true. */
+  take(write: PendingWrite): void {
+    const terms = this.#termsOf(write.namespace) as BehindTerms
     const queue = this.#queueOf(write.namespace)
     // The bytes may be a view of a frame, and would keep all of it in memory.
     const copy = { ...write, bytes: write.bytes?.slice() }
@@ -125,13 +120,11 @@ export class WriteBehind {
       this.#size++
       this.#schedule(queue, queued, this.#isLeaving ? 0 : terms.delayMs)
     } else {
-      if (copy.stamp <= known.write.stamp) return true
       queue.bytes -= known.write.bytes?.length ?? 0
       known.write = copy
       known.queuedAtMs = this.#deps.clock.monotonic()
     }
     queue.bytes += copy.bytes?.length ?? 0
-    return true
   }
 
   isPending(namespace: string, key: string): boolean {
@@ -235,11 +228,9 @@ export class WriteBehind {
   async #store(queue: CacheQueue, queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { write } = queued
     queued.state = 'storing'
-    queued.storing = write
     queued.call = this.#deps.detach(() => startStore(this.#deps, definition, write, definition.storeTimeoutMs))
     const failed = await queued.call.failed
     queued.call = undefined
-    queued.storing = undefined
     queue.storing--
     this.#storeNext(queue)
     if (failed === undefined) await this.#deps.onStored(write)

@@ -85,8 +85,8 @@ export class Gateway {
     return Promise.all(parts.map(part => (partitions.isTaken(part.partition) ? this.#changePart(region, part) : false)))
   }
 
-  #changePart(region: string, { partition, isWhole, changes }: Part): Promise<boolean> {
-    const { store, partitions, changes: foreign, meshClock } = this.#deps
+  #changePart(region: string, { partition, forgotten, changes }: Part): Promise<boolean> {
+    const { store, partitions, changes: foreign, meshClock, topology } = this.#deps
     const unknown = { stamp: meshClock.stamp(), value: undefined }
     let backups = 0
     let isHeld = true
@@ -96,9 +96,10 @@ export class Gateway {
       backups = Math.max(backups, needed ?? 0)
     }
     // The other region has forgotten some changes. Only what this one has written meanwhile is known to be new.
-    if (isWhole)
+    const doubtful = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
+    if (doubtful.size > 0)
       for (const { namespace, key } of store.namesIn(partition, 0))
-        if (!store.isUntold(namespace, key)) make({ ...unknown, namespace, key })
+        if (doubtful.has(namespace) && !store.isUntold(namespace, key)) make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: this.#deps.store.lastPosition(partition) }

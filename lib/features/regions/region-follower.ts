@@ -55,6 +55,7 @@ interface Clears {
   readonly tombstones: readonly RangeTombstone[]
 }
 
+const NO_CACHES: readonly string[] = []
 const NO_CLEARS: Clears = { sinceMs: Number.POSITIVE_INFINITY, tombstones: [] }
 
 interface PartUnderWay {
@@ -85,8 +86,8 @@ export class RegionFollower {
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
   readonly #underWay = new Set<number>()
-  /** Partitions of which a change was dropped. Their records cannot be trusted there. */
-  readonly #forgotten = new Set<number>()
+  /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
+  readonly #forgotten = new Map<number, readonly string[]>()
   /** Partitions whose position the other members have not heard of. */
   readonly #unannounced = new Set<number>()
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
@@ -187,9 +188,14 @@ export class RegionFollower {
     }
   }
 
-  forgotten(partition: number): void {
-    this.#forgotten.add(partition)
+  forgotten(partition: number, namespaces: readonly string[]): void {
+    this.#forgotten.set(partition, [...new Set([...this.#forgottenIn(partition), ...namespaces])])
+    this.#unannounced.add(partition)
     this.grown(partition)
+  }
+
+  #forgottenIn(partition: number): readonly string[] {
+    return this.#forgotten.get(partition) ?? NO_CACHES
   }
 
   isUntold(partition: number, position: number): boolean {
@@ -243,10 +249,13 @@ export class RegionFollower {
     const positions: Position[] = []
     for (const partition of all) {
       const position = this.#positionOf(partition)
-      if (position === 0 || !this.#deps.partitions.isTaken(partition)) continue
+      const forgotten = this.#forgottenIn(partition)
+      if ((position === 0 && forgotten.length === 0) || !this.#deps.partitions.isTaken(partition)) continue
       // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
       const epoch = this.#deps.partitions.historyOf(partition).findLast(({ from }) => from < position)
-      if (epoch !== undefined) positions.push({ partition, epoch: epoch.stamp, member: epoch.member, position })
+      if (epoch !== undefined)
+        positions.push({ partition, epoch: epoch.stamp, member: epoch.member, position, forgotten })
+      else if (forgotten.length > 0) positions.push({ partition, epoch: 0, member: '', position: 0, forgotten })
     }
     if (!isForNewcomer) this.#unannounced.clear()
     return positions
@@ -257,15 +266,18 @@ export class RegionFollower {
     const { partitions } = this.#deps
     this.servesSince(sinceMs)
     if (sinceMs < this.#sinceMs) return
-    for (const { partition, epoch: stamp, member, position } of positions) {
+    for (const { partition, epoch: stamp, member, position, forgotten } of positions) {
       if (partition >= PARTITIONS) continue
       const history = [{ stamp, member, apartFrom: 0, from: 0 }]
       if (partitions.isTaken(partition)) {
         const known = forkOf(partitions.logOf(partition), { history, upTo: position })
         if (known > this.#positionOf(partition)) this.#setPosition(partition, known)
+        if (forgotten.length > 0) this.forgotten(partition, forgotten)
       } else {
         this.#positions[partition] = position
         this.#histories[partition] = history
+        if (forgotten.length > 0) this.#forgotten.set(partition, forgotten)
+        else this.#forgotten.delete(partition)
       }
     }
   }
@@ -325,6 +337,7 @@ export class RegionFollower {
       if (held[place] !== true) continue
       this.#underWay.delete(partition)
       this.#setPosition(partition, position, history)
+      if (this.#forgottenIn(partition) === part.forgotten) this.#forgotten.delete(partition)
       if (this.isUntold(partition, this.#deps.store.lastPosition(partition)) || this.#forgotten.has(partition))
         this.#grown.add(partition)
     }
@@ -333,7 +346,6 @@ export class RegionFollower {
         for (const { part } of refused) {
           this.#underWay.delete(part.partition)
           this.#grown.add(part.partition)
-          if (part.isWhole) this.#forgotten.add(part.partition)
         }
         this.#schedule()
       })
@@ -367,8 +379,8 @@ export class RegionFollower {
     const { changes: all, isComplete } = store.changesIn(query, bytesMax)
     const position = isComplete ? store.lastPosition(partition) : (all.at(-1)?.position ?? after)
     const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
-    const isWhole = this.#forgotten.delete(partition)
-    if (changes.length > 0 || isWhole) return { part: { partition, isWhole, changes }, position, history }
+    const forgotten = this.#forgottenIn(partition)
+    if (changes.length + forgotten.length > 0) return { part: { partition, forgotten, changes }, position, history }
     this.#setPosition(partition, position)
     if (!isComplete) this.#grown.add(partition)
     return undefined

@@ -105,12 +105,15 @@ export class Regions implements NewsReader {
     )
   }
 
-  isUntold(partition: number, position: number): boolean {
+  isUntold(namespace: string, partition: number, position: number): boolean {
+    if (!this.#isShared(namespace)) return false
     return this.#followers.some(follower => follower.awaitsCaches || follower.isUntold(partition, position))
   }
 
-  forgotten(partition: number): void {
-    for (const follower of this.#followers) follower.forgotten(partition)
+  forgotten(namespace: string, partition: number): void {
+    for (const follower of this.#followers) follower.forgotten(partition, [namespace])
+    // Only this member knows of it, so the others hear the positions with the next tick.
+    this.#ticks = 0
   }
 
   #followerOf(region: string): RegionFollower | undefined {

@@ -124,18 +124,14 @@ describe('write-behind', () => {
     expect(origin.valuesOf(key).filter(value => value === 'mine').length).toBeLessThanOrEqual(1)
   })
 
-  it('stores at the writer if the primary has not declared the store', { tags: ['long'] }, async () => {
+  it('writes through if the primary has not declared the store, so the writes of a key keep their order', async () => {
     const { t, origin } = await startMesh(3004, { withoutStore: [0] })
-    const [key, otherKey] = keysOf(t, 0, 2) as [string, string]
-    const version = await t.until(products(t, 1).set(key, 1))
-    await t.until(products(t, 2).delete(otherKey))
-    expect([0, 1, 2].map(index => stats(t, index).storesPending)).toEqual([0, 1, 1])
+    const key = keyOf(t, 0)
+    for (const [value, by] of [1, 2, 1].entries()) await t.until(products(t, by).set(key, value))
     await t.run('1s')
-    expect(origin.stored).toHaveLength(2)
-    expect(origin.stored).toContainEqual(expect.objectContaining({ value: 1, member: 1 }))
-    expect(origin.stored).toContainEqual(expect.objectContaining({ value: undefined, member: 2 }))
-    expect(origin.stored.find(({ value }) => value === 1)?.version).toBe(version)
-    expect(await t.until(products(t, 2).get(key, { load: false }))).toBe(1)
+    expect(origin.stored.map(({ value, member }) => `${value} by ${member}`)).toEqual(['0 by 1', '1 by 2', '2 by 1'])
+    await t.until(products(t, 2).delete(key))
+    expect(await t.until(products(t, 1).get(key))).toBeUndefined()
     // A member without a store writes to the cache only.
     await t.until(products(t, 0).set('x', 1))
     await t.run('1s')

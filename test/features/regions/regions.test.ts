@@ -70,6 +70,17 @@ describe('two regions', () => {
     expect(await read(4)).toEqual([2])
   })
 
+  it('hear of a write-behind again when the database has it late', async () => {
+    const store = (key: string, row: number) => void story.rows.set(key, row)
+    const story: Story = await twoRegions(42, { store, writeBehind: { delay: '30s' } } as never)
+    const { t, read } = story
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
+    await t.run('15s')
+    expect(await read(3)).toEqual([1])
+    await t.run('20s')
+    expect(await read(3)).toEqual([2])
+  })
+
   it('read whole values while the news arrives', async () => {
     const { t, read } = await twoRegions(25)
     await read(3)
@@ -178,6 +189,38 @@ describe('a cut between two regions', () => {
     await t.run('5s')
     expect(await read(3)).toEqual([2])
   })
+
+  it.each(['crash', 'leave'] as const)('may cost more tombstones than fit, and their primary by a %s', async end => {
+    const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    await t.until(products(t, 0).deleteMany(times(300, i => `other ${i}`)))
+    await t.run('2s')
+    if (end === 'leave') await t.until(mesh(t, 1).leave())
+    t.crash(1)
+    await t.run('5s')
+    t.heal()
+    await t.run('10s')
+    expect(await read(3)).toEqual([2])
+  })
+
+  it.each([false, 'invalidate'] as const)(
+    'may overfill a cache with regions: %s, and harms no other',
+    async regions => {
+      const { t } = await twoRegions(41, { regions, maxBytes: '20kb' })
+      const sessions = (index: number) => mesh(t, index).cache<number>('sessions', { ttl: '1d', regions: 'copy' })
+      for (const index of [...EU, ...US]) sessions(index)
+      await t.until(sessions(3).setMany(KEYS.map(key => [key, 1])))
+      await t.run('1s')
+      t.cut(EU, US)
+      await t.until(products(t, 0).deleteMany(times(1_000, i => `other ${i}`)))
+      t.heal()
+      await t.run('10s')
+      expect(await t.until(sessions(3).getMany(KEYS))).toEqual(KEYS.map(() => 1))
+    }
+  )
 
   it('may cost the primary of a change', async () => {
     const { t, write, read } = await twoRegions(8)

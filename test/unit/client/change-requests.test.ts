@@ -37,7 +37,7 @@ function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}):
   return results
 }
 
-const written = (place: number) => ({ place, reply: { type: 'written', stamp: place + 1, taken: false } }) as const
+const written = (place: number) => ({ place, reply: { type: 'written', stamp: place + 1 } }) as const
 
 describe('changes that begin in one turn', () => {
   it('share a request to each primary, and each gets its own answer', async () => {
