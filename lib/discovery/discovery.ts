@@ -159,8 +159,9 @@ export class Discovery {
     const unsubscribe = whenAborted(this.#stopped.signal, () => controller.abort(new Error('this member has left')))
     const warn = (code: string, message: string): void => this.#deps.log.warn({ code }, message)
     try {
-      const find = this.#reportErrors(source.name, async () => source.find({ signal: controller.signal, warn }))
-      return await within(this.#deps.clock, FIND_MS_MAX, find)
+      // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
+      const find = async () => [(await source.find({ signal: controller.signal, warn })) ?? []].flat().map(String)
+      return await within(this.#deps.clock, FIND_MS_MAX, this.#reportErrors(source.name, find))
     } finally {
       unsubscribe()
       disarm()

@@ -119,6 +119,16 @@ describe('a joining member', () => {
     expect(late.members).toHaveLength(3)
   })
 
+  it('finds the others although its discovery also names things that are no addresses', async () => {
+    const t = await formed(2, { seed: 9406, start: declare })
+    const find = () => [undefined, 7, Symbol(), ['nobody:7700'], 'member-0:7700'] as string[]
+    const late = newcomer(t, { name: 'careless', find })
+    await t.until(late.start())
+    await t.run('2s')
+    expect(late.members).toHaveLength(3)
+    expect(late.stats().discoveryFailuresTotal).toBeGreaterThan(0)
+  })
+
   it('starts alone within 6 s if its discovery fails for good, and says so', async () => {
     const t = await formed(2, { seed: 9405, start: declare })
     const warned: string[] = []
