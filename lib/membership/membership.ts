@@ -401,10 +401,10 @@ export class Membership {
 
   /**
    * The protocol dials the members of the view. A member may also have answered at an address that is not in its
-   * record.
+   * record. If this member itself has answered there, a load balancer may choose another one next time.
    */
   #isKnown(address: Address, peer: PeerId | undefined): boolean {
-    if (peer !== undefined && (peer === this.self.id || this.#protocol.isLinked(peer))) return true
+    if (peer !== undefined && (peer === this.self.id ? this.#others > 0 : this.#protocol.isLinked(peer))) return true
     return this.view.present().some(member => member.addresses.includes(address))
   }
 }

@@ -2,7 +2,7 @@
  * A process that starts must find the other members first (PROTOCOL S2). Until then it is primary of no key. Otherwise
  * it would miss values that others have, and write over them.
  */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { PARTITIONS } from '../../lib/placement/hash.ts'
 import type { DiscoverySource } from '../../lib/ports/discovery.ts'
@@ -127,6 +127,19 @@ describe('a joining member', () => {
     await t.run('2s')
     expect(late.members).toHaveLength(3)
     expect(late.stats().discoveryFailuresTotal).toBeGreaterThan(0)
+  })
+
+  it('finds the others at an address that has led to itself before', async () => {
+    const t = await formed(2, { seed: 9407, start: declare })
+    const late = newcomer(t, { name: 'balancer', find: () => ['balancer:7700'] })
+    const connect = t.network.connect.bind(t.network)
+    let behind = 'late:7700'
+    vi.spyOn(t.network, 'connect').mockImplementation((from, to) => connect(from, to === 'balancer:7700' ? behind : to))
+    await t.until(late.start())
+    expect(late.members).toHaveLength(1)
+    behind = 'member-0:7700'
+    await t.run('3s')
+    expect(late.members).toHaveLength(3)
   })
 
   it('starts alone within 6 s if its discovery fails for good, and says so', async () => {
