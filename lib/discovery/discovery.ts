@@ -61,6 +61,7 @@ export class Discovery {
   #rounds = 0
   /** Sources that are still announcing this member. Some can find others only after that. */
   #pendingAnnouncements = 0
+  readonly #failedToAnnounce: DiscoverySource[] = []
   #stopAnnouncing: (() => Promise<void>)[] = []
 
   constructor(deps: DiscoveryDeps) {
@@ -75,17 +76,10 @@ export class Discovery {
 
   /** Announces this member, and begins the rounds. */
   async start(addresses: readonly Address[]): Promise<void> {
-    const { mesh, transport, sources } = this.#deps
+    const { clock, transport, sources } = this.#deps
     this.#own = addresses
     for (const address of addresses) this.knownAddresses.answered(address, transport.self)
-    const self = { mesh, id: transport.self, addresses }
-    const announce = async (source: DiscoverySource): Promise<void> => {
-      this.#pendingAnnouncements++
-      const stop = await this.#reportErrors(source.name, async () => source.announce?.(self))
-      this.#pendingAnnouncements--
-      if (stop !== undefined) this.#stopAnnouncing.push(stop)
-    }
-    await within(this.#deps.clock, FIND_MS_MAX, Promise.all(sources.map(announce)))
+    await within(clock, FIND_MS_MAX, Promise.all(sources.map(source => this.#announce(source))))
     this.#discover()
   }
 
@@ -94,6 +88,17 @@ export class Discovery {
     this.#disarmRound()
     const stopping = this.#stopAnnouncing.splice(0).map(stop => this.#reportErrors('stop announcing', stop))
     await within(this.#deps.clock, FIND_MS_MAX, Promise.all(stopping))
+  }
+
+  async #announce(source: DiscoverySource): Promise<void> {
+    const self = { mesh: this.#deps.mesh, id: this.#deps.transport.self, addresses: this.#own }
+    this.#pendingAnnouncements++
+    const announced = await this.#reportErrors(source.name, async () => ({ stop: await source.announce?.(self) }))
+    this.#pendingAnnouncements--
+    if (announced === undefined) this.#failedToAnnounce.push(source)
+    if (announced?.stop === undefined) return
+    if (this.#stopped.signal.aborted) await this.#reportErrors('stop announcing', announced.stop)
+    else this.#stopAnnouncing.push(announced.stop)
   }
 
   #discover(): void {
@@ -113,6 +118,8 @@ export class Discovery {
     this.#rounds++
     const beganMs = clock.monotonic()
     const isAnnouncing = this.#pendingAnnouncements > 0
+    // This round does not wait for them. Otherwise a source that fails for good would delay each start.
+    for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
     const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
     const named = found.flatMap(ofSource => ofSource ?? [])
     const addresses = named.flatMap(address => this.#expand(address))

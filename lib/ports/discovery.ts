@@ -21,7 +21,7 @@ export interface DiscoverySource {
   }): readonly Address[] | Promise<readonly Address[]>
   /**
    * Tells others of this member, if the source can do that. It is called once this member listens. A member that only
-   * dials gives no addresses. The returned function is called when the member leaves.
+   * dials gives no addresses. The returned function is called when the member leaves. If it throws, it is called again.
    */
   announce?(self: { mesh: string; id: PeerId; addresses: readonly Address[] }): Promise<() => Promise<void>>
   /**

@@ -142,6 +142,26 @@ describe('a joining member', () => {
     expect(late.members).toHaveLength(3)
   })
 
+  it('announces itself again until that succeeds', async () => {
+    const t = await formed(1, { seed: 9408 })
+    let calls = 0
+    const announce = async () => (++calls < 4 ? fail() : async () => {})
+    await t.until(newcomer(t, { name: 'registry', find: () => [], announce }).start())
+    await t.run('10s')
+    expect(calls).toBe(4)
+  })
+
+  it('withdraws an announcement that succeeds after it has left', async () => {
+    const t = await formed(1, { seed: 9409 })
+    const withdraw = vi.fn(async () => {})
+    const announce = () => t.sleep(20_000).then(() => withdraw)
+    const late = newcomer(t, { name: 'slow', find: () => [], announce })
+    await t.until(late.start())
+    await t.until(late.leave())
+    await t.run('20s')
+    expect(withdraw).toHaveBeenCalledOnce()
+  })
+
   it('starts alone within 6 s if its discovery fails for good, and says so', async () => {
     const t = await formed(2, { seed: 9405, start: declare })
     const warned: string[] = []
