@@ -71,8 +71,11 @@ export class ClockVote {
 
   /** Why most others refuse this member, and what to do. Undefined if they do not. */
   get refusal(): string | undefined {
-    const { meshClock, linked } = this.#deps
-    const behind = this.#distances(meshClock.now()).filter(ms => ms < -CLOCK_LEAD_MS_MAX)
+    const { clock, meshClock, linked } = this.#deps
+    // A peer that refuses this member shows its clock again and again. One that has left does not.
+    const isShown = (met: MetClock): boolean => met.linkedId === undefined && clock.monotonic() - met.atMs <= MET_MS_MAX
+    const shown = [...this.#met.values()].filter(isShown)
+    const behind = this.#distances(meshClock.now(), shown).filter(ms => ms < -CLOCK_LEAD_MS_MAX)
     if (behind.length <= 1 + linked().length) return undefined
     const minutes = Math.round(Math.min(...behind.map(Math.abs)) / 60_000)
     return `${behind.length} members refuse this one, because its clock is ${minutes} min ahead of theirs. Restart this process: it then takes over their clock.`
@@ -85,8 +88,8 @@ export class ClockVote {
   }
 
   /** How far the clocks of peers without a link are ahead of this time. */
-  #distances(meshMs: number): number[] {
+  #distances(meshMs: number, clocks = [...this.#met.values()]): number[] {
     const offsetMs = meshMs - this.#deps.clock.monotonic()
-    return [...this.#met.values()].map(met => met.offsetMs - offsetMs)
+    return clocks.map(met => met.offsetMs - offsetMs)
   }
 }

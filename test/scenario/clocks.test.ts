@@ -97,6 +97,16 @@ describe('a paused machine whose clocks stood still', () => {
     expect(memberCounts(t)).toEqual([4, 4, 4, 4])
   })
 
+  it('is ready afterwards, although most of the others have gone meanwhile', async () => {
+    const t = await formed(5, { seed: 5_212, start })
+    await standStill(t, [0], 2 * MINUTE_MS, async () => {
+      for (const member of [2, 3, 4]) t.crash(member)
+    })
+    await t.world.run(10_000)
+    expect(mesh(t, 0).members).toHaveLength(2)
+    expect(readyOf(t, 0)).toEqual({ ok: true, reasons: [] })
+  })
+
   it('does so while another member restarts', async () => {
     const t = await formed(4, { seed: 5_210, start })
     await t.until(writeAll(t, 0, 'old'))
@@ -228,6 +238,14 @@ describe('a process that has run apart, with a wrong clock', () => {
     await t.world.run(5_000)
     await check(t, 'v')
     expect(readyOf(t, 2).ok).toBe(true)
+  })
+
+  it('is ready again when the members that refused it have gone', async () => {
+    const t = await startedApart(3, 5 * MINUTE_MS)
+    expect(readyOf(t, 2).ok).toBe(false)
+    for (const member of [0, 1]) t.crash(member)
+    await t.world.run(2 * MINUTE_MS)
+    expect(readyOf(t, 2)).toEqual({ ok: true, reasons: [] })
   })
 
   it('does not move the clock of the others if it can take over theirs', async () => {
