@@ -1,10 +1,11 @@
 import { spawn } from 'node:child_process'
-import { mkdir, mkdtemp, readdir, rm, stat, symlink, unlink, utimes, writeFile } from 'node:fs/promises'
+import { chmod, mkdir, mkdtemp, readdir, rm, stat, symlink, unlink, utimes, writeFile } from 'node:fs/promises'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { local, localSource } from '../../lib/adapters/discovery/local.ts'
-import { refreshSecret, sharedSecret } from '../../lib/adapters/discovery/user-secret.ts'
+import { refreshSecret, secretRefresher, sharedSecret } from '../../lib/adapters/discovery/user-secret.ts'
+import { noLog } from '../../lib/ports/runtime.ts'
 
 let dir: string
 const signal = new AbortController().signal
@@ -141,7 +142,7 @@ test('a directory that other users can write to is refused, and so is a symbolic
   const open = join(dir, 'open')
   await mkdir(open)
   // The umask may take these permissions from a new directory.
-  await (await import('node:fs/promises')).chmod(open, 0o777)
+  await chmod(open, 0o777)
   const refused = (path: string) => local({ dir: path }).announce!({ mesh: 'm', id: 'a', addresses: ['127.0.0.1:1'] })
   await expect(refused(open)).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
   const link = join(dir, 'link')
@@ -179,6 +180,22 @@ test('a member writes the secret again if somebody has removed it, and notices a
   await unlink(join(dir, 'secret'))
   await sharedSecret(dir)
   await expect(refreshSecret(dir, secret)).rejects.toThrow(/another process has made a new one/)
+})
+
+test('a member makes the directory of the secret again, and warns once while others can write there', async () => {
+  const secret = await sharedSecret(dir)
+  const warn = vi.fn()
+  const refresh = secretRefresher(dir, secret, { ...noLog, warn })
+  await unlink(join(dir, 'secret'))
+  await chmod(dir, 0o770)
+  await refresh()
+  await refresh()
+  expect(await readdir(dir)).toEqual([])
+  await rm(dir, { recursive: true })
+  await refresh()
+  expect((await stat(dir)).mode & 0o777).toBe(0o700)
+  expect(await sharedSecret(dir)).toBe(secret)
+  expect(warn.mock.calls).toEqual([[expect.anything(), expect.stringContaining('can be written by others')]])
 })
 
 test.each([

@@ -9,10 +9,10 @@ import { randomBytes } from 'node:crypto'
 import { constants } from 'node:fs'
 import { type FileHandle, link, open, unlink, utimes, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { clearInterval, setInterval } from 'node:timers'
+import { setInterval } from 'node:timers'
 import { MeshError } from '../../base/errors.ts'
 import type { Logger } from '../../ports/runtime.ts'
-import { makePrivateDirectory, userDirectory } from './private-directory.ts'
+import { makePrivateDirectory, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
 
 const FILE = 'secret'
 const SECRET_BYTES = 32
@@ -20,14 +20,15 @@ const SECRET_CHARACTERS = 44
 
 const REFRESH_MS = 5_000
 
-let refreshTimer: NodeJS.Timeout | undefined
+let isRefreshing = false
 
 /** If the secret cannot be shared, this member gets one of its own, and runs alone. */
 export async function userSecret(log: Logger): Promise<Uint8Array> {
   try {
     const dir = await userDirectory()
     const secret = await sharedSecret(dir)
-    refreshTimer ??= setInterval(() => void refreshOrWarn(dir, secret, log), REFRESH_MS).unref()
+    if (!isRefreshing) setInterval(secretRefresher(dir, secret, log), REFRESH_MS).unref()
+    isRefreshing = true
     return Buffer.from(secret, 'base64')
   } catch (err) {
     log.warn(
@@ -49,6 +50,8 @@ export async function sharedSecret(dir: string): Promise<string> {
  * Otherwise the next process would make another secret, and find nobody.
  */
 export async function refreshSecret(dir: string, secret: string): Promise<void> {
+  // The directory may be gone too, and another user may have taken its name.
+  await makePrivateDirectory(dir, WRITABLE_BY_GROUP)
   const path = join(dir, FILE)
   const found = (await readSecret(path)) ?? (await publish(path, secret))
   if (found !== secret) throw new Error(`somebody has removed ${path}, and another process has made a new one`)
@@ -56,15 +59,21 @@ export async function refreshSecret(dir: string, secret: string): Promise<void> 
   await utimes(path, now, now)
 }
 
-async function refreshOrWarn(dir: string, secret: string, log: Logger): Promise<void> {
-  try {
-    await refreshSecret(dir, secret)
-  } catch (err) {
-    clearInterval(refreshTimer)
-    log.warn(
-      { err, code: 'CACHEMESH_SECRET_LOST' },
-      `processes that start from now on may not find this one, until it is restarted: ${(err as Error).message}`
-    )
+/** The work of the timer. It goes on after an error, which may pass, and warns once until it has succeeded again. */
+export function secretRefresher(dir: string, secret: string, log: Logger): () => Promise<void> {
+  let hasWarned = false
+  return async () => {
+    try {
+      await refreshSecret(dir, secret)
+      hasWarned = false
+    } catch (err) {
+      if (hasWarned) return
+      hasWarned = true
+      log.warn(
+        { err, code: 'CACHEMESH_SECRET_LOST' },
+        `processes that start from now on may not find this one, until it is restarted: ${(err as Error).message}`
+      )
+    }
   }
 }
 
