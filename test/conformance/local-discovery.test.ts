@@ -1,5 +1,17 @@
 import { spawn } from 'node:child_process'
-import { chmod, mkdir, mkdtemp, readdir, rm, stat, symlink, unlink, utimes, writeFile } from 'node:fs/promises'
+import {
+  chmod,
+  mkdir,
+  mkdtemp,
+  readdir,
+  readFile,
+  rm,
+  stat,
+  symlink,
+  unlink,
+  utimes,
+  writeFile
+} from 'node:fs/promises'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
@@ -110,6 +122,16 @@ test('a member removes the files of ended processes and old files, and ignores i
   expect(await find(a.source)).toEqual(['127.0.0.1:9'])
   const left = ['a.json', 'elsewhere.json', 'garbage.json', 'large.json', 'many.json', 'other.txt', 'shape.json']
   expect((await readdir(place)).sort()).toEqual(left)
+  await a.leave()
+})
+
+test('a member finds one in another container of its host, whose process it cannot see', async () => {
+  const a = await announced('a', ['127.0.0.1:1'])
+  const own = JSON.parse(await readFile(join(await meshDir(), 'a.json'), 'utf8'))
+  const unseen = { ...own, id: 'b', pid: await endedPid(), pidNamespace: 'pid:[1]', addresses: ['127.0.0.1:2'] }
+  await writeFile(join(await meshDir(), 'b.json'), JSON.stringify(unseen))
+  expect(await find(a.source)).toEqual(['127.0.0.1:2'])
+  if (process.platform === 'linux') expect(own.pidNamespace).toMatch(/^pid:\[\d+\]$/)
   await a.leave()
 })
 

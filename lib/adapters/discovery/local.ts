@@ -27,6 +27,7 @@
  * other.
  */
 import { createHash } from 'node:crypto'
+import { readlinkSync } from 'node:fs'
 import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes } from 'node:fs/promises'
 import { hostname } from 'node:os'
 import { dirname, join } from 'node:path'
@@ -48,12 +49,15 @@ const MEMBER_FILE = /^[A-Za-z0-9]{1,128}\.json$/
 const UNFINISHED_FILE = /^[A-Za-z0-9]{1,128}\.json\.\d+\.tmp$/
 
 const nowMs = Date.now.bind(Date)
+const PID_NAMESPACE = ownPidNamespace()
 
 interface Member {
   readonly id: PeerId
   readonly pid: number
   /** The host on which `pid` is valid. Containers may share the directory and not the processes. */
   readonly host: string
+  /** The containers of a pod share the name of the host too. */
+  readonly pidNamespace: string
   readonly addresses: readonly Address[]
   readonly project: string | undefined
 }
@@ -109,7 +113,8 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
       await makePrivateDirectory(root)
       own = { mesh, id, dir }
       if (addresses.length === 0) return async () => {}
-      const member: Member = { id, pid: process.pid, host: hostname(), addresses, project: o.project }
+      const ownProcess = { pid: process.pid, host: hostname(), pidNamespace: PID_NAMESPACE }
+      const member: Member = { id, ...ownProcess, addresses, project: o.project }
       const path = join(dir, `${id}.json`)
       await writeMember(path, member)
       const stop = repeat(refreshMs, async () => {
@@ -245,7 +250,7 @@ async function readMember(path: string, onUnreadable: (error: Error) => void): P
   if (!isStale(touchedMs) && !hasEnded) return member === undefined ? [] : [{ member, touchedMs }]
   await remove(path)
   // A process of this host that has only slept writes its file again. It still listens on its socket file.
-  if (member !== undefined && (hasEnded || member.host !== hostname()))
+  if (member !== undefined && (hasEnded || !isPidValidHere(member)))
     await removeSockets(dirname(dirname(path)), member, touchedMs)
   return []
 }
@@ -273,22 +278,36 @@ function parseMember(text: string): Member | undefined {
     return undefined
   }
   if (typeof value !== 'object' || value === null) return undefined
-  const { id, pid, host, addresses, project } = value as Record<string, unknown>
+  const { id, pid, host, pidNamespace = PID_NAMESPACE, addresses, project } = value as Record<string, unknown>
   if (typeof id !== 'string' || typeof host !== 'string' || !Number.isSafeInteger(pid)) return undefined
+  if (typeof pidNamespace !== 'string') return undefined
   if (!Array.isArray(addresses) || addresses.length > ADDRESSES_MAX || !addresses.every(isAddress)) return undefined
   const isProject = typeof project === 'string' && project.length <= PROJECT_CHARACTERS_MAX
-  return { id, pid: pid as number, host, addresses, project: isProject ? project : undefined }
+  return { id, pid: pid as number, host, pidNamespace, addresses, project: isProject ? project : undefined }
 }
 
 function isAddress(value: unknown): value is Address {
   return typeof value === 'string' && value.length > 0 && value.length <= ADDRESS_CHARACTERS_MAX
 }
 
-function hasExited({ pid, host }: Member): boolean {
-  if (host !== hostname()) return false
-  if (pid <= 0) return true
+function ownPidNamespace(): string {
   try {
-    process.kill(pid, 0)
+    return readlinkSync('/proc/self/ns/pid')
+  } catch {
+    // Only Linux has such namespaces.
+    return ''
+  }
+}
+
+function isPidValidHere({ host, pidNamespace }: Member): boolean {
+  return host === hostname() && pidNamespace === PID_NAMESPACE
+}
+
+function hasExited(member: Member): boolean {
+  if (!isPidValidHere(member)) return false
+  if (member.pid <= 0) return true
+  try {
+    process.kill(member.pid, 0)
     return false
   } catch (error) {
     // Any other error means that the process runs, and that this one may not signal it.
