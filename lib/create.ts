@@ -9,6 +9,7 @@ import { nodeTracing } from './adapters/diagnostics.ts'
 import { dns } from './adapters/discovery/dns.ts'
 import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
+import { announcedHosts, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor } from './adapters/network.ts'
 import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom } from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
@@ -161,15 +162,24 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   try {
     // This member has a port of its own. If `listen` is a range, it takes another one of it.
     const listen = (settings.listen as string).replace(/:\d+$/, ':0')
-    const own = { ...settings, weight: 0, listen, announce: undefined }
+    const announce = settings.announce && announcedHosts('', settings.announce).map(({ host }) => host)
+    const own = { ...settings, weight: 0, listen, announce }
     member = new ThreadedMember(await portsOf(own), own, FEATURES, thread)
     await member.start()
-    await member.startThread(settings)
+    const direct = announce === undefined ? [] : [seeds([directAddress(listen, member)])]
+    await member.startThread({ ...settings, sources: [...settings.sources, ...direct] })
     return member
   } catch (error) {
     await Promise.all([thread.stop(), member?.close()])
     throw error
   }
+}
+
+/** Where the thread reaches the member of its application. An announced host may pass on only the port of the thread. */
+function directAddress(listen: string, member: LocalMember): string {
+  const { host } = parseListen(listen)
+  const { port } = parseAddress(member.modules.membership.self.addresses[0] as string)
+  return formatAddress(host === '0.0.0.0' || host === '::' ? '127.0.0.1' : host, port)
 }
 
 async function portsOf(settings: MeshSettings): Promise<Ports> {

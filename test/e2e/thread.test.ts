@@ -69,6 +69,10 @@ describe('an application whose keys have a thread', () => {
     expect(await run('stay')).toEqual({ code: 0, output: 'value\nstill open\n' })
   })
 
+  it('announces the given host for both members, and links them even if that host does not answer', async () => {
+    expect((await run('announce')).output).toMatch(/^\d at 127\.0\.0\.2:\d+, \d at 127\.0\.0\.2:\d+\n$/)
+  })
+
   it('learns that it is alone, although it has two members', async () => {
     expect((await run('alone')).output).toContain('CACHEMESH_ALONE')
   })

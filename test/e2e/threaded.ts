@@ -51,6 +51,18 @@ const cases: Record<string, () => Promise<unknown>> = {
     console.log(await made.catch((error: { code: string }) => error.code))
     server.close()
   },
+  /** Nobody answers at the announced host, as with a container whose ports are not all published. */
+  announce: async () => {
+    const announce = ['127.0.0.2:1']
+    const mesh = await createMesh({ name: 'shop', thread: true, announce, discovery: [() => []], log: false })
+    console.log(
+      mesh.members
+        .map(({ weight, addresses }) => `${weight} at ${addresses}`)
+        .sort()
+        .join(', ')
+    )
+    await mesh.leave()
+  },
   alone: async () => {
     // The warning may come before the mesh is there.
     const warned = once(process, 'warning')
