@@ -151,8 +151,13 @@ async function start(given: MeshSettings): Promise<LocalMember> {
 
 export async function startMember(settings: MeshSettings): Promise<LocalMember> {
   const member = new LocalMember(await portsOf(settings), settings, await featuresOf(settings))
-  await member.start()
-  return member
+  try {
+    await member.start()
+    return member
+  } catch (error) {
+    await member.close()
+    throw error
+  }
 }
 
 /** The thread loads its program while this member joins. */

@@ -17,6 +17,8 @@ import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { local, localSource } from '../../lib/adapters/discovery/local.ts'
 import { refreshSecret, secretRefresher, sharedSecret } from '../../lib/adapters/discovery/user-secret.ts'
+import { createMesh } from '../../lib/create.ts'
+import { LocalMember } from '../../lib/member/local-member.ts'
 import { noLog } from '../../lib/ports/runtime.ts'
 
 let dir: string
@@ -178,6 +180,17 @@ test.skipIf(process.getuid?.() !== 0)('a directory of another user is refused', 
   await (await import('node:fs/promises')).chown(foreign, 12_345, 12_345)
   const announcing = local({ dir: foreign }).announce!({ mesh: 'm', id: 'a', addresses: ['127.0.0.1:1'] })
   await expect(announcing).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
+
+test('a member whose start fails late leaves no files behind', async () => {
+  const { start } = LocalMember.prototype
+  vi.spyOn(LocalMember.prototype, 'start').mockImplementation(async function (this: LocalMember) {
+    await start.call(this)
+    throw new Error('a feature has failed')
+  })
+  const options = { name: 'failing', listen: '127.0.0.1:0', insecure: true, discovery: [local({ dir })] }
+  await expect(createMesh(options)).rejects.toThrow('a feature has failed')
+  expect(await readdir(dir)).toEqual([])
 })
 
 async function endedPid(): Promise<number> {
