@@ -1,7 +1,7 @@
 /** Adds numbers exactly. So 0.1 + 0.2 is 0.3, and a whole number is refused where it would be rounded. */
 import { Refusal } from './outcome.ts'
 
-const NUMBER = /^([-+]?)(\d*)\.?(\d*)(?:e([-+]?\d{1,3}))?$/i
+const NUMBER = /^([-+]?)(\d*)(?:\.(\d*))?(?:e([-+]?\d{1,3}))?$/i
 const NOT_A_NUMBER = 'ERR value is not a valid float'
 const LENGTH_MAX = 400
 /** Digits behind the point. Redis writes as many. */

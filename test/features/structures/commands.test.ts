@@ -212,6 +212,12 @@ describe('a command', () => {
     expect(typeof change === 'object' && change.bytes === held.bytes).toBe(true)
   })
 
+  /** A pattern that tries all ways would need hours. */
+  it('ends soon for a long score that is no number', () => {
+    const given = [Buffer.from(`${'1'.repeat(3_000_000)}x`), Buffer.from('ada')]
+    expect(run('ZADD', given, undefined, TERMS).refusal).toBe('ERR value is not a valid float')
+  })
+
   it('refuses bytes that only the codec of an application can read', () => {
     const held = { bytes: Uint8Array.of(3, 1), expiresAt: NOW }
     expect(run('INCR', [], held, TERMS).refusal).toMatch(/codec/)
