@@ -1,7 +1,7 @@
 /** Commands on a hash, which is a Map from field to value. */
 import type { Edit } from '../../codec/edits.ts'
 import { exactSum, sumOf } from './decimals.ts'
-import { bytesOf, type Command, type CommandReply, integerOf, Refusal, textOf } from './outcome.ts'
+import { bytesOf, type Command, type CommandReply, integerOf, Refusal, replyLimit, textOf } from './outcome.ts'
 import { bytesOfName, copied, edited, nameOf, namesIn, partsOf } from './parts.ts'
 
 /** `HSET` and `HMSET`. `replyOf` gets the number of new fields. */
@@ -30,7 +30,8 @@ export const getField: Command = ([field], held) => ({ reply: valueIn(partsOf('h
 
 export const getFields: Command = (given, held) => {
   const fields = partsOf('hash', held)
-  return { reply: given.map(field => valueIn(fields, field)) }
+  const counted = replyLimit()
+  return { reply: given.map(field => counted(valueIn(fields, field))) }
 }
 
 function valueIn(fields: ReadonlyMap<string, unknown>, field: Buffer | undefined): Buffer | null {

@@ -50,6 +50,9 @@ export class Refusal extends Error {}
 
 export const SYNTAX_ERROR = 'ERR syntax error'
 export const WRONG_TYPE = 'WRONGTYPE Operation against a key holding the wrong kind of value'
+/** A message carries no more. */
+export const REPLY_BYTES_MAX = 15 * 1024 ** 2
+export const REPLY_TOO_LONG = `ERR the reply has more than ${REPLY_BYTES_MAX} bytes. Ask for fewer parts.`
 const NOT_AN_INTEGER = 'ERR value is not an integer or out of range'
 const INTEGER = /^(?:0|-?[1-9]\d{0,18})$/
 
@@ -73,6 +76,16 @@ export function bytesOf(value: unknown): Buffer {
   if (value instanceof Uint8Array) return bufferOf(value)
   if (typeof value === 'string' || typeof value === 'number') return Buffer.from(String(value))
   throw new Refusal(WRONG_TYPE)
+}
+
+/** Returns a function that passes the parts of one reply on, and refuses when they are too long together. */
+export function replyLimit(): <T extends Buffer | string | null>(part: T) => T {
+  let bytes = 0
+  return part => {
+    bytes += part?.length ?? 0
+    if (bytes > REPLY_BYTES_MAX) throw new Refusal(REPLY_TOO_LONG)
+    return part
+  }
 }
 
 export function textOf(given: Buffer | undefined): string {

@@ -19,6 +19,7 @@ import {
   integerOf,
   type Outcome,
   Refusal,
+  replyLimit,
   SYNTAX_ERROR,
   WRONG_TYPE,
   wordOf
@@ -132,9 +133,10 @@ export function randomParts(kind: 'hash' | 'set' | 'zset', option?: string): Com
     const wanted = count === undefined ? 1 : integerOf(count)
     if (more.length > 0 || (word !== undefined && wordOf(word) !== option)) throw new Refusal(SYNTAX_ERROR)
     const chosen = chosenFrom([...partsOf(kind, held).entries()], wanted, random)
+    const counted = replyLimit()
     const replies = chosen.map(([name, value]): CommandReply => {
-      if (word === undefined) return bytesOfName(name)
-      return [bytesOfName(name), typeof value === 'number' ? textOfScore(value) : bytesOf(value)]
+      if (word === undefined) return counted(bytesOfName(name))
+      return [bytesOfName(name), typeof value === 'number' ? textOfScore(value) : bytesOf(value)].map(counted)
     })
     return { reply: count === undefined ? (replies[0] ?? null) : replies }
   }

@@ -10,7 +10,16 @@ import type { Edit } from '../../codec/edits.ts'
 import { GrowingValue } from '../../codec/growing-value.ts'
 import { defaultCodec, encodeEdited } from '../../codec/values.ts'
 import { outcomeOf } from './commands.ts'
-import { type Change, type CommandReply, type Held, type Lifetime, Refusal, type Terms } from './outcome.ts'
+import {
+  type Change,
+  type CommandReply,
+  type Held,
+  type Lifetime,
+  REPLY_BYTES_MAX,
+  REPLY_TOO_LONG,
+  Refusal,
+  type Terms
+} from './outcome.ts'
 import { changeParts, copyOf, isEmpty, kindOf } from './parts.ts'
 import { reorder } from './sorted-sets.ts'
 
@@ -46,8 +55,6 @@ interface EncodedOutcome {
 
 const AT = { cache: 'commands', key: '' }
 const NO_REPLY = new Uint8Array(0)
-/** A message carries no more. */
-const REPLY_BYTES_MAX = 15 * 1024 ** 2
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
 
@@ -80,7 +87,7 @@ export function run(
   try {
     const { reply, change } = outcomeOf(name, given, before, terms)
     const bytes = defaultCodec.encode(reply, AT)
-    if (bytes.length > REPLY_BYTES_MAX) throw new Refusal('ERR the reply is too long. Ask for fewer parts.')
+    if (bytes.length > REPLY_BYTES_MAX) throw new Refusal(REPLY_TOO_LONG)
     const after =
       typeof change === 'object' ? written(change, held, before?.live, terms) : { change, live: before?.live }
     return { reply: bytes, refusal: '', ...after }

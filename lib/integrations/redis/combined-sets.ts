@@ -3,7 +3,7 @@
  * with `STORE` in their name then write the result to one more key, in one step.
  */
 import type { RunCommand } from '../../index.ts'
-import { keyOf } from './keys.ts'
+import { keyOf, VALUES_BYTES_MAX } from './keys.ts'
 import { Pairs, Refusal, type Reply, Score } from './replies.ts'
 import {
   countAtLeast,
@@ -28,8 +28,10 @@ const JOINS: ReadonlyMap<string, Join> = new Map([
   ['MIN', Math.min],
   ['MAX', Math.max]
 ])
-/** The members of all sets in one command. */
+/** The members of all sets in one command, and their bytes. Two sets of any size fit. */
 const MEMBERS_MAX = 2 ** 17
+const BYTES_MAX = 2 * VALUES_BYTES_MAX
+const TOO_LARGE = `ERR these sets have more than ${MEMBERS_MAX} members or ${BYTES_MAX} bytes together. Name fewer keys.`
 /** A call in a transaction takes so many arguments. Scores and members alternate, so the number is even. */
 const ARGUMENTS_MAX = 10_000
 
@@ -158,11 +160,12 @@ async function readAll(
 ): Promise<Scores[]> {
   const sets: Scores[] = []
   const turns = new Turns()
-  let members = 0
+  let [members, bytes] = [0, 0]
   for (const name of names) {
     const scores = await cache.transaction(keyOf(name), scoresOf)
     members += scores.length
-    if (members > MEMBERS_MAX) throw new Refusal(`ERR these sets have more than ${MEMBERS_MAX} members together`)
+    for (const [member] of scores) bytes += member.length
+    if (members > MEMBERS_MAX || bytes > BYTES_MAX) throw new Refusal(TOO_LARGE)
     sets.push(new Map(scores.map(([member, score]) => [member.toString('latin1'), score])))
     if (turns.isOver) await turns.next()
   }

@@ -83,3 +83,13 @@ it.each([
       expect(run(name, given, { bytes, expiresAt: 1 }, terms).refusal).toMatch(/^$|^[A-Z]+ /)
     }
 })
+
+it.each([
+  ['SRANDMEMBER', ['-20'], new Set(['x'.repeat(2 ** 20)])],
+  ['HRANDFIELD', ['-20', 'WITHVALUES'], new Map([['a', 'x'.repeat(2 ** 20)]])],
+  ['HMGET', Array(20).fill('a'), new Map([['a', Buffer.alloc(2 ** 20)]])]
+])('refuses to repeat a large part in the reply of %s', (name, words, value) => {
+  const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+  const given = words.map(word => Buffer.from(word))
+  expect(() => step(name, given, { value, expiresAt: 1 }, terms, 0)).toThrow(/^ERR the reply has more than/)
+})

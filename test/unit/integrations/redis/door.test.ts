@@ -223,6 +223,12 @@ describe('a client that asks for too much', () => {
     ])
   })
 
+  it('cannot name a large set again and again', async () => {
+    await redis.sadd('large set', LARGE)
+    await expect(redis.sunion(Array(3).fill('large set'))).rejects.toThrow(/^ERR these sets have more than .* bytes/)
+    await redis.del('large set')
+  })
+
   it('gets large replies one after the other, as fast as it reads', async () => {
     await redis.set('large', LARGE)
     const reads = vi.spyOn(mesh.cache('redis'), 'peek')
