@@ -30,9 +30,10 @@ export class Channels {
     return this.#copiesOf(channel, text).length
   }
 
-  /** The client has other channels or patterns now. */
+  /** The client has other channels or patterns now, or has gone. Its commands may still run after that. */
   update(client: Session): void {
-    if (client.channels.size + client.patterns.size > 0) this.#clients.add(client)
+    const isConnected = client.databases.clients.has(client)
+    if (isConnected && client.channels.size + client.patterns.size > 0) this.#clients.add(client)
     else this.#clients.delete(client)
     if (this.#clients.size === 0) {
       this.#stop?.()

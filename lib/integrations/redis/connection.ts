@@ -84,8 +84,6 @@ export class Connection {
     socket.on('close', () => {
       this.#wake?.()
       databases.clients.delete(this.#session)
-      this.#session.channels.clear()
-      this.#session.patterns.clear()
       databases.channels.update(this.#session)
     })
   }

@@ -4,7 +4,7 @@ import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
-import { afterAll, expect, it } from 'vitest'
+import { afterAll, expect, it, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
 
@@ -49,6 +49,19 @@ it('the sender learns how many clients of its door get the message', async () =>
   expect(await publisher.pubsub('NUMPAT')).toBe(1)
   other.disconnect()
   await expect.poll(() => publisher.publish('stock', '2')).toBe(0)
+})
+
+it('a client that has gone subscribes to nothing', async () => {
+  const socket = connect(doors[1]?.address as string)
+  const cache = mesh.cache('redis')
+  vi.spyOn(cache, 'size').mockImplementation(async () => {
+    socket.destroy()
+    await vi.waitUntil(async () => (await publisher.publish('early', '')) === 0, 600_000)
+    return 0
+  })
+  socket.write('HELLO 3\r\nSUBSCRIBE early\r\nMULTI\r\nDBSIZE\r\nSUBSCRIBE late\r\nSET ended 1\r\nEXEC\r\n')
+  await vi.waitUntil(() => cache.has('ended'), 600_000)
+  expect(await publisher.pubsub('NUMSUB', 'late')).toEqual(['late', 0])
 })
 
 it('a client that listens has only a few commands, unless its protocol tells messages from replies', async () => {
