@@ -4,11 +4,10 @@
  *   const door = await memcachedDoor(mesh, { path: './memcached.sock' })
  */
 import type { Socket } from 'node:net'
-import { pipeline } from 'node:stream/promises'
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { answer } from './memcached/commands.ts'
 import { Input } from './memcached/input.ts'
-import { type Door, openDoor } from './redis/listen.ts'
+import { type Door, isCutOff, openDoor } from './redis/listen.ts'
 import { type Database, DOOR_CACHE, type StoredKey } from './redis/session.ts'
 import { Turns } from './redis/turns.ts'
 
@@ -39,20 +38,19 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
 }
 
 async function serve(socket: Socket, cache: Database): Promise<void> {
-  async function* replies(pieces: AsyncIterable<Buffer>) {
-    const input = new Input(pieces)
-    const turns = new Turns()
-    for (let line = await input.line(); line !== undefined && line !== 'quit'; line = await input.line()) {
+  const input = new Input(socket)
+  const turns = new Turns()
+  const send = (reply: Buffer | string) => new Promise(resolve => socket.write(reply, resolve))
+  try {
+    for (let line = await input.line(); line !== undefined && !isCutOff(socket); line = await input.line()) {
       const reply = await answer(cache, line, input)
-      if (reply === undefined) return
-      yield reply
+      if (reply === undefined) break
+      if (reply.length > 0) await send(reply)
       if (turns.isOver) await turns.next()
     }
+  } catch (error) {
+    // The client has gone, or has sent more than a line may have.
+    await send(`CLIENT_ERROR ${(error as Error).message}\r\n`)
   }
-  try {
-    await pipeline(socket, replies, socket)
-  } catch {
-    // The client has gone, or has sent more than a line or a value may have.
-    socket.destroy()
-  }
+  socket.destroySoon()
 }

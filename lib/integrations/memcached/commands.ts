@@ -47,6 +47,7 @@ const COMMANDS: ReadonlyMap<string, Row> = new Map([
 /** Runs the command of a line, with the value behind it. Undefined ends the connection. */
 export async function answer(cache: Database, text: string, input: Input): Promise<Buffer | undefined> {
   const line = text.split(' ').filter(Boolean)
+  if (line[0] === 'quit') return undefined
   // A web page can make a browser talk to this machine. The body of its request may have commands.
   if (!COMMANDS.has(line[0] ?? '') && text.includes('HTTP/')) return undefined
   const isQuiet = line.at(-1) === 'noreply'

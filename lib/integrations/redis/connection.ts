@@ -12,6 +12,7 @@
 import type { Socket } from 'node:net'
 import { keyUseOf } from './commands.ts'
 import { ClientSession } from './execute.ts'
+import { isCutOff } from './listen.ts'
 import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
 import { type Answer, type Databases, type Request, wordOf } from './session.ts'
@@ -79,10 +80,9 @@ export class Connection {
       else void this.#serve()
     })
     socket.on('drain', () => this.#sendReady())
-    // The event 'close' follows.
-    socket.on('error', () => {})
+    socket.on('end', () => this.#flushSoon())
     socket.on('close', () => {
-      this.#wake?.()
+      this.#sendReady()
       databases.clients.delete(this.#session)
       databases.channels.update(this.#session)
     })
@@ -109,7 +109,7 @@ export class Connection {
   }
 
   #next(): Request | undefined {
-    return this.#session.isLeaving || this.#socket.destroyed ? undefined : this.#requests.next()
+    return this.#session.isLeaving || isCutOff(this.#socket) ? undefined : this.#requests.next()
   }
 
   #mustWait(name: string, request: Request): boolean {
@@ -125,11 +125,11 @@ export class Connection {
 
   /** The client does not read as fast as it asks. */
   get #isBehind(): boolean {
-    return this.#socket.writableLength > UNREAD_BYTES_MAX
+    return !this.#socket.destroyed && this.#socket.writableLength > UNREAD_BYTES_MAX
   }
 
   async #untilIdle(): Promise<void> {
-    while (!this.#socket.destroyed && (this.#waiting.length > 0 || this.#socket.writableNeedDrain)) {
+    while (this.#waiting.length > 0 || this.#socket.writableNeedDrain) {
       await new Promise<void>(resolve => {
         this.#wake = resolve
       })
@@ -243,6 +243,7 @@ export class Connection {
   #flush(): void {
     if (this.#unsent !== '' && !this.#socket.destroyed) this.#socket.write(this.#unsent, 'latin1')
     this.#unsent = ''
-    if (this.#session.isLeaving && this.#waiting.length === 0 && !this.#isServing) this.#socket.destroySoon()
+    const isOver = this.#session.isLeaving || this.#socket.readableEnded
+    if (isOver && this.#waiting.length === 0 && !this.#isServing) this.#socket.destroySoon()
   }
 }

@@ -70,9 +70,13 @@ export async function openDoor(
     socket.on('close', () => sockets.delete(socket))
     if (address.password !== undefined) strangers.enter(socket)
   })
-  server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket =>
+  server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
+    // A client may end its side before its commands have run.
+    socket.allowHalfOpen = true
+    // The event 'close' follows.
+    socket.on('error', () => {})
     onSocket(socket, () => strangers.admit(socket))
-  )
+  })
   await listen(server, address)
   const close = async (): Promise<void> => {
     const closed = new Promise(resolve => server.close(resolve))
@@ -80,6 +84,11 @@ export async function openDoor(
     await closed
   }
   return { address: addressOf(server), close, [Symbol.asyncDispose]: close }
+}
+
+/** True if the door has ended the connection. If the client has, the commands that were read still run. */
+export function isCutOff(socket: Socket): boolean {
+  return socket.destroyed && socket.errored === null
 }
 
 function createServerFor({ tls }: DoorAddress): Server {

@@ -4,10 +4,11 @@ import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
-import { afterAll, expect, it, onTestFinished } from 'vitest'
+import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { Input } from '../../../lib/integrations/memcached/input.ts'
 import { memcachedDoor } from '../../../lib/integrations/memcached.ts'
+import { Turns } from '../../../lib/integrations/redis/turns.ts'
 import { redisDoor } from '../../../lib/integrations/redis.ts'
 import { Dice } from '../../fuzz/dice.ts'
 
@@ -54,6 +55,15 @@ it('many clients add to one counter, and none is lost', async () => {
   await talk('set hits 2 0 1\r\n0\r\n')
   await Promise.all(Array.from({ length: 20 }, () => talk('incr hits 1 noreply\r\n'.repeat(10))))
   expect(await talk('get hits\r\n')).toBe('VALUE hits 2 3\r\n200\r\nEND\r\n')
+})
+
+it('a client that ends behind its last command loses none of them', async () => {
+  vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+  const socket = connect(door.address).end(`set sum 0 0 1\r\n0\r\n${'incr sum 1 noreply\r\n'.repeat(50)}get sum\r\n`)
+  expect((await socket.toArray()).join('')).toBe('STORED\r\nVALUE sum 0 2\r\n50\r\nEND\r\n')
+  const gone = connect(door.address)
+  gone.write('incr sum 1\r\n'.repeat(50), () => gone.destroy())
+  await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
 it('a value that is too large is refused, and the next command still works', async () => {

@@ -138,6 +138,19 @@ describe('a client', () => {
     expect(replies).toEqual(expected)
   })
 
+  it('gets all replies after it has ended its side', async () => {
+    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+    const socket = connect(door.address).end('INCR ended\r\n'.repeat(100))
+    expect((await socket.toArray()).join('')).toMatch(/^:1\r\n.*:100\r\n$/s)
+  })
+
+  it('loses no command if it goes without its replies', async () => {
+    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
+    const socket = connect(door.address)
+    socket.write('INCR gone\r\n'.repeat(100), () => socket.destroy())
+    await vi.waitUntil(async () => (await redis.get('gone')) === '100', 600_000)
+  })
+
   it('chooses another cache by a number', async () => {
     await redis.set('k', 'first')
     await redis.select(1)
