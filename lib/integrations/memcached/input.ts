@@ -23,7 +23,7 @@ export class Input {
     }
     return this.#take(end + 1)
       .toString('latin1')
-      .trimEnd()
+      .replace(/\r?\n$/, '')
   }
 
   /** So many bytes. A long block is put together when all of it is here. */

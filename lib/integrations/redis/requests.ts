@@ -159,14 +159,14 @@ function broken(why: string): Refusal {
 }
 
 const ESCAPED: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' }
-/** A word in double quotes, in single quotes or without any, and the blank or the end behind it. */
-const WORD = /\s*(?:"((?:\\[\s\S]|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\s"']\S*))(?=\s|$)/y
+/** A word in double quotes, in single quotes or without any, and the blanks behind it. `\s` would take the end of 'à' too. */
+const WORD = /(?:"((?:\\[\s\S]|[^"\\])*)"|'((?:\\'|[^'])*)'|([^\t-\r "'][^\t-\r ]*))(?:[\t-\r ]+|$)/y
 
 /** The words of a line. Quotes keep blanks together. */
 function wordsOf(line: Buffer): Buffer[] {
-  const text = line.toString('latin1').trimEnd()
+  const text = line.toString('latin1')
   const words: Buffer[] = []
-  for (WORD.lastIndex = 0; WORD.lastIndex < text.length; ) {
+  for (WORD.lastIndex = text.search(/[^\t-\r ]|$/); WORD.lastIndex < text.length; ) {
     const found = WORD.exec(text)
     if (found === null) throw broken('unbalanced quotes in request')
     const [, double, single, plain] = found

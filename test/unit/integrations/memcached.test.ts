@@ -66,6 +66,11 @@ it('a client that ends behind its last command loses none of them', async () => 
   await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
+it('a key may end with any letter', async () => {
+  await mesh.cache('redis').set('città', 'Roma')
+  expect(await talk('delete citt\xc3\xa0\r\n')).toBe('DELETED\r\n')
+})
+
 it('a value that is too large is refused, and the next command still works', async () => {
   const size = 15 * 1024 ** 2
   expect(await talk(`set big 0 0 ${size}\r\n${'x'.repeat(size)}\r\nversion\r\n`)).toMatch(

@@ -50,6 +50,13 @@ describe('the reader of requests', () => {
     ])
   })
 
+  it('takes no byte of a letter for a blank', () => {
+    expect(read('SET \xc3\xa0b citt\xc3\xa0\r\n \t\r\nPING \r\n')).toEqual([
+      ['SET', '\xc3\xa0b', 'citt\xc3\xa0'],
+      ['PING']
+    ])
+  })
+
   it('copies a line once, even if it comes byte by byte', () => {
     const concat = vi.spyOn(Buffer, 'concat')
     const reader = new RequestReader(LIMITS)
