@@ -44,10 +44,14 @@ const COMMANDS: ReadonlyMap<string, Row> = new Map([
   ['version', [0, 0, async () => 'VERSION 1.6.18']]
 ])
 
+/** These commands are refused, and a value follows them. Each has the length of its value in this word. */
+const LENGTH_PLACES: ReadonlyMap<string, number> = new Map(Object.entries({ append: 4, prepend: 4, ms: 2 }))
+
 /** Runs the command of a line, with the value behind it. Undefined ends the connection. */
 export async function answer(cache: Database, text: string, input: Input): Promise<Buffer | undefined> {
   const line = text.split(' ').filter(Boolean)
-  if (line[0] === 'quit') return undefined
+  // A request of the binary protocol begins with this byte. Its value may have lines that look like commands.
+  if (line[0] === 'quit' || text.startsWith('\x80')) return undefined
   // A web page can make a browser talk to this machine. The body of its request may have commands.
   if (!COMMANDS.has(line[0] ?? '') && text.includes('HTTP/')) return undefined
   const isQuiet = line.at(-1) === 'noreply'
@@ -57,6 +61,11 @@ export async function answer(cache: Database, text: string, input: Input): Promi
 }
 
 async function replyTo(cache: Database, line: readonly string[], input: Input): Promise<string> {
+  const place = LENGTH_PLACES.get(line[0] ?? '')
+  if (place !== undefined) {
+    await skipValue(Number(line[place]), input)
+    return `SERVER_ERROR this door does not know ${line[0]}. Use set, or gets and cas.`
+  }
   const [least, most, run = undefined] = COMMANDS.get(line[0] ?? '') ?? [0, 0]
   if (run === undefined || line.length <= least || line.length > most + 1) return 'ERROR'
   if (line.some(word => word.length > KEY_LENGTH_MAX)) return WRONG_FORMAT
@@ -73,11 +82,16 @@ async function valueBehind([, , flags, time, length]: readonly string[], input: 
   if (!/^\d{1,10} -?\d{1,10} \d{1,10}$/.test(`${flags} ${time} ${length}`)) return WRONG_FORMAT
   const size = Number(length)
   if (size > VALUE_BYTES_MAX) {
-    for (let left = size + 2; left > 0; left -= VALUE_BYTES_MAX) await input.block(Math.min(left, VALUE_BYTES_MAX))
+    await skipValue(size, input)
     return 'SERVER_ERROR object too large for cache'
   }
   const block = await input.block(size + 2)
   return block.toString('latin1', size) === '\r\n' ? block.subarray(0, size) : 'CLIENT_ERROR bad data chunk'
+}
+
+/** Otherwise the lines of a refused value would run as commands. */
+async function skipValue(size: number, input: Input): Promise<void> {
+  for (let left = size + 2; left > 0; left -= VALUE_BYTES_MAX) await input.block(Math.min(left, VALUE_BYTES_MAX))
 }
 
 async function read(cache: Database, [name, ...names]: readonly string[]): Promise<string> {

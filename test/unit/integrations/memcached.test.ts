@@ -78,6 +78,15 @@ it('a value that is too large is refused, and the next command still works', asy
   )
 })
 
+it.each(['append kept 0 0 9', 'prepend kept 0 0 9 noreply', 'ms kept 9 T0', '\x80\x01'])(
+  'the value of the refused %j is no command',
+  async line => {
+    await mesh.cache('redis').set('kept', 1)
+    expect(await talk(`${line}\r\nflush_all\r\n`)).toMatch(/^(SERVER_ERROR this door does not know .*\r\n)?$/)
+    expect(await mesh.cache('redis').get('kept')).toBe(1)
+  }
+)
+
 it('many large values in one reply are refused', async () => {
   await mesh.cache('redis').set('large', Buffer.alloc(13 * 1024 ** 2))
   for (const name of ['get', 'gets'])
