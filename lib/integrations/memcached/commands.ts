@@ -22,6 +22,7 @@ type Command = (cache: Database, line: readonly string[], data: Buffer) => Promi
 const WRONG_FORMAT = 'CLIENT_ERROR bad command line format'
 const NOT_A_NUMBER = 'CLIENT_ERROR cannot increment or decrement non-numeric value'
 const NOTHING = Buffer.alloc(0)
+const KEYS_MAX = 2 ** 16
 const KEY_LENGTH_MAX = 250
 const VALUE_BYTES_MAX = 14 * 1024 ** 2
 /** A longer time is one since 1970. */
@@ -30,8 +31,8 @@ const RELATIVE_SECONDS_MAX = 30 * 86_400
 /** The least and the greatest number of words behind the name. */
 type Row = readonly [least: number, most: number, run: Command]
 const COMMANDS: ReadonlyMap<string, Row> = new Map([
-  ['get', [1, Number.POSITIVE_INFINITY, read]],
-  ['gets', [1, Number.POSITIVE_INFINITY, read]],
+  ['get', [1, KEYS_MAX, read]],
+  ['gets', [1, KEYS_MAX, read]],
   ['set', [4, 4, write]],
   ['add', [4, 4, write]],
   ['replace', [4, 4, write]],
@@ -39,7 +40,7 @@ const COMMANDS: ReadonlyMap<string, Row> = new Map([
   ['incr', [2, 2, count]],
   ['decr', [2, 2, count]],
   ['touch', [2, 2, touch]],
-  ['delete', [1, 1, async (cache, [, key]) => ((await cache.delete(keyIn(key))) ? 'DELETED' : 'NOT_FOUND')]],
+  ['delete', [1, 2, remove]],
   ['flush_all', [0, 1, flush]],
   ['version', [0, 0, async () => 'VERSION 1.6.18']]
 ])
@@ -161,6 +162,12 @@ async function count(cache: Database, [name, word, given]: readonly string[]): P
 function numberIn(text = ''): bigint | undefined {
   const number = /^\d{1,20}$/.test(text) ? BigInt(text) : -1n
   return BigInt.asUintN(64, number) === number ? number : undefined
+}
+
+/** Older clients send a delay of 0. */
+async function remove(cache: Database, [, word, delay = '0']: readonly string[]): Promise<string> {
+  if (delay !== '0') return `${WRONG_FORMAT}.  Usage: delete <key> [noreply]`
+  return (await cache.delete(keyIn(word))) ? 'DELETED' : 'NOT_FOUND'
 }
 
 async function flush(cache: Database, [, delay = '0']: readonly string[]): Promise<string> {

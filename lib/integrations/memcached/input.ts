@@ -1,5 +1,5 @@
 /** Reads lines and blocks of bytes from the pieces of a stream. */
-const LINE_BYTES_MAX = 64 * 1024
+const LINE_BYTES_MAX = 1024 ** 2
 const NEWLINE = 0x0a
 
 export class Input {
@@ -14,7 +14,8 @@ export class Input {
   async line(): Promise<string | undefined> {
     let end = this.#rest.indexOf(NEWLINE)
     while (end === -1) {
-      if (this.#rest.length > LINE_BYTES_MAX) throw new RangeError(`a line has more than ${LINE_BYTES_MAX} bytes`)
+      if (this.#rest.length > LINE_BYTES_MAX)
+        throw new RangeError(`a line has more than ${LINE_BYTES_MAX} bytes. Ask for fewer keys.`)
       const { value, done } = await this.#pieces.next()
       if (done === true) return undefined
       end = value.indexOf(NEWLINE)

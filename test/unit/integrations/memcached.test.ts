@@ -66,6 +66,18 @@ it('a client that ends behind its last command loses none of them', async () => 
   await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
+it('a delete may have a delay of 0, and no other one', async () => {
+  expect(await talk('set old 0 0 0 noreply\r\n\r\ndelete old 5\r\ndelete old 0\r\n')).toMatch(
+    /^CLIENT_ERROR .*\r\nDELETED\r\n$/
+  )
+})
+
+it('a get may have thousands of keys, and a line without an end is refused', async () => {
+  expect(await talk(`get${` ${'k'.repeat(50)}`.repeat(3_000)}\r\n`)).toBe('END\r\n')
+  const socket = connect(door.address).end('k'.repeat(2 ** 20 + 1))
+  expect((await socket.toArray()).join('')).toMatch(/^CLIENT_ERROR a line has more than 1048576 bytes/)
+})
+
 it('a key may end with any letter', async () => {
   await mesh.cache('redis').set('città', 'Roma')
   expect(await talk('delete citt\xc3\xa0\r\n')).toBe('DELETED\r\n')
