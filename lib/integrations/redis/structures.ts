@@ -1,5 +1,5 @@
 /** Commands on hashes, sets, sorted sets and lists that `apply` does not make. */
-import type { CommandName } from '../../index.ts'
+import { type CommandName, isMeshError } from '../../index.ts'
 import { keyOf } from './keys.ts'
 import { cursorOf, scanOptionsOf } from './keyspace.ts'
 import { NO_LIST, plain, Refusal, type Reply } from './replies.ts'
@@ -52,7 +52,8 @@ export async function moveItem({ cache }: Session, request: Request, command: st
     })
   if (!(await mayMove(cache, source, target, 'LLEN'))) return null
   const item = (await cache.apply(keyOf(source), pop)) as Buffer | null
-  if (item !== null) await cache.apply(keyOf(target), push, item)
+  const back = from === 'LEFT' ? 'LPUSH' : 'RPUSH'
+  if (item !== null) await orUndo(cache.apply(keyOf(target), push, item), () => cache.apply(keyOf(source), back, item))
   return item
 }
 
@@ -61,8 +62,19 @@ export async function moveMember({ cache }: Session, request: Request): Promise<
   const [source, target, member] = request.slice(1) as [Buffer, Buffer, Buffer]
   if (!(await mayMove(cache, source, target, 'SCARD'))) return 0
   const isMember = await cache.apply(keyOf(source), source.equals(target) ? 'SISMEMBER' : 'SREM', member)
-  if (isMember === 1) await cache.apply(keyOf(target), 'SADD', member)
+  const addTo = (name: Buffer) => cache.apply(keyOf(name), 'SADD', member)
+  if (isMember === 1) await orUndo(addTo(target), () => addTo(source))
   return isMember
+}
+
+/** A part goes back if its target has refused it. After other errors, the target may have it. */
+async function orUndo(adding: Promise<unknown>, undo: () => Promise<unknown>): Promise<void> {
+  try {
+    await adding
+  } catch (error) {
+    if (isMeshError(error) && error.outcome === undefined && error.code !== 'ERR_MESH_BACKUPS') await undo()
+    throw error
+  }
 }
 
 /** Refuses values of another type before a part is taken. */

@@ -94,6 +94,17 @@ it('a part moves from one list or set to another, and a list turns around', asyn
   expect(await redis.llen('jobs')).toBe(2)
 })
 
+it('a part stays where it is if its target is full', async () => {
+  const parts = Array.from({ length: 2 ** 16 }, (_, i) => String(i))
+  await mesh.cache('redis').set('full list', Array(parts.length).fill(Buffer.from('a')))
+  await mesh.cache('redis').set('full set', new Set(parts))
+  await redis.rpush('waiting', 1, 2)
+  await redis.sadd('guests', 'ada')
+  await expect(redis.rpoplpush('waiting', 'full list')).rejects.toThrow(/^ERR a value may have/)
+  await expect(redis.smove('guests', 'full set', 'ada')).rejects.toThrow(/^ERR a value may have/)
+  expect([await redis.lrange('waiting', 0, -1), await redis.smembers('guests')]).toEqual([['1', '2'], ['ada']])
+})
+
 it('a list is sorted by other keys, or by the fields of hashes', async () => {
   await redis.rpush('products', 'desk', 'lamp', 'sofa')
   await redis.mset('price:desk', 90, 'price:lamp', 7, 'price:sofa', 400)
