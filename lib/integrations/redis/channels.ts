@@ -9,6 +9,8 @@ import { type Request, type Session, wordOf } from './session.ts'
 
 /** The names that one client may have. Each message is compared with all patterns. */
 const NAMES_MAX = { channels: 2 ** 16, patterns: 1_024 } as const
+/** All patterns of one client together. Each byte takes some microseconds to prepare. */
+const PATTERNS_BYTES_MAX = 16 * 1024
 
 /** The name of the channel, and the text. */
 export type ChannelMessage = readonly [channel: Uint8Array, text: Uint8Array]
@@ -87,6 +89,11 @@ export function subscribe(session: Session, [command, ...names]: Request): Reply
   if (session[group].size + names.length > NAMES_MAX[group])
     throw new Refusal(`ERR a client may have ${NAMES_MAX[group]} ${group}. Use another connection for more.`)
   names.forEach(checkName)
+  const patterns = group === 'patterns' ? [...session.patterns.keys(), ...names] : []
+  if (patterns.reduce((sum, { length }) => sum + length, 0) > PATTERNS_BYTES_MAX)
+    throw new Refusal(
+      `ERR the patterns of a client may have ${PATTERNS_BYTES_MAX} bytes. Use another connection for more.`
+    )
   const confirmed = names.map(name => {
     const text = name.toString('latin1')
     if (group === 'channels') session.channels.add(text)

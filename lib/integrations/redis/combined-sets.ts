@@ -52,8 +52,11 @@ export const unite: Combine = (sets, join) => {
   return all
 }
 
-export const subtract: Combine = ([first, ...others]) =>
-  new Map([...(first as Scores)].filter(([member]) => !others.some(other => other.has(member))))
+export const subtract: Combine = ([first, ...others]) => {
+  const left = new Map(first)
+  for (const other of others) for (const member of other.keys()) left.delete(member)
+  return left
+}
 
 /** `SINTER`, `SUNION` and `SDIFF`. */
 export function combineSets(combine: Combine) {

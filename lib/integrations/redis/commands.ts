@@ -41,6 +41,7 @@ export interface Command {
   readonly run: Run
   readonly keys?: KeyPlaces
   readonly isWrite?: boolean
+  readonly isAlone?: boolean
 }
 
 const ONE_KEY: KeyPlaces = [1, 1, 1]
@@ -63,6 +64,8 @@ const writes = (syntax: string, arity: number, run: Run, keys = ONE_KEY): Comman
   ...reads(syntax, arity, run, keys),
   isWrite: true
 })
+/** A command that computes for long after it has read. Several of them would do that in one turn. */
+const alone = (command: Command): Command => ({ ...command, isAlone: true })
 /** A command about no single key. It waits for all before it. */
 const plain = (syntax: string, arity: number, run: Run): Command => ({ syntax, arity, run })
 
@@ -89,12 +92,12 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     STRLEN: reads('key', 2, strings.lengthOf),
     GETRANGE: reads('key first last', 4, strings.getRange),
     SUBSTR: reads('key first last', 4, strings.getRange),
-    LCS: reads('key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]', -3, findCommonText, TWO_KEYS),
+    LCS: alone(reads('key key [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]', -3, findCommonText, TWO_KEYS)),
     SETBIT: writes('key place 0 | 1', 4, strings.change),
     GETBIT: reads('key place', 3, strings.change),
     BITCOUNT: reads('key [first last [BYTE | BIT]]', -2, strings.change),
     BITPOS: reads('key 0 | 1 [first [last [BYTE | BIT]]]', -3, strings.change),
-    BITOP: writes('AND | OR | XOR | NOT target key …', -4, combineBits, [2, -1, 1]),
+    BITOP: alone(writes('AND | OR | XOR | NOT target key …', -4, combineBits, [2, -1, 1])),
 
     HSET: writes('key field value …', -4, strings.change),
     HMSET: writes('key field value …', -4, strings.change),
@@ -123,13 +126,13 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     SRANDMEMBER: reads('key [count]', -2, strings.change),
     SSCAN: reads(SCAN, -3, scanParts('SMEMBERS')),
     SMOVE: writes('key target member', 4, moveMember, TWO_KEYS),
-    SINTER: reads('key …', -2, combineSets(intersect), ALL_KEYS),
-    SUNION: reads('key …', -2, combineSets(unite), ALL_KEYS),
-    SDIFF: reads('key …', -2, combineSets(subtract), ALL_KEYS),
+    SINTER: alone(reads('key …', -2, combineSets(intersect), ALL_KEYS)),
+    SUNION: alone(reads('key …', -2, combineSets(unite), ALL_KEYS)),
+    SDIFF: alone(reads('key …', -2, combineSets(subtract), ALL_KEYS)),
     SINTERCARD: plain('count key … [LIMIT limit]', -3, countCommon),
-    SINTERSTORE: writes('target key …', -3, storeSets(intersect), ALL_KEYS),
-    SUNIONSTORE: writes('target key …', -3, storeSets(unite), ALL_KEYS),
-    SDIFFSTORE: writes('target key …', -3, storeSets(subtract), ALL_KEYS),
+    SINTERSTORE: alone(writes('target key …', -3, storeSets(intersect), ALL_KEYS)),
+    SUNIONSTORE: alone(writes('target key …', -3, storeSets(unite), ALL_KEYS)),
+    SDIFFSTORE: alone(writes('target key …', -3, storeSets(subtract), ALL_KEYS)),
 
     ZADD: writes('key [NX | XX] [GT | LT] [CH] [INCR] score member …', -4, strings.change),
     ZINCRBY: writes('key number member', 4, strings.change),
@@ -161,15 +164,19 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     ZINTERSTORE: plain(`target count key … ${WEIGHTS}`, -4, storeScores(intersect, 'WEIGHTS', 'AGGREGATE')),
     ZUNIONSTORE: plain(`target count key … ${WEIGHTS}`, -4, storeScores(unite, 'WEIGHTS', 'AGGREGATE')),
     ZDIFFSTORE: plain('target count key …', -4, storeScores(subtract)),
-    ZRANGESTORE: writes('target key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count]', -5, storeRange, TWO_KEYS),
+    ZRANGESTORE: alone(
+      writes('target key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count]', -5, storeRange, TWO_KEYS)
+    ),
     ZSCAN: reads(SCAN, -3, scanParts('ZRANGE', '0', '-1', 'WITHSCORES')),
 
     GEOADD: writes('key [NX | XX] [CH] longitude latitude member …', -5, geography.addPlaces),
     GEOPOS: reads('key member …', -2, geography.listPoints),
     GEODIST: reads('key member member [M | KM | FT | MI]', -4, geography.measure),
     GEOHASH: reads('key member …', -2, geography.listHashes),
-    GEOSEARCH: reads(`key ${CENTRE} ${AREA} ${FOUND} ${WITH}`, -7, geography.search),
-    GEOSEARCHSTORE: writes(`target key ${CENTRE} ${AREA} ${FOUND} [STOREDIST]`, -8, geography.storeSearch, TWO_KEYS),
+    GEOSEARCH: alone(reads(`key ${CENTRE} ${AREA} ${FOUND} ${WITH}`, -7, geography.search)),
+    GEOSEARCHSTORE: alone(
+      writes(`target key ${CENTRE} ${AREA} ${FOUND} [STOREDIST]`, -8, geography.storeSearch, TWO_KEYS)
+    ),
     GEORADIUS: plain(
       `key longitude latitude ${RADIUS} [STORE target | STOREDIST target]`,
       -6,
@@ -180,8 +187,8 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
       -5,
       geography.searchAround('FROMMEMBER')
     ),
-    GEORADIUS_RO: reads(`key longitude latitude ${RADIUS}`, -6, geography.searchAround('FROMLONLAT')),
-    GEORADIUSBYMEMBER_RO: reads(`key member ${RADIUS}`, -5, geography.searchAround('FROMMEMBER')),
+    GEORADIUS_RO: alone(reads(`key longitude latitude ${RADIUS}`, -6, geography.searchAround('FROMLONLAT'))),
+    GEORADIUSBYMEMBER_RO: alone(reads(`key member ${RADIUS}`, -5, geography.searchAround('FROMMEMBER'))),
 
     LPUSH: writes('key value …', -3, strings.change),
     RPUSH: writes('key value …', -3, strings.change),
@@ -257,15 +264,15 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
   } satisfies Record<string, Command>)
 )
 
-/** The keys that a request uses, and whether it writes them. Undefined if it may use any key. */
+/** The keys that a request uses, and whether it writes them. Undefined if it must run alone. */
 export interface KeyUse {
   readonly keys: readonly string[]
   readonly isWrite: boolean
 }
 
 export function keyUseOf(name: string, request: Request): KeyUse | undefined {
-  const { keys: places, isWrite = false } = COMMANDS.get(name) ?? {}
-  if (places === undefined) return undefined
+  const { keys: places, isWrite = false, isAlone } = COMMANDS.get(name) ?? {}
+  if (places === undefined || isAlone) return undefined
   const [first, last, step] = places
   const keys: string[] = []
   const end = last === -1 ? request.length - 1 : Math.min(last, request.length - 1)

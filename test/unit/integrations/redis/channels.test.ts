@@ -51,6 +51,11 @@ it('the sender learns how many clients of its door get the message', async () =>
   await expect.poll(() => publisher.publish('stock', '2')).toBe(0)
 })
 
+it('a client may have few long patterns', async () => {
+  const patterns = Array.from({ length: 17 }, (_, i) => `${i}${'?'.repeat(1_000)}`)
+  await expect(listener.psubscribe(...patterns)).rejects.toThrow(/^ERR the patterns of a client may have 16384 bytes/)
+})
+
 it('a client that has gone subscribes to nothing', async () => {
   const socket = connect(doors[1]?.address as string)
   const cache = mesh.cache('redis')

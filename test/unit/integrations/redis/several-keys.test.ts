@@ -3,8 +3,9 @@ import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
-import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
+import { subtract } from '../../../../lib/integrations/redis/combined-sets.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
 
 const mesh = await createMesh({ name: 'redis-keys', listen: false, log: false })
@@ -103,6 +104,19 @@ it('a part stays where it is if its target is full', async () => {
   await expect(redis.rpoplpush('waiting', 'full list')).rejects.toThrow(/^ERR a value may have/)
   await expect(redis.smove('guests', 'full set', 'ada')).rejects.toThrow(/^ERR a value may have/)
   expect([await redis.lrange('waiting', 0, -1), await redis.smembers('guests')]).toEqual([['1', '2'], ['ada']])
+})
+
+it('a pipeline joins its sets one command after the other', async () => {
+  const reads = vi.spyOn(mesh.cache('redis'), 'transaction')
+  await redis.pipeline().sinter('1', '2').sunion('3', '4').sdiff('5', '6').exec()
+  expect(reads.mock.calls.map(([key]) => key).join('')).toBe('123456')
+})
+
+it('a difference does not look for each member in each empty set', () => {
+  const [first, empty] = [new Map(Object.entries({ ada: 1, bob: 1 })), new Map<string, number>()]
+  const lookups = vi.spyOn(empty, 'has')
+  expect(subtract([first, empty, empty], Math.max)).toEqual(first)
+  expect(lookups).not.toHaveBeenCalled()
 })
 
 it('a list is sorted by other keys, or by the fields of hashes', async () => {
