@@ -3,11 +3,12 @@
  * was written in another way meanwhile is not found here.
  */
 import { LRUCache } from 'lru-cache'
-import { kindOf } from './parts.ts'
+import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
 
-/** Their encoded bytes. Decoded they take about three times as many. */
-const BYTES_MAX = 8 * 1024 ** 2
+const BYTES_MAX = 32 * 1024 ** 2
+/** About the memory of a decoded value: for itself, for each of its parts, and for each encoded byte. */
+const BYTES_PER = { value: 1_024, part: 64, byte: 3 } as const
 
 interface Place {
   readonly namespace: string
@@ -29,6 +30,8 @@ export class LiveValues {
   /** A text or a number is decoded faster than it is found here. */
   keep({ namespace, key }: Place, stamp: number, live: LiveValue | undefined, bytes: Uint8Array): void {
     if (live === undefined || kindOf(live.value) === 'string') return
-    this.#values.set(`${namespace}\n${key}`, { live, stamp }, { size: bytes.length })
+    const size =
+      BYTES_PER.value + BYTES_PER.part * countOfParts(live.value) + BYTES_PER.byte * (key.length + bytes.length)
+    this.#values.set(`${namespace}\n${key}`, { live, stamp }, { size })
   }
 }

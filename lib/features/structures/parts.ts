@@ -82,7 +82,7 @@ export function changeParts(value: unknown, edits: readonly Edit[]): void {
     throw new Refusal(`ERR a value may have ${PARTS_MAX} parts, and this one would have more. Use several keys.`)
 }
 
-function countOfParts(value: unknown): number {
+export function countOfParts(value: unknown): number {
   if (value instanceof Map) return 2 * value.size
   return value instanceof Set ? value.size : (value as unknown[]).length
 }

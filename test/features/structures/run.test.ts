@@ -2,6 +2,7 @@
 import { expect, it } from 'vitest'
 import { defaultCodec } from '../../../lib/codec/values.ts'
 import { COMMAND_NAMES } from '../../../lib/features/structures/commands.ts'
+import { LiveValues } from '../../../lib/features/structures/live-values.ts'
 import { type LiveValue, run, step } from '../../../lib/features/structures/run.ts'
 import { Dice } from '../../fuzz/dice.ts'
 
@@ -92,4 +93,15 @@ it.each([
   const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
   const given = words.map(word => Buffer.from(word))
   expect(() => step(name, given, { value, expiresAt: 1 }, terms, 0)).toThrow(/^ERR the reply has more than/)
+})
+
+it.each([
+  ['many small values', 40_000, 1],
+  ['values with many small parts', 20, 60_000]
+])('does not keep all of %s decoded', (_, count, parts) => {
+  const values = new LiveValues()
+  const [live, bytes] = [{ value: Array(parts).fill(Buffer.of(1)) }, new Uint8Array(3 * parts)]
+  const placeOf = (i: number) => ({ namespace: 'lists', key: String(i), stamp: 1 })
+  for (let i = 1; i <= count; i++) values.keep(placeOf(i), 1, live, bytes)
+  expect([1, count].map(i => values.take(placeOf(i)) === live)).toEqual([false, true])
 })
