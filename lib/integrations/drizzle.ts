@@ -10,8 +10,14 @@
  *
  *   1. UPDATE begins ─ its tag is invalidated ─ SELECT reads the old row ─ the UPDATE is committed.
  *
- * So for a while after a change, results of its tables are not stored (`commitWithin`).
+ * So for a while after a change, results of its tables are not stored (`commitWithin`). A slow query outlasts that:
+ *
+ *   2. SELECT begins ─ UPDATE ─ `commitWithin` is over ─ the SELECT ends with the old row.
+ *
+ * So each change also leaves an id. A result is stored only if no id has come since its query began.
  */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { randomUUID } from 'node:crypto'
 import type { Cache as DrizzleCache, MutationOption } from 'drizzle-orm/cache/core'
 import type { CacheOptions, Duration, LoadContext, Mesh } from '../index.ts'
 import { exactTtl } from './exact-ttl.ts'
@@ -37,6 +43,14 @@ type Table = Exclude<MutationOption['tables'], readonly unknown[] | undefined>
 
 /** A query never waits longer than this for the cache. */
 const WAIT_MS_MAX = 500
+/** The id of a change lasts longer than any query. */
+const ID_TTL = '1h'
+
+/** For each table of a query: true while a change may wait for its commit, and the id of its last change. */
+type Marks = readonly (true | string | undefined)[]
+
+/** Drizzle does not tell `put` which `get` came before it. But both run in the async context of their query. */
+const queries = new AsyncLocalStorage<{ readonly resultKey: string; readonly marks: Marks }>()
 
 /** Returns the `cache` option of Drizzle. Pass `db.$cache.invalidate` the tables that other programs have changed. */
 export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache {
@@ -46,28 +60,40 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       `Expected strategy to be 'explicit' or 'all', got ${String(strategy)}. Leave it out for 'explicit'.`
     )
   const results = mesh.cache<unknown>(name, cacheOptions)
-  const changes = mesh.cache<true>(`${name}:changes`, { ttl: commitWithin, near: false })
+  const changes = mesh.cache<true | string>(`${name}:changes`, { ttl: commitWithin, near: false })
   const orReport = <T>(call: Promise<T>): Promise<T | undefined> =>
     call.catch(error => {
       onError(error)
       return undefined
     })
+  const marksOf = (names: readonly string[]): Promise<Marks> =>
+    changes.getMany([...names, ...names.map(idKeyOf)], { timeout: WAIT_MS_MAX })
 
   return {
     strategy: () => strategy,
     async get(key, tables, _isTag, isAutoInvalidate = false) {
+      const tags = isAutoInvalidate ? tables.map(tagOf) : []
+      const resultKey = keyOf(key, tags.length > 0)
+      // If the marks cannot be read, the query counts as one that began during a change.
+      const query = { resultKey, marks: [true] as Marks }
+      queries.enterWith(query)
       if (mesh.state !== 'ready') return undefined
-      const resultKey = keyOf(key, isAutoInvalidate && tables.length > 0)
-      return (await orReport(results.get(resultKey, { timeout: WAIT_MS_MAX }))) as unknown[] | undefined
+      const reading = results.get(resultKey, { timeout: WAIT_MS_MAX }).then(async result => {
+        if (result === undefined) query.marks = await marksOf([resultKey, ...tags])
+        return result as unknown[] | undefined
+      })
+      return orReport(reading)
     },
     async put(key, result, tables, _isTag, config) {
       if (mesh.state !== 'ready') return
       const resultKey = keyOf(key, tables.length > 0)
       const tags = tables.map(tagOf)
+      const query = queries.getStore()
+      const before = query?.resultKey === resultKey ? query.marks : undefined
       // If a tag is invalidated while this runs, the mesh does not store the result either.
       const load = async ({ store }: LoadContext): Promise<unknown> => {
-        const isChanged = await changes.hasMany([resultKey, ...tags])
-        if (isChanged.includes(true)) store(false)
+        const now = await marksOf([resultKey, ...tags])
+        if (isChanged(before ?? now, now)) store(false)
         return dataOf(result)
       }
       await orReport(results.getOrSet(resultKey, load, { ttl: ttlOf(config), tags, timeout: WAIT_MS_MAX }))
@@ -75,7 +101,11 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
     async onMutate({ tags = [], tables = [] }) {
       const keys = [tags].flat().flatMap(tag => [keyOf(tag, true), keyOf(tag, false)])
       const tableTags = [tables].flat().flatMap(namesOf).map(tagOf)
-      await orReport(changes.setMany([...keys, ...tableTags].map(changed => [changed, true])))
+      const marks = [...keys, ...tableTags].flatMap(name => [
+        [name, true] as const,
+        [idKeyOf(name), randomUUID(), { ttl: ID_TTL }] as const
+      ])
+      await orReport(changes.setMany(marks))
       await Promise.all([orReport(results.deleteMany(keys)), orReport(results.invalidateTag(tableTags))])
     }
   }
@@ -84,6 +114,15 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
 /** The same query may be cached twice: once until its tables change, and once for its whole TTL. */
 function keyOf(key: string, isAutoInvalidated: boolean): string {
   return shortKey(`${isAutoInvalidated ? 'auto' : 'fixed'}:${key}`)
+}
+
+function idKeyOf(name: string): string {
+  return `id:${name}`
+}
+
+/** An id that has only expired is no change. */
+function isChanged(before: Marks, now: Marks): boolean {
+  return before.includes(true) || now.some((mark, i) => mark === true || (mark !== undefined && mark !== before[i]))
 }
 
 function tagOf(table: string): string {

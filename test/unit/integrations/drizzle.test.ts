@@ -5,7 +5,7 @@ import { integer, sqliteTable, text } from 'drizzle-orm/sqlite-core'
 import { drizzle } from 'drizzle-orm/sqlite-proxy'
 import initSqlJs from 'sql.js'
 import { describe, expect, it } from 'vitest'
-import type { Mesh } from '../../../lib/index.ts'
+import type { Duration, Mesh } from '../../../lib/index.ts'
 import { type DrizzleOptions, drizzleCache } from '../../../lib/integrations/drizzle.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 
@@ -19,7 +19,7 @@ interface Host {
   readonly db: ReturnType<typeof drizzle>
 }
 
-/** Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. */
+/** Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. A select takes the first of `delays`. */
 async function twoHosts(seed: number, options: Partial<DrizzleOptions> = {}, beforeWrite = async () => {}) {
   const t = cluster(2, { seed })
   await t.run('3s')
@@ -28,17 +28,20 @@ async function twoHosts(seed: number, options: Partial<DrizzleOptions> = {}, bef
   database.run('CREATE TABLE orders (id INTEGER PRIMARY KEY, item TEXT)')
   database.run("INSERT INTO products (name) VALUES ('tea')")
   const sent: string[] = []
+  const delays: Duration[] = []
   const query = async (sql: string, parameters: unknown[]) => {
     const statement = sql.split(' ')[0] as string
     sent.push(statement)
     if (statement !== 'select') await beforeWrite()
-    return { rows: database.exec(sql, parameters)[0]?.values ?? [] }
+    const rows = database.exec(sql, parameters)[0]?.values ?? []
+    if (statement === 'select' && delays.length > 0) await t.sleep(delays.shift() as Duration)
+    return { rows }
   }
   const [here, there] = t.meshes.map((mesh): Host => {
     const cache = drizzleCache(mesh, { ttl: 'forever', ...options })
     return { mesh, cache, db: drizzle(query, { cache }) }
   }) as [Host, Host]
-  return { t, sent, database, here, there }
+  return { t, sent, delays, database, here, there }
 }
 
 /**
@@ -86,6 +89,21 @@ describe('drizzleCache', () => {
     await run(t, there.db.insert(products).values({ name: 'milk' }))
     expect(rowsBefore).toBe(1)
     expect(await run(t, here.db.select().from(products).$withCache())).toHaveLength(2)
+  })
+
+  it('stores the result of a slow query, unless its table has changed since it began', async () => {
+    const { t, sent, delays, here, there } = await twoHosts(23)
+    // A tag needs no hash, so virtual time does not run ahead.
+    const list = () => Promise.resolve(here.db.select().from(products).$withCache({ tag: 'menu' }))
+    delays.push('10s', '20s')
+    const old = list()
+    await t.run('1s')
+    await run(t, there.db.insert(products).values({ name: 'milk' }))
+    await t.run('3s')
+    const lists = await run(t, Promise.all([old, list()]))
+    await t.run('1s')
+    expect([...lists, await run(t, list())].map(rows => rows.length)).toEqual([1, 2, 2])
+    expect(sent).toEqual(['select', 'insert', 'select'])
   })
 
   it('stores results again when the time for the commit is over', async () => {
