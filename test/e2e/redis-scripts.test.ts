@@ -25,6 +25,10 @@ describe('a script', () => {
     ['return {1, "a", {true, false}, nil, 5}', [1, 'a', [1, null]]],
     ['return {ok = "FINE"}', 'FINE'],
     ['return ARGV[1] .. #KEYS', 'x0'],
+    ['return tonumber("1798000000") * 1000', 1_798_000_000_000],
+    ['return math.floor(1798000000.5) * 1000', 1_798_000_000_000],
+    ['return tonumber("1798000000000") .. ":" .. 6 / 2 .. ":" .. tostring(tonumber("x"))', '1798000000000:3:nil'],
+    ['return string.format("%d %.0f", tonumber("7"), 2 ^ 40)', '7 1099511627776'],
     ['return unpack({"a", "b"})', 'a'],
     ['return redis.status_reply("FINE")', 'FINE']
   ])('%s', async (script, expected) => {
@@ -65,6 +69,10 @@ describe('a script', () => {
       Array.from({ length: 300 }, (_, i) => i + 1)
     )
     expect(Math.round((await redis.ttl('hits')) / 10_000)).toBe(6)
+  })
+
+  it('gets numbers of more than 32 bits from its commands', async () => {
+    expect(await runOn('bytes', "return redis.call('INCRBY', KEYS[1], ARGV[1]) + 1", 3e9)).toBe(3e9 + 1)
   })
 
   it('releases a lock for its holder alone', async () => {

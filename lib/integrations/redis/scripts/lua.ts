@@ -35,7 +35,7 @@ interface Lua {
   lua_pcall(state: State, given: number, results: number, handler: number): number
   lua_pushboolean(state: State, value: boolean): void
   lua_pushcfunction(state: State, fn: HostFunction): void
-  lua_pushinteger(state: State, value: number): void
+  lua_pushnumber(state: State, value: number): void
   lua_pushstring(state: State, value: Uint8Array): void
   lua_pushvalue(state: State, at: number): void
   lua_rawgeti(state: State, at: number, index: number): number
@@ -61,9 +61,17 @@ export interface Fengari {
 
 const TYPE = { boolean: 1, number: 3, string: 4, table: 5 } as const
 
-/** Scripts of Redis expect these functions. None of them reaches the machine. */
+/**
+ * Scripts of Redis expect these functions. None of them reaches the machine.
+ *
+ * In Redis, all numbers are floats. The integers of `fengari` wrap at 32 bits, so a script gets none from outside.
+ */
 const PRELUDE = `
 local run = run_command
+local function floating(fn)
+  return function(...) local n = fn(...) return n and n + 0.0 end
+end
+tonumber, math.floor, math.ceil = floating(tonumber), floating(math.floor), floating(math.ceil)
 unpack = table.unpack
 run_command, load, loadfile, dofile, print, collectgarbage, require = nil
 KEYS, ARGV = {}, {}
@@ -146,7 +154,7 @@ class LuaState {
   #wordAt(at: number): Uint8Array {
     const { lua } = this.#fengari
     const type = lua.lua_type(this.#state, at)
-    // Lua would write the number 3 as 3.0 after a division.
+    // Lua would write only 14 digits.
     if (type === TYPE.number) return Buffer.from(String(lua.lua_tonumber(this.#state, at)))
     return type === TYPE.string ? lua.lua_tostring(this.#state, at) : text('')
   }
@@ -155,7 +163,7 @@ class LuaState {
     const { lua } = this.#fengari
     const state = this.#state
     if (value === null) return lua.lua_pushboolean(state, false)
-    if (typeof value === 'number') return lua.lua_pushinteger(state, value)
+    if (typeof value === 'number') return lua.lua_pushnumber(state, value)
     if (value instanceof Uint8Array) return lua.lua_pushstring(state, value)
     lua.lua_createtable(state, 0, 0)
     if (Array.isArray(value)) {

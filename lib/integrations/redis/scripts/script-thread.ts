@@ -96,9 +96,10 @@ async function startWorker(signal: Int32Array): Promise<Worker> {
     name: 'cachemesh scripts',
     workerData: signal.buffer,
     resourceLimits: MEMORY,
-    // They belong to the application.
+    // The options of Node belong to the application.
     execArgv: [],
-    env: {}
+    // The interpreter then writes the float 3 as Redis does, and not as 3.0.
+    env: { FENGARICONF: '{"LUA_COMPAT_FLOATSTRING":true}' }
   })
   worker.unref()
   // An idle thread has nobody who listens.
