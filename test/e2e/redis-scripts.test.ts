@@ -29,6 +29,8 @@ describe('a script', () => {
     ['return math.floor(1798000000.5) * 1000', 1_798_000_000_000],
     ['return tonumber("1798000000000") .. ":" .. 6 / 2 .. ":" .. tostring(tonumber("x"))', '1798000000000:3:nil'],
     ['return string.format("%d %.0f", tonumber("7"), 2 ^ 40)', '7 1099511627776'],
+    ['return {1 / 0, 0 / 0, 1e30}', Array(3).fill(expect.closeTo(-(2 ** 63), -5))],
+    ['return {ok = "größe\\r\\n+b"}', 'größe  +b'],
     ['return unpack({"a", "b"})', 'a'],
     ['return redis.status_reply("FINE")', 'FINE']
   ])('%s', async (script, expected) => {
@@ -73,6 +75,13 @@ describe('a script', () => {
 
   it('gets numbers of more than 32 bits from its commands', async () => {
     expect(await runOn('bytes', "return redis.call('INCRBY', KEYS[1], ARGV[1]) + 1", 3e9)).toBe(3e9 + 1)
+  })
+
+  it('may delete its key with UNLINK', async () => {
+    await redis.set('unlinked', 1)
+    expect([await runOn('unlinked', "return redis.call('unlink', KEYS[1])"), await redis.exists('unlinked')]).toEqual([
+      1, 0
+    ])
   })
 
   it('releases a lock for its holder alone', async () => {

@@ -14,7 +14,7 @@ export class Status {
 
   constructor(text: string) {
     this.text = text
-    this.wire = `+${text}\r\n`
+    this.wire = lineOf(`+${text}`)
   }
 }
 
@@ -124,7 +124,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   if (typeof reply === 'string') return bulkOf(Buffer.from(reply))
   if (reply instanceof Uint8Array) return bulkOf(reply)
   if (reply instanceof Status) return reply.wire
-  if (reply instanceof Refusal) return `-${Buffer.from(reply.message.replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
+  if (reply instanceof Refusal) return lineOf(`-${reply.message}`)
   if (reply instanceof Push) {
     const sign = protocol === 2 ? '*' : '>'
     return reply.messages.map(message => partsOf(`${sign}${message.length}`, message, protocol)).join('')
@@ -136,6 +136,11 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   if (reply instanceof Set) return partsOf(`~${reply.size}`, [...reply], protocol)
   const list = (reply instanceof Pairs ? reply.pairs : reply) as readonly Reply[]
   return partsOf(`*${list.length}`, list, protocol)
+}
+
+/** A line end in the text would begin another reply. */
+function lineOf(text: string): string {
+  return `${Buffer.from(text.replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }
 
 function partsOf(opening: string, parts: readonly Reply[], protocol: Protocol): string {

@@ -28,10 +28,11 @@ export async function evaluate(session: Session, [command, source, count, ...res
 /** Runs commands in a transaction on this key. */
 export function callOn(key: Buffer, run: RunCommand): CallCommand {
   return ([name, target, ...words]) => {
-    if (wordOf(name) === 'TIME') return time()
+    const word = wordOf(name)
+    if (word === 'TIME') return time()
     if (target?.equals(key) !== true) return new Refusal('ERR a script runs commands on its key alone')
     try {
-      return replyFrom(run(wordOf(name) as CommandName, ...words))
+      return replyFrom(run(word === 'UNLINK' ? 'DEL' : (word as CommandName), ...words))
     } catch (error) {
       return refusalOf(error)
     }

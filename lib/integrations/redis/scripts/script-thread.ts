@@ -134,7 +134,9 @@ function luaOf(given: Reply): LuaValue {
 }
 
 function replyOf(value: LuaValue): Reply {
-  if (value === null || typeof value === 'number' || value instanceof Uint8Array) return value
+  // Redis gives this reply for all that is no number of 64 bits.
+  if (typeof value === 'number') return Math.abs(value) < 2 ** 63 ? value : -(2n ** 63n)
+  if (value === null || value instanceof Uint8Array) return value
   if ('ok' in value) return new Status(value.ok)
   return 'err' in value ? new Refusal(value.err) : value.map(replyOf)
 }
