@@ -19,7 +19,10 @@ interface Host {
   readonly db: ReturnType<typeof drizzle>
 }
 
-/** Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. A select takes the first of `delays`. */
+/**
+ * Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. A select takes
+ * the first of `delays`.
+ */
 async function twoHosts(seed: number, options: Partial<DrizzleOptions> = {}, beforeWrite = async () => {}) {
   const t = cluster(2, { seed })
   await t.run('3s')
