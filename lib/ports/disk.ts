@@ -20,7 +20,8 @@ export interface Disk {
   readonly folder: string
   /**
    * The frames that another process has left, or undefined if there are none. `waitMs`: how long to wait for a process that
-   * may still run. The caller ends the iteration before its next call. Otherwise a file stays open.
+   * may still run. The caller ends the iteration before its next call. Otherwise a file stays open. A frame is valid until
+   * the caller asks for the next one.
    */
   open(waitMs: number): Promise<AsyncIterable<Uint8Array> | undefined>
   /** Room for more files. */

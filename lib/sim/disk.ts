@@ -58,7 +58,9 @@ export class SimDisk {
         for (const file of left)
           for (const frame of file.frames) {
             await after(READ_MS_MAX, () => {})
-            yield frame
+            const lent = new Uint8Array(frame)
+            yield lent
+            lent.fill(0)
           }
       } finally {
         isReading = false

@@ -62,14 +62,16 @@ export class DiskFollower {
     deps.partitions.dropped.on(({ partition, namespace, key }) => this.#noteDropped(partition, { namespace, key }))
   }
 
-  /** Everything that is here has come from the files. */
-  restored(): void {
+  /** Everything that is here has come from the files. They end in the middle of a new copy of the `unfinished` partitions. */
+  restored(unfinished: Iterable<number>): void {
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const log = this.#deps.partitions.logOf(partition)
       if (log.history.length === 0) continue
       this.#positions[partition] = this.#deps.store.lastPosition(partition)
       this.#logs[partition] = log
     }
+    // A change would count as the rest of that copy.
+    for (const partition of unfinished) this.#logs[partition] = undefined
   }
 
   /** A new file begins. It needs everything once. */

@@ -27,7 +27,7 @@ const FRAME = {
   parts: listOf(
     object({
       partition: count,
-      /** Older frames do not count for this partition any more. */
+      /** A new copy of the partition begins. It replaces the older one when it is complete. */
       isWhole: flag,
       dropped: listOf(object(name), LIST_MAX, 'dropped'),
       entries: listOf(entry, LIST_MAX, 'entries'),

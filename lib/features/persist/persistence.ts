@@ -146,7 +146,7 @@ export class Persistence {
       const restored = await this.#replay(left, replay)
       if (restored !== undefined) {
         await replay.end(restored.last.atMs)
-        this.#know(replay.namespaces)
+        this.#know(replay)
         return restored
       }
       replay.undo()
@@ -195,8 +195,8 @@ export class Persistence {
     }
   }
 
-  #know(namespaces: ReadonlySet<string>): void {
-    this.#follower.restored()
+  #know({ namespaces, unfinished }: Replay): void {
+    this.#follower.restored(unfinished.keys())
     for (const namespace of namespaces) {
       const isPersisted = this.#deps.versions.isPersisted(namespace)
       if (isPersisted === undefined) this.#undeclared.add(namespace)

@@ -11,7 +11,7 @@ import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile } from '../../ports/disk.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
-import type { DiskFrame, DiskPart } from './frame.ts'
+import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
 /** The last second before the end may be missing here, and another member may have it. */
 const CLOCK_AHEAD_MS = 2_000
@@ -24,6 +24,8 @@ export interface ReplayDeps extends Pick<Context, 'clock' | 'meshClock'> {
 
 export class Replay {
   readonly namespaces = new Set<string>()
+  /** The first parts of a new copy of each partition. The older copy counts until the last part has come. */
+  readonly unfinished = new Map<number, DiskPart[]>()
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
@@ -34,11 +36,25 @@ export class Replay {
     deps.partitions.givenUp.on(partition => this.#logs.delete(partition))
   }
 
-  apply({ atMs, tombstones, parts }: DiskFrame): void {
+  apply(frame: DiskFrame): void {
     const { store } = this.#deps
-    for (const part of parts) this.#applyPart(part, atMs)
+    const { atMs, tombstones, parts } = frame
+    for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     store.mergeRangeTombstones(tombstones, atMs)
     store.expire(atMs)
+  }
+
+  /** The parts that count, now that this one has come. */
+  #dueWith(part: DiskPart, frame: DiskFrame): readonly DiskPart[] {
+    const { partition, isWhole, isComplete } = part
+    const before = isWhole ? [] : this.unfinished.get(partition)
+    this.unfinished.delete(partition)
+    if (before === undefined) return [part]
+    if (isComplete || !this.#logs.has(partition)) return [...before, part]
+    // The disk reads the next frame into the same memory.
+    const copy = readDiskFrame(writeDiskFrame({ ...frame, tombstones: [], parts: [part] }, new Uint8Array(0)))
+    this.unfinished.set(partition, [...before, ...copy.parts])
+    return []
   }
 
   #applyPart({ partition, isWhole, dropped, entries, isComplete, log }: DiskPart, atMs: number): void {

@@ -178,7 +178,9 @@ export class DiskWriter {
   async #writeChanges(framesMax: number): Promise<boolean> {
     for (let frames = 0; frames < framesMax; frames++) {
       const changes = this.#deps.follower.changes()
-      if (changes === undefined || (await this.#append(changes)) < FULL_BYTES) return true
+      if (changes === undefined) return true
+      // A frame is also short if the next record is too large for it.
+      if ((await this.#append(changes)) < FULL_BYTES && changes.parts.every(part => part.isComplete)) return true
     }
     return false
   }

@@ -5,9 +5,13 @@ import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
+import { keysOfOnePartition } from '../../placed.ts'
 import { formed, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
 
 const KEYS = times(200, i => `key-${i}`)
+const NEIGHBOURS = keysOfOnePartition('sim', 'products', 20)
+/** A frame has room for one such value. */
+const LARGE = 'x'.repeat(100_000)
 
 function onDisks(
   size: number,
@@ -235,6 +239,22 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value', deleted)).toBe(0)
   })
 
+  it('a partition is complete, even if its new copy was not, and so it is after the next restart', async () => {
+    const t = await onDisks(1, 9424)
+    await write(t, LARGE, NEIGHBOURS)
+    await t.run('1s')
+    await startAll(t)
+    const bytes = mesh(t, 0).stats().diskBytes
+    await t.run('21s')
+    while (mesh(t, 0).stats().diskBytes < bytes + 3 * LARGE.length) await t.run('5ms')
+    await startAll(t)
+    expect(await countOf(t, LARGE, NEIGHBOURS)).toBe(20)
+    await write(t, 'new', NEIGHBOURS.slice(0, 1))
+    await t.run('1s')
+    await startAll(t)
+    expect([await countOf(t, 'new', NEIGHBOURS), await countOf(t, LARGE, NEIGHBOURS)]).toEqual([1, 19])
+  })
+
   it('a member with less memory than before keeps what fits', async () => {
     const t = await onDisks(1, 9406, {}, { memory: '200kb' })
     await write(t, 'x'.repeat(2_000))
@@ -270,6 +290,14 @@ it('a process finds all values after all have left in turn, even if the last one
   }
   await startAll(t)
   expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
+it('a process that leaves writes large values that follow small ones', async () => {
+  const t = await onDisks(1, 9425)
+  for (const [i, key] of NEIGHBOURS.entries()) await write(t, i % 2 === 0 ? 'small' : LARGE, [key])
+  await t.until(mesh(t, 0).leave())
+  await startAll(t)
+  expect(await countOf(t, LARGE, NEIGHBOURS)).toBe(10)
 })
 
 it('changes that were made while all processes left are there too', async () => {
