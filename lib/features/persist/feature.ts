@@ -10,7 +10,9 @@ export function persistOn(disk: Disk): MakeFeature {
       life: {
         joined: () => persistence.restore(),
         gauges: () => ({ diskBytes: persistence.bytes, diskLagMs: persistence.lagMs }),
-        resigned: () => persistence.close()
+        resigned: () => persistence.close(),
+        isBusy: () => persistence.isBusy,
+        stop: () => persistence.stop()
       }
     }
   }

@@ -129,6 +129,19 @@ export class Persistence {
     return this.#writer.close()
   }
 
+  get isBusy(): boolean {
+    return this.#writer.isBusy
+  }
+
+  stop(): void {
+    const { log, disk } = this.#deps
+    if (!this.isBusy) return
+    log.warn(
+      { code: 'CACHEMESH_DISK' },
+      `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer deadline`
+    )
+  }
+
   /** A network disk may hang, and the application must start all the same. */
   #inTime<T>(work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {

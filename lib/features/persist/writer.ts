@@ -39,6 +39,7 @@ const RETRY_MS = 60_000
 const WASTE_BYTES_MAX = 16 * MB
 /** The highest number of members counts for so long. */
 const MEMBERS_MS = 60_000
+/** A member that leaves waits so long before it gives its records away. The rest is written meanwhile. */
 const CLOSE_MS_MAX = 1_000
 const NO_CHANGES = { tombstones: [], parts: [] } as const
 
@@ -67,6 +68,7 @@ export class DiskWriter {
   /** Files that are not `kept` must be written anew: at once if somebody has taken them, and otherwise after a pause. */
   #state: 'kept' | 'taken' | 'broken' = 'kept'
   #isClosing = false
+  #isWriting = false
   #writing: Promise<void> = Promise.resolve()
   #endPause = (): void => {}
 
@@ -86,6 +88,11 @@ export class DiskWriter {
     return this.#deps.clock.monotonic() - this.#completeMs
   }
 
+  /** The member leaves, and the files still lack something. */
+  get isBusy(): boolean {
+    return this.#isClosing && this.#isWriting
+  }
+
   /** The first file has begun. `last` is the last frame of the older ones, if the member has come back with them. */
   start(last?: DiskFrame, olderBytes = 0): void {
     if (last !== undefined) {
@@ -93,6 +100,7 @@ export class DiskWriter {
       this.#members = { count: last.members, atMs: this.#startedMs }
     }
     this.#olderBytes = olderBytes
+    this.#isWriting = true
     this.#writing = this.#write()
   }
 
@@ -142,6 +150,7 @@ export class DiskWriter {
         else this.broke(error)
       }
     }
+    this.#isWriting = false
   }
 
   async #beginAgain(): Promise<void> {

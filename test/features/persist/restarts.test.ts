@@ -460,6 +460,22 @@ describe('a disk', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
+  it.each([
+    { deadline: '30s', isInTime: true },
+    { deadline: '2s', isInTime: false }
+  ] as const)('that is slow gets the $deadline of a leave, and a warning tells if that is too short', async o => {
+    const warnings: string[] = []
+    const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
+    const t = await onDisks(1, 9426, {}, { log })
+    t.diskOf(0).delayMs = 200
+    await write(t, LARGE, NEIGHBOURS)
+    await t.until(mesh(t, 0).leave({ deadline: o.deadline }))
+    expect(warnings).toEqual(o.isInTime ? [] : [expect.stringContaining('give leave() a longer deadline')])
+    t.diskOf(0).delayMs = 0
+    await startAll(t)
+    expect((await countOf(t, LARGE, NEIGHBOURS)) === NEIGHBOURS.length).toBe(o.isInTime)
+  })
+
   it('that hangs does not keep a member from its start', async () => {
     const t = await onDisks(1, 9420)
     await write(t, 'value')
