@@ -30,8 +30,8 @@ const FRAME_BYTES_MAX = 96 * 1024
 const PARTS_MAX = 1_024
 /** With more dropped records than this, the whole partition is written again. */
 const DROPPED_MAX = 64
-/** A partition that the files must get as a whole. */
-const NOTHING = -1
+/** How much of a partition the latest file has. */
+const IN_FILE = { nothing: 0, beginning: 1, all: 2 } as const
 const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
@@ -45,13 +45,11 @@ export interface DiskFollowerDeps {
 
 export class DiskFollower {
   readonly #deps: DiskFollowerDeps
-  readonly #positions = new Float64Array(PARTITIONS).fill(NOTHING)
-  /** The last state of each log that was written. */
+  readonly #positions = new Float64Array(PARTITIONS)
+  /** The last state of each log that was written. Without one, the files must get the partition as a whole. */
   readonly #logs: (LogState | undefined)[] = []
   readonly #dropped = new Map<number, RecordKey[]>()
-  /** Partitions that the latest file has from the beginning. */
-  readonly #isInFile = new Uint8Array(PARTITIONS)
-  #isFileComplete = false
+  readonly #inFile = new Uint8Array(PARTITIONS)
   /** Partitions with records of caches that no member has declared. */
   readonly #isPartial = new Uint8Array(PARTITIONS)
   #tombstones = Number.NEGATIVE_INFINITY
@@ -76,14 +74,13 @@ export class DiskFollower {
 
   /** A new file begins. It needs everything once. */
   fileBegan(): void {
-    this.#isFileComplete = false
-    this.#isInFile.fill(0)
+    this.#inFile.fill(IN_FILE.nothing)
     this.#tombstones = Number.NEGATIVE_INFINITY
   }
 
   /** The files are gone, or have too much. */
   writeAllAgain(): void {
-    this.#positions.fill(NOTHING)
+    this.#logs.fill(undefined)
     this.fileBegan()
   }
 
@@ -93,21 +90,23 @@ export class DiskFollower {
     this.#tombstones = laid
     // Their names may be as private as the values.
     const tombstones = added.filter(({ namespace }) => this.#deps.isPersisted(namespace) !== false)
-    const parts = this.#parts(partition => this.#hasChanged(partition))
+    const parts = this.#parts(this.#next, partition => this.#hasChanged(partition))
+    // Each partition gets its turn.
+    this.#next = (parts.at(-1)?.partition ?? -1) + 1
     return parts.length + tombstones.length === 0 ? undefined : { tombstones, parts }
   }
 
-  /** Partitions that are only in older files. Undefined if there are none. */
+  /** Partitions that need the older files, one after the other. Undefined if there are none. */
   rest(): readonly DiskPart[] | undefined {
-    if (this.#isFileComplete) return undefined
-    const parts = this.#parts(partition => {
-      if (this.#isInFile[partition] === 1) return false
-      this.#isInFile[partition] = 1
-      if (this.#deps.store.lastPosition(partition) > 0) this.#positions[partition] = NOTHING
-      return this.#hasChanged(partition)
+    const parts = this.#parts(0, partition => {
+      if (this.#inFile[partition] === IN_FILE.nothing) {
+        // An empty partition begins anew too, because a change counts only behind a whole part.
+        this.#logs[partition] = undefined
+        if (!this.#hasChanged(partition)) this.#inFile[partition] = IN_FILE.all
+      }
+      return this.#inFile[partition] !== IN_FILE.all
     })
-    this.#isFileComplete = parts.length === 0
-    return this.#isFileComplete ? undefined : parts
+    return parts.length === 0 ? undefined : parts
   }
 
   #hasChanged(partition: number): boolean {
@@ -115,20 +114,18 @@ export class DiskFollower {
     const last = store.lastPosition(partition)
     // If only the files have it, they must hear that it is gone. But they keep what a leaving member gives to others,
     // because those may have no disk.
-    if (last === 0 && (topology.state === 'leaving' || (this.#positions[partition] as number) <= 0)) return false
+    if (last === 0 && (topology.state === 'leaving' || this.#positions[partition] === 0)) return false
     const isSame =
       this.#positions[partition] === last && this.#logs[partition]?.history === partitions.historyOf(partition)
     return !isSame || this.#dropped.has(partition)
   }
 
-  /** Begins where the last frame ended, so that each partition gets its turn. */
-  #parts(isWanted: (partition: number) => boolean): DiskPart[] {
+  #parts(first: number, isWanted: (partition: number) => boolean): DiskPart[] {
     const parts: DiskPart[] = []
     let bytes = 0
     for (let seen = 0; seen < PARTITIONS; seen++) {
       if (bytes >= FRAME_BYTES_MAX || parts.length === PARTS_MAX) break
-      const partition = this.#next
-      this.#next = (partition + 1) % PARTITIONS
+      const partition = (first + seen) % PARTITIONS
       if (!isWanted(partition)) continue
       const part = this.#partOf(partition, FRAME_BYTES_MAX - bytes)
       parts.push(part)
@@ -142,14 +139,15 @@ export class DiskFollower {
     const log = partitions.logOf(partition)
     const known = this.#logs[partition]
     const position = this.#positions[partition] as number
-    const isWhole = position === NOTHING || known === undefined || !goesOn(log, known, position)
+    const isWhole = known === undefined || !goesOn(log, known, position)
     if (isWhole) {
       this.#isPartial[partition] = 0
-      this.#isInFile[partition] = 1
+      if (this.#inFile[partition] === IN_FILE.nothing) this.#inFile[partition] = IN_FILE.beginning
     }
     const after = isWhole ? 0 : position
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
     const { changes, isComplete } = store.changesIn(query, bytesMax)
+    if (isComplete && this.#inFile[partition] === IN_FILE.beginning) this.#inFile[partition] = IN_FILE.all
     const entries = changes
       .filter(({ record }) => this.#isWritten(partition, record))
       .map(({ position, record }) => ({ position, record, writes: writeLog.writesOf(record, after) }))
@@ -180,7 +178,7 @@ export class DiskFollower {
     this.#dropped.set(partition, dropped)
     if (dropped.length < DROPPED_MAX) dropped.push(record)
     else {
-      this.#positions[partition] = NOTHING
+      this.#logs[partition] = undefined
       dropped.length = 0
     }
   }

@@ -25,7 +25,7 @@ const MARK_EVERY_MS = 1_000
 const SOON_MS = 1
 /** The same for frames that only repeat what older files have. */
 const REPEAT_EVERY_MS = 5
-/** After its start, a member leaves the older files as they are for this time. */
+/** After its start, a member leaves the older files as they are for this time, unless they are too large. */
 const REST_MS = 30_000
 /** Nearly all frames fit into so much. */
 const FRAME_BYTES = 128 * 1024
@@ -173,37 +173,51 @@ export class DiskWriter {
   async #writeNext(isLast: boolean): Promise<number> {
     const { clock, disk } = this.#deps
     const nowMs = clock.monotonic()
-    const hasAll = await this.#writeChanges(isLast ? Number.POSITIVE_INFINITY : FRAMES_MAX)
+    const frames = await this.#writeChanges(isLast ? Number.POSITIVE_INFINITY : FRAMES_MAX)
+    const hasAll = isLast || frames < FRAMES_MAX
     if (isLast || nowMs - this.#writtenMs >= MARK_EVERY_MS) await this.#append(NO_CHANGES)
     if (this.#writtenMs >= nowMs) await disk.sync()
+    if (hasAll) this.#completeMs = nowMs
+    // A member that has just started, or lags behind, has more urgent work. But that may be so for all of its life.
+    const isYoung = nowMs - this.#startedMs <= REST_MS
+    const mayRepeat = this.#isTooLarge || (hasAll && !isYoung)
+    const hasRepeated = mayRepeat && (await this.#repeat(isYoung ? FRAMES_MAX : Math.max(1, frames)))
     if (!hasAll) return SOON_MS
-    this.#completeMs = nowMs
-    // A member that has just started has more urgent work.
-    const mayRepeat = nowMs - this.#startedMs > REST_MS
-    return mayRepeat && (await this.#repeat()) ? REPEAT_EVERY_MS : WRITE_EVERY_MS
+    return hasRepeated ? REPEAT_EVERY_MS : WRITE_EVERY_MS
   }
 
-  /** False if there is more. */
-  async #writeChanges(framesMax: number): Promise<boolean> {
+  get #isTooLarge(): boolean {
+    return this.bytes > 2 * this.#deps.store.bytes + WASTE_BYTES_MAX
+  }
+
+  /** Returns the number of frames before the last one, or `framesMax` if there is more. */
+  async #writeChanges(framesMax: number): Promise<number> {
     for (let frames = 0; frames < framesMax; frames++) {
       const changes = this.#deps.follower.changes()
-      if (changes === undefined) return true
+      if (changes === undefined) return frames
       // A frame is also short if the next record is too large for it.
-      if ((await this.#append(changes)) < FULL_BYTES && changes.parts.every(part => part.isComplete)) return true
+      if ((await this.#append(changes)) < FULL_BYTES && changes.parts.every(part => part.isComplete)) return frames
     }
-    return false
+    return framesMax
   }
 
   /** The latest file gets what only older ones have, and then they go. False if there is nothing to do. */
-  async #repeat(): Promise<boolean> {
-    const { disk, store, follower } = this.#deps
-    const parts = follower.rest()
-    if (parts !== undefined) await this.#append({ tombstones: [], parts })
-    else if (this.#olderBytes > 0) {
+  async #repeat(framesMax: number): Promise<boolean> {
+    const { disk, follower, topology } = this.#deps
+    let frames = 0
+    for (; frames < framesMax; frames++) {
+      // Only the older files may have the partitions that a leaving member has given away.
+      if (topology.state === 'leaving' || this.#isClosing) return false
+      const parts = follower.rest()
+      if (parts === undefined) break
+      await this.#append({ tombstones: [], parts })
+    }
+    if (frames > 0) return true
+    if (this.#olderBytes > 0) {
       await disk.sync()
       await disk.dropOlder()
       this.#olderBytes = 0
-    } else if (this.#mustBeginFile || this.#fileBytes > 2 * store.bytes + WASTE_BYTES_MAX) {
+    } else if (this.#mustBeginFile || this.#isTooLarge) {
       this.#mustBeginFile = false
       await disk.begin()
       this.#olderBytes = this.#fileBytes

@@ -476,6 +476,41 @@ describe('a disk', () => {
     expect((await countOf(t, LARGE, NEIGHBOURS)) === NEIGHBOURS.length).toBe(o.isInTime)
   })
 
+  /** The records of these tests take 2 MB. */
+  const BYTES_MAX = 28_000_000
+
+  it('that never catches up does not fill, and keeps the values that have not changed', async () => {
+    const t = await onDisks(1, 9427)
+    const busy = times(20, i => `busy-${i}`)
+    await write(t, 'value')
+    await t.run('30s')
+    t.diskOf(0).delayMs = 50
+    for (let i = 0; i < 50; i++) {
+      await write(t, LARGE, busy)
+      await t.run('500ms')
+      expect(mesh(t, 0).stats().diskBytes).toBeLessThan(BYTES_MAX)
+    }
+    expect(mesh(t, 0).stats().diskLagMs).toBeGreaterThan(20_000)
+    t.diskOf(0).delayMs = 0
+    await startAll(t)
+    await t.run('5s')
+    expect([await countOf(t, 'value'), await countOf(t, LARGE, busy)]).toEqual([KEYS.length, busy.length])
+  })
+
+  it('does not fill if each process lives only for seconds', async () => {
+    const t = await onDisks(1, 9428)
+    await write(t, 'value')
+    for (let life = 0; life < 4; life++) {
+      for (let i = 0; i < 4; i++) {
+        await write(t, LARGE, NEIGHBOURS)
+        await t.run('1s')
+      }
+      await startAll(t)
+    }
+    expect(mesh(t, 0).stats().diskBytes).toBeLessThan(BYTES_MAX)
+    expect([await countOf(t, 'value'), await countOf(t, LARGE, NEIGHBOURS)]).toEqual([KEYS.length, NEIGHBOURS.length])
+  })
+
   it('that hangs does not keep a member from its start', async () => {
     const t = await onDisks(1, 9420)
     await write(t, 'value')
