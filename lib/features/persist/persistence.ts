@@ -43,6 +43,7 @@ export interface PersistenceDeps
 interface Restored {
   readonly last: DiskFrame
   readonly bytes: number
+  readonly frames: number
 }
 
 export class Persistence {
@@ -104,7 +105,7 @@ export class Persistence {
     }
     partitions.requests.release()
     const last = restored?.last
-    this.#writer.start(last, restored?.bytes)
+    this.#writer.start(last, restored?.bytes, restored?.frames)
     const areOthersHere = (): boolean => countWithFiles(topology) >= (last?.members ?? 0) || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
     partitions.isReturning = false
@@ -186,7 +187,7 @@ export class Persistence {
       // Without a mesh that serves, both may be `Infinity`.
       if (topology.isServed() && last.servesSinceMs === topology.servesSinceMs()) return undefined
       replay.apply(last)
-      restored = { last, bytes: (restored?.bytes ?? 0) + frame.length }
+      restored = { last, bytes: (restored?.bytes ?? 0) + frame.length, frames: (restored?.frames ?? 0) + 1 }
       // Reading a file gives no turn to others.
       await new Promise<void>(resolve => clock.defer(resolve))
     }

@@ -15,6 +15,8 @@ import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './
 
 /** The last second before the end may be missing here, and another member may have it. */
 const CLOCK_AHEAD_MS = 2_000
+/** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
+const SWEEP_EVERY_MS = 60_000
 
 export interface ReplayDeps extends Pick<Context, 'clock' | 'meshClock'> {
   readonly store: Store
@@ -29,6 +31,7 @@ export class Replay {
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
+  #sweptMs = 0
 
   constructor(deps: ReplayDeps) {
     this.#deps = deps
@@ -41,6 +44,8 @@ export class Replay {
     const { atMs, tombstones, parts } = frame
     for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     store.mergeRangeTombstones(tombstones, atMs)
+    if (!store.isBehind && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
+    this.#sweptMs = atMs
     store.expire(atMs)
   }
 

@@ -37,6 +37,8 @@ const FRAMES_MAX = 16
 const RETRY_MS = 60_000
 /** A new file begins when the files have so many bytes more than twice the records. */
 const WASTE_BYTES_MAX = 16 * MB
+/** A start needs about as long for each frame as for so many bytes. So small frames are waste too. */
+const FRAME_COST_BYTES = 4 * 1024
 /** The highest number of members counts for so long. */
 const MEMBERS_MS = 60_000
 /** A member that leaves waits so long before it gives its records away. The rest is written meanwhile. */
@@ -59,6 +61,8 @@ export class DiskWriter {
   #members = { count: 0, atMs: 0 }
   #fileBytes = 0
   #olderBytes = 0
+  /** The frames since files were last removed. */
+  #frames = 0
   /** When the files had everything. */
   #completeMs = 0
   #writtenMs = 0
@@ -94,12 +98,13 @@ export class DiskWriter {
   }
 
   /** The first file has begun. `last` is the last frame of the older ones, if the member has come back with them. */
-  start(last?: DiskFrame, olderBytes = 0): void {
+  start(last?: DiskFrame, olderBytes = 0, olderFrames = 0): void {
     if (last !== undefined) {
       this.#seat = last.seat
       this.#members = { count: last.members, atMs: this.#startedMs }
     }
     this.#olderBytes = olderBytes
+    this.#frames = olderFrames
     this.#isWriting = true
     this.#writing = this.#write()
   }
@@ -161,6 +166,7 @@ export class DiskWriter {
     follower.writeAllAgain()
     this.#fileBytes = 0
     this.#olderBytes = 0
+    this.#frames = 0
     this.#state = 'kept'
   }
 
@@ -187,7 +193,7 @@ export class DiskWriter {
   }
 
   get #isTooLarge(): boolean {
-    return this.bytes > 2 * this.#deps.store.bytes + WASTE_BYTES_MAX
+    return this.bytes + this.#frames * FRAME_COST_BYTES > 2 * this.#deps.store.bytes + WASTE_BYTES_MAX
   }
 
   /** Returns the number of frames before the last one, or `framesMax` if there is more. */
@@ -217,6 +223,7 @@ export class DiskWriter {
       await disk.sync()
       await disk.dropOlder()
       this.#olderBytes = 0
+      this.#frames = 0
     } else if (this.#mustBeginFile || this.#isTooLarge) {
       this.#mustBeginFile = false
       await disk.begin()
@@ -234,6 +241,7 @@ export class DiskWriter {
     const frame = writeDiskFrame({ ...facts, ...changes }, this.#memory)
     await disk.append(frame)
     this.#fileBytes += frame.length
+    this.#frames++
     this.#writtenMs = clock.monotonic()
     return frame.length
   }

@@ -1,9 +1,10 @@
 /** All processes end, and the values come back from their disks (`persist`). */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
+import { Store } from '../../../lib/store/store.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../placed.ts'
 import { formed, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
@@ -509,6 +510,25 @@ describe('a disk', () => {
     }
     expect(mesh(t, 0).stats().diskBytes).toBeLessThan(BYTES_MAX)
     expect([await countOf(t, 'value'), await countOf(t, LARGE, NEIGHBOURS)]).toEqual([KEYS.length, NEIGHBOURS.length])
+  })
+
+  it('has few frames after a long idle time, and a start does not sweep the store for each of them', async () => {
+    const t = await onDisks(1, 9429)
+    // With so much waste, minutes do what takes hours otherwise.
+    for (let i = 0; i < 9; i++) {
+      await write(t, LARGE, NEIGHBOURS)
+      await t.run('1s')
+    }
+    // In one long run, the simulator would let the member sleep.
+    for (let i = 0; i < 70; i++) await t.run('10s')
+    expect(mesh(t, 0).stats().diskBytes).toBeLessThan(3_000_000)
+    const expire = vi.spyOn(Store.prototype, 'expire')
+    t.restart(0)
+    while (mesh(t, 0).state !== 'ready') await t.run('1s')
+    const sweeps = expire.mock.calls.length
+    expire.mockRestore()
+    expect(sweeps).toBeLessThan(30)
+    expect(await countOf(t, LARGE, NEIGHBOURS)).toBe(NEIGHBOURS.length)
   })
 
   it('that hangs does not keep a member from its start', async () => {
