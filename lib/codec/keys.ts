@@ -76,6 +76,13 @@ export function isInRange(key: string, { exact, under }: KeyRange): boolean {
   return key === exact || key.startsWith(under)
 }
 
+/** The only encoded prefix of this length whose range may have the key. */
+export function prefixOf(key: string, length: number): string | undefined {
+  if (length > key.length) return undefined
+  if (length === 0 || length === key.length || !key.startsWith('a')) return key.slice(0, length)
+  return key[length - 1] === ',' ? `${key.slice(0, length - 1)}]` : undefined
+}
+
 function encodeTextKey(key: string, cache: string): string {
   if (key === '') throw refusal(cache, `expected ${EXPECTED}, got an empty string`, 'give the entry a name')
   if (!isWellFormed(key)) throw halfPair(cache, 'the key')

@@ -17,7 +17,7 @@
  *
  * Not promised: that a member which was away for longer brings nothing back. Rule P7 deals with that.
  */
-import { isInRange, rangeOf } from '../codec/keys.ts'
+import { prefixOf } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
 import type { Stats } from '../observe/stats.ts'
 
@@ -58,6 +58,8 @@ export interface TombstoneTarget {
 interface Group {
   /** In the order of their arrival. */
   readonly byText: Map<string, RangeTombstone>
+  /** The lengths that its texts have had. A key has at most one prefix of each length. */
+  readonly lengths: Set<number>
   /** New records are above this stamp, and need no further comparison. */
   highestStamp: number
 }
@@ -81,7 +83,7 @@ export class RangeTombstones {
   }
 
   /**
-   * The tombstone that covers a record with this stamp. Among tags, it is the one with the highest stamp. Without `nowMs`,
+   * The tombstone that covers a record with this stamp. Among prefixes or tags, it is the one with the highest stamp. Without `nowMs`,
    * each tombstone counts until it is removed, so that the sweep can end its work.
    */
   tombstoneOver(
@@ -99,10 +101,14 @@ export class RangeTombstones {
   #prefixOver(namespace: string, key: string, stamp: number, sinceMs: number): RangeTombstone | undefined {
     const group = this.#groups.prefix.get(namespace)
     if (group === undefined || stamp >= group.highestStamp) return undefined
-    for (const tombstone of group.byText.values())
-      if (stamp < tombstone.stamp && tombstone.atMs > sinceMs && isInRange(key, rangeOf(tombstone.text)))
-        return tombstone
-    return undefined
+    let highest: RangeTombstone | undefined
+    for (const length of group.lengths) {
+      const text = prefixOf(key, length)
+      const tombstone = text === undefined ? undefined : group.byText.get(text)
+      if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
+      if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone
+    }
+    return highest
   }
 
   #tagOver(namespace: string, tags: Uint8Array, stamp: number, sinceMs: number): RangeTombstone | undefined {
@@ -165,7 +171,7 @@ export class RangeTombstones {
   /** Returns the tombstone, unless it covers nothing new. It may still last longer than the one before. */
   #store(scope: Scope, tombstone: RangeTombstone): RangeTombstone[] {
     const { namespace, text, stamp, atMs } = tombstone
-    const group = this.#groups[scope].get(namespace) ?? { byText: new Map<string, RangeTombstone>(), highestStamp: 0 }
+    const group = this.#groups[scope].get(namespace) ?? emptyGroup()
     const { byText } = group
     const [known, whole] = [byText.get(text), byText.get(ALL)]
     if ([known, whole].some(one => one !== undefined && covers(one, tombstone))) return []
@@ -174,6 +180,7 @@ export class RangeTombstones {
     byText.delete(text)
     if (text === ALL) removeWhile(byText, one => covers(merged, one))
     byText.set(text, merged)
+    group.lengths.add(text.length)
     group.highestStamp = Math.max(group.highestStamp, merged.stamp)
     this.highestStamp = Math.max(this.highestStamp, merged.stamp)
     this.#groups[scope].set(namespace, group)
@@ -192,6 +199,10 @@ export class RangeTombstones {
     if (oldest.text === ALL) return []
     return this.#store(scope, { ...oldest, kind: scope === 'tag' ? 'tagged' : 'prefix', text: ALL })
   }
+}
+
+function emptyGroup(): Group {
+  return { byText: new Map(), lengths: new Set(), highestStamp: 0 }
 }
 
 /** Removes the first tombstones, up to one that stays. */

@@ -1,4 +1,4 @@
-import { beforeEach, describe, expect, it } from 'vitest'
+import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
@@ -49,6 +49,18 @@ describe('a range tombstone', () => {
     for (const key of ['a[1]', 'a[1,2]', 'a[12]']) store.put(record(key, 5))
     store.addRangeTombstone(tombstone('a[1]', 9))
     expect([...store.keysIn('n', 0, '', 100)]).toEqual(['a[12]'])
+  })
+
+  it('is found without a look at the other prefixes', () => {
+    for (let i = 100; i < 600; i++) store.addRangeTombstone(tombstone(`s${i}:`, i))
+    store.addRangeTombstone(tombstone('s59', 700))
+    const looks = store.rangeTombstonesSince().tombstones.map(one => {
+      const { stamp } = one
+      return vi.spyOn(one, 'stamp', 'get').mockReturnValue(stamp)
+    })
+    const found = ['s589:x', 's599:x', 's5', 's600:x'].map(key => store.tombstoneOver(record(key, 5), 5)?.text)
+    expect(looks.filter(({ mock }) => mock.calls.length > 0).length).toBe(3)
+    expect(found).toEqual(['s589:', 's59', undefined, undefined])
   })
 
   it('is the highest of its prefix, in whatever order they arrive', () => {
