@@ -370,7 +370,7 @@ export class Store {
     this.#index.advance(nowMs)
     const expired = this.#sweep.sweep(ROWS_SWEPT_PER_EXPIRE)
     // A record that it covers must not come back.
-    if (!this.#sweep.mayFindCovered) this.#tombstones.expire(nowMs)
+    this.#tombstones.expire(Math.min(nowMs, this.#sweep.sweptMs))
     this.#records.compact(COMPACTED_PER_EXPIRE_BYTES)
     this.#finish()
     return expired

@@ -25,6 +25,8 @@ export class Sweep {
   /** A tombstone may cover records until the sweep has come to the last row so many times. */
   #lapsLeft = 0
   #isFinding = false
+  #lapBeganMs = 0
+  #fullLapBeganMs = 0
 
   constructor(index: RecordIndex, tombstones: RangeTombstones, evictor: Pick<Evictor, 'hooks' | 'drop' | 'expire'>) {
     this.#index = index
@@ -37,13 +39,14 @@ export class Sweep {
     this.#lapsLeft = 2
   }
 
-  get mayFindCovered(): boolean {
-    return this.#lapsLeft > 0
+  /** A tombstone that has ended by this time covers no record any more. It was here before a full lap began. */
+  get sweptMs(): number {
+    return this.#lapsLeft > 0 ? this.#fullLapBeganMs : this.#index.nowMs
   }
 
   /** Whether there is probably more to find. */
   get isBehind(): boolean {
-    return this.mayFindCovered || this.#isFinding
+    return this.#lapsLeft > 0 || this.#isFinding
   }
 
   /** With `nowMs`, a tombstone that has ended by then does not count. */
@@ -83,6 +86,8 @@ export class Sweep {
     for (let left = Math.min(countMax, rows.end); left > 0; left--) {
       if (++this.#row >= rows.end) {
         this.#row = 0
+        this.#fullLapBeganMs = this.#lapBeganMs
+        this.#lapBeganMs = nowMs
         if (this.#lapsLeft > 0) this.#lapsLeft--
       }
       if (!rows.hasFlag(this.#row, FLAG.inUse)) continue

@@ -125,6 +125,17 @@ describe('a tag tombstone', () => {
     expect(store.put(record('one', 8, ['a']))).toBe(true)
   })
 
+  it('ends while others keep coming, but only after it has removed its records', () => {
+    for (let i = 0; i < 25_000; i++) store.put(record(`k${i}`, 5, ['a']))
+    store.addRangeTombstone(tombstone('a', 9))
+    for (let atMs = 2_000; atMs < 12_000; atMs += 100) {
+      store.addRangeTombstone(tombstone(`t${atMs}`, atMs, { atMs }))
+      store.expire(atMs)
+    }
+    expect(store.rangeTombstonesSince().tombstones.length).toBeLessThan(20)
+    expect(store.size).toBe(0)
+  })
+
   it('becomes one for all tagged records if there are too many, and spares records without tags', () => {
     store.put(record('plain', 1))
     store.put(record('tagged', 1, ['never invalidated']))
