@@ -126,6 +126,26 @@ describe('files on a real disk', () => {
     expect(await nextProcess(folder).open(0)).toBeUndefined()
   })
 
+  it.skipIf(process.platform !== 'linux')('are taken over if a process of another age has their id', async () => {
+    const ended = nodeDisk(folder, 'shop', process.pid)
+    await ended.begin()
+    await ended.append(Buffer.from('frame'))
+    expect(await found()).toEqual([])
+    const [name = ''] = await readdir(ended.folder)
+    await rename(join(ended.folder, name), join(ended.folder, name.replace(`.${process.pid}.`, `.${process.ppid}.`)))
+    expect(await found()).toEqual(['frame'])
+    await ended.discard()
+  })
+
+  it('are taken over after a long silence, even if a process has their id', async () => {
+    const path = await writtenFile()
+    const owner = join(path, '..')
+    const long = new Date(Date.now() - 70_000)
+    for (const each of [path, owner]) await utimes(each, long, long)
+    await rename(owner, owner.replace(`.${lastPid}.`, `.${process.ppid}.`))
+    expect(await found()).toHaveLength(10)
+  })
+
   // Only root can give a folder to another user.
   it.skipIf(process.getuid?.() !== 0)('do not count in folders of another user', async () => {
     const owner = join(await writtenFile(), '..')

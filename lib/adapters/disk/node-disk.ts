@@ -7,12 +7,13 @@
  * process can win that. So all processes of a host may use the same FOLDER, and a copied one brings no member to another
  * member's files.
  *
- * A process has ended if it has said so, or if no process has its id. Processes of other containers have ids of their own,
- * so there the files tell: a running process writes each second. One that stood still loses its files, and begins again.
+ * A process has ended if it has said so, or if no process has its id. Ids are given again, so on Linux its start time must
+ * fit too. Processes of other containers have ids of their own, so there the files tell: a running process writes each
+ * second. After a longer silence they tell here too. A process that stood still loses its files, and begins again.
  *
  * All folders belong to this user. Another user could plant values in his own ones.
  */
-import { readlinkSync } from 'node:fs'
+import { readFileSync, readlinkSync } from 'node:fs'
 import { lstat, mkdir, open, readdir, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
@@ -23,6 +24,8 @@ import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
 const FOLDER_MODE = 0o700
 /** A process of another container has ended if it has written nothing for so long. */
 const SILENT_MS = 3_000
+/** The same if a process of this container has its id. That one may only be frozen, or busy with its start. */
+const FROZEN_MS = 60_000
 const LOOK_EVERY_MS = 250
 /** Files for which no process came back, because there are fewer now. */
 const FORGOTTEN_MS = 24 * 3_600_000
@@ -54,7 +57,7 @@ class NodeDisk implements Disk {
 
   constructor(folder: string, pid: number) {
     this.folder = folder
-    this.#own = join(folder, `${PLACE}.${pid}.${Math.random().toString(36).slice(2)}`)
+    this.#own = join(folder, `${PLACE}.${pid}.${startOf(pid) ?? ''}-${Math.random().toString(36).slice(2)}`)
   }
 
   async open(waitMs: number): Promise<AsyncIterable<Uint8Array> | undefined> {
@@ -193,8 +196,8 @@ class NodeDisk implements Disk {
   }
 }
 
-/** PLACE.pid.random, and perhaps SET_ASIDE. */
-const OWNER = /^(.+)\.(\d+)\.[0-9a-z]+(\.set-aside)?$/
+/** PLACE.pid.start-random, and perhaps SET_ASIDE. */
+const OWNER = /^(.+)\.(\d+)\.(?:(\d+)?-)?[0-9a-z]+(\.set-aside)?$/
 /** Process ids are unique within it. */
 const PLACE = encodeURIComponent(`${hostname()}.${pidNamespace()}`)
 
@@ -205,11 +208,23 @@ function placeOf(name: string): string | undefined {
 function hasEnded({ name, silentMs, isComplete }: Left): boolean {
   if (name.endsWith(SET_ASIDE)) return false
   // After a start of the machine, another program may have the process id.
-  if (isComplete || silentMs > uptime() * 1_000) return true
+  if (isComplete || silentMs > Math.min(FROZEN_MS, uptime() * 1_000)) return true
   if (placeOf(name) !== PLACE) return silentMs > SILENT_MS
-  const pid = Number(OWNER.exec(name)?.[2])
+  const [, , id, start] = OWNER.exec(name) ?? []
+  const pid = Number(id)
+  if (start !== undefined && start !== (startOf(pid) ?? start)) return true
   // A container gives the same ids again. Another thread of this process may have files too.
   return pid === process.pid ? silentMs > process.uptime() * 1_000 : !isRunning(pid)
+}
+
+/** When the process or thread began, in ticks since the start of the machine. Undefined if the system does not tell. */
+function startOf(pid: number): string | undefined {
+  try {
+    // It is the 20th field behind the name, which may have any characters.
+    return /^.*\)(?: \S+){19} (\d+)/s.exec(readFileSync(`/proc/${pid}/stat`, 'latin1'))?.[1]
+  } catch {
+    return undefined
+  }
 }
 
 function isRunning(pid: number): boolean {
