@@ -95,14 +95,11 @@ describe('an application whose keys have a thread', () => {
     expect(await t.until(products(t, 0).getMany(keys))).toEqual(keys.map(() => 'written'))
   })
 
-  it('stores what it has written behind, because the thread has no `store`', async () => {
+  it('writes through instead of behind, because the thread has no `store`', async () => {
     const { t, calls } = await startMesh(5, { writeBehind: { delay: '1s' } })
     const key = keyOf(t, THREAD)
     await t.until(products(t, 1).set(key, { n: 1, at: new Date(5) }))
-    await t.until(products(t, 1).set(key, { n: 2, at: new Date(6) }))
-    expect(calls.stores).toEqual([])
-    await t.until(mesh(t, 2 + APPLICATION).leave())
-    expect(calls.stores).toEqual([[key, { n: 2, at: new Date(6) }]])
+    expect(calls.stores).toEqual([[key, { n: 1, at: new Date(5) }]])
   })
 })
 

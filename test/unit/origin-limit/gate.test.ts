@@ -126,16 +126,16 @@ describe('a gate', () => {
     clock.pass(2_999)
     expect(events).toEqual([])
     clock.pass(1)
-    expect(events).toEqual(['a late 1000'])
+    expect(events).toEqual(['a late 0'])
     expect([stats.loadsRefusedTotal, gates.queued, clock.armed]).toEqual([1, 0, 0])
   })
 
   it('has a queue of 262,144 calls. Refreshes leave half of it to users', { tags: ['long'] }, () => {
     const half = 131_072
     for (let i = 0; i <= half; i++) call(`r${i}`, 'refresh')
-    expect(events).toEqual([`r${half} full 1000`])
+    expect(events).toEqual([`r${half} full 0`])
     for (let i = 0; i <= half; i++) call(`u${i}`)
-    expect(events.slice(1)).toEqual([`u${half} full 1000`])
+    expect(events.slice(1)).toEqual([`u${half} full 0`])
     expect([gates.queued, stats.loadsRefusedTotal]).toEqual([2 * half, 2])
   })
 
