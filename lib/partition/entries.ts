@@ -21,14 +21,23 @@ export interface LogState extends Course {
   readonly last: number
   /** The log has the records with at least this many backups. */
   readonly depth: number
-  /** The last time that a record was evicted or a tombstone ended, and the highest version of them. */
   readonly gone: Gone
   /** The highest version that the log has had. */
   readonly stamp: number
 }
 
+/** The records that were evicted or cleared, or whose tombstones have ended (`gone-records.ts`). */
 export interface Gone {
+  /** The position of the last loss. */
   readonly position: number
+  /** The highest version of them in each of a few caches. */
+  readonly caches: readonly Loss[]
+  /** The same for all other caches together. */
+  readonly stamp: number
+}
+
+export interface Loss {
+  readonly namespace: string
   readonly stamp: number
 }
 
@@ -44,7 +53,7 @@ export interface EntryPage {
 }
 
 /** For a new primary. Since the member has told its state, more may be `gone`. With the last page come the `prints`. */
-export interface LogPage extends EntryPage, Pick<Part, 'gone' | 'prints'> {}
+export interface LogPage extends EntryPage, Pick<Part, 'prints'>, Pick<LogState, 'gone'> {}
 
 /** Changes on their way from the primary to one follower. */
 export interface Part {
@@ -60,8 +69,8 @@ export interface Part {
   readonly position: number
   readonly isComplete: boolean
   readonly stamp: number
-  /** The follower must know what is gone, even if it has never had it. It may be the next primary. */
-  readonly gone: Gone
+  /** Undefined if it has not changed. The follower must know it even for records that it has never had. */
+  readonly gone: Gone | undefined
 }
 
 export interface Start {
@@ -86,8 +95,8 @@ export interface MergeTerms {
   readonly sinceStamp: number
   /** The same of this side. */
   readonly ownSinceStamp: number
-  /** Since then, records up to this version were evicted here, or have ended. */
-  readonly goneStamp: number
+  /** Since then, records up to these versions were evicted here, or have ended. */
+  readonly gone: Gone
   /** The prints of records that are certainly not gone. */
   readonly held?: ReadonlySet<number> | undefined
 }
@@ -113,13 +122,13 @@ export interface Log {
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
   /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
   printsIn(partition: number, rank: number): readonly number[]
-  /** Removes the records up to `position` that have none of these prints. Those above `stamp` count as changed instead. */
-  dropOthers(partition: number, prints: readonly number[], position: number, stamp: number): readonly EvictedRecord[]
+  /** Removes the records up to `position` that have none of these prints. Those above `gone` count as changed instead. */
+  dropOthers(partition: number, prints: readonly number[], position: number, gone: Gone): readonly EvictedRecord[]
   /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
   merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
 }
 
-export const NOTHING_GONE: Gone = { position: 0, stamp: 0 }
+export const NOTHING_GONE: Gone = { position: 0, caches: [], stamp: 0 }
 /** The log of a member that has never had the partition. */
 export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, gone: NOTHING_GONE, stamp: 0 }
 

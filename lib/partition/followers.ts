@@ -81,6 +81,8 @@ export class Other {
   copied: readonly Entry[] = NONE
   start: Start | undefined
   sent = 0
+  /** The losses that it was told last. */
+  goneSent = NOTHING_GONE
   /** More was to follow after the last part. */
   isPartSent = false
   held = 0
@@ -243,7 +245,9 @@ export class Followers<P extends OwnLog> {
     other.start = undefined
     other.sent = position
     other.isPartSent = !isComplete
-    return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: gone.last }
+    const losses = start === undefined && gone.last === other.goneSent ? undefined : gone.last
+    other.goneSent = gone.last
+    return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: losses }
   }
 
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */
@@ -254,7 +258,7 @@ export class Followers<P extends OwnLog> {
   #release(): Part {
     const start = { fork: 0, depth: 0, history: [] }
     const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
-    return { partition: this.#number, epoch: this.#primary.epoch, start, ...nothing, gone: NOTHING_GONE }
+    return { partition: this.#number, epoch: this.#primary.epoch, start, ...nothing, gone: undefined }
   }
 
   /** The answer of a follower to a part. */

@@ -1,12 +1,17 @@
 /**
  * The records of one log that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
  *
- * It keeps the position of the last loss and the highest version of all. The last evictions are also listed by name, for
- * followers that lag a little. Another log that lacks more gets the prints of all records, and drops the others.
+ * It keeps the position of the last loss, and the highest version in each cache. With one version for all caches, the
+ * evictions of a full cache would end the values of the others after each split.
+ *
+ * The last evictions are also listed by name, for followers that lag a little. Another log that lacks more gets the prints
+ * of all records, and drops the others.
  */
-import { type EvictedRecord, type Gone, NOTHING_GONE } from './entries.ts'
+import { type EvictedRecord, type Gone, type Loss, NOTHING_GONE } from './entries.ts'
 
 const LISTED_MAX = 64
+/** Beyond that, the caches with the oldest losses share one version. */
+const CACHES_MAX = 8
 const NONE: readonly never[] = []
 
 interface Evicted extends EvictedRecord {
@@ -15,15 +20,15 @@ interface Evicted extends EvictedRecord {
 
 export class GoneRecords {
   last = NOTHING_GONE
-  /** The highest version that a follower has cleared, until its primary tells that it is gone there too. */
-  #clearedStamp = 0
+  /** The records that a follower has cleared, until its primary tells that they are gone there too. */
+  #cleared = NOTHING_GONE
   #listed: readonly Evicted[] = NONE
   /** All evictions behind this position are listed. */
   #listedFrom = 0
 
-  /** The highest version of the records that are gone, if one has gone behind this position. Otherwise 0. */
-  stampSince(position: number): number {
-    return this.last.position > position ? this.last.stamp : 0
+  /** All that is gone, if a record has gone behind this position. Otherwise nothing. */
+  since(position: number): Gone {
+    return this.last.position > position ? this.last : NOTHING_GONE
   }
 
   /** The evictions behind this position, as far as they are listed. */
@@ -36,8 +41,8 @@ export class GoneRecords {
     return this.last.position <= position || this.#listedFrom <= position
   }
 
-  note({ position, stamp }: Gone): void {
-    this.last = { position, stamp: Math.max(stamp, this.last.stamp) }
+  note(gone: Gone): void {
+    this.last = { ...joined(this.last, gone), position: gone.position }
   }
 
   /** Lists an eviction, and forgets those that were sent to all followers. */
@@ -55,31 +60,55 @@ export class GoneRecords {
   }
 
   /** The record at this position is gone, and is not listed. */
-  ended(position: number, stamp: number): void {
-    this.note({ position: Math.max(position, this.last.position), stamp })
+  ended(position: number, loss: Loss): void {
+    this.last = joined(this.last, goneOf(loss, position))
     this.#listedFrom = Math.max(position, this.#listedFrom)
   }
 
   /** A follower has cleared a record. Its primary may never hear of the range tombstone. */
-  clearedAhead(stamp: number): void {
-    this.#clearedStamp = Math.max(stamp, this.#clearedStamp)
+  clearedAhead(loss: Loss): void {
+    this.#cleared = joined(this.#cleared, goneOf(loss))
   }
 
-  /** The version that was cleared ahead of the primary, or 0. A follower that becomes primary has to note it. */
-  takeCleared(): number {
-    const stamp = this.#clearedStamp
-    this.#clearedStamp = 0
-    return stamp
+  /** The records that were cleared ahead of the primary. A follower that becomes primary has to note them. */
+  takeCleared(): Gone {
+    const cleared = this.#cleared
+    this.#cleared = NOTHING_GONE
+    return cleared
   }
 
   /** The primary has told what is gone. This log had followed it up to `upTo`. */
   followed(gone: Gone, upTo: number): void {
-    if (gone.position > upTo && gone.stamp >= this.#clearedStamp) this.#clearedStamp = 0
+    const { caches, stamp } = this.#cleared
+    if (gone.position > upTo && gone.stamp >= stamp && caches.every(loss => mayBeGone(gone, loss)))
+      this.#cleared = NOTHING_GONE
     if (gone.position > this.last.position) this.note(gone)
   }
 
   forget(): void {
     this.last = NOTHING_GONE
-    this.#clearedStamp = 0
+    this.#cleared = NOTHING_GONE
   }
+}
+
+export function goneOf({ namespace, stamp }: Loss, position = 0): Gone {
+  return { position, caches: [{ namespace, stamp }], stamp: 0 }
+}
+
+/** False if the record is newer than all that are gone from its cache. */
+export function mayBeGone(gone: Gone, { namespace, stamp }: Loss): boolean {
+  return stamp <= gone.stamp || gone.caches.some(loss => loss.namespace === namespace && stamp <= loss.stamp)
+}
+
+/** The losses of both, at the later position. */
+export function joined(a: Gone, b: Gone): Gone {
+  const caches = [...a.caches]
+  for (const loss of b.caches) {
+    const place = caches.findIndex(({ namespace }) => namespace === loss.namespace)
+    if (place === -1) caches.push(loss)
+    else if (loss.stamp > (caches[place] as Loss).stamp) caches[place] = loss
+  }
+  const [latestOther] = caches.length > CACHES_MAX ? caches.sort((x, y) => y.stamp - x.stamp).splice(CACHES_MAX) : NONE
+  const stamp = Math.max(a.stamp, b.stamp, latestOther?.stamp ?? 0)
+  return { position: Math.max(a.position, b.position), caches, stamp }
 }

@@ -14,7 +14,18 @@ import type { Store } from '../store/store.ts'
 import { versionText } from '../store/version.ts'
 import type { Entry as CacheEntry, Version as EntryVersion } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import type { Entry, EntryPage, EvictedRecord, Lack, Log, MergeTerms, PageOptions } from './entries.ts'
+import {
+  type Entry,
+  type EntryPage,
+  type EvictedRecord,
+  type Gone,
+  type Lack,
+  type Log,
+  type MergeTerms,
+  NOTHING_GONE,
+  type PageOptions
+} from './entries.ts'
+import { mayBeGone } from './gone-records.ts'
 import { verdictOf } from './verdict.ts'
 import type { WriteLog } from './write-log.ts'
 
@@ -96,16 +107,17 @@ export class StoreLog implements Log {
     return this.#deps.store.namesIn(partition, rank).map(printOf)
   }
 
-  dropOthers(partition: number, prints: readonly number[], position: number, stamp: number): readonly EvictedRecord[] {
+  dropOthers(partition: number, prints: readonly number[], position: number, gone: Gone): readonly EvictedRecord[] {
     const { store } = this.#deps
     const kept = new Set(prints)
     const dropped: EvictedRecord[] = []
     for (const { namespace, key } of store.namesIn(partition, 0)) {
       const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
       if (record === undefined || store.positionOf(namespace, key) > position) continue
+      const isLater = !mayBeGone(gone, record)
       // The other log has never had a later one, so its member must get it like a change.
-      if (record.stamp > stamp && Number.isFinite(position)) store.renew(namespace, key)
-      if (record.stamp > stamp) continue
+      if (isLater && Number.isFinite(position)) store.renew(namespace, key)
+      if (isLater) continue
       this.#drop({ partition, namespace, key })
       dropped.push({ namespace, key, stamp: record.stamp })
       this.#tellGone(record)
@@ -119,7 +131,7 @@ export class StoreLog implements Log {
     const record = store.record(namespace, key)
     const own = record && { record, position: store.positionOf(namespace, key) }
     const isHeld = terms.held?.has(printOf(other.record))
-    const verdict = verdictOf(own, other, isHeld ? { ...terms, goneStamp: 0 } : terms)
+    const verdict = verdictOf(own, other, isHeld ? { ...terms, gone: NOTHING_GONE } : terms)
     if (verdict === 'keep') {
       if (own !== undefined) return this.#keepOver(own.record, other)
       stats.recordsOutdatedTotal++

@@ -24,16 +24,19 @@ import {
   EMPTY_LOG,
   type Entry,
   type EvictedRecord,
+  type Gone,
   type Lack,
   type LogPage,
   type LogState,
+  type Loss,
   type MergeTerms,
+  NOTHING_GONE,
   type Part,
   type Receipt,
   type Start
 } from './entries.ts'
 import { Followers, type FollowersDeps, type Other } from './followers.ts'
-import { GoneRecords } from './gone-records.ts'
+import { GoneRecords, goneOf, joined } from './gone-records.ts'
 import {
   begunApart,
   type Epoch,
@@ -58,6 +61,7 @@ export interface PartitionDeps extends FollowersDeps<Partition> {
 const NO_TERMS = { since: 0, sinceStamp: 0, ownSinceStamp: 0 }
 const NONE: readonly never[] = []
 const NO_NEW_EPOCH: NewEpoch = { ...NO_EPOCH, apartFrom: 0 }
+const ALL_GONE: Gone = { ...NOTHING_GONE, stamp: Number.POSITIVE_INFINITY }
 const ALL_BYTES = Number.POSITIVE_INFINITY
 
 export class Partition {
@@ -286,7 +290,7 @@ export class Partition {
     const { history, upTo, last, depth, gone, stamp } = state
     const terms = { since: other.since, ...apart(state, this.state()), held: prints && new Set(prints) }
     const own = this.#entriesAfter(other.since)
-    const goneHere = this.gone.stampSince(other.since)
+    const goneHere = this.gone.since(other.since)
     log.cut(this.number, other.since)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
@@ -300,12 +304,12 @@ export class Partition {
     this.#lacksBelow = 0
     this.stamp = Math.max(stamp, this.stamp)
     this.#deps.store.raisePosition(this.number, Math.max(last, upTo))
-    if (prints !== undefined) log.dropOthers(this.number, prints, other.since, gone.stamp)
+    if (prints !== undefined) log.dropOthers(this.number, prints, other.since, gone)
     other.phase = 'heard'
     this.#begin([...own, ...outdated], terms, goneHere)
   }
 
-  #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = 0): void {
+  #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = NOTHING_GONE): void {
     this.#lacksBelow = Math.max(this.#depth, this.#lacksBelow)
     const course = { history: this.#history, upTo: this.#upTo }
     this.#epochBefore = hasFollowed(course, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(course))
@@ -319,10 +323,10 @@ export class Partition {
     this.#history = withEpoch(course, this.epoch)
     this.role = 'primary'
     this.isDoubted = false
-    this.#mergeAll(apartEntries, { ...terms, goneStamp: this.gone.stampSince(terms.since) })
+    this.#mergeAll(apartEntries, { ...terms, gone: this.gone.since(terms.since) })
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
-    const goneStamp = Math.max(goneHere, this.gone.takeCleared())
-    if (this.#lacksBelow > 1 || goneStamp > 0) this.#noteGone(goneStamp)
+    const gone = joined(goneHere, this.gone.takeCleared())
+    if (this.#lacksBelow > 1 || gone.caches.length > 0) this.#noteGone(gone)
     this.gone.listFrom(this.#last)
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
     if (!this.followers.has(1)) this.followers.remove(({ state }) => state === EMPTY_LOG)
@@ -349,7 +353,7 @@ export class Partition {
     this.#mergeAll(entries, {
       since,
       ...apart(this.state(), state as LogState),
-      goneStamp: this.gone.stampSince(since)
+      gone: this.gone.since(since)
     })
   }
 
@@ -368,7 +372,7 @@ export class Partition {
     // Two logs that share nothing may both be right about the other records. A deleted value must not come back.
     const since = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
     if (prints !== undefined)
-      for (const evicted of this.#deps.log.dropOthers(this.number, prints, since, gone.stamp)) this.evicted(evicted)
+      for (const evicted of this.#deps.log.dropOthers(this.number, prints, since, gone)) this.evicted(evicted)
     this.followers.callReplicas()
     this.followers.giveRole(other)
   }
@@ -386,30 +390,30 @@ export class Partition {
     const position = this.#last + 1
     const sentToAll = Math.min(position, ...this.followers.all.map(({ sent }) => sent))
     this.gone.list({ namespace, key, stamp, position }, sentToAll)
-    this.#noteGone(stamp)
+    this.#noteGone(goneOf({ namespace, stamp }))
   }
 
   /** The loss of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
-  #noteGone(stamp: number): void {
+  #noteGone(gone: Gone): void {
     const position = this.#last + 1
     this.#deps.store.raisePosition(this.number, position)
-    this.gone.note({ position, stamp })
+    this.gone.note({ ...gone, position })
     this.followers.tellAll()
   }
 
   /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
-  cleared(position: number, stamp: number, isLate: boolean): void {
-    this.recordEnded(position, stamp)
-    if (this.role !== 'primary') return this.gone.clearedAhead(stamp)
-    this.#noteGone(stamp)
+  cleared(position: number, loss: Loss, isLate: boolean): void {
+    this.recordEnded(position, loss)
+    if (this.role !== 'primary') return this.gone.clearedAhead(loss)
+    this.#noteGone(goneOf(loss))
     // A follower may have got the record without the tombstone, so it needs the prints.
     if (isLate) this.gone.listFrom(this.#last)
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
-  recordEnded(position: number, stamp: number): void {
+  recordEnded(position: number, loss: Loss): void {
     // A follower that still catches up cannot tell which of the later records are gone.
-    if (this.role !== 'follower' || position <= this.#upTo) this.gone.ended(position, stamp)
+    if (this.role !== 'follower' || position <= this.#upTo) this.gone.ended(position, loss)
   }
 
   /**
@@ -483,7 +487,7 @@ export class Partition {
     if (start !== undefined && start.fork > this.#upTo) return 'behind'
     if (start !== undefined) this.#follow(start)
     else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return 'behind'
-    if (prints !== undefined) log.dropOthers(this.number, prints, position, Number.POSITIVE_INFINITY)
+    if (prints !== undefined) log.dropOthers(this.number, prints, position, ALL_GONE)
     log.dropNamed(this.number, evicted)
     for (const entry of entries)
       if (!log.follow(this.number, entry)) {
@@ -491,7 +495,7 @@ export class Partition {
         this.dropped()
         return 'room'
       }
-    this.gone.followed(gone, this.#upTo)
+    if (gone !== undefined) this.gone.followed(gone, this.#upTo)
     if (isComplete) {
       this.#upTo = position
       this.#lacksBelow = 0

@@ -4,6 +4,7 @@
  * The later version wins. If both logs have changed the key since their fork, the cache may merge both values instead.
  */
 import type { Entry, MergeTerms } from './entries.ts'
+import { mayBeGone } from './gone-records.ts'
 
 /**
  * - `take`: the other record takes the place of the own one.
@@ -13,9 +14,9 @@ import type { Entry, MergeTerms } from './entries.ts'
 export type Verdict = 'take' | 'keep' | 'renew' | 'both'
 
 export function verdictOf(own: Omit<Entry, 'writes'> | undefined, other: Entry, terms: MergeTerms): Verdict {
-  const { since, goneStamp } = terms
+  const { since, gone } = terms
   const { stamp, expiresAtMs } = other.record
-  if (own === undefined) return stamp > goneStamp ? 'take' : 'keep'
+  if (own === undefined) return mayBeGone(gone, other.record) ? 'keep' : 'take'
   if (stamp === own.record.stamp) {
     if (expiresAtMs > own.record.expiresAtMs) return 'take'
     return own.position > since ? 'keep' : 'renew'

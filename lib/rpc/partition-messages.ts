@@ -82,8 +82,12 @@ const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
 /** The epochs of a log (`partition/history.ts`). */
 const history = listOf(object({ stamp: real, member: peerText, apartFrom: real, from: real }), 16, 'history')
 
-/** The last time that a record was evicted or a tombstone ended, and the highest version of them. */
-const gone = object({ position: real, stamp: real })
+/** The records that are gone without a tombstone (`Gone` in `partition/entries.ts`). */
+const gone = object({
+  position: real,
+  caches: listOf(object({ namespace: namespaceText, stamp: real }), 16, 'caches'),
+  stamp: real
+})
 
 /** The state of a log (`LogState` in `partition/entries.ts`). */
 export const logState = {
@@ -169,7 +173,7 @@ export const REPLICA_LAYOUTS = {
         position: real,
         isComplete: flag,
         stamp: real,
-        gone
+        gone: optional(gone)
       }),
       PARTITIONS_MAX,
       'parts'

@@ -48,13 +48,16 @@ export interface Evicted {
   readonly stamp: number
 }
 
+/** The cache and the version of a record. */
+type Loss = Pick<Evicted, 'namespace' | 'stamp'>
+
 export interface RemovalHooks {
   /** An own record has made room. A tombstone may have taken its place. */
   evicted: ((entry: Evicted) => void) | undefined
   /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
-  ended: ((partition: number, position: number, stamp: number) => void) | undefined
+  ended: ((partition: number, position: number, loss: Loss) => void) | undefined
   /** The same for a record that a range tombstone has removed. `isLate`: the tombstone has ended, so others refuse it. */
-  cleared: ((partition: number, position: number, stamp: number, isLate: boolean) => void) | undefined
+  cleared: ((partition: number, position: number, loss: Loss, isLate: boolean) => void) | undefined
   /** All copies of a partition were evicted. */
   givenUp: ((partition: number) => void) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
@@ -128,7 +131,10 @@ export class Evictor {
     const shadowUntilMs = records.shadowUntilMs(id)
     const hasEnded = isTombstone || (shadowUntilMs > 0 && shadowUntilMs <= nowMs)
     if (hasEnded && !this.isUntold(id))
-      this.hooks.ended?.(records.partitionOf(id), records.rows.positionOf(id), records.stampOf(id))
+      this.hooks.ended?.(records.partitionOf(id), records.rows.positionOf(id), {
+        namespace: usage.name,
+        stamp: records.stampOf(id)
+      })
     this.#retire(usage, id, nowMs)
   }
 

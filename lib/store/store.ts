@@ -257,7 +257,7 @@ export class Store {
     this.drop(record.namespace, record.key)
     // A tombstone may end on its way. Other logs may still have the record that it has deleted.
     const hidesOlder = record.kind === 'tombstone' || (record.lifetime?.shadowUntilMs ?? 0) > 0
-    if (hidesOlder && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record.stamp)
+    if (hidesOlder && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record)
     return true
   }
 

@@ -72,8 +72,9 @@ export class Sweep {
     const { records } = this.#index
     const [partition, position, stamp] = [records.partitionOf(id), records.rows.positionOf(id), records.stampOf(id)]
     const isLate = !this.isCovered(id, this.#index.nowMs)
-    if (!this.#evictor.drop(this.#index.usageOf(id), id)) return id
-    this.#evictor.hooks.cleared?.(partition, position, stamp, isLate)
+    const usage = this.#index.usageOf(id)
+    if (!this.#evictor.drop(usage, id)) return id
+    this.#evictor.hooks.cleared?.(partition, position, { namespace: usage.name, stamp }, isLate)
     return NO_RECORD
   }
 

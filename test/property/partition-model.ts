@@ -10,6 +10,7 @@ import {
   type Entry,
   type EntryPage,
   type EvictedRecord,
+  type Gone,
   type Lack,
   type Log,
   type LogPage,
@@ -19,6 +20,7 @@ import {
   type Receipt
 } from '../../lib/partition/entries.ts'
 import type { Ranked } from '../../lib/partition/followers.ts'
+import { mayBeGone } from '../../lib/partition/gone-records.ts'
 import type { Epoch } from '../../lib/partition/history.ts'
 import { Partition } from '../../lib/partition/partition.ts'
 import { risersIn } from '../../lib/partition/planned-changes.ts'
@@ -140,11 +142,11 @@ export class ModelLog implements Log {
       if ((this.records.get(key)?.record.stamp ?? 0) <= stamp) this.records.delete(key)
   }
 
-  dropOthers(_: number, prints: readonly number[], position: number, stamp: number): EvictedRecord[] {
+  dropOthers(_: number, prints: readonly number[], position: number, gone: Gone): EvictedRecord[] {
     const missing = [...this.records.values()].filter(
       entry => !prints.includes(printOf(entry)) && entry.position <= position
     )
-    const dropped = missing.filter(({ record }) => record.stamp <= stamp)
+    const dropped = missing.filter(({ record }) => mayBeGone(gone, record))
     for (const { record } of dropped) this.records.delete(record.key)
     if (Number.isFinite(position))
       for (const entry of missing) if (!dropped.includes(entry)) this.put(entry.record, entry.writes)

@@ -114,7 +114,9 @@ function files(): Sample[] {
   const { entries } = randomMessage(new Dice('file'), 'fetched') as { entries?: unknown[] }
   const log = { history: [{ stamp: 1, member: 'a', apartFrom: 2, from: 3 }], upTo: 9, last: 8, depth: 1 }
   const part = { partition: 4, isWhole: true, dropped: [{ namespace: 'n', key: 'k' }], entries, isComplete: true }
-  const parts = [{ ...part, log: { ...log, gone: { position: 5, stamp: 6 }, stamp: 7 } }]
+  const parts = [
+    { ...part, log: { ...log, gone: { position: 5, caches: [{ namespace: 'n', stamp: 8 }], stamp: 6 }, stamp: 7 } }
+  ]
   return [['file', { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4, tombstones: [], parts }]]
 }
 

@@ -5,7 +5,8 @@
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
 import { pause } from '../../base/async.ts'
-import { EMPTY_LOG, type Entry, type LogState, withPartition } from '../../partition/entries.ts'
+import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/entries.ts'
+import { goneOf, joined } from '../../partition/gone-records.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile } from '../../ports/disk.ts'
@@ -77,12 +78,12 @@ export class Replay {
     const last = entries.at(-1)
     const upTo = isComplete ? (log?.upTo ?? last?.position ?? before.upTo) : before.upTo
     const stamp = Math.max(before.stamp, log?.stamp ?? 0, last?.record.stamp ?? 0)
-    this.#logs.set(partition, { ...before, ...log, upTo, stamp, gone: laterOf(before.gone, log?.gone) })
+    this.#logs.set(partition, { ...before, ...log, upTo, stamp, gone: joined(before.gone, log?.gone ?? NOTHING_GONE) })
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
     const { store, meshClock, writeLog } = this.#deps
-    const { partition, namespace, stamp, expiresAtMs } = record
+    const { partition, namespace, expiresAtMs } = record
     this.namespaces.add(namespace)
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
@@ -92,7 +93,7 @@ export class Replay {
     const log = this.#logs.get(partition)
     // The record is over by now, and another member may still have an older one of the key.
     if (log !== undefined && expiresAtMs <= meshClock.now())
-      this.#logs.set(partition, { ...log, gone: laterOf(log.gone, { position, stamp }) })
+      this.#logs.set(partition, { ...log, gone: joined(log.gone, goneOf(record, position)) })
   }
 
   /** The logs count from now on, as those of a member that has stood still. */
@@ -120,8 +121,4 @@ export class Replay {
     this.#deps.store.cut(partition, 0)
     this.#deps.writeLog.cut(partition, 0)
   }
-}
-
-function laterOf(a: LogState['gone'], b = a): LogState['gone'] {
-  return { position: Math.max(a.position, b.position), stamp: Math.max(a.stamp, b.stamp) }
 }

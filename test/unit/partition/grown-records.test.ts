@@ -16,7 +16,7 @@ function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
 function partOf(record: StoredRecord, start?: Part['start']): Part {
   const rest = { partition: 7, epoch: { stamp: 1, member: 'a' }, prints: undefined, evicted: [], position: 1 }
   const entries = [{ position: 1, record, writes: [] }]
-  return { ...rest, start, entries, isComplete: true, stamp: 1, gone: { position: 0, stamp: 0 } }
+  return { ...rest, start, entries, isComplete: true, stamp: 1, gone: undefined }
 }
 
 const has = (record?: StoredRecord) => ({ record: () => record })

@@ -33,7 +33,7 @@ test('a member drops exactly the records that another log no longer has, however
     type: 'fetched',
     entries: [],
     isComplete: true,
-    gone: { position: 0, stamp: 0 },
+    gone: { position: 0, caches: [], stamp: RECORDS },
     prints,
     writers: []
   } as const
@@ -41,7 +41,7 @@ test('a member drops exactly the records that another log no longer has, however
   frame.add(0, message)
   const [received] = readFrame(frame.finish({ clockMs: 1, viewHash: 2 })).messages
   if (received?.message.type !== 'fetched') throw new Error('another message has arrived')
-  const dropped = own.log.dropOthers(0, received.message.prints ?? [], RECORDS, RECORDS)
+  const dropped = own.log.dropOthers(0, received.message.prints ?? [], RECORDS, received.message.gone)
   expect(dropped.map(({ key }) => key)).toEqual(gone)
   expect(own.store.size).toBe(RECORDS - gone.length)
 })

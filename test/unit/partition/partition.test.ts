@@ -52,7 +52,7 @@ test('a second backup that becomes the first one says what it lacks, until it ha
   })
   const history = [{ ...EPOCH, from: 0 }]
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
-  const rest = { ...part, start: undefined, gone: { position: 0, stamp: 0 } }
+  const rest = { ...part, start: undefined, gone: undefined }
   const depthAfter = (change: Partial<Part>): number => {
     backup.followed({ ...rest, position: 12, isComplete: true, ...change })
     return backup.state().depth
@@ -90,6 +90,6 @@ test.each([
   partition.changed(log.put(log.recordOf('k', ['w']), []))
   partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
   log.records.delete('k')
-  partition.cleared(1, 1, isLate)
+  partition.cleared(1, { namespace: '', stamp: 1 }, isLate)
   expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
 })

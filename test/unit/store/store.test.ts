@@ -24,7 +24,7 @@ describe('a store', () => {
   it('reports a tombstone that has ended on its way here, and no value that has merely expired', () => {
     const store = new Store({ bytesMax: 2_000, stats: new Stats(), random: seededRandom(1) })
     const ended: number[][] = []
-    store.removalHooks.ended = (...what) => void ended.push(what)
+    store.removalHooks.ended = (partition, position, { stamp }) => void ended.push([partition, position, stamp])
     store.follow({ position: 7, record: record('s0') }, 1_500)
     store.follow({ position: 8, record: record('s1', 0, { kind: 'tombstone', stamp: 5 }) }, 1_500)
     expect([ended, store.size]).toEqual([[[0, 8, 5]], 0])

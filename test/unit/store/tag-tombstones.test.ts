@@ -70,7 +70,7 @@ describe('a tag tombstone', () => {
     const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0 }, 1e6)
     expect(changes.map(({ record }) => record.key)).toEqual(['one', 'other'])
     store.expire(NOW_MS)
-    expect(cleared).toEqual([[0, 1, 5, false]])
+    expect(cleared).toEqual([[0, 1, expect.objectContaining({ stamp: 5 }), false]])
   })
 
   it('is reported as late if it has ended before it removes a record', () => {
@@ -79,7 +79,7 @@ describe('a tag tombstone', () => {
     store.put(record('one', 5, ['a']))
     store.addRangeTombstone(tombstone('a', 9))
     store.expire(NOW_MS + 5_000)
-    expect(cleared).toEqual([[0, 1, 5, true]])
+    expect(cleared).toEqual([[0, 1, expect.objectContaining({ stamp: 5 }), true]])
   })
 
   it('covers all caches if it names none', () => {

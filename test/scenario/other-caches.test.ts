@@ -1,0 +1,41 @@
+/** All caches share the partitions. Still, a cache that is full or cleared must not cost the values of another one. */
+import { expect, it } from 'vitest'
+import type { Mesh } from '../../lib/api/mesh.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { formed, mesh, times } from './story.ts'
+
+const KEYS = times(300, i => `session ${i}`)
+
+const sessions = (t: Cluster, by: number) => mesh(t, by).cache<number>('sessions')
+const pages = (t: Cluster, by: number) => mesh(t, by).cache<string>('pages')
+
+function start(member: Mesh): void {
+  member.cache('sessions', { ttl: '1d', backupAcks: 1 })
+  member.cache('pages', { ttl: '1h', maxBytes: '100kb' })
+}
+
+async function writePages(t: Cluster, count: number): Promise<void> {
+  for (let from = 0; from < count; from += 100)
+    await t.until(pages(t, 0).setMany(times(100, i => [`page ${from + i}`, 'x'.repeat(500)])))
+}
+
+async function lostSessions(t: Cluster): Promise<number> {
+  const values = await t.until(sessions(t, 0).getMany(KEYS))
+  return values.filter(value => value === undefined).length
+}
+
+it.each([
+  ['evicts', (t: Cluster) => writePages(t, 1_500)],
+  ['is cleared', (t: Cluster) => writePages(t, 200).then(() => t.until(pages(t, 0).clear()))]
+])('values from one side of a split stay if another cache %s on the other side', async (_, happen) => {
+  const t = await formed(4, { seed: 9_200, start })
+  t.cut([0, 1], [2, 3])
+  await t.run('8s')
+  await t.until(sessions(t, 2).setMany(KEYS.map(key => [key, 1])))
+  await t.run('1s')
+  await happen(t)
+  await t.run('2s')
+  t.heal()
+  await t.run('10s')
+  expect(await lostSessions(t)).toBe(0)
+})
