@@ -139,7 +139,10 @@ export const CACHE_OPTIONS = {
   breaker: option(false as boolean | GivenOptions<typeof BREAKER_OPTIONS>, circuitBreaker),
   /** `set` refuses a larger value. A larger loaded value is returned and not stored. Default '1mb'. */
   maxValueBytes: option('1mb' as Bytes, (given, what) => ({ valueBytesMax: valueBytesMax(given, what) })),
-  /** The most that one member stores of this cache. Default no limit but the `memory` of the member. */
+  /**
+   * The most that one member stores of this cache. A member that is the backup of many others may exceed it with their
+   * copies. Default no limit but the `memory` of the member.
+   */
   maxBytes: option(undefined as Bytes | undefined, (given, what) => ({
     bytesMax: given === undefined ? Number.POSITIVE_INFINITY : byteCount(given, what)
   })),

@@ -13,8 +13,11 @@
  *
  * A single copy is never evicted. The primary would see that the partition differs, and would send the copy again and
  * again. So this member evicts all copies of a partition, in all caches, and reports it (`givenUp`). The oldest copy
- * decides which partition goes. It is taken from the cache that is over its limit, or else from the cache with the most
- * copies. If this is the partition that needs the room, there is no room.
+ * of the cache with the most copies decides which partition goes. If this is the partition that needs the room, there is
+ * no room.
+ *
+ * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because those
+ * of other caches would go with them. The primaries of the copies obey the same limit.
  *
  * A record may go before the records that it has replaced would have expired. Then a tombstone takes its place, so that
  * no member brings an older record back (rule T1). The tombstone is smaller than the record, so each step makes room.
@@ -105,7 +108,7 @@ export class Evictor {
     const index = this.#index
     const sparedPartition = index.isCopy(partition) ? partition : undefined
     if (kind === 'tombstone' && sparedPartition === undefined) this.#limitTombstones(usage, cost)
-    while (usage.bytes + cost > usage.bytesMax) if (!this.#freeIn(usage, sparedPartition)) return false
+    while (mustEvict(usage, cost, sparedPartition === undefined)) this.#evictFrom(usage)
     while (index.bytes + cost > this.#bytesMax || !index.records.hasSpace())
       if (!this.#freeAny(sparedPartition)) return false
     return true
@@ -113,8 +116,8 @@ export class Evictor {
 
   /** Evicts records after the limit of the cache was lowered. */
   enforceLimit(usage: CacheUsage): void {
-    while (usage.bytes > usage.bytesMax) {
-      this.#freeIn(usage, undefined)
+    while (mustEvict(usage, 0, false)) {
+      this.#evictFrom(usage)
       if (this.#pending.length >= PENDING_MAX) this.callHooks()
     }
   }
@@ -179,13 +182,6 @@ export class Evictor {
     } finally {
       this.#isCallingHooks = false
     }
-  }
-
-  #freeIn(usage: CacheUsage, sparedPartition: number | undefined): boolean {
-    const { valueBytes, copyBytes } = usage
-    if (copyBytes > 0 && isOwnShareLow(valueBytes, copyBytes)) return this.#evictPartition(usage, sparedPartition)
-    this.#evictFrom(usage)
-    return true
   }
 
   #freeAny(sparedPartition: number | undefined): boolean {
@@ -287,4 +283,10 @@ export class Evictor {
 
 function isOwnShareLow(ownBytes: number, copyBytes: number): boolean {
   return ownBytes <= (ownBytes + copyBytes) * OWN_SHARE_MIN
+}
+
+/** The cache is over its limit with a record of this cost, and its own records have more than their share. */
+function mustEvict({ bytes, copyBytes, bytesMax }: CacheUsage, cost: number, isOwn: boolean): boolean {
+  const ownBytes = bytes - copyBytes
+  return bytes + cost > bytesMax && ownBytes > 0 && ownBytes + (isOwn ? cost : 0) > bytesMax * OWN_SHARE_MIN
 }

@@ -70,6 +70,7 @@ class Play {
   readonly #follower = storeOf(1e9)
   readonly #bytesMax: number
   readonly #roles = [true, false, false, false]
+  readonly #neverCopied = new Set([0])
   readonly #limits = new Map<string, number>()
   readonly #positions = new Map<string, number>()
   #evicted: Evicted[] = []
@@ -128,6 +129,7 @@ class Play {
         break
       case 'setRole':
         this.#roles[step.partition] = step.isPrimary
+        if (!step.isPrimary) this.#neverCopied.delete(step.partition)
         store.setRole(step.partition, step.isPrimary)
         break
       case 'limit':
@@ -187,7 +189,9 @@ class Play {
     expect(this.#store.bytes).toBeLessThanOrEqual(this.#bytesMax)
     for (const name of NAMESPACES) {
       expect(this.#store.usageOf(name).bytes).toBe(sum(records.filter(({ namespace }) => namespace === name)))
-      expect(this.#store.usageOf(name).bytes).toBeLessThanOrEqual(this.#limits.get(name) ?? NEVER)
+      // The limit of a cache evicts no copies.
+      const own = records.filter(({ namespace, partition }) => namespace === name && this.#neverCopied.has(partition))
+      expect(sum(own)).toBeLessThanOrEqual(this.#limits.get(name) ?? NEVER)
     }
   }
 

@@ -1,5 +1,5 @@
 /**
- * Backups of a full cache drop partitions. These must not count in `partitionsWithoutBackup`, because operators stop a
+ * Backups without room drop partitions. These must not count in `partitionsWithoutBackup`, because operators stop a
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
@@ -9,11 +9,15 @@ it.each([1, 2, 3])(
   'members with a full cache may be stopped 20 s after the last write (seed %i)',
   { tags: ['long'] },
   async seed => {
-    const options = { ttl: '1h', backups: 2, maxBytes: 60_000 } as const
-    const t = await formed(5, { seed, start: member => void member.cache('pages', options) })
+    const options = { ttl: '1h', backups: 3 } as const
+    const t = await formed(5, {
+      seed,
+      options: { memory: '1mb' },
+      start: member => void member.cache('pages', options)
+    })
     for (let from = 0; from < 3_000; from += 50) {
       const pages = (index: number) => mesh(t, index).cache('pages')
-      const writes = times(50, i => pages(i % 5).set(`page-${from + i}`, 'x'.repeat(100)))
+      const writes = times(50, i => pages(i % 5).set(`page-${from + i}`, 'x'.repeat(2_000)))
       await t.until(Promise.all(writes))
       await t.run(20)
     }

@@ -39,3 +39,13 @@ it.each([
   await t.run('10s')
   expect(await lostSessions(t)).toBe(0)
 })
+
+it('a cache at its maxBytes leaves the backups of another one alone', async () => {
+  // Member 0 is alone on its host, so it is the backup of all others.
+  const t = await formed(6, { seed: 9_201, start, options: index => ({ host: index === 0 ? 'a' : 'b' }) })
+  await t.until(sessions(t, 0).setMany(KEYS.map(key => [key, 1])))
+  await writePages(t, 1_500)
+  t.crash(5)
+  await t.run('1s')
+  expect(await lostSessions(t)).toBe(0)
+})

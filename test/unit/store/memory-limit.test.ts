@@ -91,15 +91,15 @@ describe('room in a store with copies', () => {
     expect(setup.store.record('n', '103')).toBeUndefined()
   })
 
-  it('is made by the records of the same cache if the cache is over its own limit', () => {
+  it('is made only by own records of the same cache if the cache is over its own limit', () => {
     const setup = storeFor(100)
     for (let i = 0; i < 10; i++) setup.store.put(record(keyOf(i), { namespace: 'm' }))
     fill(setup, 4, { 1: 8, 2: 8 })
     setup.store.limit('n', ONE * 20)
     setup.store.put(record('new'))
-    expect([setup.givenUp, setup.evicted, setup.store.usageOf('m').bytes]).toEqual([[1], [], ONE * 10])
-    setup.store.limit('n', ONE * 3)
-    expect(setup.givenUp).toEqual([1, 2])
+    expect([setup.givenUp, setup.evicted]).toEqual([[], []])
+    setup.store.limit('n', ONE * 8)
+    expect([setup.givenUp, setup.store.usageOf('m').bytes]).toEqual([[], ONE * 10])
     expect(keysHeld(setup.store, 0)).toEqual(['k03', 'new'])
   })
 
