@@ -1,6 +1,8 @@
 /** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
+
+import { writesBytes } from '../rpc/frame.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
-import type { Copy, StoredRecord } from '../store/record.ts'
+import { type Copy, entryBytes, type StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Course, Epoch, History } from './history.ts'
 
@@ -9,6 +11,10 @@ export interface Entry {
   readonly position: number
   readonly record: StoredRecord
   readonly writes: readonly LoggedWrite[]
+}
+
+export function bytesOfEntry({ record, writes }: Entry): number {
+  return entryBytes(record) + writesBytes(writes)
 }
 
 export interface EvictedRecord extends RecordKey {

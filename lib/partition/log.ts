@@ -15,6 +15,7 @@ import { versionText } from '../store/version.ts'
 import type { Entry as CacheEntry, Version as EntryVersion } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import {
+  bytesOfEntry,
   type Entry,
   type EntryPage,
   type EvictedRecord,
@@ -57,11 +58,14 @@ export class StoreLog implements Log {
   read(partition: number, { after, below }: Lack, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
     const { store, writeLog } = this.#deps
     const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from, copy }, bytesMax)
-    const entries = changes.map(({ position, record }) => ({
-      position,
-      record,
-      writes: writeLog.writesOf(record, below > 0 ? 0 : after)
-    }))
+    const entries: Entry[] = []
+    let bytes = 0
+    for (const { position, record } of changes) {
+      const entry = { position, record, writes: writeLog.writesOf(record, below > 0 ? 0 : after) }
+      bytes += bytesOfEntry(entry)
+      if (bytes > bytesMax && entries.length > 0) return { entries, isComplete: false }
+      entries.push(entry)
+    }
     return { entries, isComplete }
   }
 

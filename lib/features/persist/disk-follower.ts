@@ -15,11 +15,12 @@
  */
 
 import type { LogState } from '../../partition/entries.ts'
+import { bytesOfEntry } from '../../partition/entries.ts'
 import { forkOf } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
-import { entryBytes, IN_PLACE } from '../../store/record.ts'
+import { IN_PLACE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Topology } from '../../topology/topology.ts'
@@ -129,7 +130,7 @@ export class DiskFollower {
       if (!isWanted(partition)) continue
       const part = this.#partOf(partition, FRAME_BYTES_MAX - bytes)
       parts.push(part)
-      bytes += part.entries.reduce((sum, { record }) => sum + entryBytes(record), 0)
+      bytes += part.entries.reduce((sum, entry) => sum + bytesOfEntry(entry), 0)
     }
     return parts
   }

@@ -178,3 +178,15 @@ describe('transaction', () => {
     expect(await t.until(stock(t, 0).has('lamp'))).toBe(false)
   })
 })
+
+it('a burst of commands that return large values reaches the backup in several messages', async () => {
+  const t = await withProducts(2, 1420, {}, { options: { memory: '100mb' } })
+  const [keys, value] = [keysOf(t, 0, 24), 'x'.repeat(900_000)]
+  for (const key of keys) await t.until(products(t, 0).set(key, value))
+  await t.run('1s')
+  const replies = await t.until(Promise.all(keys.map(key => products(t, 0).apply(key, 'GETDEL'))))
+  expect(replies.map(reply => reply?.length)).toEqual(keys.map(() => value.length))
+  await t.run('1s')
+  t.crash(0)
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys.map(() => undefined))
+})
