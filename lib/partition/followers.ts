@@ -154,7 +154,8 @@ export class Followers<P extends OwnLog> {
     const rank = this.has(0) ? this.#rankOf(other.id) : -1
     const isReplica = rank >= 0 && this.has(rank)
     if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)
-    else if (state.last === 0) this.remove(one => one === other)
+    // A log without records may still know of losses. Unless it is released, they would end old records many epochs later.
+    else if (state.last === 0 && state.gone.position === 0) this.remove(one => one === other)
     else {
       other.phase = 'surplus'
       other.rank = rank
@@ -232,7 +233,7 @@ export class Followers<P extends OwnLog> {
   partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
     if (other?.phase === 'released') return this.#release()
-    if (other?.phase !== 'following') return undefined
+    if (other?.phase !== 'following' || other.hasNoRoom) return undefined
     const prints = this.#printsFor(other)
     const { start, rank, lack, sent } = other
     const { number: partition, epoch, stamp, gone } = this.#primary

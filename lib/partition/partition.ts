@@ -86,6 +86,8 @@ export class Partition {
   #lacksBelow = 0
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
+  /** This member has given its copy up, and the primary has not begun again. */
+  #hasNoRoom = false
   stamp = 0
   readonly gone = new GoneRecords()
   readonly followers: Followers<Partition>
@@ -486,7 +488,7 @@ export class Partition {
     // This member has told what it has, and has given the partition up since.
     if (start !== undefined && start.fork > this.#upTo) return 'behind'
     if (start !== undefined) this.#follow(start)
-    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return 'behind'
+    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.#hasNoRoom ? 'room' : 'behind'
     if (prints !== undefined) log.dropOthers(this.number, prints, position, ALL_GONE)
     log.dropNamed(this.number, evicted)
     for (const entry of entries)
@@ -515,6 +517,7 @@ export class Partition {
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
     this.#depth = depth
     this.#history = history
+    this.#hasNoRoom = false
     // The primary needs this member no more.
     if (history.length === 0) this.gone.forget()
   }
@@ -523,6 +526,7 @@ export class Partition {
   dropped(): void {
     this.#follow({ fork: 0, depth: 0, history: NONE })
     this.isLevel = false
+    this.#hasNoRoom = true
   }
 
   get #last(): number {

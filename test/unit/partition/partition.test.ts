@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import { EMPTY_LOG, NOTHING_GONE, type Part } from '../../../lib/partition/entries.ts'
+import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/partition/entries.ts'
 import { Partition } from '../../../lib/partition/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
 
@@ -92,4 +92,29 @@ test.each([
   log.records.delete('k')
   partition.cleared(1, { namespace: '', stamp: 1 }, isLate)
   expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
+})
+
+test('a member without a rank is released if its empty log still knows of losses', () => {
+  const partition = primary(emptyLog())
+  partition.followers.heldBy('c')
+  const gone = { ...NOTHING_GONE, position: 1, stamp: 1 }
+  partition.answered('c', { ...EMPTY_LOG, history: partition.history, upTo: 1, gone })
+  partition.fetched('c', { entries: [], isComplete: true, gone, prints: undefined })
+  expect(isRelease(partition.followers.partFor('c', 9) ?? { start: undefined })).toBe(true)
+})
+
+test('a backup that has given its copy up gets no more parts', () => {
+  const [log, backup] = [emptyLog(), primary(emptyLog())]
+  const partition = primary(log)
+  const write = (key: string): Part | undefined => {
+    partition.changed(log.put(log.recordOf(key, ['w']), []))
+    const part = partition.followers.partFor('b', 9)
+    if (part !== undefined) partition.followers.received('b', part, backup.followed(part))
+    return part
+  }
+  backup.resign()
+  write('k1')
+  backup.dropped()
+  write('k2')
+  expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['room', undefined])
 })
