@@ -49,7 +49,11 @@ export interface Serving extends Context {
   readonly leasedLoads: LeasedLoads
 }
 
-export function buildApi(serving: Serving): { readonly caches: CacheRegistry; readonly writeClient: WriteClient } {
+export function buildApi(serving: Serving): {
+  readonly caches: CacheRegistry
+  readonly writeClient: WriteClient
+  readonly clears: Clears
+} {
   const { random } = serving
   const sessionVersions = new SessionVersions(serving.meshClock)
   const budget = new HedgeBudget()
@@ -59,7 +63,7 @@ export function buildApi(serving: Serving): { readonly caches: CacheRegistry; re
   new ReadHandler(serving)
   const writeHandler = new WriteHandler(serving)
   const backupReads = new BackupReads(serving)
-  new Clears(serving)
+  const clears = new Clears(serving)
   new KeyPages(serving)
 
   // Reads of this process.
@@ -78,5 +82,5 @@ export function buildApi(serving: Serving): { readonly caches: CacheRegistry; re
     random: random.fork('updates'),
     shortTtls: new ShortTtls(serving.log)
   })
-  return { caches, writeClient }
+  return { caches, writeClient, clears }
 }

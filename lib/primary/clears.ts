@@ -11,11 +11,12 @@
  * Not promised for a soft clear: that keys which move meanwhile become stale. The new primary may be done before they
  * arrive. Nor that the backups know of the change when the reply is sent. They hear of it shortly after.
  */
+import { Signal } from '../base/signal.ts'
 import { isInRange, rangeOf } from '../codec/keys.ts'
 import { hasOneOf } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
-import { ALL_CACHES } from '../store/range-tombstones.ts'
+import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
@@ -43,6 +44,8 @@ interface Selection {
 }
 
 export class Clears {
+  /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
+  readonly softened = new Signal<RangeTombstone>()
   readonly #deps: ClearsDeps
   #walks = 0
 
@@ -70,6 +73,9 @@ export class Clears {
     if (this.#walks >= WALKS_MAX) return respond({ type: 'overloaded' })
     this.#walks++
     respond({ type: 'waiting' })
+    const { kind, texts, stamp } = clear
+    for (const namespace of this.#deps.topology.versionsOf(clear.namespace))
+      for (const text of texts) this.softened.emit({ kind, namespace, text, stamp, atMs: this.#deps.meshClock.now() })
     const selection = this.#selectionOf(clear)
     this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
     this.#walk(selection, this.#deps.store.heldPartitions(), () => {

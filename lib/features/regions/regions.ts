@@ -10,10 +10,11 @@ import type { LoadResult } from '../../loading/run-loader.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
+import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
-import type { TombstoneTarget } from '../../store/range-tombstones.ts'
+import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
@@ -45,6 +46,7 @@ export interface RegionsDeps
   readonly primary: Primary
   readonly store: Store
   readonly partitions: Partitions
+  readonly clears: Pick<Clears, 'softened'>
 }
 
 export class Regions implements NewsReader {
@@ -53,6 +55,8 @@ export class Regions implements NewsReader {
   readonly #followers: readonly RegionFollower[]
   readonly #flush: RegionFlush
   readonly #start: RegionStart
+  /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (PROTOCOL R4). */
+  readonly #softClears: RangeTombstones
   /** Regions that have lagged behind for so long that a warning was logged. */
   readonly #late = new Set<string>()
   /** The application has declared its caches by then. */
@@ -63,6 +67,7 @@ export class Regions implements NewsReader {
 
   constructor(deps: RegionsDeps) {
     this.#deps = deps
+    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, tombstone => this.#cleared(tombstone))
     const isUntoldTo = (region: string, { namespace, key, partition }: StoredRecord): boolean =>
       this.#followerOf(region)?.isUntold(partition, deps.store.positionOf(namespace, key)) === true
     const isStarting = (): boolean => deps.clock.monotonic() < this.#declaredByMs
@@ -86,15 +91,13 @@ export class Regions implements NewsReader {
   }
 
   #follow(): void {
-    const { store, partitions, links, versions } = this.#deps
+    const { store, partitions, links, versions, clears } = this.#deps
     const followers = this.#followers
     versions.learned.on(({ namespace }) => {
       for (const follower of followers) follower.declared(namespace)
     })
-    store.tombstoneAdded.on(tombstone => {
-      const isNews = tombstone.foreignStamp === undefined && this.#isShared(tombstone.namespace)
-      if (isNews) for (const follower of followers) follower.cleared(tombstone)
-    })
+    store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
+    clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
     partitions.logGrown.on(partition => {
       for (const follower of followers) follower.grown(partition)
     })
@@ -103,6 +106,11 @@ export class Regions implements NewsReader {
     links.listen(['regionPositions'], (_, { region, sinceMs, positions }) =>
       this.#followerOf(region)?.heard(sinceMs, positions)
     )
+  }
+
+  #cleared(tombstone: RangeTombstone): void {
+    const isNews = tombstone.foreignStamp === undefined && this.#isShared(tombstone.namespace)
+    if (isNews) for (const follower of this.#followers) follower.cleared(tombstone)
   }
 
   isUntold(namespace: string, partition: number, position: number): boolean {
@@ -207,7 +215,9 @@ export class Regions implements NewsReader {
     })
     const isOutdated = (region: string, value: ForeignValue): boolean => {
       const certainStamp = value.stamp - CLOCKS_APART_STAMPS
-      const isCleared = store.tombstoneOver({ namespace, key, lifetime: value }, certainStamp) !== undefined
+      const isCleared = [store, this.#softClears].some(clears =>
+        clears.tombstoneOver({ namespace, key, lifetime: value }, certainStamp)
+      )
       return isCleared || (region !== changer && stamp > certainStamp)
     }
     const request = { type: 'regionRead', namespace, key, mayLoad: isRecent } as const
@@ -226,6 +236,7 @@ export class Regions implements NewsReader {
   }
 
   #tick(): void {
+    this.#softClears.expire(this.#deps.meshClock.now())
     this.#look()
     if (this.#ticks++ % ANNOUNCE_TICKS === 0) this.#tellPositions(this.#deps.links.peers())
     for (const follower of this.#followers) this.#warn(follower)

@@ -106,6 +106,27 @@ describe('two regions', () => {
     }
   })
 
+  it.each(['invalidate', 'fetch'] as const)(
+    'hear of a soft clear of keys that only one has, with %s',
+    async regions => {
+      const { t, write, read } = await twoRegions(43, { tags: () => ['all'], staleIfError: '1h', regions })
+      const clears = [() => products(t, 0).clear({ soft: true }), () => mesh(t, 0).invalidateTag('all', { soft: true })]
+      for (const [i, clear] of clears.entries()) {
+        await t.until(products(t, 0).clear())
+        await t.run('11s')
+        await read(3)
+        write(KEYS, i + 2)
+        // Member 4 hears of the clear late, and would give its old values to the other region.
+        t.cut([4], [3, 5])
+        await t.until(clear())
+        expect(await read(1)).toEqual([i + 2])
+        t.heal()
+        await t.until(products(t, 0).flush({ regions: true }))
+        expect(await read(5)).toEqual([i + 2])
+      }
+    }
+  )
+
   it('keep the later of two values that are written at once', async () => {
     const { t } = await twoRegions(4)
     await t.until(Promise.all([products(t, 0).set('p1', 2), products(t, 3).set('p1', 3)]))
