@@ -23,7 +23,7 @@ export const REPLICA_MS_MAX = 10_000
 
 export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes'][number]
 
-export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock'> {
+export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock' | 'topology'> {
   readonly region: string
   readonly store: Pick<Store, 'record' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
@@ -124,11 +124,17 @@ export class ForeignChanges {
     this.#deps.primary.perform(remove, mark)
   }
 
+  /** The other region may not know the versions of the cache that are in use here (PROTOCOL T8). */
+  clear(tombstone: RangeTombstone): void {
+    for (const namespace of this.#deps.topology.versionsOf(tombstone.namespace))
+      this.#clearVersion({ ...tombstone, namespace })
+  }
+
   /**
    * A part of a cache was cleared, or tags. Old rows may be loaded here for some time after that, so the tombstone gets a
    * later stamp, and covers them too. Copies are not loaded: the later version wins. Several members tell of one clear.
    */
-  clear({ stamp, ...clear }: RangeTombstone): void {
+  #clearVersion({ stamp, ...clear }: RangeTombstone): void {
     const { store, meshClock, versions } = this.#deps
     const { kind, namespace, text: key } = clear
     // No member accepts such a tag from its application.

@@ -146,6 +146,23 @@ describe('two regions', () => {
   })
 })
 
+it('a region with another version of a cache hears of a clear and of an invalidated tag', async () => {
+  let row = 1
+  const t = await formed(2, {
+    seed: 44,
+    start: (member, i) => member.cache('products', { ttl: '1d', version: i + 1, tags: () => ['all'], load: () => row }),
+    options: index => ({ region: `r${index}` })
+  })
+  const [here, there] = [products(t, 0), products(t, 1)]
+  for (const clear of [() => here.clear(), () => here.invalidateTag('all')]) {
+    await t.until(there.get('p1'))
+    row++
+    await t.until(clear())
+    await t.until(here.flush({ regions: true }))
+    expect(await t.until(there.get('p1'))).toBe(row)
+  }
+})
+
 it('three regions hear of two clears that follow each other closely', async () => {
   let row = 1
   const t = await formed(3, {
