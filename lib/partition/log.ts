@@ -197,7 +197,7 @@ export class StoreLog implements Log {
 
   /** Undefined if the later value stays. */
   mergeValues(own: StoredRecord, { record: other, writes }: Entry): StoredRecord | undefined {
-    const bytes = own.kind === 'value' && other.kind === 'value' ? this.#mergedValue(own, other) : undefined
+    const bytes = this.#isLive(own) && this.#isLive(other) ? this.#mergedValue(own, other) : undefined
     if (bytes === undefined) return undefined
     const { store, writeLog, meshClock } = this.#deps
     const expiresAtMs = Math.max(own.expiresAtMs, other.expiresAtMs)
@@ -209,6 +209,11 @@ export class StoreLog implements Log {
     const position = store.positionOf(own.namespace, own.key)
     for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
     return merged
+  }
+
+  /** The result of a merge has a new version, so no earlier clear would cover it. */
+  #isLive(record: StoredRecord): boolean {
+    return record.kind === 'value' && this.#deps.store.tombstoneOver(record, record.stamp) === undefined
   }
 
   /** Stores a new version, as if it were written here. */

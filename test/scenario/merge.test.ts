@@ -1,5 +1,6 @@
 /** Both sides of a split write the same keys. The later value stays, or the cache merges both. */
 import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Key } from '../../lib/codec/keys.ts'
@@ -97,5 +98,49 @@ describe('a key written during a split', () => {
     ['returns a promise', laterMerge]
   ])('has the later value if the merge function %s', async (_, merge) => {
     expect(await valuesAfterSplit(merge, writeOnBothSides)).toEqual(new Set(['["bread","eggs"]']))
+  })
+})
+
+describe('two values that meet after a split', () => {
+  type Step = (cache: Cache<string[]>) => Promise<unknown>
+  const setAll =
+    (item: string, options = {}): Step =>
+    cache =>
+      cache.setMany(
+        KEYS.map(key => [key, [item]] as const),
+        options
+      )
+
+  /** Member 0 takes the first step, and member 1 the others. Returns the different entries after the split. */
+  async function entriesAfter(steps: readonly Step[], options = {}): Promise<unknown[]> {
+    const merge: Merge = (a, b) => [...new Set([...a.value, ...b.value])].sort()
+    const t = await formed(2, {
+      seed: 8401,
+      start: member => member.cache('baskets', { ttl: '1h', merge, ...options })
+    })
+    t.cut([0], [1])
+    await t.run('10s')
+    for (const [i, step] of steps.entries()) {
+      await t.until(step(baskets(t, Math.min(i, 1))))
+      await t.run(100)
+    }
+    t.heal()
+    await t.run('1m')
+    const entries = await t.until(Promise.all(KEYS.map(key => baskets(t, 0).getEntry(key))))
+    const shown = entries.flatMap(entry =>
+      entry ? [{ value: entry.value, tags: entry.tags, stale: entry.stale }] : []
+    )
+    return [...new Map(shown.map(entry => [JSON.stringify(entry), entry])).values()]
+  }
+
+  it('are not merged if one was cleared', async () => {
+    expect(await entriesAfter([setAll('milk'), cache => cache.clear(), setAll('eggs')])).toMatchObject([
+      { value: ['eggs'] }
+    ])
+  })
+
+  it('are not merged if the tag of one was invalidated', async () => {
+    const steps: Step[] = [setAll('milk'), setAll('eggs', { tags: ['x'] }), cache => cache.invalidateTag('x')]
+    expect(JSON.stringify(await entriesAfter(steps))).not.toContain('eggs')
   })
 })
