@@ -4,10 +4,10 @@
  * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
  * `verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
-import { decodeTags, NO_TAGS } from '../codec/tags.ts'
+import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../codec/tags.ts'
 import { hash52 } from '../placement/hash.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
-import { freshUntil } from '../store/lifetime.ts'
+import { expiryWithTags, freshUntil, PLAIN_TERMS } from '../store/lifetime.ts'
 import { type StoredRecord, stubOf, tombstoneFor } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
@@ -197,23 +197,28 @@ export class StoreLog implements Log {
 
   /** Undefined if the later value stays. */
   mergeValues(own: StoredRecord, { record: other, writes }: Entry): StoredRecord | undefined {
-    const bytes = this.#isLive(own) && this.#isLive(other) ? this.#mergedValue(own, other) : undefined
-    if (bytes === undefined) return undefined
+    const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
+    const bytes = tags && this.#mergedValue(own, other)
+    if (tags === undefined || bytes === undefined) return undefined
     const { store, writeLog, meshClock } = this.#deps
-    const expiresAtMs = Math.max(own.expiresAtMs, other.expiresAtMs)
+    const [shorter, longer] = freshUntil(other) > freshUntil(own) ? [own, other] : [other, own]
+    const expiry = expiryWithTags(longer, { ...PLAIN_TERMS, tags })
     const later = own.stamp > other.stamp ? own : other
-    const isNothingNew = Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + WAY_MS_MAX >= expiresAtMs
+    const isNothingNew =
+      Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + WAY_MS_MAX >= expiry.expiresAtMs
     // Three regions that merge at once would answer each new version with another one, for ever.
     if (isNothingNew && writes.length === 0) return undefined
-    const merged = this.#put({ ...own, bytes, news: 'change', expiresAtMs })
+    const merged = this.#put(store.shadowed({ ...own, bytes, news: 'change', ...expiry }, shorter))
     const position = store.positionOf(own.namespace, own.key)
     for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
     return merged
   }
 
-  /** The result of a merge has a new version, so no earlier clear would cover it. */
+  /** The result of a merge has a new version, so it would undo a clear or a soft delete. */
   #isLive(record: StoredRecord): boolean {
-    return record.kind === 'value' && this.#deps.store.tombstoneOver(record, record.stamp) === undefined
+    const { store, meshClock } = this.#deps
+    const isFresh = record.kind === 'value' && freshUntil(record) > meshClock.now()
+    return isFresh && store.tombstoneOver(record, record.stamp) === undefined
   }
 
   /** Stores a new version, as if it were written here. */
@@ -231,8 +236,11 @@ export class StoreLog implements Log {
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
     // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
-    const { merge, codec, name } = catalog.definition(own.namespace) ?? {}
+    const { merge, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (merge === undefined || codec === undefined || name === undefined) return undefined
+    // A loaded row may be older than a delete. But `touch` and copies of other regions leave no `news` either.
+    if ([own, other].some(({ negative, news }) => negative || (load !== undefined && news !== 'change')))
+      return undefined
     const location = { cache: name, key: own.key }
     const entryFor = ({ bytes, lifetime, ...rest }: StoredRecord): CacheEntry<unknown> => ({
       value: codec.decode(bytes, location),
@@ -251,6 +259,12 @@ export class StoreLog implements Log {
       return undefined
     }
   }
+}
+
+/** Undefined if they are too many. A value that lacked one of them would outlive its invalidation. */
+function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined {
+  const tags = new Set(records.flatMap(({ lifetime }) => decodeTags(lifetime?.tags ?? NO_TAGS)).filter(isTag))
+  return tags.size > TAGS_MAX ? undefined : encodeTags([...tags], 'the tags of a merged value')
 }
 
 /** A partition may have a hundred thousand records, and a message must have room for all of them. */

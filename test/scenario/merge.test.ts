@@ -143,4 +143,29 @@ describe('two values that meet after a split', () => {
     const steps: Step[] = [setAll('milk'), setAll('eggs', { tags: ['x'] }), cache => cache.invalidateTag('x')]
     expect(JSON.stringify(await entriesAfter(steps))).not.toContain('eggs')
   })
+
+  it('get the tags of both, and the longer lifetime', async () => {
+    const entries = await entriesAfter([setAll('milk', { tags: ['a'], ttl: '30s' }), setAll('eggs', { tags: ['b'] })])
+    expect(entries).toEqual([{ value: ['eggs', 'milk'], tags: ['a', 'b'], stale: false }])
+  })
+
+  it('are not merged if they have too many tags together', async () => {
+    const steps = ['milk', 'eggs'].map(item => setAll(item, { tags: times(33, i => `${item} ${i}`) }))
+    expect(await entriesAfter(steps)).toMatchObject([{ value: ['eggs'] }])
+  })
+
+  it('stay stale after a soft delete', async () => {
+    const steps: Step[] = [setAll('milk'), setAll('eggs'), cache => cache.deleteMany(KEYS, { soft: true })]
+    expect(await entriesAfter(steps, { staleIfError: '1h' })).toMatchObject([{ value: ['eggs'], stale: true }])
+  })
+
+  it('are not merged if they were loaded', async () => {
+    let row = ['old']
+    const read: Step = cache => cache.getMany(KEYS)
+    const change: Step = cache => {
+      row = ['new']
+      return cache.deleteMany(KEYS)
+    }
+    expect(await entriesAfter([read, change, read], { load: () => row })).toMatchObject([{ value: ['new'] }])
+  })
 })
