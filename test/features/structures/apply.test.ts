@@ -35,6 +35,17 @@ describe('apply', () => {
     expect(await t.until(stock(t, 1).get('desk'))).toBe(8)
   })
 
+  it('gives a stale value no new lifetime', async () => {
+    const t = await withProducts(1, 1413, { staleIfError: '1h' })
+    const cache = stock(t, 0)
+    await t.until(cache.set('lamp', 'old'))
+    await t.until(cache.delete('lamp', { soft: true }))
+    expect(await t.until(cache.apply('lamp', 'EXPIRE', 100))).toBe(0)
+    expect(await t.until(cache.apply('lamp', 'PERSIST'))).toBe(0)
+    expect(await t.until(cache.apply('lamp', 'GETEX', 'EX', 100))).toBeNull()
+    expect(await t.until(cache.getEntry('lamp'))).toMatchObject({ value: 'old', stale: true })
+  })
+
   it('makes a call once, even if its reply was lost with the primary', async () => {
     const t = await withProducts(3, 1402, { backupAcks: 1 })
     const key = keyOf(t, 0)
