@@ -53,6 +53,7 @@ export interface NearEntry extends FetchedValue {
 export interface NearCacheDeps {
   readonly meshClock: MeshClock
   readonly counters: CacheCounters
+  readonly refreshesAhead: boolean
   /** A range or tag tombstone covers this value. */
   readonly isCovered: (key: string, value: FetchedValue) => boolean
 }
@@ -123,9 +124,12 @@ export class NearCache {
   keep(encodedKey: string, key: Key, fetched: FetchedValue, ageMs: number): void {
     const { stamp, negative, expiresAtMs, primary } = fetched
     if (this.#deps.isCovered(encodedKey, fetched) || (this.#entries.peek(encodedKey)?.stamp ?? 0) > stamp) return
+    const nowMs = this.#meshClock.now()
+    // Only a read at the primary begins a refresh. So one must get there in the last part of the TTL, however short it is.
+    const endMs = this.#deps.refreshesAhead ? (nowMs + expiresAtMs) / 2 : expiresAtMs
     const entry: NearEntry = {
       // Each read uses the first fields, so they are next to each other in memory.
-      untilMs: Math.min(expiresAtMs, this.#meshClock.now() + LAG_MS_MAX - ageMs),
+      untilMs: Math.min(endMs, nowMs + LAG_MS_MAX - ageMs),
       reads: 0,
       isShared: false,
       value: undefined,

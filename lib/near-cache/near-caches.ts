@@ -76,11 +76,16 @@ export class NearCaches {
   }
 
   /** Creates the near cache of a declared cache. One for hot keys stays empty until a key is hot. */
-  declare({ namespace, near, counters }: Pick<CacheDefinition, 'namespace' | 'near' | 'counters'>): void {
+  declare({
+    namespace,
+    near,
+    counters,
+    refreshAhead
+  }: Pick<CacheDefinition, 'namespace' | 'near' | 'counters' | 'refreshAhead'>): void {
     if (near === undefined || this.#caches.has(namespace)) return
     const { store } = this.#deps
     const cache = new NearCache(near, {
-      ...{ ...this.#deps, counters },
+      ...{ ...this.#deps, counters, refreshesAhead: refreshAhead > 0 },
       isCovered: (key, { tags, stamp }) =>
         store.tombstoneOver({ namespace, key, lifetime: { tags } }, stamp) !== undefined
     })

@@ -240,6 +240,15 @@ describe('a primary that does not answer', () => {
   })
 })
 
+it('near entries do not hide a short window of refreshAhead from the primary', async () => {
+  const t = await withProducts(2, 9420, { near: {}, ttl: '4s', refreshAhead: 0.2, load: () => 'row' })
+  const key = keyOf(t, 0)
+  const sources = []
+  for (const endMs = t.now + 10_000; t.now < endMs; await t.run(50)) sources.push(await sourceOf(t, 1, key))
+  expect(sources.lastIndexOf('load')).toBe(0)
+  expect(sources.filter(source => source === 'near').length).toBeGreaterThan(0.8 * sources.length)
+})
+
 it('a primary tells of its changes only while others may have near entries in that partition', async () => {
   const { t } = await startMesh({ seed: 9400 })
   const [read, unread] = keysOf(t, 0, 2) as [string, string]

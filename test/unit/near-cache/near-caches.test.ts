@@ -27,7 +27,7 @@ beforeEach(() => {
   })
   for (const isForHot of [true, false]) {
     const near = { maxEntries: 100, maxBytes: 1e6, isForHot }
-    caches.declare({ namespace: isForHot ? 'hot' : 'all', near, counters: new CacheCounters() })
+    caches.declare({ refreshAhead: 0, namespace: isForHot ? 'hot' : 'all', near, counters: new CacheCounters() })
   }
 })
 
