@@ -200,6 +200,14 @@ export class NearCaches {
     })
   }
 
+  /** The same for a write that may change values of all caches. */
+  changingAll<T>(work: Promise<T>): Promise<T> {
+    return work.finally(() => {
+      this.#changedAtMs.fill(this.#deps.clock.monotonic())
+      for (const near of this.#caches.values()) near.clear()
+    })
+  }
+
   /** Without a key, all keys may have changed. */
   #noteChange(namespace: string, key?: string): void {
     const { clock, topology } = this.#deps

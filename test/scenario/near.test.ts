@@ -249,6 +249,14 @@ it('near entries do not hide a short window of refreshAhead from the primary', a
   expect(sources.filter(source => source === 'near').length).toBeGreaterThan(0.8 * sources.length)
 })
 
+it('a soft invalidateTag of the mesh ends the near entries of its caller at once', async () => {
+  const { t, key } = await startMesh({ seed: 9421, cache: { staleIfError: '1h' }, faults: { gossipLoss: 1 } })
+  await t.until(products(t, 0).set(key, PRODUCT, { tags: ['x'] }))
+  expect([await sourceOf(t, 1, key), await sourceOf(t, 1, key)]).toEqual(['primary', 'near'])
+  await t.until(mesh(t, 1).invalidateTag('x', { soft: true }))
+  expect(await entry(t, 1, key)).toMatchObject({ stale: true })
+})
+
 it('a primary tells of its changes only while others may have near entries in that partition', async () => {
   const { t } = await startMesh({ seed: 9400 })
   const [read, unread] = keysOf(t, 0, 2) as [string, string]
