@@ -74,7 +74,7 @@ export function cacheSaltOf(namespace: string, meshSalt: Salt): Salt {
  * A namespace is a JSON list of texts, and the last one is the version. A quote within a text is escaped, so this
  * separator stands only between two texts.
  */
-function withoutVersion(namespace: string): string {
+export function withoutVersion(namespace: string): string {
   const end = namespace.lastIndexOf('","')
   return end === -1 ? namespace : namespace.slice(0, end)
 }

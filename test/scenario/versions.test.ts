@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import { Rows } from './rows.ts'
 import { formed, mesh, times } from './story.ts'
 
 /** Members with an even index are old processes, and the others new ones. */
@@ -135,5 +136,33 @@ describe('with two versions of a cache', () => {
     isDone = true
     await t.until(Promise.all(moving))
     expect(wrong).toEqual([])
+  })
+})
+
+describe('with two versions of a cache with a store', () => {
+  async function storing(seed: number, writeBehind: boolean): Promise<{ t: Cluster; origin: Rows }> {
+    const origin = new Rows()
+    const start = (member: Mesh, index: number): void => {
+      const functions = { load: origin.load(), store: origin.store(index) }
+      member.cache('products', { ttl: '1h', version: versionOf(index), writeBehind, ...functions })
+    }
+    const t = await formed(2, { seed, start })
+    origin.within(t)
+    origin.beforeMs = () => 20
+    return { t, origin }
+  }
+
+  it.each([false])('no update is lost, with writeBehind: %s', async writeBehind => {
+    const { t, origin } = await storing(810, writeBehind)
+    origin.rows.set('k', '')
+    const append = async (index: number): Promise<void> => {
+      for (let i = 0; i < 5; i++) {
+        await products(t, index).update('k', row => `${row}x`)
+        await t.sleep('7ms')
+      }
+    }
+    await t.until(Promise.all([OLD, NEW].map(append)))
+    await t.run('1s')
+    expect(origin.rows.get('k')).toHaveLength(10)
   })
 })

@@ -26,6 +26,7 @@
  * Not promised: the order in an origin that still runs an old `store` call. Its time may be over, or its writer dead.
  */
 import { recordName } from '../../base/bytes.ts'
+import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Cancel, Clock, Random } from '../../ports/runtime.ts'
 import type { Expiry } from '../../store/lifetime.ts'
 
@@ -80,13 +81,13 @@ export class FencingTokens {
 
   /** Whether the writer has to wait for the tokens of others. */
   isBusy(namespace: string, key: string, exclusive: boolean): boolean {
-    const keyTokens = this.#byKey.get(recordName(namespace, key))
+    const keyTokens = this.#byKey.get(rowName(namespace, key))
     if (keyTokens === undefined) return false
     return exclusive || [...keyTokens.open.values()].some(token => token.exclusive)
   }
 
   open(namespace: string, key: string, { partition, exclusive, kept, lifeMs }: TokenOptions): FencingToken {
-    const name = recordName(namespace, key)
+    const name = rowName(namespace, key)
     const keyTokens = this.#byKey.get(name) ?? { partition, open: new Map<number, OpenToken>() }
     this.#byKey.set(name, keyTokens)
     const number = 1 + this.#deps.random.integer(Number.MAX_SAFE_INTEGER - 1)
@@ -103,7 +104,7 @@ export class FencingTokens {
 
   /** A writer returns its token. The result is undefined if the value must not be cached. */
   close(namespace: string, key: string, number: number): FencingToken | undefined {
-    const name = recordName(namespace, key)
+    const name = rowName(namespace, key)
     const token = this.#remove(name, number)
     if (token !== undefined) return token.isContested ? undefined : token
     const keyTokens = this.#byKey.get(name)
@@ -113,7 +114,7 @@ export class FencingTokens {
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */
   contest(namespace: string, key: string): void {
-    const keyTokens = this.#byKey.get(recordName(namespace, key))
+    const keyTokens = this.#byKey.get(rowName(namespace, key))
     if (keyTokens !== undefined) contest(keyTokens)
   }
 
@@ -135,6 +136,11 @@ export class FencingTokens {
     if (keyTokens.open.size === 0) this.#byKey.delete(name)
     return token
   }
+}
+
+/** All versions of a cache store the same row, so they share its tokens (PROTOCOL T8). */
+function rowName(namespace: string, key: string): string {
+  return recordName(withoutVersion(namespace), key)
 }
 
 function contest({ open }: KeyTokens): void {
