@@ -3,7 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { Rows } from './rows.ts'
-import { formed, mesh, times } from './story.ts'
+import { formed, keyOf, mesh, times } from './story.ts'
 
 /** Members with an even index are old processes, and the others new ones. */
 const versionOf = (index: number): number => 1 + (index % 2)
@@ -152,7 +152,29 @@ describe('with two versions of a cache with a store', () => {
     return { t, origin }
   }
 
-  it.each([false])('no update is lost, with writeBehind: %s', async writeBehind => {
+  it('a queued write does not land over a later write of the other version', async () => {
+    const { t, origin } = await storing(811, true)
+    const keys = times(10, i => `k${i}`)
+    for (const key of keys) {
+      await t.until(products(t, OLD).set(key, 'first'))
+      await t.until(products(t, NEW).set(key, 'second'))
+    }
+    await t.run('1s')
+    expect(keys.map(key => origin.rows.get(key))).toEqual(keys.map(() => 'second'))
+  })
+
+  it('an update is not queued while the other version stores one', async () => {
+    const { t, origin } = await storing(812, true)
+    const key = keyOf(t, OLD)
+    origin.rows.set(key, '')
+    const slow = products(t, NEW).update(key, row => `${row}a`)
+    await t.run('10ms')
+    await t.until(Promise.all([slow, products(t, OLD).update(key, row => `${row}b`)]))
+    await t.run('1s')
+    expect(origin.rows.get(key)).toBe('ab')
+  })
+
+  it.each([false, true])('no update is lost, with writeBehind: %s', async writeBehind => {
     const { t, origin } = await storing(810, writeBehind)
     origin.rows.set('k', '')
     const append = async (index: number): Promise<void> => {

@@ -15,7 +15,7 @@ import { FencingTokens } from './fencing-tokens.ts'
 import type { WriteBehind } from './write-behind.ts'
 
 export interface OriginChangesDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog'> {
+  extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog' | 'versions'> {
   readonly primary: Primary
   readonly store: Pick<Store, 'renew'>
   readonly behind: WriteBehind
@@ -55,10 +55,14 @@ export class OriginChanges implements ChangeRules {
     const { namespace, key } = write
     const bytes = write.type === 'remove' ? undefined : write.bytes
     if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
+    // The writer then asks for a token, and so waits for its turn.
+    if (this.#tokens.isBusy(namespace, key, write.type === 'compareAndSet')) return only({ type: 'noQueue' })
     if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) return only({ type: 'overloaded' })
     const made = this.#inCache(write)
     const { record } = made
-    if (record !== undefined) behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
+    if (record === undefined) return made
+    behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
+    this.#tokens.contest(namespace, key)
     return made
   }
 
@@ -92,6 +96,9 @@ export class OriginChanges implements ChangeRules {
       ({ type: 'tokenIssued', state, fencingToken: 0, stamp: 0 }) as const
     if (this.#tokens.isFull) return refused('full')
     if (this.#tokens.isBusy(namespace, key, exclusive)) return refused('busy')
+    // A queued write of the row is older, and must reach the origin first.
+    const { behind, versions } = this.#deps
+    if ([namespace, ...versions.othersOf(namespace)].some(version => behind.hurry(version, key))) return refused('busy')
     const found = this.#changes.valueAt(request)
     if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
     const partition = this.#deps.topology.partitionOf(namespace, key)

@@ -5,7 +5,7 @@
  *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_STORE
  *              └─ the version differs ─▶ false, nothing was stored
  *   behind:  cached at the primary ─▶ answer; the primary stores it later
- *              └─ the primary has no `store` ─▶ through
+ *              └─ the primary has no `store`, or the key is busy ─▶ through
  *
  * If this process has not declared a `store`, the write goes to the cache alone.
  *

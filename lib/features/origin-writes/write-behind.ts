@@ -131,6 +131,15 @@ export class WriteBehind {
     return this.#queues.get(namespace)?.byKey.has(key) === true
   }
 
+  /** Ends the delay of the queued write of a key. False if there is none. */
+  hurry(namespace: string, key: string): boolean {
+    const queue = this.#queues.get(namespace)
+    const queued = queue?.byKey.get(key)
+    if (queue === undefined || queued === undefined) return false
+    this.#storeSoon(queue, queued)
+    return true
+  }
+
   /**
    * Calls `onStored` when the write has left the queue, or when the key has moved. The write is stored without a delay.
    * The returned function cancels the callback. It is undefined if no write is queued.

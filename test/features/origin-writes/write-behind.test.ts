@@ -138,6 +138,28 @@ describe('write-behind', () => {
     expect(origin.rows.has('x')).toBe(false)
   })
 
+  it('does not cache a slow write-through over a write that was queued meanwhile', async () => {
+    const origin = new Rows()
+    const t = await formed(2, {
+      seed: 3090,
+      start: (member, index) =>
+        member.cache('products', {
+          ttl: '1h',
+          load: origin.load(),
+          store: origin.store(index),
+          writeBehind: index === 0
+        })
+    })
+    origin.within(t)
+    origin.beforeMs = () => 20
+    const key = keyOf(t, 0)
+    const slow = products(t, 1).set(key, 'through')
+    await t.run('10ms')
+    await t.until(Promise.all([slow, products(t, 0).set(key, 'queued')]))
+    await t.run('1s')
+    expect([origin.rows.get(key), await t.until(products(t, 1).get(key))]).toEqual(['queued', 'queued'])
+  })
+
   it('refuses a write that exceeds maxPending, and does not apply it', async () => {
     const { t, origin } = await startMesh(3005, { members: 1, writeBehind: { maxPending: 3 } })
     const cache = products(t, 0)
