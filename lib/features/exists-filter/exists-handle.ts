@@ -15,6 +15,7 @@ import { pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { encodeKey, type Key } from '../../codec/keys.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
+import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Clock, Logger, Random } from '../../ports/runtime.ts'
 import type { MeshClock } from '../../store/version.ts'
 import type { CacheDefinition } from '../../topology/cache-definition.ts'
@@ -95,7 +96,7 @@ export class ExistsHandle implements Exists<Key> {
   async clear(options?: CallOptions): Promise<void> {
     const { namespace } = this.#beginCall('clear', options)
     const timeout = callTimeoutMs(options) ?? this.#writeTimeoutMs
-    await this.#deps.filterCache.clear({ prefix: [namespace], timeout, signal: options?.signal })
+    await this.#deps.filterCache.clear({ prefix: [withoutVersion(namespace)], timeout, signal: options?.signal })
   }
 
   /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */

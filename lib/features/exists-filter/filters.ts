@@ -13,7 +13,7 @@ import type { LoadRules } from '../../loading/load-rules.ts'
 import type { Membership } from '../../membership/membership.ts'
 import type { View } from '../../membership/view.ts'
 import type { Partitions } from '../../partition/partitions.ts'
-import { NUMBERED } from '../../placement/partitioner.ts'
+import { NUMBERED, withoutVersion } from '../../placement/partitioner.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { mayExist, type PartitionFilter } from './bloom-filter.ts'
@@ -66,6 +66,7 @@ export class ExistsFilters {
   }
 }
 
+/** All versions of a cache have the same rows, so they share the filter (PROTOCOL T8). */
 export function filterKeyOf(namespace: string, partition: number): Key {
-  return [namespace, partition]
+  return [withoutVersion(namespace), partition]
 }

@@ -54,6 +54,13 @@ async function withoutValue(t: Cluster, index: number, keys: readonly string[]):
 }
 
 describe('an exists filter', () => {
+  it('is the same for all versions of its cache', async () => {
+    const t = await formed(2, { seed: 1390, start: (member, index) => declare([], { version: index + 1 })(member) })
+    await t.until(products(t, 1).exists.fill(['known']))
+    await t.until(products(t, 0).exists.add('new'))
+    expect(await withoutValue(t, 1, ['known', 'new', 'other'])).toEqual(['other'])
+  })
+
   it('lets at most 1.5 % of the missing keys through to the origin, and all existing keys', {
     tags: ['long']
   }, async () => {
