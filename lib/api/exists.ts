@@ -23,7 +23,7 @@ export interface Exists<K extends Key = string> {
    */
   add(keys: (K & string) | readonly K[], options?: CallOptions): Promise<void>
   /**
-   * Removes the filter from all members, so that every key is loaded.
+   * Removes the filter from all members, so that every key is loaded. It works without the option `exists` too.
    *
    * @example await products.exists.clear()
    */

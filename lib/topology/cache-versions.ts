@@ -25,9 +25,8 @@ const NONE: readonly string[] = []
 const VERSIONS_MAX = 4_096
 
 interface DeclaredVersion {
-  readonly members: Set<PeerId>
-  /** Those of them that have a loader. */
-  readonly loaders: Set<PeerId>
+  /** The present members that have declared it, and how. */
+  readonly members: Map<PeerId, DeclaredCache>
   /** The declaration of this member counts, or else the last one of a peer. */
   cache: DeclaredCache | undefined
   /** Its values can be loaded again. */
@@ -89,7 +88,12 @@ export class CacheVersions {
 
   /** The members that can load a value of this cache. */
   loadersOf(namespace: string): readonly PeerId[] {
-    return [...(this.#declared.get(namespace)?.loaders ?? [])]
+    return this.membersThat(namespace, cache => cache.hasLoader)
+  }
+
+  /** The present members whose declaration of this version passes the test. */
+  membersThat(namespace: string, test: (cache: DeclaredCache) => boolean): readonly PeerId[] {
+    return [...(this.#declared.get(namespace)?.members ?? [])].filter(([, cache]) => test(cache)).map(([id]) => id)
   }
 
   /** The highest version that a present member has declared. If there is none, it is the given one. */
@@ -103,7 +107,6 @@ export class CacheVersions {
   memberDeparted(peer: PeerId): void {
     const nowMs = this.#deps.clock.monotonic()
     for (const [namespace, version] of this.#declared) {
-      version.loaders.delete(peer)
       if (version.members.delete(peer) && version.members.size === 0) version.goneAtMs = nowMs
       if (this.#isOver(version)) this.#declared.delete(namespace)
     }
@@ -127,8 +130,7 @@ export class CacheVersions {
       if (version.members.size === 0 && this.#declared.size >= VERSIONS_MAX) return
       // From now on, the other versions of the cache know of this one.
       this.#deps.topology.versionsOf(namespace)
-      version.members.add(member)
-      if (cache.hasLoader) version.loaders.add(member)
+      version.members.set(member, cache)
       version.isLoadable ||= isLoadable
       this.#declared.set(namespace, version)
       const isOwn = member === this.#deps.self
@@ -144,10 +146,12 @@ export class CacheVersions {
 }
 
 function newVersion(): DeclaredVersion {
-  return { members: new Set(), loaders: new Set(), cache: undefined, isLoadable: false, goneAtMs: 0 }
+  return { members: new Map(), cache: undefined, isLoadable: false, goneAtMs: 0 }
 }
 
-function declaredOf({ namespace, load, store, persist, bytesMax, regions }: CacheDefinition): DeclaredCache {
+function declaredOf(definition: CacheDefinition): DeclaredCache {
+  const { namespace, load, store, existsKeys, persist, bytesMax, regions } = definition
   const hasLoader = load !== undefined
-  return { namespace, isLoadable: hasLoader || store !== undefined, hasLoader, persist, bytesMax, regions }
+  const isLoadable = hasLoader || store !== undefined
+  return { namespace, isLoadable, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions }
 }

@@ -170,7 +170,8 @@ export class ExistsHandle implements Exists<Key> {
     this.#deps.topology.checkServing()
     checkCall(options, `exists.${call}`, 'cache', this.#name)
     const definition = this.#deps.definition()
-    if (definition.existsKeys > 0) return definition
+    // A filter may be left from an earlier declaration.
+    if (definition.existsKeys > 0 || call === 'clear') return definition
     throw new MeshError(
       'ERR_MESH_OPTION',
       `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with exists: { keys: 1_000_000 }, about the number of keys that exist.`,

@@ -20,7 +20,7 @@ import { mayExist, type PartitionFilter } from './bloom-filter.ts'
 import { FilterQuorum } from './quorum.ts'
 
 export interface ExistsFiltersDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox'> {
+  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'> {
   readonly membership: Pick<Membership, 'peers'>
   readonly store: Pick<Store, 'valueInPlace'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'mayBeOld'>
@@ -54,10 +54,12 @@ export class ExistsFilters {
 
   /** False only for a key that does not exist. Only the primary of the key can tell. */
   mayExist(namespace: string, key: string): boolean {
-    const { store, partitions, topology, clock, meshClock, stats, loadRules } = this.#deps
+    const { store, partitions, topology, clock, meshClock, stats, loadRules, versions } = this.#deps
     const partition = topology.partitionOf(namespace, key)
     const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
     if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
+    // The filter outlives its option, but then no member adds the new keys.
+    if (versions.membersThat(namespace, cache => cache.hasFilter).length === 0) return true
     if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
     if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
     if (!loadRules.isInformed()) return true

@@ -54,6 +54,16 @@ async function withoutValue(t: Cluster, index: number, keys: readonly string[]):
 }
 
 describe('an exists filter', () => {
+  it('denies no key once no member declares it, and can still be cleared', async () => {
+    const start = (member: Mesh, index: number) => declare([], index === 1 ? {} : { exists: undefined })(member)
+    const t = await formed(2, { seed: 1391, start })
+    await t.until(products(t, 1).exists.fill(['known']))
+    await t.until(mesh(t, 1).leave())
+    await t.run('6s')
+    expect(await withoutValue(t, 0, ['new'])).toEqual([])
+    await t.until(products(t, 0).exists.clear())
+  })
+
   it('is the same for all versions of its cache', async () => {
     const t = await formed(2, { seed: 1390, start: (member, index) => declare([], { version: index + 1 })(member) })
     await t.until(products(t, 1).exists.fill(['known']))
