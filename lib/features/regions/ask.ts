@@ -51,7 +51,7 @@ export function askInTurn(
 function resultFrom({ catalog }: Pick<Context, 'catalog'>, namespace: string, value: ForeignValue): LoadResult {
   const { bytes, negative, ttlMs, tags } = value
   const definition = catalog.definition(namespace)
-  const keep = keepTermsOf(definition, tags)
+  const keep = keepTermsOf(negative ? undefined : definition, tags)
   return {
     code: 'value',
     failure: '',

@@ -291,6 +291,14 @@ describe('a cut between two regions', () => {
 })
 
 describe('a region that asks another one', () => {
+  it('keeps a missing row for negativeTtl only, without stale windows', async () => {
+    const { t, rows } = await twoRegions(60, { regions: 'fetch', negativeTtl: '2s', staleWhileRevalidate: '1h' })
+    for (const index of [0, 3]) await t.until(products(t, index).get('late'))
+    rows.set('late', 1)
+    await t.run('3s')
+    expect(await t.until(products(t, 3).get('late'))).toBe(1)
+  })
+
   /** The database of us is a replica. While it lags behind, `replica` has its rows. */
   async function withReplica(seed: number) {
     const rows = new Map(KEYS.map(key => [key, 1]))
