@@ -20,7 +20,7 @@ import { expiryFrom, freshUntil } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import { type MeshClock, stampMs } from '../store/version.ts'
-import type { CacheCatalog } from '../topology/cache-definition.ts'
+import type { CacheVersions } from '../topology/cache-versions.ts'
 import type { Topology } from '../topology/topology.ts'
 import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
 import type { LoadRules } from './load-rules.ts'
@@ -38,7 +38,7 @@ const NO_BYTES = new Uint8Array(0)
 
 export interface LoadResultsDeps {
   readonly topology: Topology
-  readonly catalog: CacheCatalog
+  readonly versions: CacheVersions
   readonly clock: Clock
   readonly meshClock: MeshClock
   readonly singleFlight: SingleFlight
@@ -229,14 +229,14 @@ export class LoadResults {
     { code, bytes, failure }: LoadResult
   ): void {
     if (!wasOpen && !isLocal) return
-    const { loadBackoffs, catalog } = this.#deps
+    const { loadBackoffs, versions } = this.#deps
     if (code === 'value') return loadBackoffs.forget(namespace, key)
     if (code === 'ERR_MESH_OVERLOADED' || code === 'ERR_MESH_BACKOFF') return
     loadBackoffs.failed(
       namespace,
       key,
       { code, bytes, failure },
-      catalog.definition(namespace)?.errorBackoffMs ?? UNKNOWN_BACK_OFF_MS
+      versions.declared(namespace)?.errorBackoffMs ?? UNKNOWN_BACK_OFF_MS
     )
   }
 

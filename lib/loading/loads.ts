@@ -33,7 +33,7 @@ const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' }
 
 export interface LoadsDeps
   extends LoadResultsDeps,
-    Pick<Context, 'self' | 'instanceId' | 'clock' | 'server' | 'links'> {
+    Pick<Context, 'self' | 'instanceId' | 'clock' | 'server' | 'links' | 'catalog'> {
   readonly origin: Origin
 }
 

@@ -139,7 +139,7 @@ export class Changes {
   #soften(request: ChangeOf<'remove'>, found: StoredRecord): Made<MessageOf<'removed'>> {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
-    const expiry = softened(found, nowMs, this.#deps.catalog.definition(request.namespace))
+    const expiry = softened(found, nowMs, this.#deps.versions.declared(request.namespace))
     const record = expiry === undefined ? this.delete(request) : this.put(found, 'value', found.bytes, expiry)
     return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
   }

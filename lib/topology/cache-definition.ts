@@ -196,7 +196,10 @@ export function tagsOf(definition: CacheDefinition, key: Key, value: unknown, gi
 }
 
 /** The stale windows, the refresh time and the tags of a new value. An undeclared cache has only tags. */
-export function keepTermsOf(definition: CacheDefinition | undefined, tags: Uint8Array): LifetimeTerms | undefined {
+export function keepTermsOf(
+  definition: Pick<CacheDefinition, 'staleWhileRevalidateMs' | 'staleIfErrorMs' | 'refreshAhead'> | undefined,
+  tags: Uint8Array
+): LifetimeTerms | undefined {
   if (definition === undefined) return tags.length > 0 ? { revalidateMs: 0, staleMs: 0, ahead: 0, tags } : undefined
   const { staleWhileRevalidateMs: revalidateMs, staleIfErrorMs: staleMs, refreshAhead: ahead } = definition
   const isPlain = revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0

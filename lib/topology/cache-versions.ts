@@ -8,7 +8,7 @@
  *   a cache is declared, or a link is up ─▶ `declared` to the peers ─▶ in use until the last of these members is gone
  *                                                                       └─ and `tombstoneTtl` longer, for splits
  *
- * A member also stores values of caches that only others have declared. It learns their limits in the same way.
+ * A member also stores values of caches that only others have declared. It learns their options in the same way.
  */
 import { Signal } from '../base/signal.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -76,14 +76,19 @@ export class CacheVersions {
     return this.#deps.topology.versionsOf(namespace).some(version => this.#declared.get(version)?.isLoadable)
   }
 
+  /** The options that a primary needs, even if only others have declared the cache. Undefined if no member has. */
+  declared(namespace: string): DeclaredCache | undefined {
+    return this.#declared.get(namespace)?.cache
+  }
+
   /** Whether the values of a cache may lie on a disk. Undefined if no member has declared it. */
   isPersisted(namespace: string): boolean | undefined {
-    return this.#declared.get(namespace)?.cache?.persist
+    return this.declared(namespace)?.persist
   }
 
   /** How much other regions have to do with the cache. Undefined if no member has declared it. */
   regionsOf(namespace: string): RegionMode | undefined {
-    return this.#declared.get(namespace)?.cache?.regions
+    return this.declared(namespace)?.regions
   }
 
   /** The members that can load a value of this cache. */
@@ -150,8 +155,10 @@ function newVersion(): DeclaredVersion {
 }
 
 function declaredOf(definition: CacheDefinition): DeclaredCache {
-  const { namespace, load, store, existsKeys, persist, bytesMax, regions } = definition
+  const { namespace, load, store, existsKeys, persist, bytesMax, regions, backups } = definition
+  const { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs } = definition
+  const times = { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs }
   const hasLoader = load !== undefined
   const isLoadable = hasLoader || store !== undefined
-  return { namespace, isLoadable, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions }
+  return { namespace, isLoadable, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
 }

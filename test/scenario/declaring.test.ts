@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { MeshError } from '../../lib/base/errors.ts'
-import { errorOf, formed, keyOf, mesh, products, times, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, mesh, products, times, weighing, withProducts } from './story.ts'
 
 function refusal(call: () => unknown): MeshError {
   try {
@@ -136,5 +136,33 @@ describe('a cache', () => {
     const keys = times(20, i => `k${i}`)
     expect(await t.until(mesh(t, 1).cache(name).getMany(keys))).toEqual(keys)
     expect(t.meshes.map(member => member.stats().linksRefusedTotal)).toEqual([0, 0])
+  })
+})
+
+describe('a primary that has not declared a cache', () => {
+  async function failing(seed: number, options: object) {
+    const load = (): never => {
+      throw new Error('down')
+    }
+    const t = await formed(2, {
+      seed,
+      options: weighing([1, 0]),
+      start: (member, index) => index === 1 && member.cache('products', { ttl: 'forever', load, ...options })
+    })
+    return { t, cache: products(t, 1) }
+  }
+
+  it('pauses for its errorBackoff', async () => {
+    const { t, cache } = await failing(730, { errorBackoff: '30s' })
+    await errorOf(t, cache.get('k'))
+    await t.run('1s')
+    expect(await errorOf(t, cache.get('k'))).toMatchObject({ code: 'ERR_MESH_BACKOFF' })
+  })
+
+  it('keeps a value without an end for its stale window after a soft delete', async () => {
+    const { t, cache } = await failing(731, { staleIfError: '1h' })
+    await t.until(cache.set('k', 'old'))
+    await t.until(cache.delete('k', { soft: true }))
+    expect(await t.until(cache.get('k'))).toBe('old')
   })
 })

@@ -27,7 +27,7 @@ export interface Question {
 
 /** Asks one contact after the other. */
 export function askInTurn(
-  deps: Pick<Context, 'client' | 'catalog'>,
+  deps: Pick<Context, 'client' | 'versions'>,
   [next, ...others]: readonly (readonly [region: string, contact: PeerId])[],
   question: Question
 ): Cancel {
@@ -48,10 +48,10 @@ export function askInTurn(
   return () => cancel()
 }
 
-function resultFrom({ catalog }: Pick<Context, 'catalog'>, namespace: string, value: ForeignValue): LoadResult {
+function resultFrom({ versions }: Pick<Context, 'versions'>, namespace: string, value: ForeignValue): LoadResult {
   const { bytes, negative, ttlMs, tags } = value
-  const definition = catalog.definition(namespace)
-  const keep = keepTermsOf(negative ? undefined : definition, tags)
+  const declared = versions.declared(namespace)
+  const keep = keepTermsOf(negative ? undefined : declared, tags)
   return {
     code: 'value',
     failure: '',
@@ -59,7 +59,7 @@ function resultFrom({ catalog }: Pick<Context, 'catalog'>, namespace: string, va
     negative,
     ttlMs,
     keep,
-    backups: definition?.backups ?? 1,
+    backups: declared?.backups ?? 1,
     isForeign: true
   }
 }

@@ -49,7 +49,7 @@ export class ForeignChanges {
     const { namespace, key } = change
     const own = store.record(namespace, key)
     const definition = catalog.definition(namespace)
-    const backups = own?.backups ?? definition?.backups ?? change.value?.backups ?? 1
+    const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
     // Nobody loads a cache that is not declared yet. So it can take what comes.
     if ((versions.regionsOf(namespace) ?? 'copy') !== 'copy')
       return this.#drop(change, own, backups, region) ? backups : 0
@@ -75,7 +75,7 @@ export class ForeignChanges {
 
   #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
     const { bytes, ttlMs, tags } = value as NonNullable<ForeignChange['value']>
-    const keep = keepTermsOf(this.#deps.catalog.definition(own.namespace), tags)
+    const keep = keepTermsOf(this.#deps.versions.declared(own.namespace), tags)
     const expiry = expiryFrom(this.#deps.meshClock.now(), ttlMs, keep)
     return this.#deps.partitions.mergeValues(own, { ...own, bytes, stamp, ...expiry })
   }
@@ -110,7 +110,7 @@ export class ForeignChanges {
     const mark = { news: this.#deps.store.isUntold(namespace, key) ? 'change' : undefined, stamp } as const
     if (value === undefined) return this.#remove({ namespace, key }, backups, mark)
     const { bytes, ttlMs, tags } = value
-    const keep = keepTermsOf(this.#deps.catalog.definition(namespace), tags)
+    const keep = keepTermsOf(this.#deps.versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
     if (this.#deps.primary.perform(write, mark).type === 'tooLarge') this.#remove({ namespace, key }, backups, mark)
   }

@@ -46,6 +46,30 @@ async function twoRegions(
 }
 
 describe('two regions', () => {
+  it.each(['fetch', 'copy'] as const)(
+    'keep stale windows with %s, if only members without keys declare',
+    async regions => {
+      const load = () => Promise.reject(new Error('down'))
+      const t = await formed(4, {
+        seed: 61,
+        start: (member, index) =>
+          index % 2 &&
+          member.cache('products', {
+            ttl: '2s',
+            staleIfError: '1h',
+            regions,
+            load: regions === 'fetch' ? load : undefined
+          } as never),
+        options: index => ({ region: index < 2 ? 'eu' : 'us', weight: index % 2 ? 0 : 1 })
+      })
+      await t.until(products(t, 1).set('k', 'row'))
+      await t.run(NEWS_MS)
+      expect(await t.until(products(t, 3).get('k'))).toBe('row')
+      await t.run('3s')
+      expect(await t.until(products(t, 3).get('k'))).toBe('row')
+    }
+  )
+
   it('have a mesh each', async () => {
     const { t } = await twoRegions(1)
     const seen = [0, 3].map(index =>
