@@ -9,8 +9,11 @@ import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 /** The namespace whose keys choose their partition. They are lists that end with its number. */
 export const NUMBERED = '["filter","exists",""]'
 
-/** So many namespaces are kept. For any other one, the salt is computed each time, and its versions are unknown. */
-const NAMESPACES_MAX = 4096
+/**
+ * So many namespaces are kept: several versions of all caches that a process may declare. For any other one, the salt
+ * is computed each time, and its versions are unknown.
+ */
+export const NAMESPACES_MAX = 16_384
 
 /** The versions of a cache share this. */
 interface PlacedCache {

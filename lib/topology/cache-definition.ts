@@ -242,6 +242,9 @@ export function mayBeStale({ isBare, staleWhileRevalidateMs, staleIfErrorMs }: C
   return isBare || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
 }
 
+/** Every member keeps the declarations of all others, and their number is limited too (`NAMESPACES_MAX`). */
+const CACHES_MAX = 4_096
+
 /** The caches that this member has declared, by namespace. */
 export class CacheCatalog {
   /** A cache was declared for the first time, or again with other functions. */
@@ -257,7 +260,14 @@ export class CacheCatalog {
   }
 
   declare(definition: CacheDefinition): void {
-    this.#byNamespace.set(definition.namespace, definition)
+    const { name, namespace } = definition
+    if (this.#byNamespace.size >= CACHES_MAX && !this.#byNamespace.has(namespace))
+      throw new MeshError(
+        'ERR_MESH_OPTION',
+        `A process may declare ${CACHES_MAX} caches, and '${name}' would be one more. Use fewer caches, and put what differs into the key: cache.get([tenant, id]).`,
+        { cache: name }
+      )
+    this.#byNamespace.set(namespace, definition)
     this.declared.emit(definition)
   }
 }

@@ -11,6 +11,7 @@
  * A member also stores values of caches that only others have declared. It learns their options in the same way.
  */
 import { Signal } from '../base/signal.ts'
+import { NAMESPACES_MAX } from '../placement/partitioner.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Links } from '../rpc/links.ts'
 import { DECLARED_MAX, type DeclaredCache } from '../rpc/messages.ts'
@@ -21,8 +22,6 @@ import type { Runtime } from './runtime.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []
-/** Beyond this, declarations of other members are ignored, and their versions count only where they have a value. */
-const VERSIONS_MAX = 4_096
 
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
@@ -131,14 +130,15 @@ export class CacheVersions {
   #heard(member: PeerId, caches: readonly DeclaredCache[]): void {
     for (const cache of caches) {
       const { namespace, isLoadable } = cache
+      const isOwn = member === this.#deps.self
+      // A peer may send any number of names. The catalog limits those of this member.
+      if (!isOwn && !this.#declared.has(namespace) && this.#declared.size >= NAMESPACES_MAX) continue
       const version = this.#declared.get(namespace) ?? newVersion()
-      if (version.members.size === 0 && this.#declared.size >= VERSIONS_MAX) return
       // From now on, the other versions of the cache know of this one.
       this.#deps.topology.versionsOf(namespace)
       version.members.set(member, cache)
       version.isLoadable ||= isLoadable
       this.#declared.set(namespace, version)
-      const isOwn = member === this.#deps.self
       if (isOwn || this.#deps.catalog.definition(namespace) === undefined) this.#learn(version, cache)
     }
   }

@@ -12,6 +12,19 @@ function refusal(call: () => unknown): MeshError {
 }
 
 describe('a cache', () => {
+  it('is refused beyond the limit of a process, and works beside as many caches of others', async () => {
+    const t = await formed(2, { seed: 732 })
+    const declare = (index: number, name: string) => mesh(t, index).cache(name, { ttl: '1h', version: index })
+    for (const index of [0, 1]) for (let i = 0; i < 4_000; i++) declare(index, `c${i}`)
+    await t.run('100ms')
+    const [one, other] = [declare(0, 'last'), declare(1, 'last')]
+    await t.until(other.set('k', 1))
+    await t.until(one.delete('k'))
+    expect(await t.until(other.get('k'))).toBeUndefined()
+    const error = refusal(() => times(100, i => declare(0, `more${i}`)))
+    expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('4096 caches') })
+  })
+
   it('can be read by name alone if another member declares it', async () => {
     const t = await formed(2, {
       seed: 700,
