@@ -140,8 +140,8 @@ export const CACHE_OPTIONS = {
   /** `set` refuses a larger value. A larger loaded value is returned and not stored. Default '1mb'. */
   maxValueBytes: option('1mb' as Bytes, (given, what) => ({ valueBytesMax: valueBytesMax(given, what) })),
   /**
-   * The most that one member stores of this cache. A member that is the backup of many others may exceed it with their
-   * copies. Default no limit but the `memory` of the member.
+   * The most that one member stores of this cache. Copies for other members count, but are not evicted for it. So with
+   * many copies, a member exceeds it. Default no limit but the `memory` of the member.
    */
   maxBytes: option(undefined as Bytes | undefined, (given, what) => ({
     bytesMax: given === undefined ? Number.POSITIVE_INFINITY : byteCount(given, what)
@@ -214,7 +214,7 @@ export const CACHE_OPTIONS = {
   }),
   /** After this time a call of `store` is aborted and counts as failed. Default '10s'. */
   storeTimeout: option('10s' as Duration, (given, what) => ({ storeTimeoutMs: timerMs(given, what) })),
-  /** The primary of the key calls `store` after the write has returned. It needs `store`. Default false. */
+  /** The primary of the key calls `store` after the write has returned, if it has declared one. Default false. */
   writeBehind: option(false as boolean | WriteBehindOptions, (given, what, { checked }) => ({
     writeBehind: given === false ? undefined : writeBehindTerms(given, what, checked.store !== undefined)
   })),

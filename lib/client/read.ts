@@ -147,8 +147,9 @@ export class Read implements OpenRead {
 
   get isServed(): boolean {
     if (this.#isLoadingHere) return true
-    const peer = this.#call !== undefined && this.#call.waits > 0 ? this.#call.peer : this.#overloadedAt
-    return peer !== undefined && this.#deps.topology.isHealthy(peer)
+    if (this.#call === undefined) return false
+    const { peer, waits } = this.#call
+    return (waits > 0 || peer === this.#overloadedAt) && this.#deps.topology.isHealthy(peer)
   }
 
   askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void {

@@ -17,7 +17,7 @@
  * no room.
  *
  * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because those
- * of other caches would go with them. The primaries of the copies obey the same limit.
+ * of other caches would go with them. So a cache with many copies exceeds its limit.
  *
  * A record may go before the records that it has replaced would have expired. Then a tombstone takes its place, so that
  * no member brings an older record back (rule T1). The tombstone is smaller than the record, so each step makes room.
