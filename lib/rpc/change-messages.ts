@@ -127,7 +127,9 @@ export const CHANGE_REPLY_LAYOUTS = {
   /** Nothing was done. The write needs the old value, which another region may still have to tell (PROTOCOL R8). */
   regionUntold: { region: regionName, leftMs: real },
   /** Nothing was done. The write is for the queue of write-behind, and this member has no `store` (PROTOCOL F8). */
-  noQueue: {}
+  noQueue: {},
+  /** Nothing was done. The write is for that queue, and a write-through of the key must end first. */
+  keyBusy: {}
 } as const
 
 export const CHANGES_LAYOUTS = {

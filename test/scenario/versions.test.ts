@@ -174,6 +174,15 @@ describe('with two versions of a cache with a store', () => {
     expect(origin.rows.get(key)).toBe('ab')
   })
 
+  it('a set is queued after such an update, and does not go through itself', async () => {
+    const { t } = await storing(813, true)
+    const key = keyOf(t, OLD)
+    const slow = products(t, NEW).compareAndSet(key, null, 'first')
+    await t.run('5ms')
+    await t.until(Promise.all([slow, products(t, OLD).set(key, 'second')]))
+    expect(mesh(t, OLD).stats().storesPending).toBe(1)
+  })
+
   it.each([false, true])('no update is lost, with writeBehind: %s', async writeBehind => {
     const { t, origin } = await storing(810, writeBehind)
     origin.rows.set('k', '')

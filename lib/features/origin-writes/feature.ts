@@ -37,14 +37,15 @@ export function originWrites(modules: Modules): Feature {
 
 /**
  * Tells the primary of a value that this member has stored, because the old row may have been loaded meanwhile.
- * Undefined if this member is still primary, and the value was stored in time or has been replaced.
+ * Undefined if this member is still primary, and no other region may have loaded it.
  */
 function tellStored(
-  { writeClient, topology, meshClock, store, timeoutMs, log }: Modules,
+  { writeClient, topology, meshClock, store, settings, versions, timeoutMs, log }: Modules,
   { namespace, key, partition, stamp }: PendingWrite
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS && store.stampOf(namespace, key) <= stamp
-  if (topology.primaryOf(partition) === topology.self && !isLate) return undefined
+  const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
+  if (topology.primaryOf(partition) === topology.self && !(isLate && isLoadedElsewhere)) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},

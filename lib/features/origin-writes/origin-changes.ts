@@ -6,18 +6,26 @@ import type { StorableWrite } from '../../api/feature-calls.ts'
 import { type ChangeRules, type Changes, type Made, only, type Target } from '../../primary/changes.ts'
 import type { Primary } from '../../primary/primary.ts'
 import { BACKUPS_MAX } from '../../rpc/fields.ts'
-import { CACHE_ONLY, type Change, type ChangeOf, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
+import {
+  CACHE_ONLY,
+  type Change,
+  type ChangeOf,
+  type ChangeResult,
+  type MessageOf,
+  OUTRIGHT
+} from '../../rpc/messages.ts'
 import { expiryFrom, expiryWithTags } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { FencingTokens } from './fencing-tokens.ts'
+import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
 
 export interface OriginChangesDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog' | 'versions'> {
   readonly primary: Primary
-  readonly store: Pick<Store, 'renew'>
+  readonly store: Pick<Store, 'record' | 'renew' | 'stampOf'>
   readonly behind: WriteBehind
 }
 
@@ -25,6 +33,8 @@ export class OriginChanges implements ChangeRules {
   readonly #deps: OriginChangesDeps
   readonly #changes: Changes
   readonly #tokens: FencingTokens
+  /** The replies in the write log whose writes this member has queued. */
+  readonly #queued = new WeakSet<ChangeResult>()
 
   constructor(deps: OriginChangesDeps) {
     this.#deps = deps
@@ -53,17 +63,34 @@ export class OriginChanges implements ChangeRules {
   #behind(write: StorableWrite): Made {
     const { behind } = this.#deps
     const { namespace, key } = write
-    const bytes = write.type === 'remove' ? undefined : write.bytes
     if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
-    // The writer then asks for a token, and so waits for its turn.
-    if (this.#tokens.isBusy(namespace, key, write.type === 'compareAndSet')) return only({ type: 'noQueue' })
-    if (!behind.hasRoom(namespace, key, bytes?.length ?? 0)) return only({ type: 'overloaded' })
+    if (this.#tokens.isBusy(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
+    if (!behind.hasRoom(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
     const made = this.#inCache(write)
-    const { record } = made
-    if (record === undefined) return made
-    behind.take({ namespace, key, partition: record.partition, bytes, stamp: record.stamp })
-    this.#tokens.contest(namespace, key)
+    if (made.record !== undefined) this.#queue(write, made.reply, made.record.stamp)
     return made
+  }
+
+  /** The primary that made a write-behind may have died with its queue, before the writer had the reply. */
+  repeated(change: Change, reply: ChangeResult): ChangeResult | undefined {
+    if (!('origin' in change) || change.origin !== 'behind' || !('stamp' in reply) || this.#queued.has(reply))
+      return undefined
+    const { behind, store } = this.#deps
+    const { namespace, key } = change
+    const isReplaced =
+      reply.stamp === 0 || store.stampOf(namespace, key) > reply.stamp || behind.isPending(namespace, key)
+    if (isReplaced) return undefined
+    if (!behind.hasRoom(namespace, key, bytesOf(change)?.length ?? 0)) return { type: 'overloaded' }
+    this.#queue(change, reply, reply.stamp)
+    return undefined
+  }
+
+  #queue(write: StorableWrite, reply: ChangeResult, stamp: number): void {
+    const { behind, topology } = this.#deps
+    const { namespace, key } = write
+    behind.take({ namespace, key, partition: topology.partitionOf(namespace, key), bytes: bytesOf(write), stamp })
+    this.#queued.add(reply)
+    this.#tokens.contest(namespace, key)
   }
 
   #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
@@ -123,10 +150,15 @@ export class OriginChanges implements ChangeRules {
    */
   #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
     const { primary, store } = this.#deps
-    const found = primary.stored(namespace, key)
+    const found = store.record(namespace, key)
     const reply = { type: 'originStoredNoted' } as const
-    if (found === undefined) return { reply, record: this.#changes.delete({ namespace, key }) }
-    if (found.stamp !== stamp) return { reply, record: this.#leaveEmpty({ namespace, key }) }
+    if (found?.stamp !== stamp) {
+      const hasValue = primary.stored(namespace, key) !== undefined
+      return {
+        reply,
+        record: hasValue ? this.#leaveEmpty({ namespace, key }) : this.#changes.delete({ namespace, key })
+      }
+    }
     primary.loads.changed(namespace, key)
     store.renew(namespace, key)
     return { reply, record: found }

@@ -5,7 +5,8 @@
  *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_STORE
  *              └─ the version differs ─▶ false, nothing was stored
  *   behind:  cached at the primary ─▶ answer; the primary stores it later
- *              └─ the primary has no `store`, or the key is busy ─▶ through
+ *              ├─ busy: another writer has a token ─▶ again
+ *              └─ the primary has no `store` ─▶ through
  *
  * If this process has not declared a `store`, the write goes to the cache alone.
  *
@@ -26,7 +27,7 @@ import type { CacheDefinition } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { startStore } from './write-behind.ts'
 
-/** The pause before a writer asks again for a token of a busy key. */
+/** The pause before a writer asks again for a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
 const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
@@ -46,18 +47,20 @@ export class OriginWrites {
   }
 
   async run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
-    if (definition.writeBehind !== undefined) {
-      const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
-      const reply = await this.#deps.writeClient.run(definition, queued, timeoutMs)
-      if (reply.type !== 'noQueue') return reply as ReplyTo<W>
-    }
-    return this.#through(definition, write, timeoutMs)
-  }
-
-  async #through<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
     const { clock, writeClient } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
+    if (definition.writeBehind === undefined) return this.#through(definition, write, leftMs)
+    const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
+    const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
+      const reply = await writeClient.run(definition, queued, leftMs())
+      return reply.type === 'keyBusy' ? undefined : reply
+    })
+    return reply.type === 'noQueue' ? this.#through(definition, write, leftMs) : (reply as ReplyTo<W>)
+  }
+
+  async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {
+    const { writeClient } = this.#deps
     const issued = await this.#takeToken(definition, write, leftMs)
     // Only a comparison can get no token.
     if (issued === undefined) return DIFFERS as never
@@ -78,16 +81,29 @@ export class OriginWrites {
 
   /** Undefined if the key had another version. */
   async #takeToken(definition: CacheDefinition, write: Write, leftMs: () => number): Promise<IssuedToken | undefined> {
-    const { writeClient, random, clock } = this.#deps
-    for (let attempts = 0; leftMs() > 1; attempts++) {
-      const issued = await writeClient.run(definition, tokenRequest(write, leftMs()), leftMs())
-      if (issued.state === 'open') return issued
-      if (issued.state === 'differs') return undefined
-      if (issued.state === 'full') throw overloaded(definition)
+    const issued = await this.#whenFree(definition, write.key, leftMs, async () => {
+      const reply = await this.#deps.writeClient.run(definition, tokenRequest(write, leftMs()), leftMs())
+      return reply.state === 'busy' ? undefined : reply
+    })
+    if (issued.state === 'full') throw overloaded(definition)
+    return issued.state === 'open' ? issued : undefined
+  }
+
+  /** Asks until the key is not busy any more. `ask` gives undefined while it is. */
+  async #whenFree<T>(
+    definition: CacheDefinition,
+    key: string,
+    leftMs: () => number,
+    ask: () => Promise<T | undefined>
+  ): Promise<T> {
+    const { random, clock } = this.#deps
+    for (let attempts = 0; attempts === 0 || leftMs() > 1; attempts++) {
+      const reply = await ask()
+      if (reply !== undefined) return reply
       const pauseMs = Math.min(BUSY_PAUSE_MS_MIN * 2 ** attempts, BUSY_PAUSE_MS_MAX) * (0.5 + random.float() / 2)
       await pause(clock, Math.min(pauseMs, leftMs()))
     }
-    throw keyIsBusy(definition, write.key)
+    throw keyIsBusy(definition, key)
   }
 
   /** If this fails too, the token expires at the primary, with the same effect. */
@@ -102,7 +118,8 @@ export class OriginWrites {
   }
 }
 
-function bytesOf(write: Write): Uint8Array | undefined {
+/** Undefined for a delete. */
+export function bytesOf(write: Write): Uint8Array | undefined {
   return write.type === 'remove' ? undefined : write.bytes
 }
 

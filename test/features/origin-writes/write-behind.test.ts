@@ -124,6 +124,28 @@ describe('write-behind', () => {
     expect(origin.valuesOf(key).filter(value => value === 'mine').length).toBeLessThanOrEqual(1)
   })
 
+  it('stores a write whose primary has died before its reply', async () => {
+    const { t, origin } = await startMesh(3091, { backupAcks: 1 })
+    const keys = keysOf(t, 1, 10)
+    t.cutOneWay([1], [0])
+    const writing = Promise.all(keys.map(key => products(t, 0).set(key, 1)))
+    await t.run('50ms')
+    t.crash(1)
+    await t.until(writing)
+    await t.run('1s')
+    expect(stats(t, 2).writesDeduplicatedTotal).toBeGreaterThan(0)
+    expect(keys.map(key => origin.valuesOf(key))).toEqual(keys.map(() => [1]))
+  })
+
+  it('deletes once, however late it stores', async () => {
+    const { t } = await startMesh(3092, { members: 1, writeBehind: { delay: '10s' } })
+    let deletes = 0
+    products(t, 0).on('invalidate', () => deletes++)
+    await t.until(products(t, 0).delete('hat'))
+    await t.run('11s')
+    expect(deletes).toBe(1)
+  })
+
   it('writes through if the primary has not declared the store, so the writes of a key keep their order', async () => {
     const { t, origin } = await startMesh(3004, { withoutStore: [0] })
     const key = keyOf(t, 0)
