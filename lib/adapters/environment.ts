@@ -2,7 +2,7 @@
  * Facts about the machine of a member: the name of the host, the process id and the memory limit. They also tell
  * whether a mesh is not wanted there, or not possible.
  */
-import { existsSync } from 'node:fs'
+import { existsSync, readlinkSync } from 'node:fs'
 import { homedir, hostname, totalmem } from 'node:os'
 import { dirname, join } from 'node:path'
 
@@ -76,4 +76,14 @@ function memoryBytes(): number {
 
 function firstMatch(signs: readonly (readonly [string, string])[], env: NodeJS.ProcessEnv): string | undefined {
   return signs.find(([name]) => env[name] !== undefined && env[name] !== '')?.[1]
+}
+
+/** A process id is valid only within this namespace. Each container has one, even if it shares the name of its host. */
+export function pidNamespace(): string {
+  try {
+    return readlinkSync('/proc/self/ns/pid').replace(/\D/g, '')
+  } catch {
+    // Only Linux has such namespaces.
+    return 'all'
+  }
 }

@@ -130,9 +130,10 @@ export function unexpected({ name }: About, reply: Reply | ChangeAnswer): MeshEr
   )
 }
 
-/** The member, or the link to it, had no room for the request or its reply. So it may be asked again after a pause. */
+/** The member, or the link to it, had no room for the request or its reply. */
 export function isOverloaded(end: Reply | CallFailed): boolean {
   return ('end' in end ? end.end : end.type) === 'overloaded'
 }
 
+/** The pause before an overloaded member is asked again. */
 export const OVERLOADED_PAUSE_MS = 100

@@ -221,6 +221,7 @@ export class ReadMany {
       }
       const terms = { timeoutMs, onPart: takePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys }, terms, reply => {
+        // The next request needs time for its answer too.
         if (isOverloaded(reply) && untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS)
           return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
         if (!(reply instanceof CallFailed) && reply.type === 'found') takePart(reply)

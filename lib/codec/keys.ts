@@ -77,7 +77,7 @@ export function isInRange(key: string, { exact, under }: KeyRange): boolean {
 }
 
 /** The only encoded prefix of this length whose range may have the key. */
-export function prefixOf(key: string, length: number): string | undefined {
+export function prefixWithLength(key: string, length: number): string | undefined {
   if (length > key.length) return undefined
   if (length === 0 || length === key.length || !key.startsWith('a')) return key.slice(0, length)
   return key[length - 1] === ',' ? `${key.slice(0, length - 1)}]` : undefined

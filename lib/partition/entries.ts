@@ -2,6 +2,7 @@
 
 import { writesBytes } from '../rpc/frame.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
+import type { Loss } from '../store/memory-limit.ts'
 import { type Copy, entryBytes, type StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Course, Epoch, History } from './history.ts'
@@ -39,11 +40,6 @@ export interface Gone {
   /** The highest version of them in each of a few caches. */
   readonly caches: readonly Loss[]
   /** The same for all other caches together. */
-  readonly stamp: number
-}
-
-export interface Loss {
-  readonly namespace: string
   readonly stamp: number
 }
 

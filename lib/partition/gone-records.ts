@@ -7,7 +7,8 @@
  * The last evictions are also listed by name, for followers that lag a little. Another log that lacks more gets the prints
  * of all records, and drops the others.
  */
-import { type EvictedRecord, type Gone, type Loss, NOTHING_GONE } from './entries.ts'
+import type { Loss } from '../store/memory-limit.ts'
+import { type EvictedRecord, type Gone, NOTHING_GONE } from './entries.ts'
 
 const LISTED_MAX = 64
 /** Beyond that, the caches with the oldest losses share one version. */

@@ -20,6 +20,7 @@
  * random crashes, pauses, splits and joins against it.
  */
 import type { PeerId } from '../ports/transport.ts'
+import type { Loss } from '../store/memory-limit.ts'
 import {
   EMPTY_LOG,
   type Entry,
@@ -28,7 +29,6 @@ import {
   type Lack,
   type LogPage,
   type LogState,
-  type Loss,
   type MergeTerms,
   NOTHING_GONE,
   type Part,

@@ -56,7 +56,7 @@ interface Expiring {
 /** The times of a value that is stored now. */
 export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | undefined): Expiry {
   const freshUntilMs = nowMs + ttlMs
-  if (terms === undefined || isPlain(terms)) return { expiresAtMs: freshUntilMs, lifetime: undefined }
+  if (terms === undefined || arePlain(terms)) return { expiresAtMs: freshUntilMs, lifetime: undefined }
   const { revalidateMs, staleMs, ahead, tags } = terms
   return {
     expiresAtMs: freshUntilMs + Math.max(revalidateMs, staleMs),
@@ -72,7 +72,7 @@ export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | 
   }
 }
 
-function isPlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms): boolean {
+export function arePlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms): boolean {
   return revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0
 }
 

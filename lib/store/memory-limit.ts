@@ -51,8 +51,8 @@ export interface Evicted {
   readonly stamp: number
 }
 
-/** The cache and the version of a record. */
-type Loss = Pick<Evicted, 'namespace' | 'stamp'>
+/** The cache and the version of a record that is gone. */
+export type Loss = Pick<Evicted, 'namespace' | 'stamp'>
 
 export interface RemovalHooks {
   /** An own record has made room. A tombstone may have taken its place. */

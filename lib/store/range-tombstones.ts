@@ -17,7 +17,7 @@
  *
  * Not promised: that a member which was away for longer brings nothing back. Rule P7 deals with that.
  */
-import { prefixOf } from '../codec/keys.ts'
+import { prefixWithLength } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
 import type { Stats } from '../observe/stats.ts'
 
@@ -103,7 +103,7 @@ export class RangeTombstones {
     if (group === undefined || stamp >= group.highestStamp) return undefined
     let highest: RangeTombstone | undefined
     for (const length of group.lengths) {
-      const text = prefixOf(key, length)
+      const text = prefixWithLength(key, length)
       const tombstone = text === undefined ? undefined : group.byText.get(text)
       if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
       if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone

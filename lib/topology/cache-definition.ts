@@ -14,7 +14,7 @@ import type { CacheCounters } from '../observe/cache-counters.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { LoadReason } from '../rpc/messages.ts'
 import type { RegionMode } from '../rpc/region-messages.ts'
-import type { LifetimeTerms } from '../store/lifetime.ts'
+import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
 
 export type May<T> = T | Promise<T>
 
@@ -200,10 +200,13 @@ export function keepTermsOf(
   definition: Pick<CacheDefinition, 'staleWhileRevalidateMs' | 'staleIfErrorMs' | 'refreshAhead'> | undefined,
   tags: Uint8Array
 ): LifetimeTerms | undefined {
-  if (definition === undefined) return tags.length > 0 ? { revalidateMs: 0, staleMs: 0, ahead: 0, tags } : undefined
-  const { staleWhileRevalidateMs: revalidateMs, staleIfErrorMs: staleMs, refreshAhead: ahead } = definition
-  const isPlain = revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0
-  return isPlain ? undefined : { revalidateMs, staleMs, ahead, tags }
+  const {
+    staleWhileRevalidateMs: revalidateMs = 0,
+    staleIfErrorMs: staleMs = 0,
+    refreshAhead: ahead = 0
+  } = definition ?? {}
+  const terms = { revalidateMs, staleMs, ahead, tags }
+  return arePlain(terms) ? undefined : terms
 }
 
 /** Options whose names differ here by more than a unit. */

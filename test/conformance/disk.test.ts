@@ -126,7 +126,8 @@ describe('files on a real disk', () => {
     expect(await nextProcess(folder).open(0)).toBeUndefined()
   })
 
-  it.skipIf(process.platform !== 'linux')('are taken over if a process of another age has their id', async () => {
+  // Only Linux tells when a process has started. The next test has the rule for other systems.
+  it.skipIf(process.platform !== 'linux')('are taken over if another process has got their id', async () => {
     const ended = nodeDisk(folder, 'shop', process.pid)
     await ended.begin()
     await ended.append(Buffer.from('frame'))

@@ -130,10 +130,10 @@ test('a member removes the files of ended processes and old files, and ignores i
 test('a member finds one in another container of its host, whose process it cannot see', async () => {
   const a = await announced('a', ['127.0.0.1:1'])
   const own = JSON.parse(await readFile(join(await meshDir(), 'a.json'), 'utf8'))
-  const unseen = { ...own, id: 'b', pid: await endedPid(), pidNamespace: 'pid:[1]', addresses: ['127.0.0.1:2'] }
+  const unseen = { ...own, id: 'b', pid: await endedPid(), pidNamespace: '1', addresses: ['127.0.0.1:2'] }
   await writeFile(join(await meshDir(), 'b.json'), JSON.stringify(unseen))
   expect(await find(a.source)).toEqual(['127.0.0.1:2'])
-  if (process.platform === 'linux') expect(own.pidNamespace).toMatch(/^pid:\[\d+\]$/)
+  if (process.platform === 'linux') expect(own.pidNamespace).toMatch(/^\d+$/)
   await a.leave()
 })
 

@@ -27,13 +27,13 @@
  * other.
  */
 import { createHash } from 'node:crypto'
-import { readlinkSync } from 'node:fs'
 import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes } from 'node:fs/promises'
 import { hostname } from 'node:os'
 import { dirname, join } from 'node:path'
 import { clearInterval, setInterval } from 'node:timers'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
+import { pidNamespace } from '../environment.ts'
 import { makePrivateDirectory, socketPath, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
 
 const REFRESH_MS = 5_000
@@ -49,7 +49,7 @@ const MEMBER_FILE = /^[A-Za-z0-9]{1,128}\.json$/
 const UNFINISHED_FILE = /^[A-Za-z0-9]{1,128}\.json\.\d+\.tmp$/
 
 const nowMs = Date.now.bind(Date)
-const PID_NAMESPACE = ownPidNamespace()
+const PID_NAMESPACE = pidNamespace()
 
 interface Member {
   readonly id: PeerId
@@ -288,15 +288,6 @@ function parseMember(text: string): Member | undefined {
 
 function isAddress(value: unknown): value is Address {
   return typeof value === 'string' && value.length > 0 && value.length <= ADDRESS_CHARACTERS_MAX
-}
-
-function ownPidNamespace(): string {
-  try {
-    return readlinkSync('/proc/self/ns/pid')
-  } catch {
-    // Only Linux has such namespaces.
-    return ''
-  }
 }
 
 function isPidValidHere({ host, pidNamespace }: Member): boolean {

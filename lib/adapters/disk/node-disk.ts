@@ -13,12 +13,13 @@
  *
  * All folders belong to this user. Another user could plant values in his own ones.
  */
-import { readFileSync, readlinkSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { lstat, mkdir, open, readdir, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DamagedFile, type Disk, FilesTaken } from '../../ports/disk.ts'
+import { pidNamespace } from '../environment.ts'
 import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
 
 const FOLDER_MODE = 0o700
@@ -223,6 +224,7 @@ function startOf(pid: number): string | undefined {
     // It is the 20th field behind the name, which may have any characters.
     return /^.*\)(?: \S+){19} (\d+)/s.exec(readFileSync(`/proc/${pid}/stat`, 'latin1'))?.[1]
   } catch {
+    // The process has ended, or the system is not Linux.
     return undefined
   }
 }
@@ -271,14 +273,6 @@ async function checkOwner(path: string): Promise<void> {
     throw new Error(
       `${path} belongs to another user, who could change the values there (remove it, or name another folder)`
     )
-}
-
-function pidNamespace(): string {
-  try {
-    return readlinkSync('/proc/self/ns/pid').replace(/\D/g, '')
-  } catch {
-    return 'all'
-  }
 }
 
 /** Otherwise a loss of power might take a new file as a whole. */

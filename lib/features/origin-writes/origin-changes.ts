@@ -77,9 +77,9 @@ export class OriginChanges implements ChangeRules {
       return undefined
     const { behind, store } = this.#deps
     const { namespace, key } = change
-    const isReplaced =
-      reply.stamp === 0 || store.stampOf(namespace, key) > reply.stamp || behind.isPending(namespace, key)
-    if (isReplaced) return undefined
+    const isFailedComparison = reply.stamp === 0
+    const isReplaced = store.stampOf(namespace, key) > reply.stamp || behind.isPending(namespace, key)
+    if (isFailedComparison || isReplaced) return undefined
     if (!behind.hasRoom(namespace, key, bytesOf(change)?.length ?? 0)) return { type: 'overloaded' }
     this.#queue(change, reply, reply.stamp)
     return undefined
@@ -146,7 +146,7 @@ export class OriginChanges implements ChangeRules {
 
   /**
    * A queued write was stored late, or by the previous primary (PROTOCOL F8). A value here may have been loaded before
-   * that, so only this version may stay. It counts as a change again, because followers may have loaded too.
+   * that, so only this version may stay. It counts as a change again, because other regions may have loaded too.
    */
   #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
     const { primary, store } = this.#deps
