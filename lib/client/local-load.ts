@@ -2,7 +2,7 @@
  * A load in this process, for a read that the mesh does not answer (PROTOCOL Q4). A read with a loader never fails
  * because of the mesh, and never waits long for it.
  *
- *   100 ms without an answer ─▶ does a healthy member load the value, or does its partition move?
+ *   100 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
  *                                 ├─ yes ─▶ wait as long again, then check again
  *                                 └─ no  ─▶ load here; the first value is the answer, from here or from the mesh
  *   the mesh has failed the read ─▶ load here; if that fails too, the caller gets the error of the loader
@@ -92,7 +92,7 @@ export class LocalLoad extends Wait {
 
   partOver(): void {
     // If the member that loads the value is lost later, others have nearly the whole time.
-    if (this.#read.isServed || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
+    if (this.#read.isServed() || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
     else if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#partMs)
     else this.#begin()
   }

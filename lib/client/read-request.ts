@@ -76,8 +76,8 @@ export interface OpenRead {
   readonly isOver: boolean
   /** The time that a member has to answer one more request of this read. */
   readonly attemptMs: number
-  /** True if a load of the value runs here, or a healthy peer has said that one runs. */
-  readonly isServed: boolean
+  /** True if a load of the value runs here or at a healthy peer, or if that peer is busy with earlier reads. */
+  isServed(): boolean
   /** Notes where the read is asked now, and how to withdraw it there. */
   askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void
   withdraw(): void

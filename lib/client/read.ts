@@ -145,11 +145,11 @@ export class Read implements OpenRead {
     return Math.min(this.request.timeoutMs, Math.max(0, this.#untilMs - this.#deps.clock.monotonic()))
   }
 
-  get isServed(): boolean {
+  isServed(): boolean {
     if (this.#isLoadingHere) return true
-    if (this.#call === undefined) return false
-    const { peer, waits } = this.#call
-    return (waits > 0 || peer === this.#overloadedAt) && this.#deps.topology.isHealthy(peer)
+    const call = this.#call
+    if (call === undefined || !this.#deps.topology.isHealthy(call.peer)) return false
+    return call.waits > 0 || call.peer === this.#overloadedAt || call.hasMovedUp()
   }
 
   askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void {

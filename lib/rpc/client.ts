@@ -202,6 +202,7 @@ export class Client {
     if (isPartOf(call, reply)) return this.#partReceived(call, reply)
     this.#close(call)
     if (call.measuredFromMs > 0) this.#measured(call)
+    if (reply.type === 'hit') call.latency.lastHitId = callId
     call.onEnd(reply)
   }
 
@@ -307,6 +308,7 @@ export class OpenCall extends Wait {
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
   measuredFromMs = 0
+  #seenHitId: number
 
   constructor(id: number, peer: PeerId, type: Request['type'], terms: CallTerms, onEnd: OnEnd, latency: PeerLatency) {
     super()
@@ -316,6 +318,14 @@ export class OpenCall extends Wait {
     this.terms = terms
     this.onEnd = onEnd
     this.latency = latency
+    this.#seenHitId = latency.lastHitId
+  }
+
+  /** Since the last time that this was asked, the peer has sent values for earlier calls. So this reply waits behind them. */
+  hasMovedUp(): boolean {
+    const before = this.#seenHitId
+    this.#seenHitId = this.latency.lastHitId
+    return this.#seenHitId !== before && this.#seenHitId < this.id
   }
 
   /** Neither a reply nor a `waiting` has come. */
@@ -369,6 +379,8 @@ const START_ANSWERS_WITHIN_MS = 2_000
 export class PeerLatency {
   openCalls = 0
   isSilent = false
+  /** The call that the peer has last answered with a stored value. */
+  lastHitId = 0
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
   /** When the first request was sent after the last frame of the peer; 0 if there was none. */

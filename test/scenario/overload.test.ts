@@ -120,6 +120,12 @@ it('a getMany gets all values, although they do not fit into the link at once', 
   expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: true })
 })
 
+it('single reads wait for their turn if the values of earlier ones fill the link', async () => {
+  const readEach = (cache: Cache<unknown>, keys: string[]) => Promise.all(keys.map(key => cache.get(key)))
+  const outcome = await burstOf(1_200, new Uint8Array(45_000), readEach)
+  expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: true })
+})
+
 it('more reads than a member accepts at once call no loader', { tags: ['long'] }, async () => {
   const outcome = await burstOf(20_000, 1, (cache, keys) => Promise.all(keys.map(key => cache.get(key))))
   expect(outcome).toEqual({ loads: 0, found: 20_000, wasOverloaded: true })
