@@ -20,12 +20,9 @@ export class CommandRunner {
   }
 
   apply(request: ChangeOf<'apply'>): Made {
-    return this.#applyTo(this.#deps.changes.valueAt(request), request)
-  }
-
-  #applyTo(found: StoredRecord | undefined, request: ChangeOf<'apply'>): Made {
     const { namespace, key, command, arguments: given, bytesMax } = request
     const { meshClock, random, changes } = this.#deps
+    const found = changes.valueAt(request)
     // Clients compare times, and know only whole milliseconds.
     const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
     const live = found && this.#liveValues.take(found)
@@ -38,8 +35,6 @@ export class CommandRunner {
       return only(replyFor('none'))
     }
     if (change === 'delete') return { reply: replyFor('deleted'), record: changes.delete(request) }
-    // A stale value may come from a soft delete. So it is missing for a command that changes only the lifetime.
-    if (change.bytes === found?.bytes && freshUntil(found) <= meshClock.now()) return this.#applyTo(undefined, request)
     const expiry = this.#expiryAfter(request, change, found)
     const excess = changes.excess(namespace, key, change.bytes, expiry)
     if (excess !== undefined) return only(excess)

@@ -120,8 +120,16 @@ export const COMMAND_NAMES: ReadonlySet<string> = new Set(Object.keys(COMMANDS))
 /** Runs a command on a decoded value. */
 export function outcomeOf(name: string, given: readonly Uint8Array[], held: Held | undefined, terms: Terms): Outcome {
   const [least, most, command] = rowOf(name)
-  if (given.length >= least && given.length <= most) return command(given.map(bufferOf), held, terms)
-  throw new Refusal(`ERR wrong number of arguments for '${name.toLowerCase()}' command`)
+  if (given.length < least || given.length > most)
+    throw new Refusal(`ERR wrong number of arguments for '${name.toLowerCase()}' command`)
+  const outcome = command(given.map(bufferOf), held, terms)
+  // A stale value may come from a soft delete. So it is missing for a command that changes only the lifetime.
+  const isStale = held !== undefined && held.expiresAt <= Math.round(terms.now)
+  return isStale && changesOnlyLifetime(outcome) ? outcomeOf(name, given, undefined, terms) : outcome
+}
+
+function changesOnlyLifetime({ change }: Outcome): boolean {
+  return typeof change === 'object' && change.value === undefined && change.edits === undefined
 }
 
 function rowOf(name: string): Row {

@@ -43,6 +43,7 @@ describe('apply', () => {
     expect(await t.until(cache.apply('lamp', 'EXPIRE', 100))).toBe(0)
     expect(await t.until(cache.apply('lamp', 'PERSIST'))).toBe(0)
     expect(await t.until(cache.apply('lamp', 'GETEX', 'EX', 100))).toBeNull()
+    expect(await t.until(cache.transaction('lamp', run => run('EXPIRE', 100)))).toBe(0)
     expect(await t.until(cache.getEntry('lamp'))).toMatchObject({ value: 'old', stale: true })
   })
 
