@@ -196,6 +196,19 @@ describe('a read with a loader', () => {
     expect(calls).toEqual(['member 2'])
   })
 
+  it('loads several keys at the last backup with one call of loadMany', async () => {
+    const loadMany = vi.fn((keys: readonly string[]) => keys)
+    const t = await formed(5, {
+      seed: 324,
+      start: member => member.cache('products', { ttl: '1h', backups: 2, load: String, loadMany })
+    })
+    const keys = keysHeldBy(t, 3, 0, 1, 2)
+    loseLinksTo(t, 0)
+    await t.run(5)
+    expect(await t.until(Promise.all(keys.map(key => products(t, 3).get(key))))).toEqual(keys)
+    expect([mesh(t, 2).stats().loadsUnstoredTotal, loadMany.mock.calls.length]).toEqual([3, 1])
+  })
+
   it('waits a moment for the primary if each caller brings its own loader', async () => {
     const { t, key } = await meshWithBackups(323, [])
     loseLinksTo(t, 0)
