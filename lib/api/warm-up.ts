@@ -12,6 +12,8 @@ import { checkIterable } from './call-options.ts'
 const AT_ONCE_MAX = 64
 const PROGRESS_EVERY_MS = 100
 const DEFAULT_RATE = 1_000
+/** Late timers are made up for. A longer stall is not, because the origin would get all missed keys at once. */
+const CATCH_UP_MS_MAX = 100
 
 export interface Warmed {
   readonly loaded: number
@@ -38,9 +40,8 @@ export async function warmUp({ clock, log }: WarmUpDeps, terms: WarmUpTerms): Pr
   const { cache, keys, rate, signal, warm, onProgress } = terms
   const counts = { loaded: 0, present: 0, failed: 0 }
   const running = new Set<Promise<void>>()
-  const beganMs = clock.monotonic()
-  let started = 0
-  let reportedAtMs = beganMs
+  let dueAtMs = clock.monotonic()
+  let reportedAtMs = dueAtMs
   let fatalError: unknown
   const checkGoing = (): void => {
     signal?.throwIfAborted()
@@ -66,7 +67,8 @@ export async function warmUp({ clock, log }: WarmUpDeps, terms: WarmUpTerms): Pr
       const { done, value } = await unlessAborted(signal, async () => source.next())
       if (done === true) break
       checkGoing()
-      const waitMs = beganMs + (started++ / rate) * 1_000 - clock.monotonic()
+      const waitMs = dueAtMs - clock.monotonic()
+      dueAtMs = Math.max(dueAtMs, clock.monotonic() - CATCH_UP_MS_MAX) + 1_000 / rate
       if (waitMs > 0) await unlessAborted(signal, () => pause(clock, waitMs))
       const work = warmOne(value).finally(() => running.delete(work))
       running.add(work)

@@ -196,6 +196,18 @@ describe('warm', () => {
     expect(await t.until(cache(2).get('k499'))).toBe('many k499')
   })
 
+  it('keeps its rate after the stream of keys has stalled', async () => {
+    const { t, cache, calls } = await meshWithLoadMany(980)
+    async function* stream() {
+      await t.sleep('10s')
+      yield* KEYS
+    }
+    watch(t, cache(1).warm(stream(), { rate: 100 }))
+    await t.run('11s')
+    expect(calls.flat().length).toBeGreaterThan(90)
+    expect(calls.flat().length).toBeLessThan(120)
+  })
+
   it('goes on after a failed load, but ends at an abort or an invalid key', async () => {
     const { t, cache } = await meshWithLoadMany(976, keys => keys.map(key => (key === 'k3' ? new Error('no') : key)))
     expect(await t.until(cache(1).warm(KEYS.slice(0, 10)))).toEqual({ loaded: 9, present: 0, failed: 1 })
