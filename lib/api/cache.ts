@@ -95,7 +95,8 @@ export interface Cache<V, K extends Key = string> {
    */
   set(key: K, value: V, options?: SetOptions): Promise<Version>
   /**
-   * Writes many values. Each entry may have its own options. All entries are checked before the first is written.
+   * Writes many values. Each entry may have its own options. All entries are checked before the first is written. If a
+   * key comes twice, only its last entry is written.
    *
    * @example await carts.setMany([['ada', []], ['bob', []]])
    */

@@ -124,6 +124,14 @@ describe('write-through', () => {
     expect(origin.rows.size).toBe(100)
     expect(runningMax).toBe(32)
   })
+
+  it('stores the last entry of a key that a setMany has twice', async () => {
+    const { t, origin } = await startMesh(2006)
+    let calls = 0
+    origin.beforeMs = () => (++calls === 1 ? 50 : 5)
+    await t.until(products(t, 1).setMany(times(2, i => ['k', i] as const)))
+    expect(await t.until(products(t, 1).get('k'))).toBe(1)
+  })
 })
 
 describe('a store that fails', () => {
