@@ -273,3 +273,13 @@ it('getOrSetMany stores the right rows if the caller changes its array meanwhile
   await t.run('100ms')
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(['row a', 'row b', 'row c'])
 })
+
+it('update changes the right value if the caller changes its key meanwhile', async () => {
+  const t = await withProducts(3, 1143)
+  const cache = mesh(t, 0).cache<string, string[]>('products')
+  const key = ['a']
+  const updating = cache.update(key, () => 'new')
+  key[0] = 'b'
+  await t.until(updating)
+  expect(await t.until(cache.getMany([['a'], ['b']]))).toEqual(['new', undefined])
+})

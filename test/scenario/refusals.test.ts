@@ -15,6 +15,7 @@ describe('a wrong call', () => {
     ['ERR_MESH_KEY', 'at most 8000 bytes', 'set', 'k'.repeat(8_001), 'v'],
     ['ERR_MESH_KEY', 'at [0]', 'getOrSet', [{}], LOAD],
     ['ERR_MESH_KEY', 'to be an array', 'getMany', 'k'],
+    ['ERR_MESH_KEY', 'it is missing', 'getMany', new Array(2)],
     ['ERR_MESH_VALUE', 'store null', 'set', 'k', undefined],
     ['ERR_MESH_VALUE', 'value', 'set', 'k', Promise.resolve(1)],
     ['ERR_MESH_VALUE', 'value.a[0]', 'set', 'k', { a: [() => 1] }],

@@ -125,6 +125,16 @@ describe('write-through', () => {
     expect(runningMax).toBe(32)
   })
 
+  it('deletes all rows of a deleteMany if the caller empties its array meanwhile', async () => {
+    const { t, origin } = await startMesh(2007)
+    const keys = times(40, i => `k${i}`)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
+    const deleting = products(t, 1).deleteMany(keys)
+    keys.length = 0
+    expect(await t.until(deleting)).toHaveLength(40)
+    expect(origin.rows.size).toBe(0)
+  })
+
   it('stores the last entry of a key that a setMany has twice', async () => {
     const { t, origin } = await startMesh(2006)
     let calls = 0
