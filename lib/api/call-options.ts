@@ -164,7 +164,7 @@ interface AnyOptions extends GetOptions, SetOptions, DeleteOptions, FlushOptions
 
 export function checkCall(given: unknown, call: CallName, kind: CallKind, name: string): void {
   if (given === undefined) return
-  if (typeof given !== 'object' || given === null) throw notOptions(given, call, kind, name)
+  if (!isOptions(given)) throw notOptions(given, call, kind, name)
   const where = kind === 'mesh' ? `${call} of the mesh` : `${call} of ${kind} '${name}'`
   if (LOADING_CALLS.has(call) && 'backupAcks' in given) throw onlyForWrites(where, name)
   checkNames(given, SHAPES[call].options, where)
@@ -196,15 +196,30 @@ function onlyForWrites(where: string, cache: string): MeshError {
   )
 }
 
+/** False for a Date, a signal or an array too. They have no unknown names, so they would pass as empty options. */
+function isOptions(given: unknown): given is object {
+  return Object.prototype.toString.call(given) === '[object Object]'
+}
+
 function notOptions(given: unknown, call: CallName, kind: CallKind, name: string): MeshError {
   const { before, options } = SHAPES[call]
-  const option = options.has('ttl') ? 'ttl' : 'timeout'
-  const line = `${kind}.${call}(${[...before, `{ ${option}: ${typeof given === 'number' ? given : "'5m'"} }`].join(', ')})`
+  const line = `${kind}.${call}(${[...before, `{ ${optionMeantBy(given, options)} }`].join(', ')})`
+  const unit = typeof given === 'number' ? '; a number is milliseconds' : ''
   return new MeshError(
     'ERR_MESH_OPTION',
-    `Expected the ${ORDINALS[before.length]} argument of ${call} to be an object, got ${got(given)}. Write ${line}; a number is milliseconds.`,
+    `Expected the ${ORDINALS[before.length]} argument of ${call} to be an object, got ${got(given)}. Write ${line}${unit}.`,
     kind === 'mesh' ? {} : { cache: name }
   )
+}
+
+/** The option that a caller most likely means with this argument, as code. */
+function optionMeantBy(given: unknown, options: ReadonlySet<string>): string {
+  if (given instanceof AbortSignal) return 'signal'
+  const duration = options.has('ttl') ? 'ttl' : 'timeout'
+  if (typeof given === 'number') return `${duration}: ${given}`
+  const text = typeof given === 'string' && given.length <= 40 ? given : undefined
+  if (options.has('prefix')) return text === undefined ? 'prefix' : `prefix: '${text}'`
+  return `${duration}: '${text !== undefined && /^\d+[a-z]+$/.test(text) ? text : '5m'}'`
 }
 
 /** The timeout that the caller has given, if any. */
