@@ -150,9 +150,11 @@ function encodeWith(codec: UserCodec, value: unknown, at: ValueLocation): Uint8A
   } catch (error) {
     throw valueError(at, 'the codec of the cache has thrown while encoding', error)
   }
-  if (!(bytes instanceof Uint8Array))
-    throw valueError(at, `expected a Uint8Array from the codec's encode, got ${got(bytes)}: it must be synchronous`)
-  return bytes
+  if (bytes instanceof Uint8Array) return bytes
+  // `got` would quote a text, and this one is the value.
+  const problem =
+    typeof bytes === 'string' ? 'a string: wrap it in Buffer.from()' : `${got(bytes)}: return bytes, without async`
+  throw valueError(at, `expected a Uint8Array from the codec's encode, got ${problem}`)
 }
 
 function decodeWith(codec: UserCodec, body: Uint8Array, at: ValueLocation | undefined): unknown {

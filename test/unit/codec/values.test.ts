@@ -175,6 +175,11 @@ describe('a codec of the user', () => {
     expect(() => late.encode(1, AT)).toThrow(/expected a Uint8Array.*Promise/)
   })
 
+  it('is refused if it returns text, and the error does not quote the value', () => {
+    const json = customCodec({ encode: JSON.stringify as never, decode: bytes => bytes })
+    expect(() => json.encode({ password: 'hunter2' }, AT)).toThrow(/got a string: wrap it in Buffer.from\(\)$/)
+  })
+
   it('fails with its own error as the cause', () => {
     const cause = new Error('no')
     const fail = (): never => {
