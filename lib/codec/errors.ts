@@ -65,11 +65,14 @@ function describe(thrown: unknown, causesLeft: number): Encoded & { readonly mes
     return { name: 'Error', message: cutText(message, TEXT_UNITS_MAX) }
   }
   const cause = read(thrown, 'cause')
+  const code = flat(read(thrown, 'code'), NAME_UNITS_MAX)
+  // Node gives no message if all addresses of a host refuse a connection.
+  const instead = textOr('the loader threw a value without a message', code, NAME_UNITS_MAX)
   return {
     ...fieldsOf(thrown),
     name: textOr('Error', read(thrown, 'name'), NAME_UNITS_MAX),
-    message: textOr('the loader threw a value without a message', read(thrown, 'message'), TEXT_UNITS_MAX),
-    code: flat(read(thrown, 'code'), NAME_UNITS_MAX),
+    message: textOr(instead, read(thrown, 'message'), TEXT_UNITS_MAX),
+    code,
     stack: stackFrames(read(thrown, 'stack')),
     cause: cause === undefined || causesLeft === 0 ? undefined : describe(cause, causesLeft - 1)
   }

@@ -51,6 +51,7 @@ describe('a failure of a loader', () => {
     ['a number', 404, 'the loader threw 404'],
     ['a symbol', Symbol('x'), 'the loader threw Symbol(x)'],
     ['an object', { message: 'plain' }, 'plain'],
+    ['a code without a message', Object.assign(new AggregateError([]), { code: 'ECONNREFUSED' }), 'ECONNREFUSED'],
     ['an empty object', {}, 'the loader threw a value without a message'],
     ['a function', () => 1, 'the loader threw a value without a message']
   ])('tells %s that was thrown', (_, thrown, message) => {
