@@ -283,3 +283,8 @@ it('update changes the right value if the caller changes its key meanwhile', asy
   await t.until(updating)
   expect(await t.until(cache.getMany([['a'], ['b']]))).toEqual(['new', undefined])
 })
+
+it('the error of a batch tells why its first key failed', async () => {
+  const { t, cache } = await meshWithLoadMany(1144, keys => keys.map(() => new Error('the database is down')))
+  expect((await errorOf(t, cache(0).getMany(KEYS))).message).toContain('the database is down')
+})
