@@ -270,6 +270,9 @@ export class LocalMember implements Mesh {
   }
 
   on<E extends keyof MeshEvents>(event: E, listener: (event: MeshEvents[E]) => void): () => void {
+    const advice = "Write mesh.on('join', member => …)."
+    if (!EVENTS.includes(event)) refuse('the event of the mesh', `one of ${EVENTS.join(', ')}`, event, advice)
+    if (typeof listener !== 'function') refuse('the listener of the mesh', 'a function', listener, advice)
     return this.#events.on(event, listener)
   }
 
@@ -412,6 +415,7 @@ export class LocalMember implements Mesh {
   }
 }
 
+const EVENTS: readonly (keyof MeshEvents)[] = ['join', 'leave', 'suspect', 'view', 'ready', 'rebalanced', 'warning']
 const READY: ReadonlySet<string> = new Set(['members', 'warm', 'signal', 'timeout'])
 const LEAVE: ReadonlySet<string> = new Set(['deadline'])
 const STATS_OF_ALL: ReadonlySet<string> = new Set(['timeout', 'sameHost'])

@@ -152,3 +152,9 @@ it('malformed gossip is refused each time, but causes only one warning a minute'
   expect(logLinesWithheldTotal).toBe(linksRefusedTotal - 1)
   expect(logLinesWithheldTotal).toBeGreaterThan(10)
 })
+
+it('an unknown event of the mesh, or a missing listener, is refused', async () => {
+  const member = mesh(await formed(1, { seed: 955 }), 0)
+  expect(() => member.on('joined' as never, () => {})).toThrow('to be one of join, leave')
+  expect(() => member.on('join', undefined as never)).toThrow('to be a function')
+})
