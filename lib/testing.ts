@@ -1,6 +1,7 @@
 /** `cachemesh/testing`: a whole mesh in one test, without sockets and without real time. */
 import { nodeTracing } from './adapters/diagnostics.ts'
 import { detachHere, drained } from './adapters/node-runtime.ts'
+import { checkNames, refuse } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
 import { Cluster, type ClusterOptions } from './sim/cluster.ts'
 
@@ -8,8 +9,12 @@ export type { ClusterOptions, MemberOptions } from './sim/cluster.ts'
 export type { NetworkFaults } from './sim/network.ts'
 export type { Cluster }
 
+const OPTIONS: ReadonlySet<keyof ClusterOptions> = new Set(['seed', 'start', 'seeds', 'options', 'faults', 'newIds'])
+
 /** Makes a mesh of `size` members in this process. Its time is virtual, and passes only while a test runs it. */
 export function cluster(size: number, options: ClusterOptions): Cluster {
+  if (options === undefined) refuse('the options of cluster', 'an object', options, 'Write cluster(3, { seed: 1 }).')
+  checkNames(options, OPTIONS, 'cluster')
   useVirtualTime()
   return new Cluster(size, options, { drain: drained, detach: detachHere(), tracing: nodeTracing })
 }

@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { isMeshError } from '../../lib/base/errors.ts'
+import { cluster } from '../../lib/testing.ts'
 import { errorOf, formed, mesh } from './story.ts'
 
 /** TypeScript refuses these calls, but plain JavaScript lets them through. */
@@ -157,4 +158,12 @@ it('an unknown event of the mesh, or a missing listener, is refused', async () =
   const member = mesh(await formed(1, { seed: 955 }), 0)
   expect(() => member.on('joined' as never, () => {})).toThrow('to be one of join, leave')
   expect(() => member.on('join', undefined as never)).toThrow('to be a function')
+})
+
+it.each<[string, unknown, unknown]>([
+  ['cluster(3, { seed: 1 })', 3, undefined],
+  ['cluster(3, { seed: 1 })', { seed: 1 }, undefined],
+  ["Did you mean 'start'?", 3, { seed: 1, strt: LOAD }]
+])('a wrong call of cluster is refused with the advice "%s"', (text, size, options) => {
+  expect(() => cluster(size as never, options as never)).toThrow(text)
 })
