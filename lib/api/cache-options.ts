@@ -242,7 +242,7 @@ export interface CacheOptions<V, K extends Key> extends GivenOptions<typeof CACH
   codec?: { encode(value: V): Uint8Array; decode(bytes: Uint8Array): V } | undefined
   load?: ((key: K, context: LoadContext) => May<unknown>) | undefined
   loadMany?: ((keys: readonly K[], context: LoadManyContext<K>) => May<readonly unknown[]>) | undefined
-  store?: ((key: K, value: V | undefined, context: StoreContext) => May<void>) | undefined
+  store?: ((key: K, value: V | undefined, context: StoreContext) => unknown) | undefined
 }
 
 /** All options of a counter. */

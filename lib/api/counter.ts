@@ -36,7 +36,7 @@ export interface Count {
  *
  * An `add` never counts twice. A crash may lose the last adds. After a split, the count of one side is kept.
  */
-export interface Counter<K extends Key = string> {
+export interface Counter<K extends Key = Key> {
   readonly name: string
   /**
    * Adds 1, or `by`, which may be negative. Returns the sum, and when the count ends. A `ttl` holds if this call begins the

@@ -131,7 +131,7 @@ export interface Mesh extends AsyncDisposable {
    *
    * @example const hits = mesh.counter('hits', { ttl: '1m' })
    */
-  counter<K extends Key = string>(name: string, options: CounterOptions): Counter<K>
+  counter<K extends Key = Key>(name: string, options: CounterOptions): Counter<K>
   /**
    * Drops all values with one of these tags, in all caches and in all members.
    *
@@ -157,7 +157,7 @@ export interface Mesh extends AsyncDisposable {
    *
    * @example await mesh.leave()
    */
-  leave(options?: { deadline?: Duration }): Promise<Remaining>
+  leave(options?: { deadline?: Duration | undefined }): Promise<Remaining>
   /**
    * Returns the numbers of this member. It does no I/O.
    *

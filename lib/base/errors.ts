@@ -215,7 +215,18 @@ export class PartialError extends MeshError {
   }
 }
 
+/** The codes whose errors have more fields. */
+interface ErrorClasses {
+  ERR_MESH_LOAD: LoadError
+  ERR_MESH_BACKUPS: BackupsError
+  ERR_MESH_PARTIAL: PartialError
+}
+
+type ErrorWith<C extends ErrorCode> = C extends keyof ErrorClasses ? ErrorClasses[C] : MeshError & { readonly code: C }
+
 /** True for an error of this package, also if another copy of the package in this process has made it. */
+export function isMeshError<C extends ErrorCode>(error: unknown, code: C): error is ErrorWith<C>
+export function isMeshError(error: unknown, code?: ErrorCode): error is MeshError
 export function isMeshError(error: unknown, code?: ErrorCode): error is MeshError {
   if (typeof error !== 'object' || error === null || !(BRAND in error)) return false
   return code === undefined || (error as MeshError).code === code

@@ -140,7 +140,7 @@ export class LocalMember implements Mesh {
     return this.modules.caches.cached(name, fn as never, options as never) as never
   }
 
-  counter<K extends Key = string>(name: string, options: CounterOptions): Counter<K> {
+  counter<K extends Key = Key>(name: string, options: CounterOptions): Counter<K> {
     this.#checkOpen()
     return this.modules.caches.counter(name, options) as never
   }
@@ -174,7 +174,7 @@ export class LocalMember implements Mesh {
     await this.#waitForSync(warm, endMs, signal)
   }
 
-  async leave(options: { deadline?: Duration } = {}): Promise<Remaining> {
+  async leave(options: { deadline?: Duration | undefined } = {}): Promise<Remaining> {
     checkNames(options, LEAVE, 'leave')
     const deadlineMs = durationMs(options.deadline ?? LEAVE_DEADLINE, 'deadline', 'zero')
     this.#leaving ??= awaited(this.leaveWithin(Math.min(deadlineMs, TIMER_MS_MAX)))

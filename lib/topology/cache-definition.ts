@@ -16,7 +16,7 @@ import type { LoadReason } from '../rpc/messages.ts'
 import type { RegionMode } from '../rpc/region-messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
 
-export type May<T> = T | Promise<T>
+export type May<T> = T | PromiseLike<T>
 
 /** The version of a value as text. Later versions are greater. It can serve as an ETag. */
 export type Version = string & { readonly __version: unique symbol }
@@ -85,7 +85,7 @@ export interface StoreContext {
 }
 
 /** The value is undefined after a delete. */
-export type StoreFunction = (key: Key, value: unknown, context: StoreContext) => May<void>
+export type StoreFunction = (key: Key, value: unknown, context: StoreContext) => unknown
 
 /** How writes wait for the origin with write-behind. */
 export interface BehindTerms {

@@ -12,6 +12,7 @@ import {
   createMesh,
   type Duration,
   type Entry,
+  type Exists,
   isMeshError,
   type KeepOptions,
   type Key,
@@ -64,6 +65,7 @@ await sharedMesh({
 // `get` returns the type that `load` returns.
 const products = mesh.cache('products', { ttl: '1h', load: (id: string) => db.product(id) })
 same<LoadingCache<Product, string>, typeof products>(true)
+same<Exists<string>, typeof products.exists>(true)
 const product = await products.get('lamp')
 same<Product, typeof product>(true)
 const many = await products.getMany(['lamp', 'desk'])
@@ -130,6 +132,11 @@ const counted = mesh.cache('counted', {
   store: ([tenant, sku], n) => console.log(tenant.length, sku.toFixed(), n?.toFixed())
 })
 same<LoadingCache<number, [string, number]>, typeof counted>(true)
+// `store` may return the result of its query. A query builder has only a `then`.
+declare function query<Result>(...args: unknown[]): PromiseLike<Result>
+mesh.cache<Product>('queried', { ttl: '1h', store: async (id, p) => query<{ rowCount: number }>(id, p) })
+const built = mesh.cache('built', { ttl: '1h', load: (id: string) => query<Product>(id) })
+same<LoadingCache<Product, string>, typeof built>(true)
 // @ts-expect-error `store` must accept the values of the cache
 mesh.cache('other', { ttl: '1h', load: (id: string) => db.product(id), store: saveNumber })
 
@@ -175,6 +182,7 @@ const count = await hits.add(['ann', 7], 2, { timeout: '1s' })
 same<Count, typeof count>(true)
 const sum = await hits.get(['ann', 7])
 same<number, typeof sum>(true)
+await mesh.counter('by route', { ttl: '1m' }).add(['login', '203.0.113.7'])
 // @ts-expect-error a counter needs a TTL
 mesh.counter('hits', {})
 const priceOf = mesh.cached('priceOf', async (sku: string, pieces: number) => sku.length * pieces, { ttl: '5m' })
@@ -254,6 +262,11 @@ try {
   if (error instanceof BackupsError) same<readonly string[], typeof error.missing>(true)
   if (error instanceof PartialError) same<ReadonlyMap<number, Error>, typeof error.errors>(true)
   if (isMeshError(error, 'ERR_MESH_LOAD')) console.error(error.code, error.retryable)
+  if (isMeshError(error, 'ERR_MESH_LOAD')) same<string, typeof error.cause.message>(true)
+  if (isMeshError(error, 'ERR_MESH_BACKUPS')) same<number, typeof error.acked>(true)
+  if (isMeshError(error, 'ERR_MESH_PARTIAL')) same<ReadonlyMap<number, Error>, typeof error.errors>(true)
+  // An error with another code is still an error of the mesh.
+  if (isMeshError(error) && !isMeshError(error, 'ERR_MESH_LOAD')) console.error(error.code)
   // @ts-expect-error there is no such code
   isMeshError(error, 'ERR_MESH_NONSENSE')
 }
