@@ -105,14 +105,16 @@ export interface Cache<V, K extends Key = string> {
    * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
    * the new one. If `fn` returns undefined, nothing is written.
    *
-   * The value keeps its running TTL. A missing or stale value is loaded only if the cache has a `store`.
+   * The value keeps its running TTL and its tags, unless the call gives a `ttl`. A missing or stale value is loaded
+   * only if the cache has a `store`.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
   update(key: K, fn: (now: V | undefined) => May<V | undefined>, options?: SetOptions): Promise<V | undefined>
   /**
    * Writes the value only if the stored one has the version `expected`, or for null, only if there is none. Returns the
-   * new version, or false if nothing was written. The value keeps its running TTL.
+   * new version, or false if nothing was written. The value keeps its running TTL and its tags, unless the call gives
+   * a `ttl`.
    *
    * This is no lock. Two callers may both succeed on two sides of a split, or if the primary dies between their calls.
    *
@@ -214,7 +216,7 @@ export interface Cache<V, K extends Key = string> {
    */
   keys(options?: PrefixOptions): AsyncIterable<K>
   /**
-   * Returns about a thousand keys, and the cursor for the next call. Begin with 0. After the last keys, the cursor is 0
+   * Returns up to some thousand keys, and the cursor for the next call. Begin with 0. After the last keys, the cursor is 0
    * again. Any process can go on with it, so it suits pages of an HTTP API. Otherwise `keys` is simpler.
    *
    * @example const { keys, cursor } = await products.scan(0)

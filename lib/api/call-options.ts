@@ -17,6 +17,8 @@ export interface CallOptions {
   /**
    * The most time that this call may take, with the loads that it waits for. By default, reads and writes have two and
    * a half times the `timeout` of the mesh. Loads and `store` calls have their own time.
+   *
+   * In `setMany`, `deleteMany` and `warm` it applies to each key. It does not interrupt the function of `update`.
    */
   timeout?: Duration | undefined
 }
@@ -47,7 +49,7 @@ export interface KeepOptions extends CallOptions {
   ttl?: Duration | 'forever' | undefined
   /**
    * When this value ends, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. A time that has passed
-   * deletes the value.
+   * deletes the value. A loaded value ends later by the time that its load takes.
    */
   expiresAt?: number | undefined
   /** `invalidateTag` drops all values with the same tag. Default the result of the `tags` option of the cache. */

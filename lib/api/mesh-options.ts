@@ -87,7 +87,7 @@ export const MESH_OPTIONS = {
     return refuse(what, 'true or false', given, 'It opens a mesh without a secret to everybody.')
   }),
   /**
-   * Where this member listens: `'host:port'`, or `'host:from-to'` for the first free port. Default `'127.0.0.1:0'`.
+   * Where this member listens: `'host:port'`, or `'host:from-to'` for the first free port. Default '127.0.0.1:0'.
    *
    * False opens no socket. With `discovery` the member is then a client, which dials others and has no partitions.
    * Without `discovery` it is alone.

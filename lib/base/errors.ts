@@ -26,7 +26,7 @@ export const ERROR_CODES = {
     todo: 'Build the key from the ids that name the entry; hash a long one.'
   },
   ERR_MESH_VALUE: {
-    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle), stored bytes cannot be decoded, a counter would leave the range of exact numbers, or a command of `apply` does not suit the value or its arguments.',
+    when: 'A value would not survive encoding (undefined, a function, a promise, a class instance, a cycle, a key `__proto__`, half a surrogate pair), stored bytes cannot be decoded, a counter would leave the range of exact numbers, or a command of `apply` does not suit the value or its arguments.',
     retryable: false,
     todo: 'Store plain data, or give the cache a codec; the message has the path.'
   },
