@@ -5,7 +5,7 @@
  * and all must get the same. So values and errors are encoded even for this process. Otherwise `instanceof` would work
  * only for keys that are loaded where the caller is.
  */
-import { isMeshError, LoadError, MeshError } from '../base/errors.ts'
+import { got, isMeshError, LoadError, MeshError } from '../base/errors.ts'
 import { ttlMs } from '../base/units.ts'
 import { decodeFailure, encodeFailure } from '../codec/errors.ts'
 import type { Key } from '../codec/keys.ts'
@@ -88,8 +88,21 @@ export interface Chosen {
 
 export function chosenOf(definition: CacheDefinition, choice: StoreChoice): Chosen {
   if (choice === false) return { ttlMs: 0 }
+  if (!isChoice(choice)) {
+    throw new MeshError(
+      'ERR_MESH_OPTION',
+      `Expected store() in the loader of cache '${definition.name}' to get false, or an object with ttl and tags only, got ${got(choice)}. Write store({ ttl: '5s' }).`,
+      { cache: definition.name }
+    )
+  }
   const what = `the ttl given to store() in the loader of cache '${definition.name}'`
   return { ttlMs: choice.ttl === undefined ? undefined : ttlMs(choice.ttl, what), tags: choice.tags }
+}
+
+function isChoice(given: unknown): boolean {
+  return (
+    typeof given === 'object' && given !== null && Object.keys(given).every(name => name === 'ttl' || name === 'tags')
+  )
 }
 
 export function previousEntry(

@@ -341,3 +341,12 @@ describe('writes of many keys', () => {
     expect(await t.until(products(t, 1).getMany(entries.map(([key]) => key)))).toHaveLength(34_000)
   })
 })
+
+it.each([['5s'], [5_000], [{ tll: '5s' }]])('a load fails if its loader calls store(%o)', async choice => {
+  const t = await withProducts(1, 1143)
+  const error = await errorOf(
+    t,
+    products(t, 0).getOrSet('hat', ({ store }) => store(choice as never))
+  )
+  expect(error.message).toContain("Write store({ ttl: '5s' }).")
+})
