@@ -105,7 +105,7 @@ export interface Cache<V, K extends Key = string> {
    * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
    * the new one. If `fn` returns undefined, nothing is written.
    *
-   * The value keeps its running TTL and its tags, unless the call gives a `ttl`. A missing or stale value is loaded
+   * The value keeps its running TTL and its tags, unless the call gives others. A missing or stale value is loaded
    * only if the cache has a `store`.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])

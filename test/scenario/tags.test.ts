@@ -308,6 +308,14 @@ it('an update gives the value the tags that the function of the cache finds in i
   }
 })
 
+it('a value keeps its tags if an update or a transaction gives it a new TTL', async () => {
+  const t = await withProducts(3, 1142)
+  await t.until(products(t, 0).set('hat', 1, { tags: ['red'] }))
+  await t.until(products(t, 1).update('hat', () => 2, { ttl: '1m' }))
+  await t.until(products(t, 1).transaction('hat', run => run('EXPIRE', 30)))
+  expect(await t.until(products(t, 2).getEntry('hat'))).toMatchObject({ value: 2, tags: ['red'] })
+})
+
 it('a result that found nothing keeps the tags of its call', async () => {
   const t = await withProducts(3, 1141, { negativeTtl: '1h' })
   const read = (row: string | null) => t.until(products(t, 0).getOrSet('hat', () => row, { tags: ['red'] }))
