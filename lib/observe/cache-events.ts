@@ -9,6 +9,7 @@
 import type { MeshError } from '../base/errors.ts'
 import type { Cancel, Clock, Detach } from '../ports/runtime.ts'
 import { recordOf } from './cache-counters.ts'
+import { tellEach } from './events.ts'
 import type { Stats } from './stats.ts'
 
 /** The events by name. Keys are encoded. */
@@ -58,9 +59,7 @@ export class CacheEventBus {
       this.#deps.stats.cacheEventsDroppedTotal++
       return
     }
-    this.#pending.push(() => {
-      for (const listener of this.#listeners[event]) listener(namespace, what as never)
-    })
+    this.#pending.push(() => tellEach(this.#listeners[event], listener => listener(namespace, what as never)))
     if (this.#pending.length === 1) this.#deps.clock.defer(() => this.#deliverPending())
   }
 

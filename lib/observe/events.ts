@@ -26,8 +26,14 @@ export class Emitter<Map extends object> {
   }
 
   emit<E extends keyof Map>(event: E, value: Map[E]): void {
-    for (const listener of this.#listeners.get(event) ?? []) listener(value as never)
+    const listeners = this.#listeners.get(event)
+    if (listeners !== undefined) tellEach(listeners, listener => listener(value as never))
   }
+}
+
+/** A listener that is added meanwhile waits for the next event. Otherwise one that adds itself again would run for ever. */
+export function tellEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
+  for (const listener of [...listeners]) if (listeners.has(listener)) tell(listener)
 }
 
 /** Calls a listener of the application, and logs its error. */

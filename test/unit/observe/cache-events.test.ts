@@ -38,6 +38,14 @@ describe('events of keys', () => {
     expect(received.slice(4)).toEqual(['n c', 'size'])
   })
 
+  it('do not reach a listener that is added while they are delivered', () => {
+    cacheEvents.listen('evict', () => cacheEvents.listen('evict', (_, { key }) => received.push(key)))
+    evict('a')
+    evict('b')
+    clock.endTurn()
+    expect(received).toEqual(['b'])
+  })
+
   it('are prepared only while an event has a listener', () => {
     expect(cacheEvents.isHeard).toEqual({ fill: false, invalidate: false, evict: false, hot: false, loadError: false })
     evict('before')

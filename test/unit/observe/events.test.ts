@@ -55,6 +55,15 @@ describe('events', () => {
     events.emit('join', 2)
     expect(seen).toEqual(['first', 'second', 'second'])
   })
+
+  it('do not reach a listener that is added while they are delivered', () => {
+    const { events } = setup()
+    const seen: number[] = []
+    events.on('join', () => events.on('join', n => seen.push(n)))
+    events.emit('join', 1)
+    events.emit('join', 2)
+    expect(seen).toEqual([2])
+  })
 })
 
 describe('stats', () => {
