@@ -3,6 +3,7 @@
  * milliseconds by gossip, and within two seconds without it. The member that makes the change ends its own entry at once.
  */
 import { describe, expect, it } from 'vitest'
+import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
@@ -255,6 +256,18 @@ it('a soft invalidateTag of the mesh ends the near entries of its caller at once
   expect([await sourceOf(t, 1, key), await sourceOf(t, 1, key)]).toEqual(['primary', 'near'])
   await t.until(mesh(t, 1).invalidateTag('x', { soft: true }))
   expect(await entry(t, 1, key)).toMatchObject({ stale: true })
+})
+
+it('refresh ends a near entry that its caller has got during the load', async () => {
+  let loads = 0
+  const load = (): Promise<number> => t.sleep(50).then(() => ++loads)
+  const t: Cluster = await withProducts(3, 9422, { near: {}, load }, { faults: { gossipLoss: 1 } })
+  const [key, cache] = [keyOf(t, 0), products(t, 1) as LoadingCache<Product>]
+  await t.until(cache.get(key))
+  const refreshed = cache.refresh(key)
+  await t.run(10)
+  expect([await sourceOf(t, 1, key), await sourceOf(t, 1, key)]).toEqual(['primary', 'near'])
+  expect([await t.until(refreshed), await t.until(cache.get(key))]).toEqual([2, 2])
 })
 
 it('a primary tells of its changes only while others may have near entries in that partition', async () => {
