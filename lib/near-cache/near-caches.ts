@@ -73,6 +73,7 @@ export class NearCaches {
     this.hotKeys = new HotKeys(deps)
     deps.catalog.declared.on(definition => this.declare(definition))
     deps.store.tombstoneAdded.on(tombstone => this.cleared(tombstone))
+    deps.meshClock.wentBack.on(() => this.#dropAll())
   }
 
   /** Creates the near cache of a declared cache. One for hot keys stays empty until a key is hot. */
@@ -202,10 +203,12 @@ export class NearCaches {
 
   /** The same for a write that may change values of all caches. */
   changingAll<T>(work: Promise<T>): Promise<T> {
-    return work.finally(() => {
-      this.#changedAtMs.fill(this.#deps.clock.monotonic())
-      for (const near of this.#caches.values()) near.clear()
-    })
+    return work.finally(() => this.#dropAll())
+  }
+
+  #dropAll(): void {
+    this.#changedAtMs.fill(this.#deps.clock.monotonic())
+    for (const near of this.#caches.values()) near.clear()
   }
 
   /** Without a key, all keys may have changed. */

@@ -13,6 +13,7 @@
  * decides what happens beyond that.
  */
 import { assert } from '../base/assert.ts'
+import { Signal } from '../base/signal.ts'
 import type { Clock } from '../ports/runtime.ts'
 
 /** 2020-01-01 by the wall clock. */
@@ -67,6 +68,8 @@ export function parseVersion(text: unknown): number | undefined {
 
 /** The clock that all members share. */
 export class MeshClock {
+  /** This member has taken over a lower clock. Times that were over may lie ahead again. */
+  readonly wentBack = new Signal<void>()
   readonly #clock: Clock
   #offsetMs: number
   #lastStamp = 0
@@ -143,6 +146,7 @@ export class MeshClock {
       const isValid = this.takeOver(peerMs)
       if (isValid) this.#lastStamp = 0
       this.#isBound = isValid && isJoining
+      if (isValid && aheadMs < 0) this.wentBack.emit()
       return isValid
     }
     if (isFirst) return aheadMs <= CLOCK_LEAD_MS_MAX

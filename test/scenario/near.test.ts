@@ -7,7 +7,7 @@ import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
-import { formed, keyOf, keysOf, mesh, orOurError, times, withProducts } from './story.ts'
+import { formed, keyOf, keysOf, mesh, orOurError, times, weighing, withProducts } from './story.ts'
 
 type Product = { readonly name: string; readonly parts: readonly string[] }
 const PRODUCT: Product = { name: 'bolt', parts: ['head', 'shaft'] }
@@ -268,6 +268,24 @@ it('refresh ends a near entry that its caller has got during the load', async ()
   await t.run(10)
   expect([await sourceOf(t, 1, key), await sourceOf(t, 1, key)]).toEqual(['primary', 'near'])
   expect([await t.until(refreshed), await t.until(cache.get(key))]).toEqual([2, 2])
+})
+
+it('near entries end when their member joins a new mesh with a lower clock', async () => {
+  const t = await withProducts(2, 9423, { near: {} }, { options: weighing([0, 1]), newIds: true })
+  t.crash(1)
+  t.restart(0, { clockAheadMs: 50_000 })
+  await t.run('3s')
+  t.restart(1, { clockAheadMs: 0 })
+  await t.run('5s')
+  await t.until(products<string>(t, 1).set('k', 'old'))
+  expect([await sourceOf(t, 0, 'k'), await sourceOf(t, 0, 'k')]).toEqual(['primary', 'near'])
+  t.cut([0], [1])
+  t.restart(1, { clockAheadMs: 0 })
+  await t.run('15s')
+  await t.until(products<string>(t, 1).set('k', 'new'))
+  t.heal()
+  await t.run('10s')
+  expect(await entry(t, 0, 'k')).toMatchObject({ value: 'new' })
 })
 
 it('a primary tells of its changes only while others may have near entries in that partition', async () => {
