@@ -392,12 +392,11 @@ export class Protocol {
     this.#sendLeave(this.#memberTable.linked(), nowMs)
   }
 
+  /** With `minMembers`, all peers are pinged to the end, because this member serves its callers only while they answer. */
   #repeatLeave(nowMs: number): void {
-    const unacknowledged = this.#memberTable.linked().filter(({ hasAcknowledgedLeave }) => !hasAcknowledgedLeave)
-    this.#sendLeave(
-      unacknowledged.filter(({ lastPingAtMs }) => nowMs - lastPingAtMs >= PING_AGAIN_MS),
-      nowMs
-    )
+    const isDue = ({ hasAcknowledgedLeave, lastPingAtMs }: PeerState): boolean =>
+      (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= PING_AGAIN_MS
+    this.#sendLeave(this.#memberTable.linked().filter(isDue), nowMs)
   }
 
   #sendLeave(peerStates: readonly PeerState[], nowMs: number): void {

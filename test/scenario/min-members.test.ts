@@ -86,6 +86,18 @@ describe('minMembers', () => {
     expect(mesh(t, 0).state).toBe('left')
   })
 
+  it('lets a member serve its callers however long it takes to leave', async () => {
+    const t = await startFive(31)
+    const products = mesh(t, 0).cache('products')
+    const slow = products.getOrSet('slow', () => t.sleep('4500ms').then(() => 1))
+    await t.run(10)
+    const leaving = watch(t, mesh(t, 0).leave())
+    await t.run('4s')
+    await t.until(products.set('k', 2))
+    expect([await t.until(products.get('k')), leaving.state]).toEqual([2, 'pending'])
+    await t.until(Promise.all([slow, leaving.promise]))
+  })
+
   it('ends the iteration of keys() when members disappear', async () => {
     const t = await startFive(4)
     const products = mesh(t, 0).cache<number>('products')
