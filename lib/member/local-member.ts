@@ -170,7 +170,6 @@ export class LocalMember implements Mesh {
     const timeoutMs = timeout === undefined ? undefined : timerMs(timeout, 'timeout')
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
     await this.modules.membership.whenReady(members, { signal, timeoutMs })
-    this.#checkOpen()
     await this.#waitForSync(warm, endMs, signal)
   }
 

@@ -230,6 +230,8 @@ export class Membership {
     const isReady = (): boolean =>
       this.#hasJoined && this.#isComplete() && this.#protocol.view.present().length >= members
     if (!(await this.#waits.until(isReady, options))) throw this.#notReady(members, options.timeoutMs as number)
+    if (this.#stopped.signal.aborted)
+      throw new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${this.#deps.mesh}' before it was ready.`)
   }
 
   /**

@@ -88,6 +88,13 @@ describe('a member that leaves', () => {
     expect(memberCounts(t).slice(0, 2)).toEqual([2, 2])
   })
 
+  it('rejects a ready() that still waits for members', async () => {
+    const t = await formed(2, { seed: 8210 })
+    const ready = mesh(t, 1).ready({ members: 3 })
+    void mesh(t, 1).leave()
+    expect((await errorOf(t, ready)).code).toBe('ERR_MESH_LEFT')
+  })
+
   it('rejects later calls with ERR_MESH_LEFT, except for another leave()', async () => {
     const t = await formed(2, { seed: 821, start: declare })
     const cache = mesh(t, 1).cache<string>('products')
