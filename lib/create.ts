@@ -39,8 +39,6 @@ interface RunningMesh {
   /** Missing if an older copy of this package has made the entry. */
   readonly settings?: MeshSettings
   hasWarned?: boolean
-  /** Set once the member has started. */
-  member?: LocalMember
 }
 
 /**
@@ -50,7 +48,7 @@ interface RunningMesh {
  */
 export async function createMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)
-  if (running(settings.name) !== undefined) {
+  if (registry().has(settings.name)) {
     throw new MeshError(
       'ERR_MESH_REDEFINED',
       `A mesh named '${settings.name}' runs in this process already. Use the one you have, use sharedMesh() to get it, or leave it first.`
@@ -65,7 +63,7 @@ export async function createMesh(options: MeshOptions): Promise<Mesh> {
  */
 export async function sharedMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)
-  const entry = running(settings.name)
+  const entry = registry().get(settings.name)
   if (entry === undefined) return begin(settings)
   warnOfOtherOptions(entry, options, settings)
   return entry.started
@@ -123,21 +121,12 @@ function settingsOf(given: MeshOptions): MeshSettings {
   return settings
 }
 
-function running(name: string): RunningMesh | undefined {
-  const entry = registry().get(name)
-  return entry?.member?.state === 'left' ? undefined : entry
-}
-
 function begin(settings: MeshSettings): Promise<LocalMember> {
   const entry: RunningMesh = { settings, started: start(settings) }
   registry().set(settings.name, entry)
-  entry.started.then(
-    member => {
-      entry.member = member
-    },
-    // The caller gets the error. Here only the name becomes free again.
-    () => registry().delete(settings.name)
-  )
+  const forget = (): boolean => registry().delete(settings.name)
+  // The caller gets the error of a start. Here only the name becomes free again.
+  entry.started.then(member => member.closed.on(forget), forget)
   return entry.started
 }
 

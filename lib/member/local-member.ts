@@ -19,6 +19,7 @@ import type { Topic } from '../api/topic.ts'
 import { checkNames, checkSignal, checkText, refuse, timerMs } from '../api/validate.ts'
 import { awaited, pause, unlessAborted, waitUntil } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
+import { Signal } from '../base/signal.ts'
 import { type Duration, durationMs, TIMER_MS_MAX } from '../base/units.ts'
 import { MemberReports } from '../client/member-reports.ts'
 import type { Key, KeyPart } from '../codec/keys.ts'
@@ -54,6 +55,7 @@ export class LocalMember implements Mesh {
   readonly #events: Emitter<MeshEvents>
   /** Public for the simulator and for tests. */
   readonly modules: Modules
+  readonly closed = new Signal<void>()
   readonly #reports: MemberReports<MemberStats>
   readonly #splitWarning: SplitWarning
   readonly #originLags = new Map<string, () => number>()
@@ -335,6 +337,7 @@ export class LocalMember implements Mesh {
     this.modules.near.stop()
     this.modules.topology.state = 'left'
     this.modules.topology.changed()
+    this.closed.emit()
   }
 
   /**

@@ -126,6 +126,12 @@ describe('a mesh in its process', () => {
     await next.leave()
   })
 
+  it('is forgotten when it has left, so that its memory can be freed', async () => {
+    await (await createMesh(options)).leave()
+    const running = (globalThis as Record<symbol, unknown>)[Symbol.for('cachemesh.running')] as Map<string, unknown>
+    expect(running.has(options.name)).toBe(false)
+  })
+
   it('keeps its options, and sharedMesh warns once if it gets different ones', async () => {
     const mesh = await createMesh({ ...options, memory: '1mb' })
     const warnings: string[] = []
