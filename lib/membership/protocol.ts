@@ -156,9 +156,11 @@ export class Protocol {
     return others.every(({ id }) => this.isLinked(id))
   }
 
-  /** True if all linked peers have answered since this member left. */
+  /** True if all linked peers have answered since this member left. A process that hangs keeps its link, and is dead. */
   isLeaveAcknowledged(): boolean {
-    return this.#memberTable.linked().every(peerState => peerState.hasAcknowledgedLeave)
+    return this.#memberTable
+      .linked()
+      .every(({ peer, hasAcknowledgedLeave }) => hasAcknowledgedLeave || this.hasToRefute(peer))
   }
 
   /**

@@ -140,6 +140,14 @@ describe('a member that leaves', () => {
     expect(mesh(t, 0).state).toBe('left')
   })
 
+  it('waits for a member that hangs only until that one counts as dead', async () => {
+    const t = await formed(4, { seed: 8230, options: weighing([1, 1, 1, 0]) })
+    t.pause(3)
+    const leaving = watch(t, mesh(t, 0).leave({ deadline: '15s' }))
+    await t.run('6s')
+    expect(leaving.state).toBe('fulfilled')
+  })
+
   it('is done at its deadline even if the others do not answer', async () => {
     const t = await formed(3, { seed: 825 })
     t.pause(0)
