@@ -59,7 +59,7 @@ export async function createMesh(options: MeshOptions): Promise<Mesh> {
 
 /**
  * The mesh of this name in this process. It is made if there is none. This serves hot reload and modules that are
- * loaded twice.
+ * loaded twice. A mesh that is leaving still counts, so await its `leave()` first.
  */
 export async function sharedMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)

@@ -152,8 +152,9 @@ export interface Mesh extends AsyncDisposable {
    */
   ready(options?: ReadyOptions): Promise<void>
   /**
-   * Leaves the mesh: tells the others, finishes calls and loads, hands the keys over, and closes. It waits no longer
-   * than `deadline`, by default '5s'. Returns what others have taken over and what not. A second call joins the first.
+   * Leaves the mesh: tells the others, finishes calls and loads, and hands the keys over within `deadline`, by default
+   * '5s'. Then it closes, which takes up to 2.5 s more if a member or a discovery does not answer. Returns what others have
+   * taken over and what not. A second call joins the first.
    *
    * @example await mesh.leave()
    */
