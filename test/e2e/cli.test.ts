@@ -115,6 +115,27 @@ describe('cachemesh', () => {
     expect(await members[0]?.ask('members')).toHaveLength(2)
   })
 
+  it('a member by itself goes on if nobody reads its lines, and top ends', async () => {
+    const path = join(processes.dir, 'unread.sock')
+    const start = (...args: string[]): ChildProcess => {
+      const child = spawn(process.execPath, [PROGRAM, ...args], { env: environment() })
+      onTestFinished(() => void child.kill('SIGKILL'))
+      child.stdout.destroy()
+      return child
+    }
+    const member = start('redis', '--door', path)
+    await until('the door is open', () => existsSync(path) || member.exitCode !== null)
+    expect(await once(start('top', '--timeout', '1m'), 'exit')).toEqual([0, null])
+    expect(member.exitCode).toBe(null)
+    member.kill('SIGINT')
+    expect(await once(member, 'exit')).toEqual([0, null])
+  })
+
+  it('a member by itself leaves if its door does not open', async () => {
+    const { code, out } = await run('memcached', '--door', join(processes.dir, 'missing', 'door.sock'))
+    expect([code, out]).toEqual([2, expect.stringContaining('This member has left.')])
+  })
+
   it('uses the secret of a file, at an address', async () => {
     const member = await processes.member({ name: 'vault', secret: SECRET })
     const file = join(processes.dir, 'secret')

@@ -59,7 +59,10 @@ export function tag(call: Call, tagName: string): Promise<void> {
 export function keys(call: Call, cacheName: string): Promise<void> {
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
-    for await (const key of cache.keys(rangeOf(call))) call.show({ lines: textLines([keyText(key)]), json: key })
+    for await (const key of cache.keys(rangeOf(call))) {
+      if (!call.isRead()) return
+      call.show({ lines: textLines([keyText(key)]), json: key })
+    }
   })
 }
 

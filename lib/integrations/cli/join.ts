@@ -43,11 +43,14 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
   const interrupted = interruption()
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')
   say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and ends it.`)
-  const service = await open?.(mesh)
-  if (service !== undefined) say(service.text)
-  while (!interrupted.aborted) await pause(DAY_MS, interrupted)
-  await service?.close()
-  const { records, remaining } = await mesh.leave()
-  const lost = remaining.records === 0 ? '' : `, and ${remaining.records} have found no place`
-  say(`This member has left. Others have ${records} of its records${lost}.`)
+  try {
+    const service = await open?.(mesh)
+    if (service !== undefined) say(service.text)
+    while (!interrupted.aborted) await pause(DAY_MS, interrupted)
+    await service?.close()
+  } finally {
+    const { records, remaining } = await mesh.leave()
+    const lost = remaining.records === 0 ? '' : `, and ${remaining.records} have found no place`
+    say(`This member has left. Others have ${records} of its records${lost}.`)
+  }
 }

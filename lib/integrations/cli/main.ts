@@ -22,10 +22,10 @@ const MISTAKES: ReadonlySet<ErrorCode> = new Set([
   'ERR_MESH_LISTEN'
 ])
 
-// The reader of a pipe, like `head`, may have seen enough.
-process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-  if (error.code !== 'EPIPE') throw error
-  process.exit(EXIT_CODES.done)
+// A broken output does not end the process, because a member must hand its values over and leave first.
+let outputError: NodeJS.ErrnoException | undefined
+process.stdout.on('error', error => {
+  outputError ??= error
 })
 
 // The package is CommonJS, which has no `await` outside of functions.
@@ -37,7 +37,8 @@ async function run(argv: readonly string[]): Promise<void> {
   if (invocation.kind === 'help') return print(invocation.text)
   const { command, args, options, timeoutMs } = invocation
   const terminal = new Terminal({ isJson: options.json === true })
-  await command.run({ options, timeoutMs, env: process.env, show: answer => terminal.show(answer) }, ...args)
+  const isRead = (): boolean => outputError === undefined
+  await command.run({ options, timeoutMs, env: process.env, isRead, show: answer => terminal.show(answer) }, ...args)
 }
 
 function fail(error: unknown): void {
@@ -59,7 +60,13 @@ function exitCodeOf(error: unknown): number | undefined {
 
 /** A dial without an answer would keep the process alive, so it is ended. The empty write waits for all output. */
 function end(exitCode: number): void {
-  process.stdout.write('', () => process.exit(exitCode))
+  process.stdout.write('', error => {
+    const failure: NodeJS.ErrnoException | null | undefined = outputError ?? error
+    // The reader of a pipe, like `head`, may have seen enough.
+    if (!failure || failure.code === 'EPIPE' || exitCode !== EXIT_CODES.done) process.exit(exitCode)
+    process.stderr.write(`cachemesh: The answer cannot be written (${failure.message}). Send it to another place.\n`)
+    process.exit(EXIT_CODES.refused)
+  })
 }
 
 function print(text: string): void {
