@@ -27,14 +27,16 @@ async function apply(sql: string, url: string): Promise<void> {
       'This folder has neither the package pg nor postgres. Run the command in the folder of your application, or leave --apply out and run the SQL with psql.'
     )
   }
-  const client = pg === undefined ? postgres(url, { max: 1, onnotice: () => {} }) : new pg.Client(url)
+  let client: typeof postgres
   try {
+    client = pg === undefined ? postgres(url, { max: 1, onnotice: () => {} }) : new pg.Client(url)
     await client.connect?.()
     await (client.unsafe?.(sql) ?? client.query(sql))
   } catch (error) {
+    if (client === undefined) throw new WrongUsage(`DATABASE_URL cannot be used (${reasonOf(error)}). Correct it.`)
     throw new Refused(`PostgreSQL has changed nothing: ${reasonOf(error)}`)
   } finally {
-    await client.end()
+    await client?.end()
   }
 }
 
