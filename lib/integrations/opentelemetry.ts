@@ -18,7 +18,7 @@ import {
   type Tracer,
   trace
 } from '@opentelemetry/api'
-import type { TraceContext } from '../index.ts'
+import { isMeshError, type TraceContext } from '../index.ts'
 
 /** The names that other tools know for the spans of a cache. */
 const SPANS = {
@@ -35,7 +35,7 @@ const SPANS = {
 export interface OpenTelemetryOptions {
   /** Default: the tracer 'cachemesh' of the global provider. */
   readonly tracer?: Tracer
-  /** Adds the keys to the spans. They may be personal data. Default false. */
+  /** Adds the keys to the spans, and the messages of errors, which name keys. They may be personal data. Default false. */
   readonly keys?: boolean
 }
 
@@ -86,12 +86,18 @@ function spansOf(tracer: Tracer, work: string, name: string, keys: boolean): Lis
       if (traced.hit !== undefined) span.setAttribute('cache.hit', traced.hit)
       if (traced.source !== undefined) span.setAttribute('cachemesh.source', traced.source)
       if (traced.error !== undefined) {
-        span.recordException(traced.error as Error)
+        span.recordException(keys ? (traced.error as Error) : { name: kindOf(traced.error) })
         span.setStatus({ code: SpanStatusCode.ERROR })
       }
       span.end()
     }
   }
+}
+
+/** The message and the stack of an error may contain the key. */
+function kindOf(error: unknown): string {
+  if (isMeshError(error)) return error.code
+  return error instanceof Error ? error.name : typeof error
 }
 
 function sendTrace(traced: TraceContext): void {

@@ -2,7 +2,7 @@ import { context, propagation, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import { W3CTraceContextPropagator } from '@opentelemetry/core'
 import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '@opentelemetry/sdk-trace-base'
-import { afterAll, beforeEach, expect, it } from 'vitest'
+import { afterAll, beforeEach, expect, it, onTestFinished } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { traceWithOpenTelemetry } from '../../../lib/integrations/opentelemetry.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
@@ -66,4 +66,15 @@ it('marks a read that failed', async () => {
   const read = (t.meshes[0] as Mesh).cache('products').get('1')
   await expect(t.until(read)).rejects.toThrow('no database')
   expect(spansNamed('cache.get')[0]?.status.code).toBe(2)
+})
+
+it('names no key by default, also not in an error', async () => {
+  onTestFinished(traceWithOpenTelemetry({ tracer: trace.getTracer('default') }))
+  const t = await meshOfTwo(key => Promise.reject(new RangeError(`no row for ${key}`)))
+  await expect(t.until((t.meshes[0] as Mesh).cache('products').get('ada'))).rejects.toThrow('ada')
+  const own = spans.getFinishedSpans().filter(span => span.instrumentationScope.name === 'default')
+  expect(own.flatMap(({ events }) => events.map(({ attributes }) => attributes))).toEqual([
+    { 'exception.type': 'RangeError' },
+    { 'exception.type': 'ERR_MESH_LOAD' }
+  ])
 })
