@@ -55,7 +55,8 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
       aggregator: 'sum',
       values: metric.samples(await scrape()).map(sample => sampleOf(metric, sample))
     })
-    return { ...metric, get }
+    // A registry may reset all its metrics. These numbers belong to the mesh, so they stay.
+    return { ...metric, get, reset: () => {} }
   })
   for (const metric of metrics) register.registerMetric(metric as never)
   return () => {

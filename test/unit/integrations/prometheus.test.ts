@@ -79,3 +79,10 @@ it('counts reads by cache and source, and durations in rising buckets', async ()
   expect(buckets.at(-1)).toContain('le="+Inf"')
   expect(counts.at(-1)).toBeGreaterThan(0)
 })
+
+it('lets the application reset its registry', async () => {
+  const register = new Registry()
+  collectMetrics(await busyMember(), register)
+  register.resetMetrics()
+  expect(await register.metrics()).toContain('cachemesh_members 2')
+})
