@@ -1,9 +1,9 @@
 /**
  * `cachemesh/prometheus`: the numbers of a mesh for Prometheus.
  *
- *   collectMetrics(mesh, register)                        // with prom-client
- *   response.end(metricsText(mesh))                       // without it
- *   response.end(await metricsText(mesh, { all: true }))  // for processes that share a port
+ *   collectMetrics(mesh, register)          // with prom-client
+ *   metricsText(mesh)                       // without it
+ *   await metricsText(mesh, { all: true })  // for processes that share a port
  *
  * Nothing is counted a second time. Each scrape reads the numbers that the mesh has in any case.
  *
@@ -64,7 +64,7 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
   }
 }
 
-/** All metrics in the text format of Prometheus, for an endpoint without `prom-client`. */
+/** All metrics in the text format of Prometheus, for an endpoint without `prom-client`. Send them as `text/plain`. */
 export function metricsText(mesh: Mesh, options?: { readonly all?: false }): string
 export function metricsText(mesh: Mesh, options: MetricsOptions & { readonly all: true | 'host' }): Promise<string>
 export function metricsText(mesh: Mesh, options: MetricsOptions = {}): string | Promise<string> {
