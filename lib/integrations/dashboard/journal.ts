@@ -48,7 +48,7 @@ export class Journal {
         .map(({ at, message }) => ({ at, text: `${nameOf(member)}: ${message}` }))
     })
     for (const id of [...this.#warnedAt.keys()].slice(0, -MEMBERS_MAX)) this.#warnedAt.delete(id)
-    for (const { at, text } of fresh.sort((a, b) => a.at - b.at)) this.write('warning', text, at)
+    for (const { at, text } of fresh.sort((a, b) => a.at - b.at).slice(-LINES_MAX)) this.write('warning', text, at)
   }
 
   write(kind: LineKind, text: string, at = Date.now()): void {

@@ -7,8 +7,10 @@
 import { events, text } from './responses.ts'
 
 export const VIEWERS_MAX = 32
-/** The events that may wait for one viewer. Its greeting counts as one. */
-const WAITING_MAX = 16
+/** The events that may wait for one viewer. Many lines may come in one turn, in which no page can read. */
+const WAITING_MAX = 256
+/** A sample is large, and counts for so many events. */
+const SAMPLE_WEIGHT = 16
 
 export type Greeting = readonly (readonly [event: string, data: unknown])[]
 
@@ -18,6 +20,7 @@ class Viewer {
   readonly #greeting: Uint8Array
   readonly #onGone: (viewer: Viewer) => void
   #controller: ReadableStreamDefaultController<Uint8Array> | undefined
+  #waiting = 0
 
   constructor(greeting: Uint8Array, isServing: () => boolean, onGone: (viewer: Viewer) => void) {
     this.#greeting = greeting
@@ -31,16 +34,22 @@ class Viewer {
     controller.enqueue(this.#greeting)
   }
 
+  /** The stream calls it when the page has read everything. */
+  pull(): void {
+    this.#waiting = 0
+  }
+
   /** The stream calls it when the page is closed. */
   cancel(): void {
     this.#onGone(this)
   }
 
   get isTooSlow(): boolean {
-    return (this.#controller?.desiredSize ?? 0) <= 0
+    return this.#waiting >= WAITING_MAX
   }
 
-  send(bytes: Uint8Array): void {
+  send(bytes: Uint8Array, weight: number): void {
+    this.#waiting += weight
     this.#controller?.enqueue(bytes)
   }
 
@@ -68,7 +77,7 @@ export class Viewers {
       return text(503, `${VIEWERS_MAX} pages are open already. Close one of them, and try again.`)
     }
     const viewer = new Viewer(bytesOf(greeting), isServing, gone => this.#remove(gone))
-    const stream = new ReadableStream<Uint8Array>(viewer, { highWaterMark: WAITING_MAX })
+    const stream = new ReadableStream<Uint8Array>(viewer)
     this.#viewers.add(viewer)
     if (this.#viewers.size === 1) this.#onWatched(true)
     return events(stream)
@@ -79,7 +88,7 @@ export class Viewers {
     const bytes = bytesOf([[event, data]])
     for (const viewer of this.#viewers) {
       if (viewer.isServing() && !viewer.isTooSlow) {
-        viewer.send(bytes)
+        viewer.send(bytes, event === 'sample' ? SAMPLE_WEIGHT : 1)
         continue
       }
       this.#remove(viewer)

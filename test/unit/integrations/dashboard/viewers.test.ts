@@ -19,3 +19,14 @@ it('a page is closed when its server takes no more connections', async () => {
   viewers.send('sample', { a: 3 })
   expect(await response.text()).toBe('event: hello\ndata: 1\n\nevent: sample\ndata: {"a":2}\n\n')
 })
+
+it('a page that reads gets all lines, also if many come in one turn', async () => {
+  const viewers = new Viewers(() => {})
+  const read = viewers.open([], () => true).text()
+  for (let turn = 0; turn < 5; turn++) {
+    for (let i = 0; i < 100; i++) viewers.send('line', i)
+    await new Promise(setImmediate)
+  }
+  viewers.close()
+  expect((await read).match(/event: line/g)).toHaveLength(500)
+})
