@@ -80,6 +80,7 @@ export interface Sample {
 }
 
 const HOT_KEYS_MAX = 8
+const DEPARTED_MAX = 1_000
 /** A busy member may be late once. */
 const MISSED_MAX = 1
 const NO_READS: Reads = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, load: 0, miss: 0, failed: 0 }
@@ -112,7 +113,9 @@ interface Known {
 
 export class Tallies {
   #known: ReadonlyMap<string, Known> = new Map()
-  #departed = NOTHING
+  /** A departed member may come back with the same counters, which must not count twice. */
+  readonly #departed = new Map<string, Tally>()
+  #forgotten = NOTHING
   #sampledAtMs: number | undefined
   /** Records that members have fetched from each other since the sample before. */
   moved = 0
@@ -122,11 +125,11 @@ export class Tallies {
     const { members } = mesh
     const fresh = new Map(reports.map(report => [report.member, { report, tally: tallyOf(report), missed: 0 }]))
     const known = new Map(members.flatMap(({ id }) => entryOf(id, fresh.get(id) ?? older(this.#known.get(id)))))
-    for (const [id, { tally }] of this.#known) if (!known.has(id)) this.#departed = sumOf([this.#departed, tally])
+    this.#noteDeparted(known)
     const seconds = Math.max(nowMs - (this.#sampledAtMs ?? nowMs), 1) / 1_000
     const steps = new Map([...known].map(([id, { tally }]) => [id, stepOf(tally, this.#known.get(id)?.tally)]))
     const step = sumOf([...steps.values()])
-    const total = sumOf([this.#departed, ...[...known.values()].map(({ tally }) => tally)])
+    const total = sumOf([this.#forgotten, ...this.#departed.values(), ...[...known.values()].map(({ tally }) => tally)])
     this.#known = known
     this.#sampledAtMs = nowMs
     this.moved = step.moved
@@ -149,6 +152,15 @@ export class Tallies {
       perSecond: { reads: perSecond(step.reads, seconds), originCalls: rounded(step.originCalls / seconds) },
       ...ratiosOf(step),
       ...contentsOf(members, [...known.values()])
+    }
+  }
+
+  #noteDeparted(known: ReadonlyMap<string, Known>): void {
+    for (const [id, { tally }] of this.#known) this.#departed.set(id, tally)
+    for (const id of known.keys()) this.#departed.delete(id)
+    for (const [id, tally] of [...this.#departed].slice(0, -DEPARTED_MAX)) {
+      this.#forgotten = sumOf([this.#forgotten, tally])
+      this.#departed.delete(id)
     }
   }
 }

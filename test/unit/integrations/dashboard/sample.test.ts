@@ -49,6 +49,15 @@ describe('a sample', () => {
     expect(total.originCallsSaved).toBe(100)
   })
 
+  it('counts a member once that has gone and is back', () => {
+    const tallies = new Tallies()
+    const reports = [reportOf(1, { reads: { local: 10 } }), reportOf(2, { reads: { near: 90 } })]
+    const saved = [[one, two], [one], [one, two]].map(
+      members => tallies.sample({ name: 'shop', members }, reports, 0, 0).total.originCallsSaved
+    )
+    expect(saved).toEqual([100, 100, 100])
+  })
+
   it('shows the last numbers of a member that does not answer, and says so', () => {
     const tallies = new Tallies()
     const mesh = { name: 'shop', members: [one, two] }
