@@ -32,7 +32,9 @@ export class Lock {
   async answer({ headers, method, name }: Visit): Promise<Response | undefined> {
     const words = await this.#accepted()
     const given = headers['cachemesh-word']
-    if (typeof given === 'string' && isOneOf(words, given)) return entrance(`${this.#cookieName()}=${given}`)
+    // The browser says whether it uses HTTPS. The socket does not, because a proxy may end the encryption.
+    const secure = String(headers.origin).startsWith('https:') ? '; Secure' : ''
+    if (typeof given === 'string' && isOneOf(words, given)) return entrance(`${this.#cookieName()}=${given}${secure}`)
     if (wordsInCookies(headers).some(word => isOneOf(words, word))) return undefined
     if (method === 'GET' && !name) return lockedPage()
     return text(403, 'The live page opens only with its word. This command prints the word: npx cachemesh page')

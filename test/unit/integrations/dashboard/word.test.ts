@@ -86,6 +86,12 @@ it('the word gives a cookie, and the cookie opens each path', async () => {
   expect(wipe).toHaveBeenCalledOnce()
 })
 
+it('the cookie of a page with HTTPS is never sent without it', async () => {
+  const { address, word } = await pageOf()
+  const headers = { 'cachemesh-word': word, origin: 'https://shop.example' }
+  expect((await fetch(`${address}/`, { method: 'POST', headers })).headers.get('set-cookie')).toContain('; Secure')
+})
+
 it('the word of the old secret counts until the secret is replaced', async () => {
   const mesh = new FakeMesh()
   const { address } = await pageOf(mesh)
