@@ -256,10 +256,11 @@ export class LocalMember implements Mesh {
 
   health(): Health {
     const { state } = this
-    const { topology, links } = this.modules
+    const { topology, links, membership } = this.modules
+    const members = 1 + membership.view.listening().filter(({ id }) => id !== this.id).length
     const dataMembers = topology.dataMembers().length
     const { minMembers } = this.#settings
-    return healthOf({ ...this.stats(), state, dataMembers, minMembers, clockRefusal: links.clockRefusal })
+    return healthOf({ ...this.stats(), state, members, dataMembers, minMembers, clockRefusal: links.clockRefusal })
   }
 
   hotKeys(): HotKey[] {

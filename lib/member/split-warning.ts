@@ -116,7 +116,7 @@ export class SplitWarning {
 
   #costOfSplit(): string {
     const { view, minMembers } = this.#deps
-    return view().present().length < minMembers
+    return view().listening().length < minMembers
       ? `Calls fail here until ${minMembers} members are here (minMembers).`
       : 'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
   }

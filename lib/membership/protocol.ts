@@ -112,12 +112,12 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.hasEnded === true
   }
 
-  /** Members that accepted a frame of this one lately, itself included. While it distrusts itself, it hears nobody. */
+  /** This member, and the listening ones that accepted a frame of it lately. While it distrusts itself, it hears nobody. */
   membersHeard(nowMs: number, view = this.view): number {
     if (this.#viewSync.isInDoubt) return 1
     const { peerStates, self } = this.#memberTable
     let heard = 1
-    for (const { id } of view.present())
+    for (const { id } of view.listening())
       if (id !== self.id && (peerStates.get(id)?.acceptedAtMs ?? Number.NEGATIVE_INFINITY) > nowMs - LEASE_MS) heard++
     return heard
   }

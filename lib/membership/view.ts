@@ -33,6 +33,7 @@ export class View {
   readonly stateHash: number
   #present: readonly MemberRecord[] | undefined
   #dataMembers: readonly MemberRecord[] | undefined
+  #listening: readonly MemberRecord[] | undefined
 
   constructor(records: ReadonlyMap<PeerId, MemberRecord>, hash: number, stateHash: number) {
     this.records = records
@@ -52,6 +53,12 @@ export class View {
   dataMembers(): readonly MemberRecord[] {
     this.#dataMembers ??= this.present().filter(isDataMember)
     return this.#dataMembers
+  }
+
+  /** Only these count for `minMembers`. A client, like the command `cachemesh`, must not complete a majority. */
+  listening(): readonly MemberRecord[] {
+    this.#listening ??= this.present().filter(({ addresses }) => addresses.length > 0)
+    return this.#listening
   }
 
   /** Merges records into this view. Returns this very view if they change nothing. */

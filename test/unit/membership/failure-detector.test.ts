@@ -344,6 +344,14 @@ describe('a member that must know how many others are here', () => {
     for (const peer of peers) expect(pinged.filter(each => each === peer).length).toBeGreaterThanOrEqual(2)
   })
 
+  it('does not count a client, which comes and goes', () => {
+    const t = new TestMember({}, 3)
+    t.meet('a')
+    t.up('client', { addresses: [], weight: 0, nextWeight: 0 })
+    t.pass(1_000, () => t.heard('client'))
+    expect(t.protocol.membersHeard(t.nowMs)).toBe(2)
+  })
+
   it('counts none of them after a separation, until one of them has synced its view', () => {
     const t = new TestMember({}, 3)
     t.meet('a', 'b', 'c')
