@@ -14,7 +14,7 @@ export interface Health {
   readonly ready: Verdict
   /**
    * True while no value would be lost if this process ended now. `leave` makes it safe in any case. Files on the disk
-   * (`persist`) count as a copy.
+   * (`persist`) count as a copy. Values with `backups: 0` do not count, and neither do copies that find no room.
    */
   readonly safeToStop: Verdict
 }
