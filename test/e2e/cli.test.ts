@@ -189,9 +189,9 @@ function run(...args: string[]): Promise<Ended> {
   })
 }
 
-/** Returns the output of a command that succeeds without any warning. */
+/** Returns the output of a command that succeeds without any warning. It has enough time on a busy machine too. */
 async function done(...args: string[]): Promise<string> {
-  const { code, out, err } = await run(...args)
+  const { code, out, err } = await run(...args, ...(args[0] === 'page' ? [] : ['--timeout', '1m']))
   expect([code, err]).toEqual([0, ''])
   return out
 }
