@@ -18,14 +18,14 @@ interface Service {
 
 /** Reads `us=10.1.0.5:7700,us=10.1.0.6:7700`. */
 export function regionsIn(text: string): NonNullable<MeshOptions['regions']> {
-  const regions: Record<string, ReturnType<typeof seeds>[]> = {}
+  const regions = new Map<string, ReturnType<typeof seeds>[]>()
   for (const part of text.split(',')) {
     const [, region, address] = /^([^=]+)=(.+)$/.exec(part.trim()) ?? []
     if (region === undefined || address === undefined)
       throw new WrongUsage(`Expected --regions to be like us=10.1.0.5:7700,us=10.1.0.6:7700, got '${part}'.`)
-    regions[region] = [...(regions[region] ?? []), seeds(address)]
+    regions.set(region, [...(regions.get(region) ?? []), seeds(address)])
   }
-  return regions
+  return Object.fromEntries(regions)
 }
 
 export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>): Promise<void> {
