@@ -11,7 +11,7 @@ import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor } from './adapters/network.ts'
-import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom } from './adapters/node-runtime.ts'
+import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
 import { awaited } from './base/async.ts'
@@ -197,7 +197,7 @@ async function featuresOf({ name, persist, weight }: MeshSettings): Promise<read
 
 function logOf(settings: MeshSettings): Logger {
   if (settings.log === false) return noLog
-  return settings.log ?? nodeLog()
+  return settings.log === undefined ? nodeLog() : safeLog(settings.log)
 }
 
 const REGISTRY = Symbol.for('cachemesh.running')

@@ -151,6 +151,18 @@ export function nodeLog(): Logger {
   return { debug: () => {}, info: () => {}, warn, error: warn }
 }
 
+/** The logger of an application may throw. That must not stop the work that logs, so the line goes to `nodeLog`. */
+export function safeLog(log: Logger): Logger {
+  const at = (level: keyof Logger) => (o: object, message: string) => {
+    try {
+      log[level](o, message)
+    } catch {
+      nodeLog()[level](o, message)
+    }
+  }
+  return { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') }
+}
+
 const WARNING_TYPE = 'CacheMeshWarning'
 
 function warn(o: object, message: string): void {

@@ -185,7 +185,7 @@ export const MESH_OPTIONS = {
    * has two and a half times as long. Default '2s'.
    */
   timeout: option('2s' as Duration, (given, what) => ({ timeoutMs: timerMs(given, what) })),
-  /** Gets warnings. Default `process.emitWarning`. False drops them. */
+  /** Gets warnings. Default `process.emitWarning`, which also gets those for which the logger throws. False drops them. */
   log: option(undefined as Logger | false | undefined, (given, what) => ({ log: checkLog(given, what) }))
 }
 
