@@ -1,10 +1,12 @@
 /**
  * When each tag was last revalidated. A value is outdated if it is older than the revalidation of one of its tags.
  *
- * The mesh has one record for each tag. Each process keeps near copies, and a change ends them within milliseconds. So
- * most reads wait for nobody, and a process that starts later knows earlier revalidations too.
+ * The mesh has one record for each revalidated tag, so a process that starts later knows earlier revalidations too.
+ *
+ * A second cache has the answers for readers, also for tags without a record. Each process keeps near copies of them, so
+ * most reads wait for nobody. In one cache, such answers would evict the records, and replace them after a split.
  */
-import type { LoadingCache, Mesh } from '../../index.ts'
+import type { Cache, LoadingCache, Mesh } from '../../index.ts'
 import { shortKey } from '../short-key.ts'
 import { nowMs } from './times.ts'
 
@@ -24,34 +26,37 @@ export interface Durations {
 const NEVER: Revalidation = { staleAt: 0, expiredAt: 0 }
 
 export class Revalidations {
-  readonly #byTag: LoadingCache<Revalidation>
+  readonly #records: Cache<Revalidation>
+  readonly #answers: LoadingCache<Revalidation>
 
   constructor(mesh: Mesh) {
-    this.#byTag = mesh.cache('next-revalidations', {
-      // Only tags that were never revalidated are loaded. There may be one for each path that a crawler has tried.
-      ttl: '10m',
-      load: () => NEVER,
-      backups: 2,
+    this.#records = mesh.cache('next-revalidations', { ttl: 'forever', backups: 2, near: false })
+    this.#answers = mesh.cache('next-tags', {
+      // After a split, an answer may be wrong for so long.
+      ttl: '30s',
+      refreshAhead: 0.5,
+      load: async (key: string) => (await this.#records.get(key)) ?? NEVER,
       near: { maxEntries: 100_000 }
     })
   }
 
   /** Without durations, older values are outdated at once. It fails if the mesh does, because the caller must know. */
   async add(tags: readonly string[], durations?: Durations): Promise<void> {
-    const now = nowMs()
-    await Promise.all(
-      tags.map(tag =>
-        this.#byTag.update(shortKey(tag), (last = NEVER) => revalidated(last, now, durations), { ttl: 'forever' })
-      )
-    )
+    await Promise.all(tags.map(tag => this.#add(shortKey(tag), durations)))
   }
 
   /** The state of a value that was made at this time. A stale one may be used once more. */
   async stateOf(tags: readonly string[], madeAt: number): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
-    const found = await this.#byTag.getMany([...new Set(tags)].map(shortKey))
+    const found = await this.#answers.getMany([...new Set(tags)].map(shortKey))
     if (found.some(({ expiredAt }) => expiredAt <= now && expiredAt >= madeAt)) return 'expired'
     return found.some(({ staleAt }) => staleAt >= madeAt) ? 'stale' : 'fresh'
+  }
+
+  async #add(key: string, durations?: Durations): Promise<void> {
+    const now = nowMs()
+    await this.#records.update(key, (last = NEVER) => revalidated(last, now, durations))
+    await this.#answers.delete(key)
   }
 }
 

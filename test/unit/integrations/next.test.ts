@@ -8,7 +8,7 @@ import { responseHandler } from '../../../lib/integrations/next/responses.ts'
 import { nowMs } from '../../../lib/integrations/next/times.ts'
 import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../../../lib/integrations/next/use-cache.ts'
 import { nextCache } from '../../../lib/integrations/next.ts'
-import { cluster } from '../../../lib/testing.ts'
+import { type ClusterOptions, cluster } from '../../../lib/testing.ts'
 
 const OPTIONS = { name: 'next-test', listen: false } as const
 const handler = nextCache(OPTIONS)
@@ -16,7 +16,7 @@ const responses = new handler({})
 const mesh = await sharedMesh(OPTIONS)
 
 beforeEach(async () => {
-  for (const cache of ['next-use-cache', 'next-responses', 'next-revalidations']) await mesh.cache(cache).clear()
+  for (const cache of ['use-cache', 'responses', 'revalidations', 'tags']) await mesh.cache(`next-${cache}`).clear()
 })
 afterAll(() => mesh.leave())
 
@@ -95,6 +95,45 @@ it('shows the entries and revalidations of one process to all, also to one that 
   t.restart(2)
   await t.run('5s')
   expect(await t.until(handlerOf(t.meshes[2] as Mesh).get('menu', []))).toBeUndefined()
+})
+
+describe('a revalidation is not forgotten', () => {
+  const TAGS = Array.from({ length: 20 }, (_, i) => `tag ${i}`)
+
+  /** Members with an entry for each tag. The first one revalidates. */
+  async function site(size: number, options: ClusterOptions['options'] = {}) {
+    const t = cluster(size, { seed: 16, options })
+    const handlers = t.meshes.map(handlerOf)
+    const [first, last] = [handlers[0], handlers.at(-1)] as [UseCacheHandler, UseCacheHandler]
+    const found = async () => (await t.until(Promise.all(TAGS.map(tag => last.get(tag, []))))).filter(Boolean).length
+    await t.run('8s')
+    await t.until(Promise.all(handlers.map(one => one.get('joins', []))))
+    await t.until(Promise.all(TAGS.map(tag => last.set(tag, Promise.resolve(entryOf('tea', { tags: [tag] }))))))
+    expect(await found()).toBe(TAGS.length)
+    return { t, first, found }
+  }
+
+  it('if the other side of a split has read the tag later', async () => {
+    const { t, first, found } = await site(3)
+    await t.run('1s')
+    t.cut([0, 1], [2])
+    await t.run('10s')
+    await t.until(first.updateTags(TAGS))
+    await t.run('11m')
+    await found()
+    t.heal()
+    await t.run('35s')
+    expect(await found()).toBe(0)
+  })
+
+  it('if a crawler tries many paths', async () => {
+    const { t, first, found } = await site(1, { memory: '2mb' })
+    await t.until(first.set('menu', Promise.resolve(entryOf('tea'))))
+    await t.until(first.updateTags(TAGS))
+    for (let i = 0; i < 1_000; i++) await t.until(first.get('menu', [`/${i}/${'x'.repeat(6_000)}`]))
+    expect(await found()).toBe(0)
+    expect(await t.until(first.get('menu', []))).toBeDefined()
+  })
 })
 
 function handlerOf(member: Mesh): UseCacheHandler {
