@@ -24,10 +24,14 @@ export interface Durations {
 }
 
 const NEVER: Revalidation = { staleAt: 0, expiredAt: 0 }
+/** The key of the record that counts for all values, and the beginning of all other keys. */
+const ALL = 'all'
+const TAG = 'tag '
 
 export class Revalidations {
   readonly #records: Cache<Revalidation>
   readonly #answers: LoadingCache<Revalidation>
+  #beginning: Promise<void> | undefined
 
   constructor(mesh: Mesh) {
     this.#records = mesh.cache('next-revalidations', { ttl: 'forever', backups: 2, near: false })
@@ -38,17 +42,22 @@ export class Revalidations {
       load: async (key: string) => (await this.#records.get(key)) ?? NEVER,
       near: { maxEntries: 100_000 }
     })
+    this.#records.on('evict', () => {
+      this.#beginning ??= this.#beginAnew()
+        .catch(error => mesh.warn('CACHEMESH_NEXT', `Next.js may show pages from before a revalidation. ${error}`))
+        .finally(() => (this.#beginning = undefined))
+    })
   }
 
   /** Without durations, older values are outdated at once. It fails if the mesh does, because the caller must know. */
   async add(tags: readonly string[], durations?: Durations): Promise<void> {
-    await Promise.all(tags.map(tag => this.#add(shortKey(tag), durations)))
+    await Promise.all(tags.map(tag => this.#add(keyOf(tag), durations)))
   }
 
   /** The state of a value that was made at this time. A stale one may be used once more. */
   async stateOf(tags: readonly string[], madeAt: number): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
-    const found = await this.#answers.getMany([...new Set(tags)].map(shortKey))
+    const found = await this.#answers.getMany([ALL, ...new Set(tags.map(keyOf))])
     if (found.some(({ expiredAt }) => expiredAt <= now && expiredAt >= madeAt)) return 'expired'
     return found.some(({ staleAt }) => staleAt >= madeAt) ? 'stale' : 'fresh'
   }
@@ -58,6 +67,18 @@ export class Revalidations {
     await this.#records.update(key, (last = NEVER) => revalidated(last, now, durations))
     await this.#answers.delete(key)
   }
+
+  /** An evicted record would bring old values back. So all values expire, and then no earlier record is needed. */
+  async #beginAnew(): Promise<void> {
+    await this.#add(ALL)
+    await this.#records.clear({ prefix: TAG })
+    // The clear has also dropped the revalidations that came meanwhile.
+    await this.#add(ALL)
+  }
+}
+
+function keyOf(tag: string): string {
+  return TAG + shortKey(tag)
 }
 
 function revalidated(last: Revalidation, now: number, durations: Durations | undefined): Revalidation {

@@ -5,6 +5,7 @@ import { afterAll, afterEach, beforeEach, describe, expect, it, vi } from 'vites
 import { type Mesh, sharedMesh } from '../../../lib/index.ts'
 import { NextMesh } from '../../../lib/integrations/next/next-mesh.ts'
 import { responseHandler } from '../../../lib/integrations/next/responses.ts'
+import { Revalidations } from '../../../lib/integrations/next/revalidations.ts'
 import { nowMs } from '../../../lib/integrations/next/times.ts'
 import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../../../lib/integrations/next/use-cache.ts'
 import { nextCache } from '../../../lib/integrations/next.ts'
@@ -99,40 +100,44 @@ it('shows the entries and revalidations of one process to all, also to one that 
 
 describe('a revalidation is not forgotten', () => {
   const TAGS = Array.from({ length: 20 }, (_, i) => `tag ${i}`)
+  const long = (count: number) => Array.from({ length: count }, (_, i) => `${i} ${'x'.repeat(6_000)}`)
 
-  /** Members with an entry for each tag. The first one revalidates. */
+  /** The first member revalidates. The last one counts the tags whose old values it would use. */
   async function site(size: number, options: ClusterOptions['options'] = {}) {
     const t = cluster(size, { seed: 16, options })
-    const handlers = t.meshes.map(handlerOf)
-    const [first, last] = [handlers[0], handlers.at(-1)] as [UseCacheHandler, UseCacheHandler]
-    const found = async () => (await t.until(Promise.all(TAGS.map(tag => last.get(tag, []))))).filter(Boolean).length
+    const all = t.meshes.map(member => new Revalidations(member))
+    const [first, last] = [all[0], all.at(-1)] as [Revalidations, Revalidations]
+    const states = () => t.until(Promise.all(TAGS.map(tag => last.stateOf([tag], 1))))
+    const used = async () => (await states()).filter(state => state !== 'expired').length
     await t.run('8s')
-    await t.until(Promise.all(handlers.map(one => one.get('joins', []))))
-    await t.until(Promise.all(TAGS.map(tag => last.set(tag, Promise.resolve(entryOf('tea', { tags: [tag] }))))))
-    expect(await found()).toBe(TAGS.length)
-    return { t, first, found }
+    return { t, first, used }
   }
 
   it('if the other side of a split has read the tag later', async () => {
-    const { t, first, found } = await site(3)
-    await t.run('1s')
+    const { t, first, used } = await site(3)
     t.cut([0, 1], [2])
     await t.run('10s')
-    await t.until(first.updateTags(TAGS))
-    await t.run('11m')
-    await found()
+    await t.until(first.add(TAGS))
+    await t.run('1s')
+    expect(await used()).toBe(TAGS.length)
     t.heal()
     await t.run('35s')
-    expect(await found()).toBe(0)
+    expect(await used()).toBe(0)
   })
 
   it('if a crawler tries many paths', async () => {
-    const { t, first, found } = await site(1, { memory: '2mb' })
-    await t.until(first.set('menu', Promise.resolve(entryOf('tea'))))
-    await t.until(first.updateTags(TAGS))
-    for (let i = 0; i < 1_000; i++) await t.until(first.get('menu', [`/${i}/${'x'.repeat(6_000)}`]))
-    expect(await found()).toBe(0)
-    expect(await t.until(first.get('menu', []))).toBeDefined()
+    const { t, first, used } = await site(1, { memory: '1mb' })
+    await t.until(first.add(TAGS))
+    for (const path of long(300)) expect(await t.until(first.stateOf([path], 1))).toBe('fresh')
+    expect(await used()).toBe(0)
+  })
+
+  it('if its record is evicted, and later values are used again', async () => {
+    const { t, first, used } = await site(1, { memory: '1mb' })
+    for (const tag of [...TAGS, ...long(200)]) await t.until(first.add([tag]))
+    await t.run('35s')
+    expect(await used()).toBe(0)
+    expect(await t.until(first.stateOf(TAGS, nowMs()))).toBe('fresh')
   })
 })
 
