@@ -9,7 +9,7 @@ import { Revalidations } from './revalidations.ts'
 const WAIT_MS_MAX = 1_000
 
 /** The options of both caches. Each entry gets a TTL of its own. */
-export const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy' } as const
+export const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
 
 export interface Joined {
   readonly mesh: Mesh

@@ -34,7 +34,7 @@ export class Revalidations {
   #beginning: Promise<void> | undefined
 
   constructor(mesh: Mesh) {
-    this.#records = mesh.cache('next-revalidations', { ttl: 'forever', backups: 2, near: false })
+    this.#records = mesh.cache('next-revalidations', { ttl: 'forever', backups: 2, near: false, regions: 'copy' })
     this.#answers = mesh.cache('next-tags', {
       // After a split, an answer may be wrong for so long.
       ttl: '30s',

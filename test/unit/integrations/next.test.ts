@@ -98,6 +98,19 @@ it('shows the entries and revalidations of one process to all, also to one that 
   expect(await t.until(handlerOf(t.meshes[2] as Mesh).get('menu', []))).toBeUndefined()
 })
 
+it('shows the entries and revalidations of one region to the other one', async () => {
+  const t = cluster(2, { seed: 16, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
+  const [eu, us] = t.meshes.map(handlerOf) as [UseCacheHandler, UseCacheHandler]
+  await t.run('8s')
+  await t.until(eu.get('joins', []))
+  await t.until(us.set('menu', Promise.resolve(entryOf('tea', { tags: ['drinks'] }))))
+  await t.run('1s')
+  expect(await t.until((t.meshes[0] as Mesh).cache('next-use-cache').has('menu'))).toBe(true)
+  await t.until(eu.updateTags(['drinks']))
+  await t.run('20s')
+  expect(await t.until(us.get('menu', []))).toBeUndefined()
+})
+
 describe('a revalidation is not forgotten', () => {
   const TAGS = Array.from({ length: 20 }, (_, i) => `tag ${i}`)
   const long = (count: number) => Array.from({ length: count }, (_, i) => `${i} ${'x'.repeat(6_000)}`)
