@@ -48,10 +48,15 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
       return usable ?? null
     }
 
-    async set(key: string, value: ResponseValue, { fetchCache = false, cacheControl }: WriteContext): Promise<void> {
+    async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
+      const { fetchCache = false, cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
       const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
       await mesh.write(joined => responsesOf(joined).set(storedKey, response, { ttl: ttlOf(cacheControl?.expire) }))
+      // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
+      const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
+      if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
+        await mesh.write(({ revalidations }) => revalidations.add([storedKey]))
     }
 
     async revalidateTag(tags: string | readonly string[], durations?: Durations): Promise<void> {
@@ -82,19 +87,22 @@ async function usableResponse(
   built: ReadBuilt | undefined
 ): Promise<StoredResponse | undefined> {
   const responses = responsesOf(joined)
-  const response = await (built === undefined ? responses.get(key) : responses.getOrSet(key, loaderOf(built)))
+  const response = await (built === undefined
+    ? responses.get(key)
+    : responses.getOrSet(key, loaderOf(joined, key, built)))
   if (response === undefined) return undefined
   const state = await joined.revalidations.stateOf(tagsOf(response.value, context), response.lastModified)
   if (state === 'expired') return undefined
   return state === 'stale' ? stale(response) : response
 }
 
-/** Until a page is rendered again, the mesh has it from the build. */
-function loaderOf(built: ReadBuilt) {
+/** Until a page is rendered again, the mesh has it from the build. Its key is the tag that says so. */
+function loaderOf({ revalidations }: Joined, key: string, built: ReadBuilt) {
   return async ({ store }: LoadContext): Promise<StoredResponse | undefined> => {
     const page = await built()
-    store(page === undefined ? false : { ttl: ttlOf(page.cacheControl?.expire) })
-    return page
+    const isUsable = page !== undefined && (await revalidations.stateOf([key], page.lastModified)) === 'fresh'
+    store(isUsable && { ttl: ttlOf(page.cacheControl?.expire) })
+    return isUsable ? page : undefined
   }
 }
 

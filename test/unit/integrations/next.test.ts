@@ -228,6 +228,14 @@ describe('a build', () => {
     expect(await server.get('/other', { kind: 'APP_PAGE' })).toBeNull()
   })
 
+  it.each([{ kind: 'PAGES', html: 'coffee' }, null])('does not bring back a page that %o has replaced', async value => {
+    const built = { value: { kind: 'PAGES', html: 'tea' }, lastModified: nowMs() - 1_000 }
+    const server = new handler(buildOf('1', { '/menu': built }))
+    await server.set('/menu', value, {})
+    await mesh.cache('next-responses').clear()
+    expect(await server.get('/menu', { kind: 'PAGES' })).toBeNull()
+  })
+
   it('has shells without content, which Next cannot make later, so they never expire', async () => {
     const headers = { 'x-next-cache-tags': 'drinks' }
     const shell = (html: string) => ({ value: { kind: 'APP_PAGE', html, headers }, lastModified: 1 })
