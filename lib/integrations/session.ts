@@ -48,7 +48,7 @@ export function sessionStore<Base extends EventEmitter>(
 ): Base & SessionStore {
   if (typeof Store?.prototype?.on !== 'function') throw notStore(Store)
   // A near copy would keep a session alive for a moment after the user has logged out.
-  const sessions = mesh.cache<string>(name, { ttl, backups: 1, backupAcks: 1, near: false })
+  const sessions = mesh.cache<string>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
 
   const store: SessionStore = {
     get: (id, callback) =>

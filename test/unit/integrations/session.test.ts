@@ -144,6 +144,18 @@ describe('sessionStore', () => {
     expect(await call(t, done => first.length(done))).toBe(0)
   })
 
+  it('knows the logins and logouts of another region', async () => {
+    const t = cluster(2, { seed: 35, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
+    await t.run('8s')
+    const [eu, us] = t.meshes.map(mesh => sessionStore(mesh, session.Store)) as unknown as Two
+    await call(t, done => eu.set('a', { user: 'ann' }, done))
+    await t.run('1s')
+    expect(await call(t, done => us.get('a', done))).toEqual({ user: 'ann' })
+    await call(t, done => us.destroy('a', done))
+    await t.run('1s')
+    expect(await call(t, done => eu.get('a', done))).toBeUndefined()
+  })
+
   it('gives errors to the callback', async () => {
     const { t, stores } = await startStores(34)
     await t.until(t.meshes[0]?.leave() as Promise<unknown>)
