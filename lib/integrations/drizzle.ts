@@ -138,11 +138,11 @@ function namesOf(table: Table): string[] {
 }
 
 /** Drizzle has taken these options from Redis. The others of them have no meaning here. */
-function ttlOf({ ex, px, exat, pxat }: NonNullable<Config> = {}): Duration | undefined {
+function ttlOf({ ex, px, exat, pxat }: NonNullable<Config> = {}): Duration | 'forever' | undefined {
   if (px !== undefined) return exactTtl(px)
   if (ex !== undefined) return exactTtl(ex * 1_000)
   const expiresAt = pxat ?? (exat === undefined ? undefined : exat * 1_000)
-  return expiresAt === undefined ? undefined : exactTtl(Math.max(1, expiresAt - Date.now()))
+  return expiresAt === undefined ? undefined : exactTtl(expiresAt - Date.now())
 }
 
 /**

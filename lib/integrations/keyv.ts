@@ -123,8 +123,6 @@ export class KeyvStore extends EventEmitter<{ error: [unknown] }> {
   }
 }
 
-/** A TTL that has elapsed still replaces the old value. */
 function lifetimeOf(ttlMs: number | undefined): SetOptions {
-  if (ttlMs === undefined) return {}
-  return { ttl: ttlMs === Number.POSITIVE_INFINITY ? 'forever' : exactTtl(Math.max(1, ttlMs)) }
+  return ttlMs === undefined ? {} : { ttl: exactTtl(ttlMs) }
 }

@@ -163,7 +163,8 @@ export class MeshCacheManager implements Cache {
   cacheId = (): string => CACHE_NAME
 
   wrap = (async (key: string, fn: () => unknown, second?: Ttl | WrapOptions, third?: Ttl) => {
-    const options: WrapOptions = typeof second === 'object' ? second : { ttl: second, refreshThreshold: third }
+    const options: WrapOptions =
+      typeof second === 'object' && second !== null ? second : { ttl: second, refreshThreshold: third }
     const { refreshThreshold, raw } = options
     const entry = refreshThreshold === undefined && raw !== true ? undefined : await this.#entry(key)
     const value = entry === undefined ? await this.#load(key, fn, options) : entry.value

@@ -87,7 +87,7 @@ function answer(callback: Answer | Done | undefined, work: () => Promise<unknown
 }
 
 /** A cookie whose time is no date counts as one without a time. The framework reports it when it writes the cookie. */
-function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration {
+function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration | 'forever' {
   const expiresAt = cookie?.expires ? new Date(cookie.expires).getTime() : Number.NaN
   if (Number.isNaN(expiresAt)) return ttl
   const leftMs = expiresAt - Date.now()

@@ -9,5 +9,5 @@ export function nowMs(): number {
 
 /** How long to store something that expires after so many seconds. Infinity and undefined mean never. */
 export function ttlOf(expireSeconds = Number.POSITIVE_INFINITY): Duration | 'forever' {
-  return Number.isFinite(expireSeconds) ? exactTtl(Math.max(1, expireSeconds * 1_000)) : 'forever'
+  return Number.isFinite(expireSeconds) ? exactTtl(expireSeconds * 1_000) : 'forever'
 }

@@ -92,6 +92,11 @@ describe.each([
       expect(Math.ceil(((endMs as number) - Date.now()) / HOUR_MS)).toBe(3)
   })
 
+  it.each([-5, Number.POSITIVE_INFINITY, null as never])('takes the ttl %s', async ttl => {
+    expect(await cache.wrap(`wrapped for ${ttl}`, () => 'tea', ttl)).toBe('tea')
+    expect(await cache.set(`set for ${ttl}`, 'tea', ttl)).toBe('tea')
+  })
+
   it('refreshes in the background below refreshThreshold', async () => {
     let calls = 0
     const refreshed = new Promise<object>(resolve => cache.on('refresh', resolve))
