@@ -11,6 +11,12 @@ it('keeps short texts, and makes any other one fit as a part of a key', () => {
   }
 })
 
+it('makes keys of an empty text, and of texts that were cut within a character', () => {
+  const keys = ['', 'a\ud83c', 'a\ud83d'].map(shortKey)
+  for (const key of keys) expect(() => encodeKey(key, 'c')).not.toThrow()
+  expect(new Set([...keys, ...keys.map(shortKey)]).size).toBe(6)
+})
+
 it('gives different texts different keys, and the same text the same one', () => {
   const [a, b] = ['a', 'b'].map(end => shortKey(`${'x'.repeat(10_000)}${end}`))
   expect(a).not.toBe(b)
