@@ -45,6 +45,8 @@ export function needsRows({ keys, tags }: Target): boolean {
 
 /** `invalidateTag` takes no more. */
 const TAGS_AT_ONCE = 64
+/** The mesh refuses too many calls at once, and would do so in each attempt. */
+const KEYS_AT_ONCE = 500
 const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
 /** Each of them gets one warning. */
@@ -86,8 +88,9 @@ async function dropRows(
   const changed = keys === undefined ? changes.flatMap(change => primaryKeysOf(change, keyTypes)) : rows.flatMap(keys)
   const tagged = [...new Set(tags === undefined ? [] : rows.flatMap(tags))]
   // Many changes may concern one key.
-  const distinct = new Map(changed.map(key => [JSON.stringify(key), key]))
-  await Promise.all([...distinct.values()].map(key => cache.invalidate(key as never)))
+  const distinct = [...new Map(changed.map(key => [JSON.stringify(key), key])).values()]
+  for (let i = 0; i < distinct.length; i += KEYS_AT_ONCE)
+    await Promise.all(distinct.slice(i, i + KEYS_AT_ONCE).map(key => cache.invalidate(key as never)))
   for (let i = 0; i < tagged.length; i += TAGS_AT_ONCE) await cache.invalidateTag(tagged.slice(i, i + TAGS_AT_ONCE))
 }
 

@@ -6,6 +6,7 @@ import { type Cache, createMesh, type LoadingCache, type Mesh } from '../../../l
 import { placeNow, readChanges, removeChanges } from '../../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../../lib/integrations/postgres/connection.ts'
 import { setupSql } from '../../../lib/integrations/postgres/setup-sql.ts'
+import { dropChanged } from '../../../lib/integrations/postgres/targets.ts'
 import { triggersOf } from '../../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, type PostgresOptions } from '../../../lib/integrations/postgres.ts'
 
@@ -249,6 +250,21 @@ describe('a cache of lists', () => {
     await database.exec("INSERT INTO products SELECT i, '', '', 9007199254740991 + i FROM generate_series(1, 200) i")
     await isDropped(pages, 'changed')
     expect(await pages.has('other')).toBe(true)
+  })
+
+  it('drops thousands of keys of one row in portions, because the mesh refuses too many calls at once', async () => {
+    const calls = { made: 0, open: 0, openMax: 0 }
+    const invalidate = async () => {
+      calls.openMax = Math.max(calls.openMax, ++calls.open)
+      await Promise.resolve()
+      calls.open--
+      calls.made++
+    }
+    const cache = { invalidate, flush: async () => {} }
+    const keys = () => Array.from({ length: 2_100 }, (_, i) => `page ${i}`)
+    const change = { old_key: ['7'], new_key: [null], old_row: {}, new_row: null }
+    await dropChanged(mesh, { cache, keys } as never, [change as never], {} as never)
+    expect(calls).toEqual({ made: 2_100, open: 0, openMax: 500 })
   })
 
   it('is cleared with a warning if `keys` returns something else', async () => {
