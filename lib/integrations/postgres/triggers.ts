@@ -8,7 +8,7 @@ export interface Trigger {
   /** The name of the table in the notes. It stays when the table is renamed. */
   readonly source: string
   readonly hasRows: boolean
-  /** The types of the columns of the primary key. */
+  /** The types of the columns of the primary key. A domain counts as its base type, as it does for clients. */
   readonly keyTypes: readonly string[]
   /** It changes when the triggers are made anew, disabled or enabled. Changes may be missing then. */
   readonly print: string
@@ -29,7 +29,8 @@ const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
   'print', concat_ws(' ', of_rows.oid, of_rows.xmin, of_truncate.xmin),
   'args', ARRAY(SELECT convert_from(decode(arg, 'escape'), getdatabaseencoding())
     FROM unnest((string_to_array(encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]) arg),
-  'types', (SELECT json_object_agg(attname, atttypid::regtype::text) FROM pg_attribute WHERE attrelid = relation AND attnum > 0)
+  'types', (SELECT json_object_agg(attname, coalesce(nullif(typbasetype, 0), atttypid)::regtype::text)
+    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid WHERE attrelid = relation AND attnum > 0)
 ) ORDER BY position)::text AS answer
 FROM json_array_elements_text($1::text::json) WITH ORDINALITY asked (name, position)
 CROSS JOIN LATERAL (SELECT coalesce(to_regclass(quote_ident(name)), to_regclass(name)) AS relation) found

@@ -129,15 +129,16 @@ describe('a cache that follows a table', () => {
     await vi.waitFor(async () => expect(await old()).toEqual([]), { timeout: WAIT_MS })
   })
 
-  it('has list keys for a primary key of several columns, with the values that `pg` returns', async () => {
-    await database.exec('CREATE TABLE stock (shop int, item bigint, isOpen boolean, PRIMARY KEY (item, shop, isOpen))')
+  it.each(['int', 'shop_id'])('has list keys for several columns, with values as from `pg` (%s)', async type => {
+    await database.exec(`CREATE DOMAIN shop_id AS int;
+      CREATE TABLE stock (shop ${type}, item bigint, isOpen boolean, PRIMARY KEY (item, shop, isOpen))`)
     await setUp(['stock'])
     const stock = mesh.cache<string, readonly (string | number | boolean)[]>('stock', { ttl: '1h' })
     await followed({ products, stock })
     await stock.set(['9007199254740993', 7, true], 'old')
     await database.exec('INSERT INTO stock VALUES (7, 9007199254740993, true)')
     await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), WAIT_MS)
-    await database.exec('DROP TABLE stock')
+    await database.exec('DROP TABLE stock; DROP DOMAIN shop_id')
   })
 
   it('clears the whole cache if a column of the primary key has another name now', async () => {
