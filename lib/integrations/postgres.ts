@@ -17,7 +17,7 @@ export { type SetupOptions, setupSql } from './postgres/setup-sql.ts'
 export interface PostgresOptions {
   /**
    * Makes a new connection to the primary server: a `Client` of `pg`, or what `postgres(url, { max: 1 })` returns.
-   * cachemesh closes it. In tests, it may return a database of PGlite, which stays open.
+   * cachemesh opens and closes it. In tests, it may return a database of PGlite, which stays open.
    */
   readonly connect: () => PostgresClient | Promise<PostgresClient>
   /**

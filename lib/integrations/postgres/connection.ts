@@ -45,7 +45,7 @@ export class Connection {
         () => client.end({ timeout: 1 })
       )
     }
-    if (typeof client?.query !== 'function' || 'totalCount' in client) throw notClient(client)
+    if (typeof client?.query !== 'function' || usedAs(client)) throw notClient(client)
     // PGlite runs in this process. It has no connection, and the caller goes on using it.
     const connection = new Connection(
       async (sql, params) => (await client.query(sql, params)).rows,
@@ -97,9 +97,14 @@ async function inTime<T>(answer: PromiseLike<T>): Promise<T> {
   }
 }
 
+/** Names an object of `pg` that can query, but is no new client. */
+function usedAs(client: object): string | undefined {
+  if ('totalCount' in client) return 'a pool'
+  return 'readyForQuery' in client && client.readyForQuery ? 'a client that is connected already' : undefined
+}
+
 function notClient(client: unknown): MeshError {
-  const isPool = typeof client === 'object' && client !== null && 'totalCount' in client
-  const given = isPool ? 'a pool' : client === null ? 'null' : typeof client
+  const given = client === null ? 'null' : (usedAs(Object(client)) ?? typeof client)
   return new MeshError(
     'ERR_MESH_OPTION',
     `Expected connect of followPostgres to return a new client, got ${given}. Write connect: () => new pg.Client(url), or connect: () => postgres(url, { max: 1 }).`

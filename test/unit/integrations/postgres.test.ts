@@ -392,6 +392,11 @@ describe('followPostgres refuses', () => {
     const tables = { products }
     const pool = new pg.Pool()
     expect(await refusal(followPostgres(mesh, { connect: () => pool as never, tables }))).toMatch(/got a pool. Write/)
+    const connected = Object.assign(new pg.Client(), {
+      readyForQuery: true,
+      connect: () => Promise.reject(new Error())
+    })
+    expect(await refusal(followPostgres(mesh, { connect: () => connected, tables }))).toMatch(/is connected already/)
     expect(await refusal(followPostgres(mesh, { connect: database as never, tables }))).toMatch(/connect to be a func/)
     expect(await refusal(follow({}))).toMatch(/at least one table/)
     expect(await refusal(follow({ products: 'products' as never }))).toMatch(
