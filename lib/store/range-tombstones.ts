@@ -143,7 +143,7 @@ export class RangeTombstones {
   }
 
   /** The tombstones added after the first `addedTotal`. If too many were missed, it returns all. */
-  since(addedTotal: number): readonly RangeTombstone[] {
+  since(addedTotal = Number.NEGATIVE_INFINITY): readonly RangeTombstone[] {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []
     if (missed <= this.#latest.length) return this.#latest.slice(-missed)

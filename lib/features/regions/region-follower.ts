@@ -16,12 +16,11 @@ import { NO_TAGS } from '../../codec/tags.ts'
 import { forkOf, type History } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
-import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
-import type { RangeTombstone } from '../../store/range-tombstones.ts'
+import { type RangeTombstone, RangeTombstones } from '../../store/range-tombstones.ts'
 import { IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -37,8 +36,6 @@ const BATCH_BYTES_MAX = 64 * 1024
 /** A change without its key and value. */
 const CHANGE_BYTES = 40
 const ANSWER_MS_MAX = 3_000
-/** Beyond that, one tombstone for the whole cache takes the place of many. */
-const CLEARS_MAX = 1_024
 const RETRY_MS = 200
 /** The members of a region that starts name times that are closer to each other. */
 const ONE_START_MS = 1_000
@@ -48,15 +45,14 @@ const UNWRITTEN_MS_MAX = 2_000
 type Part = MessageOf<'regionChanges'>['parts'][number]
 type Position = MessageOf<'regionPositions'>['positions'][number]
 
-/** Range and tag tombstones that the region has not heard of. They may last longer than those in the store. */
+/** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not end. */
 interface Clears {
   /** When the first of them was made. */
-  readonly sinceMs: number
-  readonly tombstones: readonly RangeTombstone[]
+  sinceMs: number
+  readonly tombstones: RangeTombstones
 }
 
 const NO_CACHES: readonly string[] = []
-const NO_CLEARS: Clears = { sinceMs: Number.POSITIVE_INFINITY, tombstones: [] }
 
 interface PartUnderWay {
   readonly part: Part
@@ -96,7 +92,7 @@ export class RegionFollower {
   readonly #undeclared = new Set<string>()
   /** When the region last confirmed anything, by the mesh clock. */
   #heardMs: number
-  #clears = NO_CLEARS
+  #clears: Clears
   readonly #clearsUnderWay = new Set<Clears>()
   #batches = 0
   /** When the last message left. */
@@ -109,6 +105,7 @@ export class RegionFollower {
     this.#deps = deps
     this.#levelMs = deps.clock.monotonic()
     this.#heardMs = deps.meshClock.now()
+    this.#clears = this.#noClears()
   }
 
   get region(): string {
@@ -148,12 +145,12 @@ export class RegionFollower {
     const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
-    if (lost.length > 0) this.#addClears({ sinceMs: this.#deps.clock.monotonic(), tombstones: lost })
+    this.#addClears(lost)
   }
 
   /** Partitions with changes that the region has not confirmed. */
   get waiting(): number {
-    return this.#grown.size + this.#underWay.size + this.#clears.tombstones.length + this.#clearsUnderWay.size
+    return this.#grown.size + this.#underWay.size + this.#clears.tombstones.addedTotal + this.#clearsUnderWay.size
   }
 
   /** The age of the oldest change that the region may not have heard of. */
@@ -176,16 +173,18 @@ export class RegionFollower {
   }
 
   cleared(tombstone: RangeTombstone): void {
-    this.#addClears({ sinceMs: this.#deps.clock.monotonic(), tombstones: [tombstone] })
+    this.#addClears([tombstone])
     this.#schedule()
   }
 
-  #addClears({ sinceMs, tombstones }: Clears): void {
-    const all = [...this.#clears.tombstones, ...tombstones]
-    this.#clears = {
-      sinceMs: Math.min(sinceMs, this.#clears.sinceMs),
-      tombstones: all.length > CLEARS_MAX ? widened(all) : all
-    }
+  #addClears(tombstones: readonly RangeTombstone[], sinceMs = this.#deps.clock.monotonic()): void {
+    for (const tombstone of tombstones) this.#clears.tombstones.add(tombstone, 0)
+    if (tombstones.length > 0) this.#clears.sinceMs = Math.min(sinceMs, this.#clears.sinceMs)
+  }
+
+  #noClears(): Clears {
+    const tombstones = new RangeTombstones(Number.POSITIVE_INFINITY, this.#deps.stats, () => {})
+    return { sinceMs: Number.POSITIVE_INFINITY, tombstones }
   }
 
   forgotten(partition: number, namespaces: readonly string[]): void {
@@ -301,14 +300,17 @@ export class RegionFollower {
     if (contact === undefined) return false
     const parts = this.#takeParts()
     const clears = this.#clears
-    if (parts.length + clears.tombstones.length === 0) return false
-    this.#clears = NO_CLEARS
-    if (clears.tombstones.length > 0) this.#clearsUnderWay.add(clears)
+    const tombstones = clears.tombstones.since()
+    if (parts.length + tombstones.length === 0) return false
+    if (tombstones.length > 0) {
+      this.#clears = this.#noClears()
+      this.#clearsUnderWay.add(clears)
+    }
     const message = {
       type: 'regionChanges',
       region: this.#deps.ownRegion,
       parts: parts.map(({ part }) => part),
-      tombstones: clears.tombstones
+      tombstones
     } as const
     const sinceMs = this.#sinceMs
     this.#batches++
@@ -316,18 +318,14 @@ export class RegionFollower {
     this.#deps.client.begin(contact, message, { timeoutMs: ANSWER_MS_MAX }, reply => {
       this.#batches--
       const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
-      this.#clearsUnderWay.delete(clears)
+      if (tombstones.length > 0) this.#clearsUnderWay.delete(clears)
       if (isAnswer) this.#heardMs = this.#deps.meshClock.now()
-      else this.#failed(contact, reply, clears)
+      else this.#addClears(tombstones, clears.sinceMs)
+      if (reply instanceof CallFailed && reply.end === 'timeout') contacts.drop(contact)
       // A region that has started anew meanwhile gets these parts again, with those before them.
       this.#answered(parts, isAnswer && sinceMs === this.#sinceMs ? reply.held : [])
     })
     return true
-  }
-
-  #failed(contact: PeerId, reply: unknown, clears: Clears): void {
-    this.#addClears(clears)
-    if (reply instanceof CallFailed && reply.end === 'timeout') this.#deps.contacts.drop(contact)
   }
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
@@ -409,15 +407,4 @@ export class RegionFollower {
     const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key, stamp, value }
   }
-}
-
-/** They cover more than the given ones, and only older values. */
-function widened(tombstones: readonly RangeTombstone[]): RangeTombstone[] {
-  const byCache = new Map<string, RangeTombstone>()
-  for (const tombstone of tombstones) {
-    const kind = tombstone.kind === 'prefix' ? 'prefix' : 'tagged'
-    const name = `${kind} ${tombstone.namespace}`
-    if (tombstone.stamp > (byCache.get(name)?.stamp ?? 0)) byCache.set(name, { ...tombstone, kind, text: '' })
-  }
-  return [...byCache.values()]
 }

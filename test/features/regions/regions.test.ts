@@ -618,6 +618,16 @@ describe('regions with copies', () => {
     for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
   })
 
+  it('lose no value to the many other tags that a new process hears of', async () => {
+    const t = await sessions(27)
+    await t.until(products(t, 0).set('ada', 'cart', { tags: ['ada'] }))
+    await t.until(Promise.all(times(1_100, i => products(t, 0).invalidateTag(`other ${i}`))))
+    t.crash(1)
+    t.restart(1)
+    await t.run('5s')
+    expect(await t.until(products(t, 3).get('ada'))).toBe('cart')
+  })
+
   it('pass on the value of another region in place of their own', async () => {
     const t = await formed(3, {
       seed: 18,
