@@ -96,7 +96,8 @@ export class ForeignChanges {
       // Others must still hear of a change that is replaced here. Under the stamp of the later one, it does not end that one.
       const isNews = store.isUntold(namespace, key)
       const mark = { news: isNews ? 'successor' : undefined, stamp: isNews && !isLater ? stamp : undefined } as const
-      this.#remove({ namespace, key }, backups, { note: region, ...mark })
+      // The other region will then ask this one for the row. If each asked the other, both loads would wait.
+      this.#remove({ namespace, key }, backups, { note: isNews ? this.#deps.region : region, ...mark })
     }
     return true
   }

@@ -359,6 +359,19 @@ describe('a region that asks another one', () => {
     expect(new Set(await read(4))).toEqual(new Set([2]))
   })
 
+  it('does not wait for a region that asks back, if both have changed and loaded a key', async () => {
+    const { t, read } = await twoRegions(62)
+    const reload = (index: number, key: string) =>
+      products(t, index)
+        .delete(key)
+        .then(() => products(t, index).get(key))
+    await t.until(Promise.all(KEYS.flatMap(key => [reload(0, key), reload(3, key)])))
+    await t.run('1s')
+    const begunMs = t.now
+    expect([await read(0), await read(3)]).toEqual([[1], [1]])
+    expect(t.now - begunMs).toBeLessThan(1_000)
+  })
+
   it('keeps an old row for ten seconds only after a clear or an invalidated tag', async () => {
     const { t, replica, read, change } = await withReplica(23)
     const clears = [() => products(t, 0).clear(), () => mesh(t, 0).invalidateTag('all')]
