@@ -28,7 +28,7 @@ export type RegionMode = (typeof REGION_MODES)[number]
 
 const REGIONS_MAX = 256
 const PARTS_MAX = 4_096
-const CHANGES_MAX = 65_536
+export const CHANGES_MAX = 65_536
 
 /** `ttlMs`: the time until it is stale. */
 const value = { bytes: valueBytes, ttlMs: real, tags: bytes(TAGS_BYTES_MAX, 'tags') }
@@ -89,6 +89,8 @@ export const REGION_LAYOUTS = {
       object({ partition: count, epoch: real, member: peerText, position: real, forgotten }),
       PARTS_MAX,
       'positions'
-    )
+    ),
+    /** For a new link: the clears that the region has not confirmed. The store may not have them any more. */
+    tombstones: listOf(tombstone, CHANGES_MAX, 'tombstones')
   }
 } as const

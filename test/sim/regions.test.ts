@@ -35,12 +35,9 @@ describe('regions', () => {
 describe('random histories of regions find', { tags: ['long'] }, () => {
   it('a new primary that takes unsent changes for told', async () => {
     const { heard } = RegionFollower.prototype
-    plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, sinceMs, positions) {
-      heard.call(
-        this,
-        sinceMs,
-        positions.map(told => ({ ...told, position: told.position + 1_000 }))
-      )
+    plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, notice) {
+      const positions = notice.positions.map(told => ({ ...told, position: told.position + 1_000 }))
+      heard.call(this, { ...notice, positions })
     })
     expect(await failureOf(2, SEEDS_MAX)).toMatch(/regions converge|merged carts keep all items/)
   })

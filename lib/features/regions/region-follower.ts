@@ -182,6 +182,11 @@ export class RegionFollower {
     if (tombstones.length > 0) this.#clears.sinceMs = Math.min(sinceMs, this.#clears.sinceMs)
   }
 
+  /** The clears that the region has not confirmed. */
+  get clears(): readonly RangeTombstone[] {
+    return [this.#clears, ...this.#clearsUnderWay].flatMap(({ tombstones }) => tombstones.since())
+  }
+
   #noClears(): Clears {
     const tombstones = new RangeTombstones(Number.POSITIVE_INFINITY, this.#deps.stats, () => {})
     return { sinceMs: Number.POSITIVE_INFINITY, tombstones }
@@ -261,8 +266,9 @@ export class RegionFollower {
   }
 
   /** The primary of these partitions has told its positions. They count for the region that serves since `sinceMs`. */
-  heard(sinceMs: number, positions: readonly Position[]): void {
+  heard({ sinceMs, positions, tombstones }: MessageOf<'regionPositions'>): void {
     const { partitions } = this.#deps
+    this.#addClears(tombstones)
     this.servesSince(sinceMs)
     if (sinceMs < this.#sinceMs) return
     for (const { partition, epoch: stamp, member, position, forgotten } of positions) {

@@ -12,7 +12,7 @@ import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
-import type { RegionMode } from '../../rpc/region-messages.ts'
+import { CHANGES_MAX, type RegionMode } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
@@ -103,9 +103,7 @@ export class Regions implements NewsReader {
     })
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))
-    links.listen(['regionPositions'], (_, { region, sinceMs, positions }) =>
-      this.#followerOf(region)?.heard(sinceMs, positions)
-    )
+    links.listen(['regionPositions'], (_, notice) => this.#followerOf(notice.region)?.heard(notice))
   }
 
   #cleared(tombstone: RangeTombstone): void {
@@ -246,9 +244,10 @@ export class Regions implements NewsReader {
   #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
     for (const follower of this.#followers) {
       const positions = follower.positions(areNewcomers)
-      if (positions.length === 0) continue
+      const tombstones = areNewcomers ? follower.clears.slice(0, CHANGES_MAX) : []
+      if (positions.length + tombstones.length === 0) continue
       const { region, sinceMs } = follower
-      const message = { type: 'regionPositions', region, sinceMs, positions } as const
+      const message = { type: 'regionPositions', region, sinceMs, positions, tombstones } as const
       for (const peer of peers) this.#deps.outbox.post(peer, 0, message)
     }
   }

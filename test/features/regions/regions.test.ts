@@ -252,6 +252,23 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
+  it.each([false, true])('may outlast all processes that have made a clear, with soft: %s', async soft => {
+    const { t, write, read } = await twoRegions(44, {}, { tombstoneTtl: '10s' })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).clear({ soft }))
+    await t.run('12s')
+    for (const index of EU) {
+      t.crash(index)
+      t.restart(index)
+      await t.run('8s')
+    }
+    t.heal()
+    await t.run('5s')
+    expect(await read(3)).toEqual([2])
+  })
+
   it.each(['crash', 'leave'] as const)('may cost more tombstones than fit, and their primary by a %s', async end => {
     const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
     await read(3)
