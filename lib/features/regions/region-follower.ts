@@ -319,7 +319,7 @@ export class RegionFollower {
       tombstones
     } as const
     const sinceMs = this.#sinceMs
-    this.#batches++
+    const batches = ++this.#batches
     this.#sentMs = this.#deps.clock.monotonic()
     this.#deps.client.begin(contact, message, { timeoutMs: ANSWER_MS_MAX }, reply => {
       this.#batches--
@@ -331,7 +331,8 @@ export class RegionFollower {
       // A region that has started anew meanwhile gets these parts again, with those before them.
       this.#answered(parts, isAnswer && sinceMs === this.#sinceMs ? reply.held : [])
     })
-    return true
+    // A full link refuses at once, and would get the same clears again in this turn, for ever.
+    return this.#batches === batches
   }
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {

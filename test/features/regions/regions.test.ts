@@ -658,6 +658,23 @@ describe('regions with copies', () => {
     expect(await t.until(products(t, 3).get('ada'))).toBe('cart')
   })
 
+  it('go on with a clear while large values fill the link', async () => {
+    const t = await formed(2, {
+      seed: 28,
+      start: member => member.cache('products', { ttl: '1h', regions: 'copy', maxValueBytes: '4mb' }),
+      options: index => ({ region: `r${index}`, memory: '1gb' })
+    })
+    t.cut([0], [1])
+    await t.until(products(t, 0).setMany(times(16, i => [`p${i}`, new Uint8Array(3_000_000)])))
+    await t.run(NEWS_MS)
+    await t.until(products(t, 0).clear({ prefix: 'p1' }))
+    await t.run(NEWS_MS)
+    expect(mesh(t, 0).stats().requestsOverloadedTotal).toBeGreaterThan(0)
+    t.heal()
+    await t.run('5s')
+    expect(await t.until(products(t, 1).size())).toBe(9)
+  })
+
   it('pass on the value of another region in place of their own', async () => {
     const t = await formed(3, {
       seed: 18,
