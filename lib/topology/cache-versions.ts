@@ -129,7 +129,7 @@ export class CacheVersions {
 
   #heard(member: PeerId, caches: readonly DeclaredCache[]): void {
     for (const cache of caches) {
-      const { namespace, isLoadable } = cache
+      const { namespace, hasLoader, hasStore } = cache
       const isOwn = member === this.#deps.self
       // A peer may send any number of names. The catalog limits those of this member.
       if (!isOwn && !this.#declared.has(namespace) && this.#declared.size >= NAMESPACES_MAX) continue
@@ -137,7 +137,7 @@ export class CacheVersions {
       // From now on, the other versions of the cache know of this one.
       this.#deps.topology.versionsOf(namespace)
       version.members.set(member, cache)
-      version.isLoadable ||= isLoadable
+      version.isLoadable ||= hasLoader || hasStore
       this.#declared.set(namespace, version)
       if (isOwn || this.#deps.catalog.definition(namespace) === undefined) this.#learn(version, cache)
     }
@@ -159,6 +159,6 @@ function declaredOf(definition: CacheDefinition): DeclaredCache {
   const { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs } = definition
   const times = { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs }
   const hasLoader = load !== undefined
-  const isLoadable = hasLoader || store !== undefined
-  return { namespace, isLoadable, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
+  const hasStore = store !== undefined
+  return { namespace, hasStore, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
 }

@@ -87,9 +87,10 @@ export class ForeignChanges {
     backups: number,
     region: string
   ): boolean {
-    const { store, primary } = this.#deps
+    const { store, primary, versions } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
-    if (isLater && own.news === 'change') return false
+    // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
+    if (isLater && own.news === 'change' && versions.declared(namespace)?.hasStore !== true) return false
     // The value is gone already. But a load that runs may have read the old row.
     if (isLater && own.kind === 'tombstone') primary.loads.changed(namespace, key)
     else {

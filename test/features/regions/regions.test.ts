@@ -159,6 +159,23 @@ describe('two regions', () => {
     expect(stored.filter(value => value !== undefined)).toHaveLength(1)
   })
 
+  it.each([
+    [0, 3],
+    [3, 0]
+  ])('keep no value that member %i has stored before member %i', async (first, second) => {
+    const store = async (key: string, row: number) => {
+      story.rows.set(key, row)
+      if (row === 2) await story.t.sleep('60ms')
+    }
+    const story: Story = await twoRegions(45, { store } as never)
+    const { t, read } = story
+    const slow = KEYS.map(key => products(t, first).set(key, 2))
+    await t.run('10ms')
+    await t.until(Promise.all([...slow, ...KEYS.map(key => products(t, second).set(key, 3))]))
+    await t.run('1s')
+    expect([await read(0), await read(3)]).toEqual([[3], [3]])
+  })
+
   it('have nothing to do with a cache that stays in its region', async () => {
     const { t, write, read } = await twoRegions(5, { regions: false })
     await read(3)
