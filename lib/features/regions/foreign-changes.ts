@@ -138,11 +138,11 @@ export class ForeignChanges {
    */
   #clearVersion({ stamp, ...clear }: RangeTombstone): void {
     const { store, meshClock, versions } = this.#deps
-    const { kind, namespace, text: key } = clear
+    const { kind, namespace, text } = clear
     // No member accepts such a tag from its application.
-    if (kind === 'tag' && !isTag(key)) return
-    const lifetime = kind === 'tag' ? { tags: encodeTags([key], 'a tag') } : undefined
-    const known = store.tombstoneOver({ namespace, key, lifetime }, stamp)
+    if (kind === 'tag' && !isTag(text)) return
+    const lifetime = kind === 'tag' ? { tags: encodeTags([text], 'a tag') } : undefined
+    const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp)
     if (known !== undefined && (known.foreignStamp === stamp || known.stamp > stamp + CLOCKS_APART_STAMPS)) return
     const coveredStamp = versions.regionsOf(namespace) === 'copy' ? stamp : stamp + stampOf(REPLICA_MS_MAX)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }

@@ -269,6 +269,19 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
+  it('loses no tag that looks like a key under a cleared prefix', async () => {
+    const { t, write, read } = await twoRegions(46, { tags: () => ['shoes'] })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).invalidateTag('shoes'))
+    await t.run('2s')
+    await t.until(products(t, 3).clear({ prefix: 'h' }))
+    t.heal()
+    await t.run('5s')
+    expect(await read(3)).toEqual([2])
+  })
+
   it.each([false, true])('may outlast all processes that have made a clear, with soft: %s', async soft => {
     const { t, write, read } = await twoRegions(44, {}, { tombstoneTtl: '10s' })
     await read(3)
