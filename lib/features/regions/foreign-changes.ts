@@ -17,6 +17,7 @@ import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import { keepTermsOf } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
+import type { RegionFollower } from './region-follower.ts'
 
 /** Replicas of a database lag behind by less. */
 export const REPLICA_MS_MAX = 10_000
@@ -25,15 +26,14 @@ export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes
 
 export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock' | 'topology'> {
   readonly region: string
-  readonly store: Pick<Store, 'record' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
+  readonly store: Pick<Store, 'record' | 'positionOf' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly partitions: Pick<Partitions, 'mergeValues'>
   /**
    * The application has just started, and may still declare caches. Only then this member knows whether to merge two values.
    */
   readonly awaitsCaches: () => boolean
-  /** The region has not heard of this record. */
-  readonly isUntoldTo: (region: string, record: StoredRecord) => boolean
+  readonly followerOf: (region: string) => Pick<RegionFollower, 'isUntold' | 'isCleared'> | undefined
 }
 
 export class ForeignChanges {
@@ -53,6 +53,8 @@ export class ForeignChanges {
     // Nobody loads a cache that is not declared yet. So it can take what comes.
     if ((versions.regionsOf(namespace) ?? 'copy') !== 'copy')
       return this.#drop(change, own, backups, region) ? backups : 0
+    // The region has not heard of a later clear, whose tombstone in the store may have ended.
+    if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
     if (own !== undefined && this.#isToMerge(own, change, region)) {
       // If both regions merged, their results would meet again. This one waits until the other has its value.
@@ -65,8 +67,9 @@ export class ForeignChanges {
 
   /** Both regions have written a value, and neither knew of the other one. */
   #isToMerge(own: StoredRecord, change: ForeignChange, region: string): boolean {
-    if (this.#deps.catalog.definition(change.namespace)?.merge === undefined) return false
-    return this.#isOtherValue(own, change) && this.#deps.isUntoldTo(region, own)
+    const { catalog, store, followerOf } = this.#deps
+    if (catalog.definition(change.namespace)?.merge === undefined || !this.#isOtherValue(own, change)) return false
+    return followerOf(region)?.isUntold(own.partition, store.positionOf(own.namespace, own.key)) === true
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {

@@ -20,7 +20,7 @@ import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
-import { type RangeTombstone, RangeTombstones } from '../../store/range-tombstones.ts'
+import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -185,6 +185,11 @@ export class RegionFollower {
   /** The clears that the region has not confirmed. */
   get clears(): readonly RangeTombstone[] {
     return [this.#clears, ...this.#clearsUnderWay].flatMap(({ tombstones }) => tombstones.since())
+  }
+
+  /** One of these clears covers the record. */
+  isCleared(target: TombstoneTarget, stamp: number): boolean {
+    return [this.#clears, ...this.#clearsUnderWay].some(({ tombstones }) => tombstones.tombstoneOver(target, stamp))
   }
 
   #noClears(): Clears {

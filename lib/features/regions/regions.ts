@@ -68,8 +68,7 @@ export class Regions implements NewsReader {
   constructor(deps: RegionsDeps) {
     this.#deps = deps
     this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, tombstone => this.#cleared(tombstone))
-    const isUntoldTo = (region: string, { namespace, key, partition }: StoredRecord): boolean =>
-      this.#followerOf(region)?.isUntold(partition, deps.store.positionOf(namespace, key)) === true
+    const followerOf = (region: string): RegionFollower | undefined => this.#followerOf(region)
     const isStarting = (): boolean => deps.clock.monotonic() < this.#declaredByMs
     const awaitsCaches = (): boolean => {
       this.#hasAwaitedCaches = true
@@ -77,7 +76,7 @@ export class Regions implements NewsReader {
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
       this.#followers.every(({ region }) => region === asker || this.#contacts.isSteadyIn(region))
-    new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, isUntoldTo, awaitsCaches }) })
+    new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
     const contacts = new Contacts(deps)
     const modeOf = (namespace: string): RegionMode | undefined =>
       isCounter(namespace) ? 'none' : deps.versions.regionsOf(namespace)

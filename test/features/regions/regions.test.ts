@@ -678,6 +678,18 @@ describe('regions with copies', () => {
     for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
   })
 
+  it('take no value that a clear has covered, although its tombstone has ended', async () => {
+    const { t, read } = await twoRegions(29, { load: undefined, regions: 'copy' } as never, { tombstoneTtl: '10s' })
+    t.cut(EU, US)
+    await t.until(products(t, 3).setMany(KEYS.map(key => [key, 'us'])))
+    await t.run('2s')
+    await t.until(products(t, 0).clear())
+    await t.run('30s')
+    t.heal()
+    await t.run('6s')
+    expect([await read(0), await read(3)]).toEqual([[undefined], [undefined]])
+  })
+
   it('lose no value to the many other tags that a new process hears of', async () => {
     const t = await sessions(27)
     await t.until(products(t, 0).set('ada', 'cart', { tags: ['ada'] }))
