@@ -3,6 +3,7 @@
  * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
  */
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
+import { NO_TAGS } from '../codec/tags.ts'
 import type { Loads } from '../loading/loads.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
@@ -17,6 +18,7 @@ import {
 } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
+import { keepTermsOf } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { RowVersions } from './row-versions.ts'
 
@@ -166,7 +168,8 @@ export class Changes {
     const found = this.valueAt(request)
     // A stale value may come from a soft delete, and must not become fresh again.
     if (found === undefined || freshUntil(found) <= meshClock.now()) return only({ type: 'touched', existed: false })
-    const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs)
+    const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
+    const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
     const reply = { type: 'touched', existed: true } as const
     if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
       return { reply, record: this.put(found, 'value', found.bytes, expiry) }

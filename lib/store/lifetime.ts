@@ -76,9 +76,11 @@ export function arePlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms):
   return revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0
 }
 
-/** The times of the same value with a new TTL. Its windows and tags stay. */
-export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number): Expiry {
-  return expiryFrom(nowMs, ttlMs, termsLeft(value, ttlMs))
+/** The same value with a new TTL. Its windows and tags stay. A value that is fresh forever gets the windows `ofCache`. */
+export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number, ofCache = PLAIN_TERMS): Expiry {
+  const { lifetime } = value
+  const isForever = lifetime?.freshUntilMs === Number.POSITIVE_INFINITY
+  return expiryFrom(nowMs, ttlMs, isForever ? { ...ofCache, tags: lifetime.tags } : termsLeft(value, ttlMs))
 }
 
 /** The terms of a value that is stored already. `ttlMs` is the TTL that it has left. */

@@ -94,12 +94,13 @@ describe('staleWhileRevalidate', () => {
     expect(await read('newer')).toBe('new')
   })
 
-  it('keeps its window after touch and compareAndSet', async () => {
+  it.each(['5s', 'forever'] as const)('keeps its window after compareAndSet and touch (%s)', async ttl => {
     const { t, get, key } = await startMesh(906, { staleWhileRevalidate: '30s' })
     await get(key)
     const cache = mesh(t, 1).cache<number>('products')
     const entry = await t.until(cache.getEntry(key))
     await t.until(cache.compareAndSet(key, entry?.version as never, 5))
+    await t.until(cache.touch(key, ttl))
     await t.until(cache.touch(key, '20s'))
     await t.run('21s')
     expect(await t.until(cache.getEntry(key))).toMatchObject({ value: 5, stale: true })

@@ -53,6 +53,6 @@ export class CommandRunner {
     const { meshClock } = this.#deps
     const nowMs = meshClock.now()
     const newTtlMs = typeof lifetime === 'number' ? lifetime - meshClock.wallOf(nowMs) : ttlMs
-    return bytes === found?.bytes ? expiryWithTtl(found, nowMs, newTtlMs) : expiryFrom(nowMs, newTtlMs, keep)
+    return bytes === found?.bytes ? expiryWithTtl(found, nowMs, newTtlMs, keep) : expiryFrom(nowMs, newTtlMs, keep)
   }
 }
