@@ -246,6 +246,8 @@ export class Followers<P extends OwnLog> {
     other.start = undefined
     other.sent = position
     other.isPartSent = !isComplete
+    // Otherwise each change of a key would bring the ids of all its open writes again.
+    if (isComplete) other.lack = { after: position, below: 0 }
     const losses = start === undefined && gone.last === other.goneSent ? undefined : gone.last
     other.goneSent = gone.last
     return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: losses }

@@ -1,4 +1,4 @@
-import { expect, test } from 'vitest'
+import { expect, test, vi } from 'vitest'
 import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/partition/entries.ts'
 import { Partition } from '../../../lib/partition/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
@@ -41,6 +41,15 @@ test('a backup is complete, even if the last records end before they are sent', 
   expect([last.entries, last.isComplete]).toEqual([[], true])
   partition.followers.received('b', last, 'held')
   expect([partition.followers.isLevelAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
+})
+
+test('a backup gets the ids of the writes behind its last complete part only', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const read = vi.spyOn(log, 'read')
+  for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
+  for (let parts = 0; parts < 3; parts++) partition.followers.partFor('b', 1)
+  expect(read.mock.calls.map(([, { after }]) => after)).toEqual([0, 0, 2])
 })
 
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
