@@ -78,7 +78,8 @@ export class OriginChanges implements ChangeRules {
     const { behind, store } = this.#deps
     const { namespace, key } = change
     const isFailedComparison = reply.stamp === 0
-    const isReplaced = store.stampOf(namespace, key) > reply.stamp || behind.isPending(namespace, key)
+    // A later write may be in the origin already, even if its record was cleared or evicted.
+    const isReplaced = store.stampOf(namespace, key) !== reply.stamp || behind.isPending(namespace, key)
     if (isFailedComparison || isReplaced) return undefined
     if (!behind.hasRoom(namespace, key, bytesOf(change)?.length ?? 0)) return { type: 'overloaded' }
     this.#queue(change, reply, reply.stamp)

@@ -137,6 +137,23 @@ describe('write-behind', () => {
     expect(keys.map(key => origin.valuesOf(key))).toEqual(keys.map(() => [1]))
   })
 
+  it('does not store such a write over a later one that was cleared', async () => {
+    const { t, origin } = await startMesh(3093, { writeBehind: { delay: '50ms' } })
+    const keys = keysOf(t, 1, 10)
+    t.cutOneWay([1], [0])
+    const writing = Promise.all(keys.map(key => products(t, 0).set(key, 1)))
+    await t.run('100ms')
+    await t.until(Promise.all(keys.map(key => products(t, 2).set(key, 2))))
+    await t.run('100ms')
+    void orOurError(products(t, 2).clear())
+    await t.run('100ms')
+    t.crash(1)
+    await t.until(writing)
+    await t.run('1s')
+    const repeated = keys.filter(key => primaryOfKey(t, key) === 2)
+    expect(new Set(repeated.map(key => origin.valuesOf(key).join()))).toEqual(new Set(['1,2']))
+  })
+
   it('deletes once, however late it stores', async () => {
     const { t } = await startMesh(3092, { members: 1, writeBehind: { delay: '10s' } })
     let deletes = 0
