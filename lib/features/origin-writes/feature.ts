@@ -16,7 +16,7 @@ const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
   const { random } = modules
-  const onStored = (write: PendingWrite) => tellStored(modules, write)
+  const onStored = (write: PendingWrite, isLatest: boolean) => tellStored(modules, write, isLatest)
   const behind = new WriteBehind({ ...modules, random: random.fork('behind'), onStored })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes') })
   return {
@@ -40,10 +40,11 @@ export function originWrites(modules: Modules): Feature {
  * Undefined if this member is still primary, and no other region may have loaded it.
  */
 function tellStored(
-  { writeClient, topology, meshClock, store, settings, versions, timeoutMs, log }: Modules,
-  { namespace, key, partition, stamp }: PendingWrite
+  { writeClient, topology, meshClock, settings, versions, timeoutMs, log }: Modules,
+  { namespace, key, partition, stamp }: PendingWrite,
+  isLatest: boolean
 ): Promise<void> | undefined {
-  const isLate = meshClock.now() - stampMs(stamp) > LATE_MS && store.stampOf(namespace, key) <= stamp
+  const isLate = isLatest && meshClock.now() - stampMs(stamp) > LATE_MS
   const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
   if (topology.primaryOf(partition) === topology.self && !(isLate && isLoadedElsewhere)) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const

@@ -25,7 +25,7 @@ import type { WriteBehind } from './write-behind.ts'
 export interface OriginChangesDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog' | 'versions'> {
   readonly primary: Primary
-  readonly store: Pick<Store, 'record' | 'renew' | 'stampOf'>
+  readonly store: Pick<Store, 'record' | 'put' | 'stampOf'>
   readonly behind: WriteBehind
 }
 
@@ -161,8 +161,9 @@ export class OriginChanges implements ChangeRules {
       }
     }
     primary.loads.changed(namespace, key)
-    store.renew(namespace, key)
-    return { reply, record: found }
+    const record = { ...found, news: 'change' } as const
+    store.put(record)
+    return { reply, record }
   }
 
   /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */

@@ -34,7 +34,7 @@ const RETRY_LEAVING_MS_MAX = 500
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
   /** Called after each stored write. It returns undefined if no member has to be told. */
-  readonly onStored: (write: PendingWrite) => Promise<void> | undefined
+  readonly onStored: (write: PendingWrite, isLatest: boolean) => Promise<void> | undefined
 }
 
 export interface PendingWrite {
@@ -242,7 +242,7 @@ export class WriteBehind {
     queued.call = undefined
     queue.storing--
     this.#storeNext(queue)
-    if (failed === undefined) await this.#deps.onStored(write)
+    if (failed === undefined) await this.#deps.onStored(write, queued.write === write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
     if (failed === undefined) this.#stored(queue, queued, write, definition)

@@ -94,11 +94,13 @@ describe('two regions', () => {
     expect(await read(4)).toEqual([2])
   })
 
-  it('hear of a write-behind again when the database has it late', async () => {
+  it('hear of a write-behind again when the database has it late, also after touch and invalidate', async () => {
     const store = (key: string, row: number) => void story.rows.set(key, row)
     const story: Story = await twoRegions(42, { store, writeBehind: { delay: '30s' } } as never)
     const { t, read } = story
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
+    await t.run('1s')
+    await t.until(Promise.all([products(t, 0).touch('p1', '2d'), products(t, 0).invalidate('p2')]))
     await t.run('15s')
     expect(await read(3)).toEqual([1])
     await t.run('20s')
