@@ -57,7 +57,7 @@ const NO_CACHES: readonly string[] = []
 interface PartUnderWay {
   readonly part: Part
   /** The region has the log up to here when it has the part. */
-  readonly position: number
+  position: number
   readonly history: History
 }
 
@@ -66,7 +66,7 @@ export interface RegionFollowerDeps
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
-  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince'>
+  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'positionOf' | 'record' | 'rangeTombstonesSince'>
   readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
@@ -81,7 +81,7 @@ export class RegionFollower {
   readonly #histories: (History | undefined)[] = []
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
-  readonly #underWay = new Set<number>()
+  readonly #underWay = new Map<number, PartUnderWay>()
   /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
   readonly #forgotten = new Map<number, readonly string[]>()
   /** Partitions whose position the other members have not heard of. */
@@ -162,6 +162,26 @@ export class RegionFollower {
   #noteIfLevel(): void {
     const { clock, contacts, region } = this.#deps
     if (this.waiting === 0 && contacts.in(region) !== undefined) this.#levelMs = clock.monotonic()
+  }
+
+  changed(record: StoredRecord): void {
+    if (record.news === 'successor') this.#passOver(record)
+    this.grown(record.partition)
+  }
+
+  /**
+   * A region that gets the whole log before a successor needs no successor (PROTOCOL R3). It would drop its value again,
+   * and answer with a successor of its own. So two regions would load the key for ever.
+   */
+  #passOver({ namespace, key, partition }: StoredRecord): void {
+    const { store, partitions } = this.#deps
+    // The store may have refused the successor.
+    if (store.record(namespace, key)?.news !== 'successor') return
+    const position = store.positionOf(namespace, key)
+    const sent = this.#underWay.get(partition)
+    if (position === this.#positionOf(partition) + 1) this.#setPosition(partition, position)
+    else if (sent?.history === partitions.historyOf(partition) && position === sent.position + 1)
+      sent.position = position
   }
 
   grown(partition: number): void {
@@ -372,7 +392,7 @@ export class RegionFollower {
       this.#grown.delete(partition)
       const next = partitions.isTaken(partition) ? this.#partOf(partition, BATCH_BYTES_MAX) : undefined
       if (next === undefined) continue
-      this.#underWay.add(partition)
+      this.#underWay.set(partition, next)
       parts.push(next)
       stats.regionChangesSentTotal += next.part.changes.length
       for (const { key, value } of next.part.changes) bytes += key.length + (value?.bytes.length ?? 0) + CHANGE_BYTES

@@ -97,8 +97,8 @@ export class Regions implements NewsReader {
     })
     store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
     clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
-    partitions.logGrown.on(partition => {
-      for (const follower of followers) follower.grown(partition)
+    partitions.logGrown.on(record => {
+      for (const follower of followers) follower.changed(record)
     })
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))

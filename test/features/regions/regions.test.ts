@@ -206,6 +206,31 @@ it('a region with another version of a cache hears of a clear and of an invalida
   }
 })
 
+it.each([false, true])(
+  'two regions stop loading a key that both have changed, with a third one cut: %s',
+  async isCut => {
+    let loads = 0
+    const t = await formed(3, {
+      seed: 63,
+      start: member => member.cache('products', { ttl: '1d', load: () => ++loads }),
+      options: index => ({ region: `r${index}` }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    const loadsOfReads = async (): Promise<number> => {
+      const before = loads
+      for (let round = 0; round < 100; round++) {
+        await t.until(Promise.all([0, 1].map(index => products(t, index).get('lamp'))))
+        await t.run('20ms')
+      }
+      return loads - before
+    }
+    if (isCut) t.cut([0, 1], [2])
+    await t.until(Promise.all([0, 1].map(index => products(t, index).delete('lamp'))))
+    expect(await loadsOfReads()).toBeGreaterThan(2)
+    expect(await loadsOfReads()).toBe(0)
+  }
+)
+
 it('three regions hear of two clears that follow each other closely', async () => {
   let row = 1
   const t = await formed(3, {
