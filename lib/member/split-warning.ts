@@ -84,14 +84,15 @@ export class SplitWarning {
   }
 
   #begin(departed: number): Loss {
-    this.#deps.clock.after(TOGETHER_MS, () => this.#judgeLater())
+    // Further members may be about to be lost.
+    this.#whenSettled(TOGETHER_MS, this.#deps.isAnySilent, () => this.#judge())
     return { members: this.#deps.view().dataMembers().length + departed, lost: new Map() }
   }
 
-  /** Further members may be about to be lost. */
-  #judgeLater(): void {
-    if (this.#deps.isAnySilent()) this.#deps.clock.after(TOGETHER_MS, () => this.#judgeLater())
-    else this.#judge()
+  /** Only a member that serves waits longer. One that has left hears nobody, so its timer would repeat for ever. */
+  #whenSettled(ms: number, isPending: () => boolean, then: () => void): void {
+    const { clock, isServing } = this.#deps
+    clock.after(ms, () => (isServing() && isPending() ? this.#whenSettled(ms, isPending, then) : then()))
   }
 
   #judge(): void {
@@ -122,13 +123,8 @@ export class SplitWarning {
   }
 
   #meet(): Reunion {
-    this.#deps.clock.after(SETTLE_MS, () => this.#tellLater())
+    this.#whenSettled(SETTLE_MS, this.#deps.isSyncing, () => this.#tell())
     return { members: 0, writes: new Set(), caches: new Set() }
-  }
-
-  #tellLater(): void {
-    if (this.#deps.isSyncing()) this.#deps.clock.after(SETTLE_MS, () => this.#tellLater())
-    else this.#tell()
   }
 
   #tell(): void {

@@ -1,6 +1,7 @@
 /** The log tells operators which members join and depart. Without faults, it has nothing else above the debug level. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import type { LocalMember } from '../../lib/member/local-member.ts'
 import type { Logger } from '../../lib/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { errorOf, formed, mesh, times } from './story.ts'
@@ -135,6 +136,17 @@ describe('the warnings of a split', () => {
     const back =
       'CACHEMESH_MEMBERS_BACK: this process reaches 1 member again. None of its keys was written on both sides, so no write to them is lost.'
     expect(warned()).toEqual([[back], [back]])
+  })
+
+  it('leave no timer in a member that has left during a split', async () => {
+    const { t } = await warningMesh(4, 9469)
+    t.cut([0, 1], [2, 3])
+    await t.run('4s')
+    await t.until(mesh(t, 0).leave({ deadline: 0 }))
+    await t.run('20s')
+    const after = vi.spyOn((mesh(t, 0) as LocalMember).modules.clock, 'after')
+    await t.run('20s')
+    expect(after).not.toHaveBeenCalled()
   })
 
   it('say that calls fail, if minMembers has that effect', async () => {
