@@ -154,7 +154,7 @@ export const MESH_OPTIONS = {
   ),
   /**
    * With fewer members, all operations of caches and counters are refused with ERR_MESH_MIN_MEMBERS. More than half of
-   * your members keeps the smaller side of a split from serving. Default 1.
+   * your members keeps the smaller side of a split from serving. Clients (`listen: false`) do not count. Default 1.
    */
   minMembers: option(1, (given, what) => ({
     minMembers: wholeNumber(

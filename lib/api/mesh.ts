@@ -70,7 +70,7 @@ export interface StatsOptions extends Pick<CallOptions, 'timeout'> {
 }
 
 export interface ReadyOptions extends CallOptions {
-  /** Waits for at least this many members, this one included. Default the `minMembers` of the mesh. */
+  /** Waits for at least this many members, this one and clients included. By default it waits for `minMembers`. */
   members?: number | undefined
   /** Waits until this member has all values of this share of its partitions. From 0 to 1. Default 0. */
   warm?: number | undefined

@@ -171,7 +171,8 @@ export class LocalMember implements Mesh {
     checkSignal(signal, 'ready')
     const timeoutMs = timeout === undefined ? undefined : timerMs(timeout, 'timeout')
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
-    await this.modules.membership.whenReady(members, { signal, timeoutMs })
+    const counted = options.members === undefined && members > 1 ? 'listening' : 'present'
+    await this.modules.membership.whenReady(members, counted, { signal, timeoutMs })
     await this.#waitForSync(warm, endMs, signal)
   }
 
@@ -257,7 +258,7 @@ export class LocalMember implements Mesh {
   health(): Health {
     const { state } = this
     const { topology, links, membership } = this.modules
-    const members = 1 + membership.view.listening().filter(({ id }) => id !== this.id).length
+    const members = Math.max(1, membership.view.listening().length)
     const dataMembers = topology.dataMembers().length
     const { minMembers } = this.#settings
     return healthOf({ ...this.stats(), state, members, dataMembers, minMembers, clockRefusal: links.clockRefusal })

@@ -223,13 +223,14 @@ export class Membership {
   }
 
   /**
-   * Resolves when this member has joined and at least `members` members are present. All of them must be linked to this
+   * Resolves when this member has joined and at least `members` members are `counted`. All members must be linked to this
    * one and hold the same view.
    */
-  async whenReady(members: number, options: WaitOptions): Promise<void> {
-    const isReady = (): boolean =>
-      this.#hasJoined && this.#isComplete() && this.#protocol.view.present().length >= members
-    if (!(await this.#waits.until(isReady, options))) throw this.#notReady(members, options.timeoutMs as number)
+  async whenReady(members: number, counted: 'present' | 'listening', options: WaitOptions): Promise<void> {
+    const count = (): number => this.#protocol.view[counted]().length
+    const isReady = (): boolean => this.#hasJoined && this.#isComplete() && count() >= members
+    if (!(await this.#waits.until(isReady, options)))
+      throw this.#notReady(count(), members, options.timeoutMs as number)
     if (this.#stopped.signal.aborted)
       throw new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${this.#deps.mesh}' before it was ready.`)
   }
@@ -246,8 +247,7 @@ export class Membership {
     return hasOtherDataMember || !(this.#discovery.mayOthersExist || this.#deps.links.isGreeting)
   }
 
-  #notReady(members: number, timeoutMs: number): MeshError {
-    const present = this.#protocol.view.present().length
+  #notReady(present: number, members: number, timeoutMs: number): MeshError {
     const isAgreed = this.#protocol.isAgreed()
     const isSilent = isAgreed && !this.#isComplete()
     const why = `${isAgreed ? '' : ', and they do not agree yet'}${isSilent ? ', and an address that was named is silent' : ''}`

@@ -112,11 +112,11 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.hasEnded === true
   }
 
-  /** This member, and the listening ones that accepted a frame of it lately. While it distrusts itself, it hears nobody. */
+  /** Listening members that accepted a frame of this one lately, and itself if it listens. In doubt, it hears nobody. */
   membersHeard(nowMs: number, view = this.view): number {
-    if (this.#viewSync.isInDoubt) return 1
     const { peerStates, self } = this.#memberTable
-    let heard = 1
+    let heard = self.addresses.length > 0 ? 1 : 0
+    if (this.#viewSync.isInDoubt) return heard
     for (const { id } of view.listening())
       if (id !== self.id && (peerStates.get(id)?.acceptedAtMs ?? Number.NEGATIVE_INFINITY) > nowMs - LEASE_MS) heard++
     return heard

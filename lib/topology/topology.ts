@@ -284,7 +284,7 @@ export class Topology {
     const { minMembers, mesh } = this.#deps
     return new MeshError(
       'ERR_MESH_MIN_MEMBERS',
-      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.#membersHeard()}, itself included. Nothing was done. Try again when the others are back.`
+      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.#membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
     )
   }
 }

@@ -1,5 +1,6 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { SimTransport } from '../../lib/sim/network.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { errorOf, formed, mesh, times, watch } from './story.ts'
 
@@ -84,6 +85,24 @@ describe('minMembers', () => {
     expect(mesh(t, 0).counter('another', { ttl: '1h' }).name).toBe('another')
     await t.until(mesh(t, 0).leave())
     expect(mesh(t, 0).state).toBe('left')
+  })
+
+  it('counts a client neither in ready() nor for its own calls', async () => {
+    const { start } = SimTransport.prototype
+    const spy = vi.spyOn(SimTransport.prototype, 'start').mockImplementation(async function (
+      this: SimTransport,
+      links
+    ) {
+      const addresses = await start.call(this, links)
+      return this.self === 'member-1' ? [] : addresses
+    })
+    onTestFinished(() => spy.mockRestore())
+    const t = cluster(2, { seed: 32, options: index => ({ minMembers: 2, weight: 1 - index }) })
+    await t.run('5s')
+    await t.until(mesh(t, 0).ready({ members: 2 }))
+    expect((await errorOf(t, mesh(t, 0).ready({ timeout: '1s' }))).message).toContain('1 of 2 members')
+    expect((await errorOf(t, mesh(t, 1).cache('products', { ttl: '1h' }).get('k'))).code).toBe('ERR_MESH_MIN_MEMBERS')
+    expect(mesh(t, 1).health().ready.ok).toBe(false)
   })
 
   it('lets a member serve its callers however long it takes to leave', async () => {
