@@ -156,7 +156,7 @@ export class Protocol {
     return others.every(({ id }) => this.isLinked(id))
   }
 
-  /** True if all linked peers have answered since this member left. A process that hangs keeps its link, and is dead. */
+  /** True if all linked peers have answered since this member left. A dead one does not count: it may hang with its link open. */
   isLeaveAcknowledged(): boolean {
     return this.#memberTable
       .linked()

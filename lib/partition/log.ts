@@ -175,7 +175,7 @@ export class StoreLog implements Log {
   /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */
   #keepOver(own: StoredRecord, { record, writes }: Entry): StoredRecord | undefined {
     const { store, writeLog, meshClock } = this.#deps
-    // Followers get the ids with the next change of the key.
+    // Followers get the ids only if the key changes before their next complete part.
     const position = store.lastPosition(own.partition) + 1
     for (const write of writes)
       if (!dependsOnTheValue(write.reply)) writeLog.rememberOther(write, meshClock.now(), record, position)

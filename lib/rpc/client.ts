@@ -321,7 +321,7 @@ export class OpenCall extends Wait {
     this.#seenHitId = latency.lastHitId
   }
 
-  /** Since the last time that this was asked, the peer has sent values for earlier calls. So this reply waits behind them. */
+  /** True if the peer has sent a value for an earlier call since the last check. The reply then only waits for its turn. */
   hasMovedUp(): boolean {
     const before = this.#seenHitId
     this.#seenHitId = this.latency.lastHitId

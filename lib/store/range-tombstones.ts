@@ -142,7 +142,7 @@ export class RangeTombstones {
     return this.#addedTotal
   }
 
-  /** The tombstones added after the first `addedTotal`. If too many were missed, it returns all. */
+  /** The tombstones added after the first `addedTotal`. It returns all if too many were missed, or without a number. */
   since(addedTotal = Number.NEGATIVE_INFINITY): readonly RangeTombstone[] {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []

@@ -33,7 +33,7 @@ const RETRY_LEAVING_MS_MAX = 500
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
-  /** Called after each stored write. It returns undefined if no member has to be told. */
+  /** Called after each stored write. `isLatest`: no later write of the key is queued. Undefined if nobody must be told. */
   readonly onStored: (write: PendingWrite, isLatest: boolean) => Promise<void> | undefined
 }
 
