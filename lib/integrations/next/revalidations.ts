@@ -14,7 +14,9 @@ import { nowMs } from './times.ts'
 interface Revalidation {
   /** Older values are used once more, while Next makes new ones. */
   readonly staleAt: number
-  /** Older values are not used after this time. It may lie in the future. */
+  /** From this time on, the stale values count as expired. */
+  readonly staleUntil: number
+  /** Older values are not used. */
   readonly expiredAt: number
 }
 
@@ -23,7 +25,7 @@ export interface Durations {
   readonly expire?: number
 }
 
-const NEVER: Revalidation = { staleAt: 0, expiredAt: 0 }
+const NEVER: Revalidation = { staleAt: 0, staleUntil: 0, expiredAt: 0 }
 /** The key of the record that counts for all values, and the beginning of all other keys. */
 const ALL = 'all'
 const TAG = 'tag '
@@ -58,13 +60,12 @@ export class Revalidations {
   async stateOf(tags: readonly string[], madeAt: number): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
     const found = await this.#answers.getMany([ALL, ...new Set(tags.map(keyOf))])
-    if (found.some(({ expiredAt }) => expiredAt <= now && expiredAt >= madeAt)) return 'expired'
+    if (found.some(one => expiredAtOf(one, now) >= madeAt)) return 'expired'
     return found.some(({ staleAt }) => staleAt >= madeAt) ? 'stale' : 'fresh'
   }
 
   async #add(key: string, durations?: Durations): Promise<void> {
-    const now = nowMs()
-    await this.#records.update(key, (last = NEVER) => revalidated(last, now, durations))
+    await this.#records.update(key, (last = NEVER) => revalidated(last, nowMs(), durations))
     await this.#answers.delete(key)
   }
 
@@ -83,6 +84,10 @@ function keyOf(tag: string): string {
 
 function revalidated(last: Revalidation, now: number, durations: Durations | undefined): Revalidation {
   if (durations === undefined) return { ...last, expiredAt: now }
-  const { expire } = durations
-  return { staleAt: now, expiredAt: expire === undefined ? last.expiredAt : now + expire * 1_000 }
+  const { expire = Number.POSITIVE_INFINITY } = durations
+  return { staleAt: now, staleUntil: now + expire * 1_000, expiredAt: expiredAtOf(last, now) }
+}
+
+function expiredAtOf({ staleAt, staleUntil, expiredAt }: Revalidation, now: number): number {
+  return staleUntil <= now ? Math.max(staleAt, expiredAt) : expiredAt
 }

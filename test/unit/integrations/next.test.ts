@@ -83,6 +83,13 @@ it('lets Next use an entry once more if the revalidation allows it', async () =>
   expect(await handler.get('menu', [])).toBeUndefined()
 })
 
+it.each([undefined, { expire: 0 }])('does not use an entry again that has expired by %o', async durations => {
+  await handler.set('menu', Promise.resolve(entryOf('tea', { tags: ['drinks'] })))
+  await handler.updateTags(['drinks'], durations)
+  await handler.updateTags(['drinks'], { expire: 60 })
+  expect(await handler.get('menu', [])).toBeUndefined()
+})
+
 it('shows the entries and revalidations of one process to all, also to one that starts later', async () => {
   const t = cluster(3, { seed: 16 })
   const handlers = t.meshes.map(handlerOf) as [UseCacheHandler, UseCacheHandler, UseCacheHandler]
