@@ -70,7 +70,7 @@ END $$;
 -- It runs with the rights of its owner, so no other user may put it on a table.
 REVOKE ALL ON FUNCTION cachemesh.${NOTE_CHANGE}() FROM PUBLIC;
 
-CREATE OR REPLACE FUNCTION cachemesh.follow(name text, kept text DEFAULT 'keys') RETURNS void
+CREATE OR REPLACE FUNCTION cachemesh.follow(name text, kept text DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SET client_min_messages = warning AS $$
 DECLARE
   -- The name may be written as in SQL, or exactly as the table is called.
@@ -89,6 +89,9 @@ BEGIN
   IF key_columns IS NULL THEN
     RAISE EXCEPTION 'The table % has no primary key, so cachemesh cannot tell which row has changed. Add one: ALTER TABLE % ADD PRIMARY KEY (id).', followed, followed;
   END IF;
+  -- An earlier migration may have asked for whole rows, and a follower may need them.
+  kept := coalesce(kept, (SELECT split_part(encode(tgargs, 'escape'), chr(92) || '000', 2) FROM pg_trigger
+    WHERE tgrelid = followed AND tgname = 'cachemesh_rows'), 'keys');
   note := format('${NOTE_CHANGE}(%L, %L, %s)', source, kept, key_columns);
   -- New triggers lock the table, and the mesh clears its caches for them.
   IF (SELECT count(*) FROM pg_trigger WHERE tgrelid = followed AND tgenabled = 'A'
@@ -107,7 +110,7 @@ END $$;
 export interface SetupOptions {
   /**
    * True keeps the old and the new row of each change, without values over 1,000 bytes. The options `keys` and `tags` need
-   * them. Default false.
+   * them. By default, a table that is followed already stays as it is, and a new one keeps only keys.
    */
   readonly rows?: boolean | undefined
 }

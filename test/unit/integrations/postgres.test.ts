@@ -353,6 +353,17 @@ describe('a reader', () => {
   })
 })
 
+it('keeps whole rows if the SQL runs again without them, until somebody asks for keys', async () => {
+  const connection = await Connection.open(() => database)
+  const trigger = async () => (await triggersOf(connection, ['products']))[0]
+  await setUp(['products'], { rows: true })
+  const first = await trigger()
+  await setUp(['products'])
+  expect(await trigger()).toEqual({ ...first, hasRows: true })
+  await database.exec("SELECT cachemesh.follow('products', 'keys')")
+  expect(await trigger()).toMatchObject({ hasRows: false })
+})
+
 describe('followPostgres refuses', () => {
   const refusal = async (work: Promise<unknown>) => String(await work.catch(error => error))
 
