@@ -52,7 +52,7 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     return opening
   }
   const tell = async (event: WatchEvent, key: string) => {
-    if (options.watch) (await open()).changes.publish([event, key])
+    if (options.watch) (await open()).changes.publish([event, shortKey(key)])
   }
   const getItem = async (key: string) => textOf(await (await open()).items.get(shortKey(key)))
   const setItem = async (key: string, value: unknown, lifetime?: Lifetime) => {

@@ -109,6 +109,14 @@ it('shares items between members, and tells watchers in all of them about change
   expect(heard.length).toBe(5)
 })
 
+it('takes a key that is too long for a message to watchers', async () => {
+  const storage = createStorage({ driver: meshDriver({ mesh, name: 'watched', watch: true }) })
+  const key = 'x'.repeat(70_000)
+  await storage.setItem(key, 'page')
+  expect(await storage.getItem(key)).toBe('page')
+  await storage.removeItem(key)
+})
+
 it('starts a mesh from options with the first call, and leaves it with dispose', async () => {
   const options = { name: 'unstorage-config', listen: false, log: false } as const
   const driver = { driver: 'cachemesh/unstorage', mesh: options, ttl: 60, maxBytes: '1mb' } as const
