@@ -18,6 +18,16 @@ import { METRICS, type Metric, type Sample, withLabels } from './metrics.ts'
 /** Prometheus itself gives up after 10 s by default. */
 const TIMEOUT = '1s'
 
+/** The `AggregatorRegistry` of `prom-client` adds the numbers of all workers. For these, the worst one counts. */
+const WORST: Readonly<Record<string, 'min' | 'max'>> = {
+  cachemesh_members: 'min',
+  cachemesh_safe_to_stop: 'min',
+  cachemesh_refused_by: 'max',
+  cachemesh_event_loop_delay_ms: 'max',
+  cachemesh_origin_lag_ms: 'max',
+  cachemesh_info: 'max'
+}
+
 export interface MetricsOptions {
   /**
    * True answers for all members of the mesh, and `'host'` for those on this host. Without it, this process answers for
@@ -52,7 +62,8 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
   const metrics = metricsOf(mesh).map(metric => {
     const get = async () => ({
       ...told(metric, register),
-      aggregator: 'sum',
+      // With `all`, each worker tells the same numbers.
+      aggregator: WORST[metric.name] ?? (options.all ? 'max' : 'sum'),
       values: metric.samples(await scrape()).map(sample => sampleOf(metric, sample))
     })
     // A registry may reset all its metrics. These numbers belong to the mesh, so they stay.

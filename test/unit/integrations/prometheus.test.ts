@@ -1,4 +1,4 @@
-import { Registry } from 'prom-client'
+import { AggregatorRegistry, Registry } from 'prom-client'
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { collectMetrics, metricsText } from '../../../lib/integrations/prometheus.ts'
@@ -85,4 +85,19 @@ it('lets the application reset its registry', async () => {
   collectMetrics(await busyMember(), register)
   register.resetMetrics()
   expect(await register.metrics()).toContain('cachemesh_members 2')
+})
+
+it.each([false, true])('counts nothing twice in the sum of two workers, with all: %s', async all => {
+  const t = cluster(2, { seed: 1 })
+  await t.run('8s')
+  const workers = t.meshes.map(member => {
+    const register = new Registry()
+    collectMetrics(member, register, { all })
+    return register.getMetricsAsJSON()
+  })
+  const text = await AggregatorRegistry.aggregate(await t.until(Promise.all(workers))).metrics()
+  const valuesOf = (name: string) => samplesIn(text, `cachemesh_${name}`).map(line => Number(line.split(' ').at(-1)))
+  expect(new Set(valuesOf('members'))).toEqual(new Set([2]))
+  expect(valuesOf('info')).toEqual([1])
+  expect(valuesOf('primary_partitions').reduce((sum, value) => sum + value)).toBe(4_096)
 })
