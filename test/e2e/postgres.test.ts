@@ -9,10 +9,11 @@ import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
 import pg from 'pg'
 import postgres from 'postgres'
-import { afterAll, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
 import { type Change, type Place, placeNow, readChanges } from '../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../lib/integrations/postgres/connection.ts'
+import { triggersOf } from '../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, setupSql } from '../../lib/integrations/postgres.ts'
 import { runHistory, Shop } from './postgres-history.ts'
 import { POSTGRES_BIN } from './postgres-server.ts'
@@ -96,6 +97,19 @@ describe('a shop whose prices are in PostgreSQL', () => {
       expect(await read()).toEqual(sales.flatMap(idsOf))
     }
     connection.close()
+  })
+
+  it('leaves no connection waiting while the table of changes is locked', async () => {
+    const locker = new pg.Client(shop.server.url)
+    await locker.connect()
+    onTestFinished(() => locker.end())
+    await locker.query('BEGIN; LOCK cachemesh.changes')
+    const client = new pg.Client({ connectionString: shop.server.url, application_name: 'locked out' })
+    const connection = await Connection.open(() => client)
+    await expect(triggersOf(connection, ['products'])).rejects.toThrow()
+    connection.close()
+    const left = "SELECT pid FROM pg_stat_activity WHERE application_name = 'locked out'"
+    await until('the server has ended the connection', async () => (await shop.query(left)).length === 0)
   })
 
   it.each(['pg', 'postgres'])('gets its triggers from the command line, by the package `%s`', async name => {

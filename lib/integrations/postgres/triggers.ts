@@ -38,8 +38,11 @@ LEFT JOIN pg_trigger of_rows ON of_rows.tgrelid = relation AND of_rows.tgname = 
 LEFT JOIN pg_trigger of_truncate ON of_truncate.tgrelid = relation AND of_truncate.tgname = 'cachemesh_truncate' AND of_truncate.tgenabled IN ('A', 'O')
 LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_truncate.oid IS NOT NULL`
 
-/** The removal of nothing needs the same rights as that of old changes. */
-const TRY_RIGHTS = `DELETE FROM cachemesh.changes WHERE xid < '0'::xid8`
+/**
+ * The removal of nothing needs the same rights as that of old changes. Each connection begins with it, so it must not
+ * wait long for a lock: PostgreSQL would go on waiting after the client has gone.
+ */
+const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE xid < '0'::xid8; END $$`
 
 const DENIED = '42501'
 const READ_ONLY = '25006'
