@@ -8,8 +8,9 @@
  */
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
-import { type Duration, isMeshError, type Mesh } from '../index.ts'
+import type { Duration, Mesh } from '../index.ts'
 import { exactTtl } from './exact-ttl.ts'
+import { unlessWritten } from './unless-written.ts'
 
 export interface SessionOptions {
   /** The name of the cache in the mesh. Default 'sessions'. */
@@ -98,11 +99,6 @@ function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration | 'forev
 function withExpiry(session: StoredSession, expiresAt: number): StoredSession {
   if (session.cookie?.expires) session.cookie.expires = new Date(expiresAt).toISOString()
   return session
-}
-
-/** The session is stored, and only its copy is late. That is no reason to fail the request. */
-function unlessWritten(error: unknown): void {
-  if (!isMeshError(error, 'ERR_MESH_BACKUPS')) throw error
 }
 
 function notStore(given: unknown): TypeError {

@@ -8,6 +8,7 @@
  */
 import type { Cache, LoadingCache, Mesh } from '../../index.ts'
 import { shortKey } from '../short-key.ts'
+import { unlessWritten } from '../unless-written.ts'
 import { nowMs } from './times.ts'
 
 /** Times in milliseconds since 1970. Zero means never. */
@@ -36,7 +37,13 @@ export class Revalidations {
   #beginning: Promise<void> | undefined
 
   constructor(mesh: Mesh) {
-    this.#records = mesh.cache('next-revalidations', { ttl: 'forever', backups: 2, near: false, regions: 'copy' })
+    this.#records = mesh.cache('next-revalidations', {
+      ttl: 'forever',
+      backups: 2,
+      backupAcks: 1,
+      near: false,
+      regions: 'copy'
+    })
     this.#answers = mesh.cache('next-tags', {
       // After a split, an answer may be wrong for so long.
       ttl: '30s',
@@ -65,7 +72,7 @@ export class Revalidations {
   }
 
   async #add(key: string, durations?: Durations): Promise<void> {
-    await this.#records.update(key, (last = NEVER) => revalidated(last, nowMs(), durations))
+    await this.#records.update(key, (last = NEVER) => revalidated(last, nowMs(), durations)).catch(unlessWritten)
     await this.#answers.delete(key)
   }
 

@@ -130,7 +130,7 @@ describe('a revalidation is not forgotten', () => {
     const states = () => t.until(Promise.all(TAGS.map(tag => last.stateOf([tag], 1))))
     const used = async () => (await states()).filter(state => state !== 'expired').length
     await t.run('8s')
-    return { t, first, used }
+    return { t, all, first, used }
   }
 
   it('if the other side of a split has read the tag later', async () => {
@@ -143,6 +143,26 @@ describe('a revalidation is not forgotten', () => {
     t.heal()
     await t.run('35s')
     expect(await used()).toBe(0)
+  })
+
+  it('if its primary crashes right after it', async () => {
+    const { t, all } = await site(6)
+    const replicasOf = async (cache: string, tag: string) => {
+      const { replicas } = await t.until((t.meshes[0] as Mesh).cache(cache).explain(`tag ${tag}`))
+      return replicas.map(replica => t.meshes.findIndex(({ id }) => id === replica))
+    }
+    const at = (index: number | undefined) => all[index as number] as Revalidations
+    for (const tag of TAGS) {
+      const [primary = 0, ...backups] = await replicasOf('next-revalidations', tag)
+      // The delete of the answer would wait for these members.
+      if ((await replicasOf('next-tags', tag)).some(index => backups.includes(index))) continue
+      t.cut([primary], backups)
+      await t.until(at(primary).add([tag]))
+      t.crash(primary)
+      await t.run('10s')
+      return expect(await t.until(at(backups[0]).stateOf([tag], 1))).toBe('expired')
+    }
+    expect.unreachable()
   })
 
   it('if a crawler tries many paths', async () => {
