@@ -6,6 +6,7 @@
 import { type ChildProcess, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, writeFileSync } from 'node:fs'
+import { type AddressInfo, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { Redis } from 'ioredis'
@@ -99,7 +100,7 @@ describe('cachemesh', () => {
     expect(await done('page')).toContain(`/cachemesh/#${word}`)
   })
 
-  it('join holds keys until it is interrupted', async () => {
+  it.each(['SIGINT', 'SIGHUP'] as const)('join holds keys until it gets %s', async signal => {
     const child = spawn(process.execPath, [PROGRAM, 'join'], { env: environment() })
     onTestFinished(() => void child.kill('SIGKILL'))
     const out = outputOf(child)
@@ -109,10 +110,21 @@ describe('cachemesh', () => {
       return view?.find(({ pid }) => pid === child.pid)?.weight === 1
     })
     const ended = new Promise(resolve => child.once('close', resolve))
-    child.kill('SIGINT')
+    child.kill(signal)
     expect(await ended).toBe(0)
     expect(out()).toContain('This member has left.')
     expect(await members[0]?.ask('members')).toHaveLength(2)
+  })
+
+  it('join leaves if it is interrupted while it joins', async () => {
+    const seed = createServer().listen(0, '127.0.0.1')
+    onTestFinished(() => void seed.close())
+    await once(seed, 'listening')
+    const seeds = `127.0.0.1:${(seed.address() as AddressInfo).port}`
+    const child = spawn(process.execPath, [PROGRAM, 'join', '--seeds', seeds], { env: environment() })
+    onTestFinished(() => void child.kill('SIGKILL'))
+    seed.once('connection', () => child.kill('SIGINT')).on('connection', socket => socket.destroy())
+    expect(await once(child, 'exit')).toEqual([0, null])
   })
 
   it('a member by itself goes on if nobody reads its lines, and top ends', async () => {

@@ -1,10 +1,12 @@
 /** Waits that end with Ctrl-C, for the commands that run until then. */
 import { setTimeout as sleep } from 'node:timers/promises'
 
-/** Aborts at the first Ctrl-C or SIGTERM. The second one ends the process at once, as if nobody listened. */
+/** Aborts at the first Ctrl-C, SIGTERM or SIGHUP. A second Ctrl-C or SIGTERM ends the process at once. */
 export function interruption(): AbortSignal {
   const controller = new AbortController()
   for (const signal of ['SIGINT', 'SIGTERM'] as const) process.once(signal, () => controller.abort())
+  // A terminal that closes may send its signal twice.
+  process.on('SIGHUP', () => controller.abort())
   return controller.signal
 }
 

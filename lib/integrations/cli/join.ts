@@ -34,13 +34,14 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
   const log: Logger = { debug: () => {}, info: tell, warn: tell, error: tell }
   const { listen, memory, region, regions } = call.options
   const places = { listen, region, regions: regions === undefined ? undefined : regionsIn(regions) }
+  // Others may hand keys over while this member still joins.
+  const interrupted = interruption()
   const mesh = await joinMesh(call, {
     discovery: [sourceOf(call)],
     ...places,
     memory: memory as Bytes | undefined,
     log
   })
-  const interrupted = interruption()
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')
   say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and ends it.`)
   try {
