@@ -23,8 +23,8 @@ export interface Call {
   readonly timeoutMs: number
   readonly env: NodeJS.ProcessEnv
   show(answer: Answer): void
-  /** False once the output is closed. A command that only prints ends then. */
-  isRead(): boolean
+  /** Waits for a slow reader. False once the output is closed. A command that only prints ends then. */
+  isRead(): Promise<boolean>
 }
 
 /** The command line is wrong. The message says what to write instead. */

@@ -60,7 +60,7 @@ export function keys(call: Call, cacheName: string): Promise<void> {
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
     for await (const key of cache.keys(rangeOf(call))) {
-      if (!call.isRead()) return
+      if (!(await call.isRead())) return
       call.show({ lines: textLines([keyText(key)]), json: key })
     }
   })

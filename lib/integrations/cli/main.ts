@@ -37,8 +37,12 @@ async function run(argv: readonly string[]): Promise<void> {
   if (invocation.kind === 'help') return print(invocation.text)
   const { command, args, options, timeoutMs } = invocation
   const terminal = new Terminal({ isJson: options.json === true })
-  const isRead = (): boolean => outputError === undefined
   await command.run({ options, timeoutMs, env: process.env, isRead, show: answer => terminal.show(answer) }, ...args)
+}
+
+async function isRead(): Promise<boolean> {
+  if (process.stdout.writableNeedDrain) await new Promise(resolve => process.stdout.write('', resolve))
+  return outputError === undefined
 }
 
 function fail(error: unknown): void {

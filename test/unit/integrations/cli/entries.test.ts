@@ -1,0 +1,19 @@
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { createMesh } from '../../../../lib/index.ts'
+import type { Call } from '../../../../lib/integrations/cli/call.ts'
+import * as connect from '../../../../lib/integrations/cli/connect.ts'
+import { keys } from '../../../../lib/integrations/cli/entries.ts'
+import * as reports from '../../../../lib/integrations/cli/reports.ts'
+
+it('keys waits for its reader before each line', async () => {
+  const mesh = await createMesh({ name: 'cli-keys', listen: false })
+  onTestFinished(async () => void (await mesh.leave()))
+  const cache = mesh.cache('products', { ttl: '1h' })
+  for (const key of ['lamp', 'desk', 'tea']) await cache.set(key, 1)
+  vi.spyOn(connect, 'withMesh').mockImplementation((_, work) => work(mesh))
+  vi.spyOn(reports, 'cacheOf').mockResolvedValue(cache)
+  const show = vi.fn()
+  const isRead = async () => show.mock.calls.length < 2
+  await keys({ options: {}, timeoutMs: 60_000, env: {}, show, isRead } satisfies Call, 'products')
+  expect(show).toHaveBeenCalledTimes(2)
+})
