@@ -107,6 +107,9 @@ export interface Mesh extends AsyncDisposable {
    * Declares a cache without a loader. `get` returns undefined if there is no value. Without options, it returns a
    * cache that is declared elsewhere.
    *
+   * Such a cache has the `version`, `backups`, stale windows and `refreshAhead` of that declaration, and no other option.
+   * So give each write its `ttl`, `tags` and `backupAcks`.
+   *
    * @example mesh.cache<string[]>('carts', { ttl: '1d' })
    */
   cache<V, K extends Key = string>(name: string, options?: CacheOptions<V, K> & { load?: undefined }): Cache<V, K>

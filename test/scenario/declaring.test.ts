@@ -39,6 +39,32 @@ describe('a cache', () => {
     expect(mesh(t, 0).cache('products')).toBe(mesh(t, 0).cache('products'))
   })
 
+  it('has the backups and stale windows of the others if it is known by name alone', async () => {
+    const t = await formed(4, {
+      seed: 733,
+      start: (member, index) => index > 0 && member.cache('products', { ttl: '1h', backups: 2, staleIfError: '1h' })
+    })
+    const keys = times(20, i => `k${i}`)
+    const copies = () => times(4, i => t.partsOf(i).store.size).reduce((sum, size) => sum + size)
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'old', { ttl: '1s' }])))
+    await t.run('1100ms')
+    expect(await t.until(products(t, 1).size())).toBe(20)
+    expect(copies()).toBe(60)
+  })
+
+  it('is deleted at all backups if it is known by name alone', async () => {
+    const t = await formed(4, {
+      seed: 734,
+      start: (member, index) => index > 0 && member.cache('products', { ttl: '1h', backups: 2, backupAcks: 'all' })
+    })
+    const keys = times(40, i => `k${i}`)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'])))
+    await t.until(products(t, 0).deleteMany(keys))
+    for (const index of [1, 2]) t.crash(index)
+    await t.run('5s')
+    expect(await t.until(products(t, 3).size())).toBe(0)
+  })
+
   it('needs a ttl for each write if it is known by name alone', async () => {
     const t = await formed(2, { seed: 701 })
     const handle = mesh(t, 1).cache<number>('plain')
