@@ -144,7 +144,7 @@ export class Changes {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
     const expiry = softened(found, nowMs, this.#deps.versions.declared(request.namespace))
-    const record = expiry === undefined ? this.delete(request) : this.put(found, 'value', found.bytes, expiry)
+    const record = expiry === undefined ? this.delete(request) : this.put(request, 'value', found.bytes, expiry)
     return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
   }
 
@@ -172,11 +172,11 @@ export class Changes {
     const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
     const reply = { type: 'touched', existed: true } as const
     if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
-      return { reply, record: this.put(found, 'value', found.bytes, expiry) }
+      return { reply, record: this.put(request, 'value', found.bytes, expiry) }
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
     const news = isNews ? (found.news ?? 'change') : undefined
-    const record = { ...found, ...expiry, news }
+    const record = { ...found, ...expiry, news, backups: request.backups }
     return { reply, record: store.put(record) ? record : undefined }
   }
 

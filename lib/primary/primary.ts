@@ -196,7 +196,7 @@ export class Primary {
 
   /** Deletes the key from other versions of its cache, and ends their loads. Returns whether one of them had a value. */
   #removeFrom(others: readonly string[], change: RowKey, mark = OWN_CHANGE): boolean {
-    const { versions, catalog } = this.#deps
+    const { versions } = this.#deps
     const { key, soft, row } = { ...OUTRIGHT, ...change }
     let existed = false
     for (const namespace of others) {
@@ -205,7 +205,7 @@ export class Primary {
         this.loads.changed(namespace, key)
         continue
       }
-      const backups = catalog.definition(namespace)?.backups ?? BACKUPS_MAX
+      const backups = versions.declared(namespace)?.backups ?? BACKUPS_MAX
       const remove = { type: 'remove', namespace, key, soft, row, backups, backupAcks: 0, ...CACHE_ONLY } as const
       const { reply, record } = this.changes.remove(remove, mark)
       existed ||= reply.existed

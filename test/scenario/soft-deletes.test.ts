@@ -3,7 +3,7 @@
  * the backups, and discards results of earlier loads.
  */
 import { describe, expect, it } from 'vitest'
-import type { LoadingCache } from '../../lib/api/cache.ts'
+import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
@@ -299,6 +299,19 @@ describe('a stale value', () => {
     expect(await t.until(cache(1).getOrSet(key, () => undefined as never))).toBe(1)
     await t.run('100ms')
     expect(await get(key, 2, { load: false })).toBeUndefined()
+  })
+
+  it.each([
+    ['a soft delete', (cache: Cache<number>) => cache.delete('k', { soft: true })],
+    ['a longer touch', (cache: Cache<number>) => cache.touch('k', '2h', { backupAcks: 2 })],
+    ['a shorter touch', (cache: Cache<number>) => cache.touch('k', '1m', { backupAcks: 2 })]
+  ])('reaches the backups that a deploy has added, after %s', async (_, change) => {
+    const start: ClusterOptions['start'] = (member, index) =>
+      void member.cache('products', { ttl: '1h', staleIfError: '1h', backups: index === 0 ? 1 : 2 })
+    const t = await formed(3, { seed: 1135, start })
+    await t.until(mesh(t, 0).cache('products').set('k', 1, { backupAcks: 1 }))
+    expect(await t.until<boolean>(change(mesh(t, 1).cache<number>('products')))).toBe(true)
+    expect(times(3, index => t.partsOf(index).store.size)).toEqual([1, 1, 1])
   })
 
   it('is not left by a write whose expiresAt has passed', async () => {
