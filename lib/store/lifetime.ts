@@ -76,24 +76,15 @@ export function arePlain({ revalidateMs, staleMs, ahead, tags }: LifetimeTerms):
   return revalidateMs === 0 && staleMs === 0 && ahead === 0 && tags.length === 0
 }
 
-/** The same value with a new TTL. Its windows and tags stay. A value that is fresh forever gets the windows `ofCache`. */
+/**
+ * The same value with a new TTL. Its stale windows and tags stay. A value that is fresh forever gets the windows
+ * `ofCache`. The share for a refresh is always that of the cache, because a record does not show it.
+ */
 export function expiryWithTtl(value: Expiring, nowMs: number, ttlMs: number, ofCache = PLAIN_TERMS): Expiry {
-  const { lifetime } = value
-  const isForever = lifetime?.freshUntilMs === Number.POSITIVE_INFINITY
-  return expiryFrom(nowMs, ttlMs, isForever ? { ...ofCache, tags: lifetime.tags } : termsLeft(value, ttlMs))
-}
-
-/** The terms of a value that is stored already. `ttlMs` is the TTL that it has left. */
-function termsLeft({ expiresAtMs, lifetime }: Expiring, ttlMs: number): LifetimeTerms | undefined {
-  if (lifetime === undefined) return undefined
-  const { freshUntilMs, revalidateUntilMs, aheadFromMs, tags } = lifetime
-  const aheadMs = aheadFromMs === Number.POSITIVE_INFINITY ? 0 : freshUntilMs - aheadFromMs
-  return {
-    revalidateMs: durationBetween(freshUntilMs, revalidateUntilMs),
-    staleMs: durationBetween(freshUntilMs, expiresAtMs),
-    ahead: Math.min(1, aheadMs / ttlMs),
-    tags
-  }
+  const { freshUntilMs, revalidateUntilMs, tags } = value.lifetime ?? plainLifetime(value.expiresAtMs)
+  if (freshUntilMs === Number.POSITIVE_INFINITY) return expiryFrom(nowMs, ttlMs, { ...ofCache, tags })
+  const [revalidateMs, staleMs] = [revalidateUntilMs - freshUntilMs, value.expiresAtMs - freshUntilMs]
+  return expiryFrom(nowMs, ttlMs, { revalidateMs, staleMs, ahead: ofCache.ahead, tags })
 }
 
 /** How long a stale value may be answered: while another one is loaded, and after a load has failed. */

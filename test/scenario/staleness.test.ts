@@ -215,6 +215,16 @@ describe('a refresh before the expiry', () => {
     expect(origin.contexts.at(-1)?.reason).toBe('early')
   })
 
+  it('waits for the last part of the new TTL after a touch', async () => {
+    const { t, origin, get, key } = await startMesh(922, { ttl: '1h', refreshAhead: 0.2 })
+    await get(key)
+    await t.until(products(t, 1).touch(key, '10s'))
+    await t.run('7900ms')
+    expect([await get(key), origin.calls]).toEqual([1, 1])
+    await t.run('200ms')
+    expect([await get(key), origin.calls]).toEqual([1, 2])
+  })
+
   it('begins at the first read in the last part of the TTL', async () => {
     const { t, origin, get, key } = await startMesh(921, { refreshAhead: 0.2 })
     await get(key)

@@ -6,6 +6,7 @@ import {
   isPlainlyFresh,
   joinLifetime,
   type LifetimeTerms,
+  PLAIN_TERMS,
   softened,
   splitLifetime,
   withShadow
@@ -34,10 +35,10 @@ describe('the lifetime of a value', () => {
     expect(lifetime && isPlainlyFresh(lifetime, 1e12)).toBe(true)
   })
 
-  it('has windows of the same length after a new TTL', () => {
+  it('has stale windows of the same length after a new TTL, and the same share for a refresh', () => {
     const before = lifetimeOf({ revalidateMs: 500, staleMs: 700, ahead: 0.2 })
-    const anew = expiryWithTtl(before, 5_000, 10_000)
-    const lifetime = { freshUntilMs: 15_000, revalidateUntilMs: 15_500, aheadFromMs: 14_800 }
+    const anew = expiryWithTtl(before, 5_000, 10_000, { ...PLAIN_TERMS, ahead: 0.2 })
+    const lifetime = { freshUntilMs: 15_000, revalidateUntilMs: 15_500, aheadFromMs: 13_000 }
     expect(anew).toMatchObject({ expiresAtMs: 15_700, lifetime })
   })
 
