@@ -122,7 +122,7 @@ export class LoadResults {
 
   /** If the origin has no row any more, the old value must end, even with a `negativeTtl` of 0. */
   #isStorable({ namespace, key }: PendingLoad, { code, ttlMs, negative }: LoadResult): boolean {
-    return code === 'value' && (ttlMs > 0 || (negative && this.#stored(namespace, key) !== undefined))
+    return code === 'value' && (ttlMs > 0 || (ttlMs === 0 && negative && this.#stored(namespace, key) !== undefined))
   }
 
   /** Undefined if the store refuses the record. */

@@ -28,7 +28,10 @@ import {
   type Version
 } from '../topology/cache-definition.ts'
 
-/** With a `ttlMs` of 0 the waiters get the value, and it is not stored. */
+/**
+ * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, a negative result still ends the
+ * old value.
+ */
 export interface LoadResult extends LoadOutcome {
   readonly ttlMs: number
   readonly negative: boolean
@@ -87,7 +90,7 @@ export interface Chosen {
 }
 
 export function chosenOf(definition: CacheDefinition, choice: StoreChoice): Chosen {
-  if (choice === false) return { ttlMs: 0 }
+  if (choice === false) return { ttlMs: -1 }
   if (!isChoice(choice)) {
     throw new MeshError(
       'ERR_MESH_OPTION',

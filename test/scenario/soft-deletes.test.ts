@@ -301,6 +301,15 @@ describe('a stale value', () => {
     expect(await get(key, 2, { load: false })).toBeUndefined()
   })
 
+  it('stays if the loader calls store(false) and returns nothing', async () => {
+    const { t, cache, get, softDelete, key } = await startMesh(1136, { staleIfError: '1h' })
+    await get(key)
+    await softDelete(key)
+    expect(await t.until(cache(1).getOrSet(key, ({ store }) => void store(false)))).toBeUndefined()
+    await t.run('100ms')
+    expect(await get(key, 2, { load: false })).toBe(1)
+  })
+
   it.each([
     ['a soft delete', (cache: Cache<number>) => cache.delete('k', { soft: true })],
     ['a longer touch', (cache: Cache<number>) => cache.touch('k', '2h', { backupAcks: 2 })],
