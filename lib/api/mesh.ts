@@ -107,8 +107,8 @@ export interface Mesh extends AsyncDisposable {
    * Declares a cache without a loader. `get` returns undefined if there is no value. Without options, it returns a
    * cache that is declared elsewhere.
    *
-   * Such a cache has the `version`, `backups`, stale windows and `refreshAhead` of that declaration, and no other option.
-   * So give each write its `ttl`, `tags` and `backupAcks`.
+   * Without options, it takes only `version`, `backups`, the stale windows and `refreshAhead` from other members. So
+   * give each write its `ttl`, `tags` and `backupAcks`.
    *
    * @example mesh.cache<string[]>('carts', { ttl: '1d' })
    */
