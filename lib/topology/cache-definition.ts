@@ -53,7 +53,12 @@ export type StoreChoice = { ttl?: Duration | 'forever' | undefined; tags?: reado
 export interface LoadContext<V = unknown> {
   /** Aborts at `loadTimeout`. It may abort earlier, when no caller in the mesh waits for the result any more. */
   readonly signal: AbortSignal
-  /** `miss`: there is no value. `stale`: it is past its TTL. `early`: it soon will be. `warm`: `warm` asked for it. */
+  /**
+   * - `miss`: a caller waits. There is no value, or only a stale one that may not be answered at once.
+   * - `stale`: callers get the stale value meanwhile, or `refresh` asked for the load.
+   * - `early`: the value is in the last share of its TTL.
+   * - `warm`: `warm` asked for the load.
+   */
   readonly reason: LoadReason
   /** The stored value, for example for an `If-None-Match` request. Return its value to keep it. */
   readonly previous: Entry<V> | undefined
