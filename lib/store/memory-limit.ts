@@ -32,6 +32,7 @@ import type { CacheUsage } from './cache-usage.ts'
 import { entryBytes, hasShadow, type StoredRecord, stubOf } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
+import type { RecordKey } from './scan.ts'
 
 /** Own tombstones take at most this part of a limit. */
 const TOMBSTONE_SHARE_MAX = 1 / 8
@@ -61,6 +62,8 @@ export interface RemovalHooks {
   ended: ((partition: number, position: number, loss: Loss) => void) | undefined
   /** The same for a record that a range tombstone has removed. `isLate`: the tombstone has ended, so others refuse it. */
   cleared: ((partition: number, position: number, loss: Loss, isLate: boolean) => void) | undefined
+  /** The change at this position has left no record of its key, so the log does not show it. */
+  vanished: ((name: RecordKey, partition: number, position: number) => void) | undefined
   /** All copies of a partition were evicted. */
   givenUp: ((partition: number) => void) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
@@ -83,6 +86,7 @@ export class Evictor {
     evicted: undefined,
     ended: undefined,
     cleared: undefined,
+    vanished: undefined,
     givenUp: undefined,
     cacheEvents: undefined
   }

@@ -254,7 +254,7 @@ export class Store {
     assertValid(record)
     const lasting = this.#lasting(record, position, nowMs)
     if (lasting !== undefined) return this.#put(lasting, position)
-    this.drop(record.namespace, record.key)
+    if (this.drop(record.namespace, record.key)) this.removalHooks.vanished?.(record, record.partition, position)
     // A tombstone may end on its way. Other logs may still have the record that it has deleted.
     const hidesOlder = record.kind === 'tombstone' || (record.lifetime?.shadowUntilMs ?? 0) > 0
     if (hidesOlder && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record)

@@ -73,7 +73,9 @@ export class Sweep {
     const [partition, position, stamp] = [records.partitionOf(id), records.rows.positionOf(id), records.stampOf(id)]
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
+    const name = { namespace: usage.name, key: records.key(id) }
     if (!this.#evictor.drop(usage, id)) return id
+    this.#evictor.hooks.vanished?.(name, partition, position)
     this.#evictor.hooks.cleared?.(partition, position, { namespace: usage.name, stamp }, isLate)
     return NO_RECORD
   }

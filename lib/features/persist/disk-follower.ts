@@ -58,11 +58,16 @@ export class DiskFollower {
 
   constructor(deps: DiskFollowerDeps) {
     this.#deps = deps
-    deps.partitions.dropped.on(({ partition, namespace, key }) => this.#noteDropped(partition, { namespace, key }))
+    deps.partitions.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
+      // The files may have an older value of the key, which lacks the tag that has removed this one.
+      if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
+    })
   }
 
   /** Everything that is here has come from the files. They end in the middle of a new copy of the `unfinished` partitions. */
   restored(unfinished: Iterable<number>): void {
+    // These keys may have got new values later in the files.
+    this.#dropped.clear()
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const log = this.#deps.partitions.logOf(partition)
       if (log.history.length === 0) continue

@@ -224,6 +224,20 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value', KEYS.slice(100))).toBe(100)
   })
 
+  it('an old value stays gone, even if a tag has removed its successor before that was written', async () => {
+    const t = await onDisks(2, 9485)
+    await write(t, 'old')
+    await t.run('1s')
+    const setTagged = (key: string): Promise<unknown> => products(t, 0).set(key, 'new', { tags: ['sale'] })
+    await t.until(Promise.all(KEYS.map(setTagged)))
+    await t.until(mesh(t, 0).invalidateTag('sale'))
+    expect(await countOf(t, undefined)).toBe(KEYS.length)
+    await t.run('1s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, undefined)).toBe(KEYS.length)
+  })
+
   it('the values are complete, even if a process had given their partitions away, and tombstones are over', async () => {
     const t = await onDisks(3, 9407, {}, { tombstoneTtl: '10s' })
     t.crash(2)
