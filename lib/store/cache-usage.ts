@@ -3,6 +3,7 @@
  * cache is a new name. Peers may also name caches that this process has never declared.
  */
 import { assert } from '../base/assert.ts'
+import { Signal } from '../base/signal.ts'
 import { EvictionOrder } from './eviction.ts'
 import { type HashSeed, hashOf } from './key-index.ts'
 import { LinkedRows } from './linked-rows.ts'
@@ -12,6 +13,7 @@ const CACHES_MAX = 0x10000
 
 /** All these caches, by name and by number. */
 export class CacheUsages {
+  readonly added = new Signal<string>()
   readonly #create: (id: number, name: string) => CacheUsage
   readonly #byName = new Map<string, CacheUsage>()
   readonly #byId: (CacheUsage | undefined)[] = []
@@ -42,6 +44,7 @@ export class CacheUsages {
     this.#byId[id] = usage
     // The caller may store nothing in it.
     this.#maybeUnused.push(usage)
+    this.added.emit(name)
     return usage
   }
 

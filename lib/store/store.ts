@@ -115,6 +115,11 @@ export class Store {
     return this.#records.heldBytes
   }
 
+  /** A cache gets its first record here, or its limit. A listener must not use the store. */
+  get cacheAdded(): Signal<string> {
+    return this.#usages.added
+  }
+
   /** The hooks for records that are evicted or expire. */
   get removalHooks(): RemovalHooks {
     return this.#evictor.hooks

@@ -65,6 +65,26 @@ describe('with two versions of a cache', () => {
     }
   })
 
+  it('a delete reaches the old version in a process that has only got its records, so going back is safe', async () => {
+    let version = 1
+    const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', version })
+    const t = await formed(2, { seed: 830, start })
+    const deploy = async (next: number): Promise<void> => {
+      version = next
+      for (const index of t.meshes.keys()) {
+        await t.until(mesh(t, index).leave())
+        t.restart(index)
+        await t.run('5s')
+      }
+    }
+    const keys = times(20, i => `key-${i}`)
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'] as const)))
+    await deploy(2)
+    await t.until(products(t, 0).deleteMany(keys))
+    await deploy(1)
+    expect(await t.until(products(t, 0).getMany(keys))).toEqual(keys.map(() => undefined))
+  })
+
   it('a delete tells whether any version had a value', async () => {
     const { t } = await deploying(2, 801)
     await t.until(products(t, NEW).get('lamp'))
