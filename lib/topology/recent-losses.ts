@@ -21,6 +21,7 @@
  * Not promised: members that join later do not know of the loss. Two members that stalled together trust the records
  * that only they hold. After a minute all of this ends, and only `minMembers` protects against it.
  */
+import type { MemberRecord } from '../membership/view.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { stampOf } from '../store/version.ts'
@@ -39,6 +40,7 @@ export interface RecentLossesDeps {
   readonly isMissing: (peer: PeerId) => boolean
   /** Its process has certainly ended. */
   readonly hasEnded: (peer: PeerId) => boolean
+  /** See `countWithKeys`. */
   readonly countMembers: () => number
   readonly nowMs: () => number
 }
@@ -127,4 +129,9 @@ export class RecentLosses {
   #leftMs(ms: number, sinceMs = this.#lastMs): number {
     return Math.max(0, sinceMs + ms - this.#deps.nowMs())
   }
+}
+
+/** The members that have keys, or will have some after their start. The others have no files. */
+export function countWithKeys(members: readonly MemberRecord[]): number {
+  return members.filter(({ nextWeight }) => nextWeight > 0).length
 }

@@ -20,10 +20,11 @@ import type { Store } from '../../store/store.ts'
 import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { placementHashOf } from '../../topology/partition-map.ts'
+import { countWithKeys } from '../../topology/recent-losses.ts'
 import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
 import { Replay } from './replay.ts'
-import { countWithFiles, DiskWriter } from './writer.ts'
+import { DiskWriter } from './writer.ts'
 
 /** Files of another container may belong to a running process. One that writes nothing for so long has ended. */
 const OPEN_MS_MAX = 3_500
@@ -106,7 +107,8 @@ export class Persistence {
     partitions.requests.release()
     const last = restored?.last
     this.#writer.start(last, restored?.bytes, restored?.frames)
-    const areOthersHere = (): boolean => countWithFiles(topology) >= (last?.members ?? 0) || topology.isServed()
+    const areOthersHere = (): boolean =>
+      countWithKeys(topology.members()) >= (last?.members ?? 0) || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
     partitions.isReturning = false
     if (last !== undefined) this.#cameBack(last.members)
@@ -117,7 +119,7 @@ export class Persistence {
   #cameBack(members: number): void {
     const { topology, log } = this.#deps
     topology.losses.cameBack(members)
-    const missing = members - countWithFiles(topology)
+    const missing = members - countWithKeys(topology.members())
     if (missing <= 0) return
     log.warn(
       { code: 'CACHEMESH_NOT_BACK' },

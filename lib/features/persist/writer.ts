@@ -12,7 +12,7 @@ import { pause } from '../../base/async.ts'
 import { type Disk, FilesTaken } from '../../ports/disk.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
-import type { Topology } from '../../topology/topology.ts'
+import { countWithKeys } from '../../topology/recent-losses.ts'
 import type { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, writeDiskFrame } from './frame.ts'
 
@@ -249,13 +249,8 @@ export class DiskWriter {
   /** Members that end together leave one after the other, and all of them will be back. So the highest number counts. */
   #countMembers(): number {
     const { clock, topology } = this.#deps
-    const [count, nowMs] = [countWithFiles(topology), clock.monotonic()]
+    const [count, nowMs] = [countWithKeys(topology.members()), clock.monotonic()]
     if (count >= this.#members.count || nowMs - this.#members.atMs > MEMBERS_MS) this.#members = { count, atMs: nowMs }
     return this.#members.count
   }
-}
-
-/** The members that have keys, or will have some after their start. The others have no files. */
-export function countWithFiles(topology: Pick<Topology, 'members'>): number {
-  return topology.members().filter(({ nextWeight }) => nextWeight > 0).length
 }

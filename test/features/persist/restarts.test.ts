@@ -202,6 +202,19 @@ describe('after all processes were killed', () => {
     expect(await t.until(hits(1).add('new'))).toMatchObject({ value: 1 })
   })
 
+  it('members without keys do not count in place of those that are not back', async () => {
+    const options = (index: number): MemberOptions => (index < 3 ? { persist: 'cache' } : { weight: 0 })
+    const t = await formed(4, { seed: 9486, options })
+    const add = (key: string) => mesh(t, 0).counter('hits', { ttl: '1h' }).add(key)
+    await t.until(Promise.all(KEYS.map(add)))
+    await t.run('1s')
+    killAll(t)
+    await startAll(t, [0, 3])
+    const added = await t.until(Promise.allSettled(KEYS.map(add)))
+    const outcomes = added.map(one => (one.status === 'fulfilled' ? one.value.value : one.reason.code))
+    expect(new Set(outcomes)).toEqual(new Set([2, 'ERR_MESH_UNAVAILABLE']))
+  })
+
   it('a value is gone if its TTL has passed meanwhile', async () => {
     const t = await onDisks(2, 9404, { ttl: '10s' })
     await write(t, 'value')
