@@ -53,8 +53,8 @@ export class Persistence {
   readonly #follower: DiskFollower
   readonly #writer: DiskWriter
   readonly #startedMs: number
-  /** Caches whose records came from the files. No member has declared them yet. */
-  readonly #undeclared = new Set<string>()
+  /** Whether each cache is written. This outlasts its declaration, because the files must get the changes of their records. */
+  readonly #isWritten = new Map<string, boolean>()
 
   constructor(deps: PersistenceDeps) {
     this.#deps = deps
@@ -67,10 +67,10 @@ export class Persistence {
     this.#startedMs = clock.monotonic()
     deps.partitions.requests.hold()
     versions.learned.on(({ namespace, persist }) => {
-      const isWritten = this.#undeclared.delete(namespace)
-      if (isWritten === persist || store.usageOf(namespace).records === 0) return
-      if (persist) follower.writeAllAgain()
-      else this.#writer.beginFile()
+      const wasWritten = this.#isPersisted(namespace) === true
+      this.#isWritten.set(namespace, persist)
+      if (wasWritten && !persist) this.#writer.purge()
+      else if (!wasWritten && persist && store.usageOf(namespace).records > 0) follower.writeAllAgain()
     })
   }
 
@@ -85,8 +85,7 @@ export class Persistence {
 
   /** Undefined if no member has declared the cache. */
   #isPersisted(namespace: string): boolean | undefined {
-    if (namespace === ALL_CACHES || this.#undeclared.has(namespace) || isCounter(namespace)) return true
-    return this.#deps.versions.isPersisted(namespace)
+    return namespace === ALL_CACHES || isCounter(namespace) || this.#isWritten.get(namespace)
   }
 
   /**
@@ -214,9 +213,9 @@ export class Persistence {
   #know({ namespaces, unfinished }: Replay): void {
     this.#follower.restored(unfinished.keys())
     for (const namespace of namespaces) {
-      const isPersisted = this.#deps.versions.isPersisted(namespace)
-      if (isPersisted === undefined) this.#undeclared.add(namespace)
-      else if (!isPersisted) this.#writer.beginFile()
+      const isPersisted = this.#isPersisted(namespace)
+      if (isPersisted === undefined) this.#isWritten.set(namespace, true)
+      else if (!isPersisted) this.#writer.purge()
     }
   }
 }

@@ -109,8 +109,12 @@ export class DiskWriter {
     this.#writing = this.#write()
   }
 
-  /** The files have something that must not be there. */
-  beginFile(): void {
+  /**
+   * The files have a cache that must not be there. They get none of its changes any more, so its values must not come back.
+   * New copies of the partitions see to that at once, and a new file removes the bytes later.
+   */
+  purge(): void {
+    this.#deps.follower.writeAllAgain()
     this.#mustBeginFile = true
   }
 

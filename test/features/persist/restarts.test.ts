@@ -448,6 +448,26 @@ it('the files lose a cache that is declared again with persist: false', async ()
   expect(await countOf(t, undefined)).toBe(KEYS.length)
 })
 
+it.each([
+  { who: 'the member itself', index: 0 },
+  { who: 'a member without keys', index: 1 }
+])('deleted values stay deleted after $who has switched to persist: false', async ({ index }) => {
+  let persist = true
+  const start = (member: Mesh, own: number): unknown =>
+    own === index && member.cache('products', { ttl: '1h', persist })
+  const options = (own: number): MemberOptions => (own === 0 ? { persist: 'cache' } : { weight: 0 })
+  const t = await formed(2, { seed: 9487, start, options })
+  await t.until(products(t, index).setMany(KEYS.map(key => [key, 'secret'] as const)))
+  await t.run('2s')
+  persist = false
+  await startAll(t, [index])
+  await t.until(products(t, index).deleteMany(KEYS))
+  await t.run('1s')
+  killAll(t)
+  await startAll(t)
+  expect(await countOf(t, undefined)).toBe(KEYS.length)
+})
+
 describe('a disk', () => {
   /** The highest size of the files within this time. */
   async function mostBytes(t: Cluster, seconds: number): Promise<number> {
