@@ -342,10 +342,13 @@ export class Store {
     this.#finish()
   }
 
-  /** The same for tombstones of another member. Those that are over by now do not count. */
+  /**
+   * The same for tombstones of another member. Those that are over by now do not count. The time of the store stays,
+   * because this member may be reading its files. Their tombstones would count as over before they have removed anything.
+   */
   mergeRangeTombstones(tombstones: readonly RangeTombstone[], nowMs: number): void {
-    this.#index.advance(nowMs)
-    for (const tombstone of tombstones) this.addRangeTombstone(tombstone)
+    for (const tombstone of tombstones) this.#tombstones.add(tombstone, Math.max(nowMs, this.#index.nowMs))
+    this.#finish()
   }
 
   /** The tombstones that were added after the first `laid`, and the number to ask with next time. */

@@ -251,6 +251,23 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, undefined)).toBe(KEYS.length)
   })
 
+  it('an old clear lasts, even if a process hears of a new one while it reads its files', async () => {
+    const t = await onDisks(2, 9488, { backups: 0 }, { tombstoneTtl: '10s' })
+    await t.until(mesh(t, 0).invalidateTag('first'))
+    await write(t, 'value')
+    // Each of these seconds is a frame.
+    for (let i = 0; i < 20; i++) await t.run('1s')
+    await t.until(products(t, 0).clear())
+    await t.run('15s')
+    killAll(t)
+    await startAll(t, [0])
+    await t.until(mesh(t, 0).invalidateTag('last'))
+    t.diskOf(1).delayMs = 100
+    await startAll(t, [1])
+    await t.run('8s')
+    expect(await countOf(t, undefined)).toBe(KEYS.length)
+  })
+
   it('the values are complete, even if a process had given their partitions away, and tombstones are over', async () => {
     const t = await onDisks(3, 9407, {}, { tombstoneTtl: '10s' })
     t.crash(2)
