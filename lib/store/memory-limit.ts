@@ -56,7 +56,7 @@ export interface Evicted {
 export type Loss = Pick<Evicted, 'namespace' | 'stamp'>
 
 export interface RemovalHooks {
-  /** An own record has made room. A tombstone may have taken its place. */
+  /** An own record has made room. A tombstone may have taken its place, or a record with fewer backups. */
   evicted: ((entry: Evicted) => void) | undefined
   /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
   ended: ((partition: number, position: number, loss: Loss) => void) | undefined
@@ -124,6 +124,13 @@ export class Evictor {
       this.#evictFrom(usage)
       if (this.#pending.length >= PENDING_MAX) this.callHooks()
     }
+  }
+
+  /** A value counts as evicted if its successor has fewer backups. The other backups would keep it, and bring it back. */
+  replacing(usage: CacheUsage, id: number, { backups, partition }: StoredRecord): void {
+    const index = this.#index
+    if (backups < index.records.backupsOf(id) && !index.isTombstone(id) && !index.isCopy(partition))
+      this.#addPending(usage, id)
   }
 
   /** Removes a record that has expired. */

@@ -395,6 +395,7 @@ export class Store {
     const hash = usage.hashOf(record.key)
     const existing = this.#sweep.dropIfCovered(this.#records.idOf(usage.id, record.key, hash))
     const isNew = existing === NO_RECORD
+    if (!isNew && position === undefined) this.#evictor.replacing(usage, existing, record)
     // A detached record cannot be evicted while there is made room for its new value.
     if (!isNew) this.#index.detach(usage, existing)
     const hasRoom = this.#makeRoom(usage, record)

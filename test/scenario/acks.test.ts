@@ -195,3 +195,29 @@ it("a write with backupAcks: 'all' waits for its only backup, also while that is
   await t.run('1s')
   expect(await t.until(products(t, reader).get(key))).toBe(2)
 })
+
+describe('in a deploy that changes backups', () => {
+  const KEYS = times(30, i => `key-${i}`)
+  const [OLD, NEW] = [0, 1]
+
+  /** The old process has written all keys. */
+  async function deploying(seed: number, from: number, to: number): Promise<Cluster> {
+    const start = (member: Mesh, index: number): unknown =>
+      member.cache('products', { ttl: '1h', staleIfError: '1h', backups: index === OLD ? from : to })
+    const t = await formed(3, { seed, start })
+    await t.until(products(t, OLD).setMany(KEYS.map(key => [key, 1] as const)))
+    await t.run('1s')
+    return t
+  }
+
+  it('a backup that is no longer needed brings no replaced or deleted value back', async () => {
+    const t = await deploying(5191, 1, 0)
+    await t.until(products(t, NEW).setMany(KEYS.slice(0, 15).map(key => [key, 2] as const)))
+    await t.until(products(t, NEW).deleteMany(KEYS.slice(15)))
+    await t.run('1s')
+    t.crash(OLD)
+    await t.run('5s')
+    const values = await t.until(products(t, NEW).getMany(KEYS))
+    expect(new Set(values)).toEqual(new Set([2, undefined]))
+  })
+})
