@@ -58,9 +58,9 @@ describe('files on a real disk', () => {
     return join(folder, 'mesh-shop', owner as string, '00000001.log')
   }
 
-  async function found(disk: Disk = nextProcess(folder)): Promise<string[]> {
+  async function found(disk: Disk = nextProcess(folder), waitMs = 0): Promise<string[]> {
     const frames: string[] = []
-    const left = await disk.open(0)
+    const left = await disk.open(waitMs)
     for await (const frame of left ?? []) frames.push(Buffer.from(frame).toString())
     return frames
   }
@@ -117,6 +117,23 @@ describe('files on a real disk', () => {
     // Both are alive. Otherwise the slower one would take the files of the faster one.
     const found = await Promise.all([process.pid, process.ppid].map(pid => nodeDisk(folder, 'shop', pid).open(0)))
     expect(found.filter(left => left !== undefined)).toHaveLength(1)
+  })
+
+  it('of a container that was just killed come before older ones, which a deploy has left', async () => {
+    const silentMs = { 'from the deploy': 3_600_000, latest: 2_500 }
+    for (const [text, ms] of Object.entries(silentMs)) {
+      const disk = nextProcess(folder)
+      await disk.begin()
+      await disk.append(Buffer.from(text))
+      await disk.close()
+      const name = (await readdir(disk.folder)).find(one => !one.startsWith('other-host')) as string
+      const owner = join(disk.folder, `other-host.${ms}.7.abc`)
+      await rename(join(disk.folder, name), owner)
+      await rm(join(owner, 'complete'))
+      const written = new Date(Date.now() - ms)
+      for (const each of [join(owner, '00000001.log'), owner]) await utimes(each, written, written)
+    }
+    expect(await found(nextProcess(folder), 60_000)).toEqual(['latest'])
   })
 
   it('are left alone while their process runs', async () => {

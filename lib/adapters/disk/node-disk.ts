@@ -63,11 +63,18 @@ class NodeDisk implements Disk {
 
   async open(waitMs: number): Promise<AsyncIterable<Uint8Array> | undefined> {
     await this.#makeFolder()
-    for (const untilMs = performance.now() + waitMs; ; await sleep(LOOK_EVERY_MS)) {
+    for (const beganMs = performance.now(); ; await sleep(LOOK_EVERY_MS)) {
+      const waitedMs = performance.now() - beganMs
       const left = await this.#left()
-      for (const one of left.filter(hasEnded)) if (await this.#takeOver(one)) return this.#frames()
+      for (const one of left) {
+        if (hasEnded(one)) {
+          if (await this.#takeOver(one)) return this.#frames()
+        }
+        // Its process may just have been killed. Older files may be left from a deploy, and would bring old values back.
+        else if (waitedMs < waitMs && isSilentElsewhere(one, waitedMs)) break
+      }
       const isUnclear = left.some(({ name }) => placeOf(name) !== PLACE)
-      if (!isUnclear || performance.now() >= untilMs) return undefined
+      if (!isUnclear || waitedMs >= waitMs) return undefined
     }
   }
 
@@ -204,6 +211,11 @@ const PLACE = encodeURIComponent(`${hostname()}.${pidNamespace()}`)
 
 function placeOf(name: string): string | undefined {
   return OWNER.exec(name)?.[1]
+}
+
+/** A process of another container has these files, and has written nothing in this time. */
+function isSilentElsewhere({ name, silentMs }: Left, ms: number): boolean {
+  return placeOf(name) !== PLACE && !name.endsWith(SET_ASIDE) && silentMs > ms
 }
 
 function hasEnded({ name, silentMs, isComplete }: Left): boolean {
