@@ -26,7 +26,7 @@ const NONE: readonly string[] = []
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
   readonly members: Map<PeerId, DeclaredCache>
-  /** The declaration of this member counts, or else the last one of a peer. */
+  /** The declaration of this member counts, or else the last one of a peer. A present peer comes first. */
   cache: DeclaredCache | undefined
   /** Its values can be loaded again. */
   isLoadable: boolean
@@ -111,7 +111,10 @@ export class CacheVersions {
   memberDeparted(peer: PeerId): void {
     const nowMs = this.#deps.clock.monotonic()
     for (const [namespace, version] of this.#declared) {
+      const hasCounted = version.members.get(peer) === version.cache
       if (version.members.delete(peer) && version.members.size === 0) version.goneAtMs = nowMs
+      const remaining = hasCounted ? [...version.members.values()].at(-1) : undefined
+      if (remaining !== undefined) this.#learn(version, remaining)
       if (this.#isOver(version)) this.#declared.delete(namespace)
     }
   }

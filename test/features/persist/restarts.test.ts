@@ -485,6 +485,21 @@ it.each([
   expect(await countOf(t, undefined)).toBe(KEYS.length)
 })
 
+it('a cache with persist: false is not written once a process with other options has left', async () => {
+  const start = (member: Mesh, index: number): unknown =>
+    index > 0 && member.cache('products', { ttl: '1h', persist: index === 2 })
+  const options = (index: number): MemberOptions => (index === 0 ? { persist: 'cache' } : { weight: 0 })
+  const t = await formed(3, { seed: 9489, start, options })
+  // So its declaration is the last one.
+  await startAll(t, [2])
+  await t.until(mesh(t, 2).leave())
+  await t.until(products(t, 1).set('lamp', 'secret'))
+  await t.run('2s')
+  killAll(t)
+  await startAll(t, [0])
+  expect(mesh(t, 0).stats().records).toBe(0)
+})
+
 describe('a disk', () => {
   /** The highest size of the files within this time. */
   async function mostBytes(t: Cluster, seconds: number): Promise<number> {
