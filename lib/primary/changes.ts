@@ -176,7 +176,8 @@ export class Changes {
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
     const news = isNews ? (found.news ?? 'change') : undefined
-    const record = { ...found, ...expiry, news, backups: request.backups }
+    // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
+    const record = { ...found, ...expiry, news, backups: Math.max(found.backups, request.backups) }
     return { reply, record: store.put(record) ? record : undefined }
   }
 

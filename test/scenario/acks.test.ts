@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import type { CounterOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
 import { errorOf, formed, mesh, times, watch } from './story.ts'
 
@@ -219,5 +220,20 @@ describe('in a deploy that changes backups', () => {
     await t.run('5s')
     const values = await t.until(products(t, NEW).getMany(KEYS))
     expect(new Set(values)).toEqual(new Set([2, undefined]))
+  })
+
+  it('a touch with fewer backups leaves each value with a backup', async () => {
+    const t = await deploying(5192, 2, 1)
+    const keys = keysOfOnePartition('sim', 'products', 10)
+    // The backups get such large values in several parts.
+    const large = keys.map(key => [key, 'x'.repeat(100_000)] as const)
+    await t.until(mesh(t, OLD).cache('products').setMany(large))
+    await t.run('1s')
+    await t.until(Promise.all(keys.map(key => products(t, NEW).touch(key, '2h'))))
+    await t.run('1s')
+    const [primary] = rankedMembers(t)(keys[0] as string)
+    t.crash(primary as number)
+    await t.run('5s')
+    expect(await t.until(products(t, primary === NEW ? OLD : NEW).hasMany(keys))).toEqual(keys.map(() => true))
   })
 })
