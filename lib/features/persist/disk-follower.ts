@@ -158,7 +158,7 @@ export class DiskFollower {
       .filter(({ record }) => this.#isWritten(partition, record))
       .map(({ position, record }) => ({ position, record, writes: writeLog.writesOf(record, after) }))
     const dropped = this.#dropped.get(partition) ?? NONE
-    if (dropped.length > 0) this.#dropped.delete(partition)
+    this.#dropped.delete(partition)
     this.#positions[partition] = isComplete ? store.lastPosition(partition) : (changes.at(-1)?.position ?? after)
     const hasOnlyGrown = !isWhole && log.history === known.history && log.gone === known.gone && entries.length > 0
     if (hasOnlyGrown && this.#isPartial[partition] === 0)
@@ -185,7 +185,7 @@ export class DiskFollower {
     if (dropped.length < DROPPED_MAX) dropped.push(record)
     else {
       this.#logs[partition] = undefined
-      dropped.length = 0
+      this.#dropped.delete(partition)
     }
   }
 }

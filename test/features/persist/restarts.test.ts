@@ -511,6 +511,22 @@ describe('a disk', () => {
     return most
   }
 
+  it('rests again after a tag has removed more new values of a partition than a part can name', async () => {
+    const t = await onDisks(1, 9490)
+    const keys = keysOfOnePartition('sim', 'products', 65)
+    const bytesInTenSeconds = async (): Promise<number> => {
+      await t.run('2s')
+      const before = mesh(t, 0).stats().diskBytes
+      await t.run('10s')
+      return mesh(t, 0).stats().diskBytes - before
+    }
+    const atRest = await bytesInTenSeconds()
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'new', { tags: ['sale'] }])))
+    await t.until(products(t, 0).invalidateTag('sale'))
+    expect(await countOf(t, undefined, keys)).toBe(keys.length)
+    expect(await bytesInTenSeconds()).toBeLessThan(2 * atRest)
+  })
+
   it('that is too small is filled once and not again, until there is room', async () => {
     const warnings: string[] = []
     const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
