@@ -107,8 +107,8 @@ export interface Mesh extends AsyncDisposable {
    * Declares a cache without a loader. `get` returns undefined if there is no value. Without options, it returns a
    * cache that is declared elsewhere.
    *
-   * Without options, it takes only `version`, `backups`, the stale windows and `refreshAhead` from other members. So
-   * give each write its `ttl`, `tags` and `backupAcks`.
+   * A cache that only other members have declared takes just `version`, `backups`, the stale windows and `refreshAhead`
+   * from them. So give each write its `ttl`, `tags` and `backupAcks`.
    *
    * @example mesh.cache<string[]>('carts', { ttl: '1d' })
    */

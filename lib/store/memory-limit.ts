@@ -126,7 +126,7 @@ export class Evictor {
     }
   }
 
-  /** A value counts as evicted if its successor has fewer backups. The other backups would keep it, and bring it back. */
+  /** A value counts as evicted if a record with fewer backups replaces it. Otherwise the other backups would keep it. */
   replacing(usage: CacheUsage, id: number, { backups, partition }: StoredRecord): void {
     const index = this.#index
     if (backups < index.records.backupsOf(id) && !index.isTombstone(id) && !index.isCopy(partition))

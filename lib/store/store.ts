@@ -115,7 +115,7 @@ export class Store {
     return this.#records.heldBytes
   }
 
-  /** A cache gets its first record here, or its limit. A listener must not use the store. */
+  /** Names a cache when it gets its first record or its limit. A listener must not use the store. */
   get cacheAdded(): Signal<string> {
     return this.#usages.added
   }
@@ -343,8 +343,8 @@ export class Store {
   }
 
   /**
-   * The same for tombstones of another member. Those that are over by now do not count. The time of the store stays,
-   * because this member may be reading its files. Their tombstones would count as over before they have removed anything.
+   * The same for tombstones of another member or of the files. Those that are over by now do not count. The time of the
+   * store stays. Otherwise a peer could end the tombstones in files that are being read, before they have removed anything.
    */
   mergeRangeTombstones(tombstones: readonly RangeTombstone[], nowMs: number): void {
     for (const tombstone of tombstones) this.#tombstones.add(tombstone, Math.max(nowMs, this.#index.nowMs))

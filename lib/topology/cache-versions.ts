@@ -26,7 +26,7 @@ const NONE: readonly string[] = []
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
   readonly members: Map<PeerId, DeclaredCache>
-  /** The declaration of this member counts, or else the last one of a peer. A present peer comes first. */
+  /** The declaration of this member, or else the last one of a present peer. It stays when the last peer departs. */
   cache: DeclaredCache | undefined
   /** Its values can be loaded again. */
   isLoadable: boolean

@@ -67,11 +67,10 @@ class NodeDisk implements Disk {
       const waitedMs = performance.now() - beganMs
       const left = await this.#left()
       for (const one of left) {
-        if (hasEnded(one)) {
-          if (await this.#takeOver(one)) return this.#frames()
-        }
+        const isFree = hasEnded(one)
+        if (isFree && (await this.#takeOver(one))) return this.#frames()
         // Its process may just have been killed. Older files may be left from a deploy, and would bring old values back.
-        else if (waitedMs < waitMs && isSilentElsewhere(one, waitedMs)) break
+        if (!isFree && waitedMs < waitMs && isSilentElsewhere(one, waitedMs)) break
       }
       const isUnclear = left.some(({ name }) => placeOf(name) !== PLACE)
       if (!isUnclear || waitedMs >= waitMs) return undefined

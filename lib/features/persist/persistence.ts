@@ -53,7 +53,7 @@ export class Persistence {
   readonly #follower: DiskFollower
   readonly #writer: DiskWriter
   readonly #startedMs: number
-  /** Whether each cache is written. This outlasts its declaration, because the files must get the changes of their records. */
+  /** Whether each cache is written. An entry outlasts the declaration, because records in the files still need their changes. */
   readonly #isWritten = new Map<string, boolean>()
 
   constructor(deps: PersistenceDeps) {
@@ -83,7 +83,7 @@ export class Persistence {
     return this.#writer.lagMs
   }
 
-  /** Undefined if no member has declared the cache. */
+  /** Undefined if no member has declared the cache, and the files had no record of it. */
   #isPersisted(namespace: string): boolean | undefined {
     return namespace === ALL_CACHES || isCounter(namespace) || this.#isWritten.get(namespace)
   }

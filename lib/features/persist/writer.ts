@@ -110,8 +110,8 @@ export class DiskWriter {
   }
 
   /**
-   * The files have a cache that must not be there. They get none of its changes any more, so its values must not come back.
-   * New copies of the partitions see to that at once, and a new file removes the bytes later.
+   * The files have a cache that must not be there. They get none of its changes any more, so a restart would bring old
+   * values back. New copies of all partitions replace these values now, and a new file removes their bytes later.
    */
   purge(): void {
     this.#deps.follower.writeAllAgain()
