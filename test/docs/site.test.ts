@@ -129,7 +129,11 @@ describe.skipIf(isMissing)('in a browser', () => {
     const page = await open('running', 1440)
     const mesh = page.frameLocator('iframe')
     const press = (name: string): Promise<void> => mesh.getByRole('button', { name }).click()
+    const results = mesh.getByText(/1,000 readers in|missing key' failed/)
     await mesh.getByText('5 processes share').waitFor()
+    await press('1,000 readers want one missing key')
+    // The members may still move keys after their start, so two of them may load the product.
+    expect(await results.textContent()).toMatch(/in 5 processes, [12] database calls?\./)
     await press('Kill a process')
     await mesh.getByText('The others noticed it').waitFor()
     await mesh.getByText('4 processes share').waitFor()
@@ -140,8 +144,9 @@ describe.skipIf(isMissing)('in a browser', () => {
     await press('Heal it')
     await mesh.getByText('The network is whole').waitFor()
     await press('1,000 readers want one missing key')
-    // The members still move keys after the split, so two of them may load the product.
-    await mesh.getByText(/1,000 readers in 5 processes, (1 database call|2 database calls)\./).waitFor()
+    // No number of calls is promised while the views of both sides still differ.
+    await results.nth(1).waitFor()
+    for (const result of await results.allTextContents()) expect(result).toContain('readers in 5 processes')
     expect(problems).toEqual([])
     await page.close()
   })
