@@ -28,7 +28,7 @@ const RECORDS_PER_SLICE = 256
 const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
-  readonly primary: Pick<Primary, 'perform' | 'loads'>
+  readonly primary: Pick<Primary, 'removeInVersion' | 'loads'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'heldPartitions' | 'namesIn' | 'record'>
 }
@@ -113,8 +113,9 @@ export class Clears {
       const record = store.record(cache, key)
       if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) continue
       if (tags !== undefined && !hasOneOf(record.lifetime?.tags, tags)) continue
-      const backupFields = { backups: record.backups, backupAcks: 0 }
-      primary.perform({ type: 'remove', namespace: cache, key, soft: true, row: '', ...backupFields, ...CACHE_ONLY })
+      const how = { soft: true, row: '', backups: record.backups, backupAcks: 0, ...CACHE_ONLY }
+      // The walk meets the other versions of the key too, and they may have other tags.
+      primary.removeInVersion({ type: 'remove', namespace: cache, key, ...how })
     }
     return 1 + listed.length
   }

@@ -207,11 +207,16 @@ export class Primary {
       }
       const backups = versions.declared(namespace)?.backups ?? BACKUPS_MAX
       const remove = { type: 'remove', namespace, key, soft, row, backups, backupAcks: 0, ...CACHE_ONLY } as const
-      const { reply, record } = this.changes.remove(remove, mark)
-      existed ||= reply.existed
-      if (record !== undefined) this.#announce(record)
+      if (this.removeInVersion(remove, mark)) existed = true
     }
     return existed
+  }
+
+  /** Unlike `perform`, it leaves the other versions of the cache alone. Returns whether there was a value. */
+  removeInVersion(remove: ChangeOf<'remove'>, mark = OWN_CHANGE): boolean {
+    const { reply, record } = this.changes.remove(remove, mark)
+    if (record !== undefined) this.#announce(record)
+    return reply.existed
   }
 
   /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */

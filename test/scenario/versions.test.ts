@@ -85,6 +85,17 @@ describe('with two versions of a cache', () => {
     expect(await t.until(products(t, 0).getMany(keys))).toEqual(keys.map(() => undefined))
   })
 
+  it('a soft invalidateTag leaves a value of the other version alone if it lacks the tag', async () => {
+    const start = (member: Mesh, index: number) =>
+      member.cache('products', { ttl: '1h', staleIfError: '1h', version: versionOf(index) })
+    const t = await formed(2, { seed: 831, start })
+    await t.until(products(t, OLD).set('lamp', 'old', { tags: ['summer'] }))
+    await t.until(products(t, NEW).set('lamp', 'new'))
+    await t.until(products(t, NEW).invalidateTag('summer', { soft: true }))
+    const entries = await t.until(Promise.all([OLD, NEW].map(index => products(t, index).getEntry('lamp'))))
+    expect(entries.map(entry => entry?.stale)).toEqual([true, false])
+  })
+
   it('a delete tells whether any version had a value', async () => {
     const { t } = await deploying(2, 801)
     await t.until(products(t, NEW).get('lamp'))
