@@ -127,14 +127,19 @@ function changeInPlace(value: unknown, edits: readonly Edit[]): void {
   changeParts(value, edits)
 }
 
+/** A value of this process. */
+export interface Copy extends Held {
+  readonly tags: readonly string[]
+}
+
 /** Runs a command on a value of this process. Returns the value after it. `ttlMs` is for a new value. */
 export function step(
   name: string,
   given: readonly Uint8Array[],
-  held: Held | undefined,
+  held: Copy | undefined,
   terms: Terms,
   ttlMs: number
-): { readonly reply: CommandReply; readonly after: Held | undefined } {
+): { readonly reply: CommandReply; readonly after: Copy | undefined } {
   const { reply, change } = outcomeOf(name, given, held, terms)
   if (change === undefined) return { reply, after: held }
   if (change === 'delete') return { reply, after: undefined }
@@ -144,5 +149,7 @@ export function step(
   if (edits !== undefined && isEmpty(value)) return { reply, after: undefined }
   const kept = lifetime === 'kept' ? held?.expiresAt : undefined
   const expiresAt = typeof lifetime === 'number' ? lifetime : (kept ?? terms.now + ttlMs)
-  return { reply, after: { value, expiresAt } }
+  // As at the primary, a new value with a new lifetime has no tags (`command-runner.ts`).
+  const isNew = held === undefined || (change.value !== undefined && lifetime !== 'kept')
+  return { reply, after: { value, expiresAt, tags: isNew ? [] : held.tags } }
 }

@@ -10,9 +10,9 @@ import { updateInTries } from '../../api/update.ts'
 import type { Key } from '../../codec/keys.ts'
 import type { CacheDefinition, Entry, Version } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import { type Held, Refusal, type Terms } from './outcome.ts'
+import { Refusal, type Terms } from './outcome.ts'
 import { checkTakesCommands, refusedCommand } from './requests.ts'
-import { step } from './run.ts'
+import { type Copy, step } from './run.ts'
 
 interface Transaction<R> {
   readonly definition: CacheDefinition
@@ -27,7 +27,7 @@ export async function transact<R>(
 ): Promise<R> {
   const { definition, key } = transaction
   checkTakesCommands(definition)
-  let done: { held: Held | undefined; result: R } | undefined
+  let done: { held: Copy | undefined; result: R } | undefined
   // The commands need the lifetime too, so the whole entry stands for the value.
   const steps = {
     read: async (limits: CallOptions) => {
@@ -35,7 +35,7 @@ export async function transact<R>(
       return entry && { value: entry, version: entry.version }
     },
     compareAndSet: (expected: Version | null, next: unknown, limits: CallOptions) => {
-      const { value, ...lifetime } = next as Held
+      const { value, ...lifetime } = next as Copy
       return compareAndSet(expected, value, { ...limits, ...lifetime })
     }
   }
@@ -47,7 +47,7 @@ export async function transact<R>(
     if (held === before) return undefined
     // A value whose time is over is deleted.
     if (held === undefined) return { value: null, expiresAt: 0 }
-    return held.expiresAt === before?.expiresAt ? { value: held.value } : held
+    return held.expiresAt === before?.expiresAt ? { value: held.value, tags: held.tags } : held
   }
   await updateInTries(deps, { cache: definition.name, key, fn, steps, timeoutMs: undefined, signal: undefined })()
   return (done as { result: R }).result
@@ -56,10 +56,10 @@ export async function transact<R>(
 /** Returns the value after `work`, and what `work` has returned. */
 async function runOnCopy<R>(
   { definition, key, work }: Transaction<R>,
-  held: (Held & { readonly version: Version }) | undefined,
+  held: (Copy & { readonly version: Version }) | undefined,
   terms: Terms
-): Promise<{ readonly held: Held | undefined; readonly result: R }> {
-  let now: Held | undefined = held
+): Promise<{ readonly held: Copy | undefined; readonly result: R }> {
+  let now: Copy | undefined = held
   const run: RunCommand = (command, ...args) => {
     const given = args.map(each => (each instanceof Uint8Array ? each : Buffer.from(String(each))))
     try {

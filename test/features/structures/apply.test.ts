@@ -1,6 +1,7 @@
 /** `apply`: the primary of a key changes its value in one step, with a command that all members know. */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
+import type { CommandName } from '../../../lib/api/commands.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from '../../scenario/story.ts'
 
@@ -172,6 +173,21 @@ describe('transaction', () => {
     expect(visits.sort((a, b) => a - b)).toEqual(times(30, i => i + 1))
     await t.run('11s')
     expect(await t.until(stock(t, 0).has('ada'))).toBe(false)
+  })
+
+  it.each<[[CommandName, ...(string | number)[]][], string[]]>([
+    [[['SET', 6]], []],
+    [[['SET', 6, 'EX', 60]], []],
+    [[['DEL'], ['INCR']], []],
+    [[['SET', 6, 'KEEPTTL']], ['summer']],
+    [[['INCR'], ['EXPIRE', 60]], ['summer']]
+  ])('leaves the same tags as apply after %j', async (commands, tags) => {
+    const t = await withProducts(1, 1414, { ttl: 'forever' })
+    const cache = stock(t, 0)
+    for (const key of ['one', 'all']) await t.until(cache.set(key, 5, { tags: ['summer'] }))
+    for (const command of commands) await t.until(cache.apply('one', ...command))
+    await t.until(cache.transaction('all', run => commands.map(command => run(...command))))
+    for (const key of ['one', 'all']) expect((await t.until(cache.getEntry(key)))?.tags, key).toEqual(tags)
   })
 
   it('deletes a value, keeps its time and its tags, and writes nothing after an error', async () => {

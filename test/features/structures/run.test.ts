@@ -47,7 +47,8 @@ it('keeps the bytes equal to the value', () => {
     live = result.live
     const { change } = result
     if (result.refusal === '') {
-      const { reply, after } = step(command, given, value === undefined ? undefined : { value, expiresAt }, terms, 0)
+      const copy = value === undefined ? undefined : { value, expiresAt, tags: [] }
+      const { reply, after } = step(command, given, copy, terms, 0)
       expect(defaultCodec.decode(result.reply)).toEqual(reply)
       value = after?.value
     }
@@ -92,7 +93,7 @@ it.each([
 ])('refuses to repeat a large part in the reply of %s', (name, words, value) => {
   const terms = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
   const given = words.map(word => Buffer.from(word))
-  expect(() => step(name, given, { value, expiresAt: 1 }, terms, 0)).toThrow(/^ERR the reply has more than/)
+  expect(() => step(name, given, { value, expiresAt: 1, tags: [] }, terms, 0)).toThrow(/^ERR the reply has more than/)
 })
 
 it.each([
