@@ -257,8 +257,9 @@ export class LocalMember implements Mesh {
 
   health(): Health {
     const { state } = this
-    const { topology, links, membership } = this.modules
-    const members = Math.max(1, membership.view.listening().length)
+    const { topology, links } = this.modules
+    // A client does not count itself, but it may serve alone.
+    const members = Math.max(1, topology.membersHeard())
     const dataMembers = topology.dataMembers().length
     const { minMembers } = this.#settings
     return healthOf({ ...this.stats(), state, members, dataMembers, minMembers, clockRefusal: links.clockRefusal })

@@ -273,10 +273,11 @@ export class Topology {
 
   /** False on the smaller side of a split. Members that are back count when the table has them, and writes need them. */
   hearsEnough(): boolean {
-    return this.#deps.minMembers <= 1 || this.#membersHeard() >= this.#deps.minMembers
+    return this.#deps.minMembers <= 1 || this.membersHeard() >= this.#deps.minMembers
   }
 
-  #membersHeard(): number {
+  /** The members that count for `minMembers`. */
+  membersHeard(): number {
     return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitions.view)
   }
 
@@ -284,7 +285,7 @@ export class Topology {
     const { minMembers, mesh } = this.#deps
     return new MeshError(
       'ERR_MESH_MIN_MEMBERS',
-      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.#membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
+      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
     )
   }
 }

@@ -1,5 +1,6 @@
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { isMeshError } from '../../lib/base/errors.ts'
 import { SimTransport } from '../../lib/sim/network.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { errorOf, formed, mesh, times, watch } from './story.ts'
@@ -64,6 +65,21 @@ describe('minMembers', () => {
     const keys = times(20, i => `key-${i}`)
     await t.until(products.setMany(keys.map((key, i) => [key, i])))
     expect(await t.until(mesh(t, 4).cache('products').getMany(keys))).toEqual(times(20, i => i))
+  })
+
+  it('makes a member unready as long as it refuses calls', async () => {
+    const t = await startFive(4)
+    const member = mesh(t, 0)
+    for (const change of [() => t.cut(SMALLER_SIDE, LARGER_SIDE), () => t.heal()]) {
+      change()
+      for (let step = 0; step < 60; step++) {
+        const isReady = member.health().ready.ok
+        const read = watch(t, member.cache('products').has('k', { timeout: '50ms' }))
+        await t.run('100ms')
+        if (isReady) expect(isMeshError(read.error, 'ERR_MESH_MIN_MEMBERS')).toBe(false)
+      }
+    }
+    expect(member.health().ready.ok).toBe(true)
   })
 
   it('lets the smaller side serve again when the split has healed', async () => {
