@@ -9,6 +9,7 @@ import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
 import { hasCallers } from '../base/async.ts'
+import { got } from '../base/errors.ts'
 import type { Cancel, Clock, Detach, Logger, Random } from '../ports/runtime.ts'
 
 const monotonicMs = performance.now.bind(performance)
@@ -153,10 +154,15 @@ export function nodeLog(): Logger {
 
 /** The logger of an application may throw. That must not stop the work that logs, so the line goes to `nodeLog`. */
 export function safeLog(log: Logger): Logger {
+  let hasThrown = false
   const at = (level: keyof Logger) => (o: object, message: string) => {
     try {
       log[level](o, message)
-    } catch {
+    } catch (error) {
+      const why = error instanceof Error ? error.message : got(error)
+      // A broken logger throws for each line, so only its first error is told.
+      if (!hasThrown) warn({ code: 'CACHEMESH_LOGGER' }, `the logger of the option log has thrown: ${why}`)
+      hasThrown = true
       nodeLog()[level](o, message)
     }
   }

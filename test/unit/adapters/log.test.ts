@@ -1,7 +1,7 @@
 import { expect, it, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 
-it('a logger that throws fails no call, and its warning becomes one of the process', async () => {
+it('a logger that throws fails no call, and the process gets its warnings and once its error', async () => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockReturnValue()
   const fail = (): never => {
     throw new Error('the worker has exited')
@@ -10,5 +10,10 @@ it('a logger that throws fails no call, and its warning becomes one of the proce
   await using mesh = await createMesh({ name: 'broken-logger', listen: false, log })
   const pages = mesh.cache('pages', { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) })
   expect(await pages.get('home')).toHaveLength(200)
-  expect(emitWarning.mock.calls).toMatchObject([[expect.any(String), { code: 'CACHEMESH_VALUE_TOO_LARGE' }]])
+  expect(await pages.get('shop')).toHaveLength(200)
+  expect(emitWarning.mock.calls).toMatchObject([
+    [expect.stringContaining('the worker has exited'), { code: 'CACHEMESH_LOGGER' }],
+    [expect.any(String), { code: 'CACHEMESH_VALUE_TOO_LARGE' }],
+    [expect.any(String), { code: 'CACHEMESH_VALUE_TOO_LARGE' }]
+  ])
 })
