@@ -49,7 +49,7 @@ export interface KeepOptions extends CallOptions {
   ttl?: Duration | 'forever' | undefined
   /**
    * When this value ends, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. A time that has passed
-   * deletes the value. A loaded value ends later by the time that its load takes.
+   * deletes the value. `jitter` may end a loaded value sooner.
    */
   expiresAt?: number | undefined
   /** `invalidateTag` drops all values with the same tag. Default the result of the `tags` option of the cache. */

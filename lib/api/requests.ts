@@ -8,6 +8,7 @@ import { type ReadOptions, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
+import type { Clock } from '../ports/runtime.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
 import { PLAIN_TERMS } from '../store/lifetime.ts'
@@ -25,7 +26,8 @@ import {
   type KeepOptions,
   lifetimeTermsOf,
   type SetOptions,
-  ttlMsOf
+  ttlMsOf,
+  withRemainingTtl
 } from './call-options.ts'
 import { refuse } from './validate.ts'
 
@@ -150,16 +152,18 @@ export function getOrSetOptionsOf(
   definition: CacheDefinition,
   load: ((context: LoadContext<never>) => May<unknown>) | undefined,
   loadMany: LoadMany | undefined,
-  options: (KeepOptions & GetOptions) | undefined
+  options: (KeepOptions & GetOptions) | undefined,
+  clock: Pick<Clock, 'wall'>
 ): ReadOptions {
   const freshness = freshnessOf(options)
   if (options?.load === false) return { ...STORED, freshness }
-  const loadTtlMs = ttlMsOf(definition, options)
+  const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock.wall()))
+  const expiresAt = options?.expiresAt
   return {
     mode: 'lease',
     freshness,
     load: load as ReadOptions['load'],
-    loadTtlMs,
+    loadTtlMs: expiresAt === undefined ? ttlMsNow : () => expiresAt - clock.wall(),
     loadTags: options?.tags,
     loadMany
   }

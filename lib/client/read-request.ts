@@ -1,6 +1,7 @@
 /** The request and the answer of a read. All files of this folder that answer reads share them. */
 import type { Key } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
+import type { LoadTtl } from '../loading/run-loader.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -18,7 +19,7 @@ export interface ReadRequest {
   readonly freshness: MessageOf<'read'>['freshness']
   /** The caller's own loader. It runs in this process and in the async context of the caller. */
   readonly load: ((context: LoadContext, within?: Within) => May<unknown>) | undefined
-  readonly loadTtlMs: number
+  readonly loadTtlMs: LoadTtl
   readonly loadTags: readonly string[] | undefined
   /** A loader for many keys. It loads this key together with others that are missing. */
   readonly loadMany: LoadMany | undefined

@@ -54,10 +54,13 @@ export interface LoadDeps {
   readonly tracing: Pick<Tracing, 'load'>
 }
 
+/** A function tells the time that is left when the load ends, for a value with a fixed end. */
+export type LoadTtl = number | (() => number)
+
 export interface LoadRun {
   readonly definition: CacheDefinition
   readonly key: Key
-  readonly ttlMs: number
+  readonly ttlMs: LoadTtl
   /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
   readonly tags?: readonly string[] | undefined
   readonly reason: LoadReason
@@ -154,7 +157,7 @@ export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chose
     }
     const keepMs = negative
       ? Math.min(chosen.ttlMs ?? definition.negativeTtlMs, definition.negativeTtlMs)
-      : (chosen.ttlMs ?? run.ttlMs)
+      : (chosen.ttlMs ?? (typeof run.ttlMs === 'number' ? run.ttlMs : run.ttlMs()))
     // The function `tags` of the cache expects a value. A negative result is never answered stale.
     const tags = tagsOf(definition, run.key, value, chosen.tags ?? run.tags ?? (negative ? [] : undefined))
     return {

@@ -18,6 +18,7 @@ import { recordName } from '../base/bytes.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
 import type { CacheDefinition, LoadContext, LoadMany, May } from '../topology/cache-definition.ts'
+import type { LoadTtl } from './run-loader.ts'
 
 export interface Waiter {
   readonly peer: PeerId
@@ -37,7 +38,7 @@ export interface LocalLoadRequest {
   readonly encodedKey: string
   readonly load: (context: LoadContext) => May<unknown>
   readonly loadMany?: LoadMany | undefined
-  readonly ttlMs: number
+  readonly ttlMs: LoadTtl
   readonly tags: readonly string[] | undefined
   /** The default is `fresh`, because only a backup may have a stale value. */
   readonly freshness?: MessageOf<'read'>['freshness']

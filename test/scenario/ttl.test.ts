@@ -140,3 +140,23 @@ describe('memory', () => {
     expect(t.world.steps).toBe(steps)
   })
 })
+
+describe('an expiresAt of a load', () => {
+  it.each([
+    ['is not moved by the time of the load', 10_000, [true, false]],
+    ['stores nothing if it passes during the load', 2_000, [false, false]]
+  ])('%s', async (_, aheadMs, expected) => {
+    const t = await withProducts(2, 520, { jitter: 0 })
+    const cache = products(t, 0)
+    await t.until(cache.set('clock', 0, { ttl: '1s' }))
+    const nowMs = ((await t.until(cache.getEntry('clock')))?.expiresAt as number) - 1_000
+    const options = { expiresAt: nowMs + aheadMs }
+    const load = () => t.sleep('3s').then(() => ['row'])
+    const reads = [cache.getOrSet('one', load, options), cache.getOrSetMany(['many'], load, options)]
+    expect(await t.until(Promise.all(reads))).toEqual([['row'], ['row']])
+    for (const [i, waitMs] of [100, 7_000].entries()) {
+      await t.run(waitMs)
+      expect(await t.until(cache.hasMany(['one', 'many']))).toEqual([expected[i], expected[i]])
+    }
+  })
+})
