@@ -10,6 +10,7 @@
  */
 import { pause, unlessAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
+import { Undecodable } from '../codec/values.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Primary } from '../primary/primary.ts'
@@ -131,11 +132,16 @@ export class ReadMany {
         return
       }
       request.room.check(request.definition.name)
-      const result = await reads.read(single, { signal, timeoutMs: leftMs }).catch((error: unknown) => ({ error }))
+      const limits = { signal, timeoutMs: leftMs }
+      const undecodable = undecodableIn(found[index])
+      const read = undecodable ? reads.loadInstead(undecodable, single, limits) : reads.read(single, limits)
+      const result = await read.catch((error: unknown) => ({ error }))
       found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
     const isOpen = (index: number) => found[index] === 'alone' || (request.loads && found[index] === 'absent')
     await readEach([...found.keys()].filter(isOpen), readsMax, readAlone)
+    const isUndecodable = (index: number) => undecodableIn(found[index]) !== undefined
+    if (request.loads) await readEach([...found.keys()].filter(isUndecodable), readsMax, readAlone)
     signal?.throwIfAborted()
     request.room.check(request.definition.name)
     return found.map(finding => {
@@ -246,6 +252,11 @@ function decoded({ decode }: ManyRequest, index: number, stored: Stored | NearEn
   } catch (error) {
     return { error }
   }
+}
+
+function undecodableIn(finding: Finding): Undecodable | undefined {
+  const error = typeof finding === 'object' && 'error' in finding ? finding.error : undefined
+  return error instanceof Undecodable ? error : undefined
 }
 
 /** Undefined if the keys may get single reads. An overloaded member must not get one request for each key instead. */

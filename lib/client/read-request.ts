@@ -25,6 +25,8 @@ export interface ReadRequest {
   readonly loadMany: LoadMany | undefined
   /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
   readonly isExact?: true
+  /** The mesh is not asked, because its value cannot be decoded here. */
+  readonly isLocal?: true
   readonly timeoutMs: number
   /** Given if the answer may be kept near (`messages.ts`). */
   readonly nearReads?: number

@@ -65,7 +65,8 @@ const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
 
-export interface ReadDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'topology'> {
+export interface ReadDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog'> {
   readonly primary: Primary
   readonly leasedLoads: LeasedLoads
   readonly backups: Backups
@@ -133,7 +134,8 @@ export class Read implements OpenRead {
       this.#localLoad = LocalLoad.for(this, this.#deps)
       if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
     }
-    this.#next()
+    if (this.request.isLocal === true) this.#meshFailed(unavailable(definition))
+    else this.#next()
   }
 
   /** The request has left this process. Later callers need a request of their own (PROTOCOL Q5). */

@@ -12,14 +12,15 @@
 import { callerBegan, callersEnded, whenAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
-import { freeze } from '../codec/values.ts'
+import { freeze, Undecodable } from '../codec/values.ts'
+import { warnUndecodable } from '../loading/run-loader.ts'
 import type { NearCache, NearEntry } from '../near-cache/near-cache.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
-import type { Answer, ReadRequest, Stored } from './read-request.ts'
+import { type Answer, loaderOf, type ReadRequest, type Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
 const CALLERS_MAX = 262_144
@@ -65,6 +66,16 @@ export class Reads {
       const read = this.#joinOrBegin(request, caller)
       if (!read.isOver) this.#limitWait(read, caller, limits)
     })
+  }
+
+  /**
+   * Loads a key in this process, because its value could not be decoded. Without a loader the error stays. The result is
+   * not stored: two releases with different codecs would replace each other's value at each read (PROTOCOL Q4).
+   */
+  loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
+    if (!(error instanceof Undecodable) || loaderOf(request) === undefined) return Promise.reject(error)
+    warnUndecodable(this.#deps.throttledLog, error)
+    return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
   }
 
   #joinOrBegin(request: ReadRequest, caller: Caller): Read {
@@ -125,7 +136,12 @@ export class Reads {
   }
 }
 
-function mayJoin({ hasLeft, request }: Read, { definition, encodedKey, mode, freshness }: ReadRequest): boolean {
+function mayJoin(
+  { hasLeft, request }: Read,
+  { definition, encodedKey, mode, freshness, isLocal }: ReadRequest
+): boolean {
+  // Local loads are shared by rules of their own (`loading/loads.ts`).
+  if (isLocal === true || request.isLocal === true) return false
   const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
   return isSame && !hasLeft && request.definition.namespace === definition.namespace
 }

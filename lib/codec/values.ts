@@ -238,9 +238,12 @@ function valueError(at: ValueLocation, problem: string, cause?: unknown): MeshEr
   return new MeshError('ERR_MESH_VALUE', `${nameOf(at)}: ${problem}`, { ...detailOf(at), cause })
 }
 
+/** Stored bytes cannot be decoded in this process. A read with a loader can do without them. */
+export class Undecodable extends MeshError {}
+
 function decodeError(at: ValueLocation | undefined, problem: string, todo: string, cause?: unknown): MeshError {
   const name = at === undefined ? 'stored value' : 'topic' in at ? nameOf(at) : `stored ${nameOf(at)}`
-  return new MeshError('ERR_MESH_VALUE', `${name} cannot be decoded: ${problem}; ${todo}`, {
+  return new Undecodable('ERR_MESH_VALUE', `${name} cannot be decoded: ${problem}; ${todo}`, {
     ...(at === undefined ? {} : detailOf(at)),
     cause
   })

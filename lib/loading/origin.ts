@@ -14,7 +14,6 @@ import { got, MeshError } from '../base/errors.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import type { LoadResultName } from '../observe/cache-counters.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
-import type { ThrottledLog } from '../observe/log.ts'
 import type { GatedCall, GateRefusal, OriginCall, OriginGates, Urgency } from '../origin-limit/gate.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import { directly, type TraceContext, type Within } from '../ports/tracing.ts'
@@ -57,7 +56,6 @@ interface Running {
 interface OriginDeps extends LoadDeps {
   readonly gates: Pick<OriginGates, 'call'>
   readonly cacheEvents: CacheEventBus
-  readonly throttledLog: ThrottledLog
 }
 
 export class Origin {
@@ -239,13 +237,13 @@ class LoaderCall {
 
   #contextOf(load: KeyLoad): LoadContext {
     const { run } = load
-    const { meshClock } = this.#deps
+    const deps = this.#deps
     return {
       signal: this.#aborter.signal,
       reason: run.reason,
       // Decoded only if the loader reads it.
       get previous() {
-        return previousEntry(meshClock, run)
+        return previousEntry(deps, run)
       },
       store: choice => {
         load.chosen = chosenOf(run.definition, choice)

@@ -11,6 +11,8 @@ import { decodeFailure, encodeFailure } from '../codec/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
 import { cutText } from '../codec/text.ts'
+import { Undecodable } from '../codec/values.ts'
+import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock, Logger, Random } from '../ports/runtime.ts'
 import type { Tracing, Within } from '../ports/tracing.ts'
@@ -51,6 +53,7 @@ export interface LoadDeps {
   readonly random: Random
   readonly stats: Stats
   readonly log: Logger
+  readonly throttledLog: ThrottledLog
   readonly tracing: Pick<Tracing, 'load'>
 }
 
@@ -111,13 +114,29 @@ function isChoice(given: unknown): boolean {
   )
 }
 
+/** A value that cannot be decoded counts as missing, so the log is the only sign of it. */
+export function warnUndecodable(throttledLog: ThrottledLog, error: Undecodable): void {
+  throttledLog.warn(
+    { err: error, type: `values of ${error.cache}`, code: 'CACHEMESH_UNDECODABLE' },
+    `this process calls the loader instead of using a stored value, until that is deleted or ends: ${error.message}`
+  )
+}
+
 export function previousEntry(
-  meshClock: MeshClock,
+  { meshClock, throttledLog }: LoadDeps,
   { definition, key, previous }: Pick<LoadRun, 'definition' | 'key' | 'previous'>
 ): Entry<unknown> | undefined {
   if (previous === undefined) return undefined
+  let value: unknown
+  try {
+    value = definition.codec.decode(previous.bytes, { cache: definition.name, key: String(key) })
+  } catch (error) {
+    if (!(error instanceof Undecodable)) throw error
+    warnUndecodable(throttledLog, error)
+    return undefined
+  }
   return {
-    value: definition.codec.decode(previous.bytes, { cache: definition.name, key: String(key) }),
+    value,
     version: versionText(previous) as Version,
     expiresAt: Math.round(meshClock.wallOf(previous.expiresAtMs)),
     stale: previous.stale,

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { MeshError } from '../../lib/base/errors.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
-import { errorOf, formed, keyOf, mesh, products, times, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from './story.ts'
 
 describe('values', () => {
   it('come back unchanged in every member, even if they are falsy', async () => {
@@ -134,6 +134,58 @@ describe('values', () => {
     expect(await t.until(products(t, 0).get('k'))).toBe('decoded')
     expect((await errorOf(t, products(t, 1).get('k'))).message).toContain('declare the cache alike')
   })
+})
+
+describe('a value that a process cannot decode', () => {
+  const codec = { encode: (text: string) => Buffer.from(text), decode: (bytes: Uint8Array) => `${Buffer.from(bytes)}` }
+
+  /** Member 0 lacks the codec, like an older release or the command line. */
+  async function mixed(seed: number, near: false | { maxEntries: number }) {
+    const [loads, warnings] = [[] as string[], [] as string[]]
+    const load = (key: string, { previous }: LoadContext): string => {
+      loads.push(key)
+      return `${previous?.value ?? 'row'}`
+    }
+    const t = await formed(2, {
+      seed,
+      start: (member, index) => {
+        member.on('warning', ({ code }) => warnings.push(code))
+        member.cache<string>('products', { ttl: '1h', near, load, codec: index === 1 ? codec : undefined })
+      }
+    })
+    return { t, loads, warnings, cache: products(t, 1) }
+  }
+
+  it.each([0, 1])('is loaded by each kind of read, with member %s as the primary', async primary => {
+    const { t, cache, warnings } = await mixed(420, false)
+    const reads: ((key: string) => Promise<unknown>)[] = [
+      key => cache.get(key),
+      async key => (await cache.getEntry(key))?.value,
+      async key => (await cache.getMany([key]))[0],
+      key => cache.getOrSet(key, () => 'row'),
+      async key => (await cache.getOrSetMany([key], () => ['row']))[0]
+    ]
+    for (const [i, key] of keysOf(t, primary, reads.length).entries()) {
+      await t.until(products(t, 0).set(key, 'foreign'))
+      expect(await t.until(reads[i]?.(key) as Promise<unknown>)).toBe('row')
+      expect((await errorOf(t, cache.get(key, { load: false }))).code).toBe('ERR_MESH_VALUE')
+    }
+    expect(warnings).toEqual(['CACHEMESH_UNDECODABLE'])
+  })
+
+  it.each([false, { maxEntries: 10 }] as const)(
+    'stays for the others, and costs a load in 2 s, with near: %j',
+    async near => {
+      const { t, cache, loads } = await mixed(421, near)
+      const key = keyOf(t, 0)
+      await t.until(products(t, 0).set(key, 'foreign'))
+      for (let i = 0; i < 30; i++) {
+        expect(await t.until(Promise.all([products(t, 0).get(key), cache.get(key)]))).toEqual(['foreign', 'row'])
+        await t.run('100ms')
+      }
+      expect(loads).toHaveLength(2)
+    }
+  )
 })
 
 describe('a loader that finds nothing', () => {
