@@ -45,6 +45,8 @@ describe('apply', () => {
     expect(await t.until(cache.apply('lamp', 'PERSIST'))).toBe(0)
     expect(await t.until(cache.apply('lamp', 'GETEX', 'EX', 100))).toBeNull()
     expect(await t.until(cache.transaction('lamp', run => run('EXPIRE', 100)))).toBe(0)
+    await t.run('1s')
+    expect(await t.until(cache.apply('lamp', 'TTL'))).toBe(0)
     expect(await t.until(cache.getEntry('lamp'))).toMatchObject({ value: 'old', stale: true })
   })
 

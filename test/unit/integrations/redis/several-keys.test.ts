@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { defaultCodec } from '../../../../lib/codec/values.ts'
 import { createMesh } from '../../../../lib/index.ts'
 import { subtract } from '../../../../lib/integrations/redis/combined-sets.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
@@ -110,6 +111,29 @@ it('a pipeline joins its sets one command after the other', async () => {
   const reads = vi.spyOn(mesh.cache('redis'), 'transaction')
   await redis.pipeline().sinter('1', '2').sunion('3', '4').sdiff('5', '6').exec()
   expect(reads.mock.calls.map(([key]) => key).join('')).toBe('123456')
+})
+
+it('a pipeline copies and renames one value after the other', async () => {
+  const cache = mesh.cache<unknown>('redis')
+  await redis.mset('c1', 'a', 'c2', 'b', 'c3', 'c')
+  const [reads, writes] = [vi.spyOn(cache, 'getEntry'), vi.spyOn(cache, 'set')]
+  onTestFinished(() => void vi.restoreAllMocks())
+  await redis.pipeline().copy('c1', 'd1', 'REPLACE').rename('c2', 'd2').copy('c3', 'd3', 'REPLACE').exec()
+  const order = reads.mock.invocationCallOrder.flatMap((read, i) => [
+    read,
+    writes.mock.invocationCallOrder[i] as number
+  ])
+  expect(order).toEqual(order.toSorted((a, b) => a - b))
+})
+
+it('TTL and its relatives decode no value', async () => {
+  const end = 4_000_000_000
+  await redis.multi().sadd('timed', 'ada').expireat('timed', end).exec()
+  const decode = vi.spyOn(defaultCodec, 'decode')
+  onTestFinished(() => decode.mockRestore())
+  await Promise.all([redis.ttl('timed'), redis.pttl('timed'), redis.pexpiretime('timed')])
+  expect(await redis.expiretime('timed')).toBe(end)
+  expect(decode.mock.results.filter(({ value }) => typeof value !== 'number')).toEqual([])
 })
 
 it('a difference does not look for each member in each empty set', () => {
