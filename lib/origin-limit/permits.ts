@@ -29,8 +29,6 @@ export const COORDINATOR_KEY = 'guard'
 const NAMESPACES_MAX = 4_096
 /** One call in so many needs no permit. */
 const FREE_PART = 4
-/** The number of a permit has 32 bits in messages. */
-const PERMIT_MAX = 2 ** 32 - 1
 
 type PermitTerms = Pick<MessageOf<'askPermit'>, 'loadConcurrency' | 'breakerFailures' | 'breakerOpenMs' | 'lifeMs'>
 
@@ -125,6 +123,11 @@ function freeCalls({ loadConcurrency, breakerFailures }: PermitTerms | CacheDefi
   return breakerFailures > 0 ? 0 : Math.floor(loadConcurrency / FREE_PART / Math.max(1, members))
 }
 
+/** The number of a permit has 32 bits in messages, and 0 is a refusal. */
+export function permitAfter(last: number): number {
+  return (last % (2 ** 32 - 1)) + 1
+}
+
 interface HeldPermit {
   readonly peer: PeerId
   readonly untilMs: number
@@ -179,7 +182,7 @@ class Coordinator {
       this.#line.delete(asking)
       let permit = 0
       if (retryAfterMs === 0) {
-        permit = (this.#lastPermit % PERMIT_MAX) + 1
+        permit = permitAfter(this.#lastPermit)
         this.#lastPermit = permit
         const isProbe = this.#breaker.callBegins()
         this.#held.set(permit, { peer: asking.peer, untilMs: nowMs + this.#terms.lifeMs, isProbe })

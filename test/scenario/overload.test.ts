@@ -4,8 +4,10 @@
  */
 import { expect, it } from 'vitest'
 import type { Cache } from '../../lib/api/cache.ts'
+import { Server } from '../../lib/rpc/server.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { mesh, products, times, withProducts } from './story.ts'
+import { plant } from '../plant.ts'
+import { mesh, products, replicasOf, times, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `product ${i}`)
 const MEMBERS = [0, 1, 2, 3]
@@ -96,6 +98,19 @@ it.each([
   t.pause(0)
   const tookMs = await readFor(t, 6, [1, 2, 3])
   expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
+})
+
+it('a read waits for a primary that has no room for a second, and calls no loader', async () => {
+  const { t, loads } = await meshWithCachedKeys(8495)
+  const key = KEYS[replicasOf(t, KEYS).indexOf(1)] as string
+  const [{ serve }, untilMs] = [Server.prototype, t.now + 1_000]
+  plant(Server.prototype, 'serve', function (this: Server, peer, request, respond) {
+    if (request.type !== 'read' || t.now >= untilMs) return serve.call(this, peer, request, respond)
+    respond({ type: 'overloaded' })
+    return undefined
+  })
+  expect(await t.until(products(t, 0).get(key))).toBe(`row ${key}`)
+  expect([loads(), t.now >= untilMs]).toEqual([0, true])
 })
 
 /** Member 0 holds no keys, so all of its reads go over one link. */

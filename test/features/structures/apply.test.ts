@@ -50,6 +50,17 @@ describe('apply', () => {
     expect(await t.until(cache.getEntry('lamp'))).toMatchObject({ value: 'old', stale: true })
   })
 
+  it.each(['1h', 'forever'] as const)('keeps the stale window after EXPIRE, with a ttl of %s', async ttl => {
+    const t = await withProducts(1, 1415, { ttl, staleIfError: '1m' })
+    const cache = stock(t, 0)
+    await t.until(cache.set('lamp', 'old'))
+    await t.until(cache.apply('lamp', 'EXPIRE', 1))
+    await t.run('60s')
+    expect(await t.until(cache.getEntry('lamp'))).toMatchObject({ value: 'old', stale: true })
+    await t.run('2s')
+    expect(await t.until(cache.has('lamp'))).toBe(false)
+  })
+
   it('makes a call once, even if its reply was lost with the primary', async () => {
     const t = await withProducts(3, 1402, { backupAcks: 1 })
     const key = keyOf(t, 0)

@@ -16,6 +16,10 @@ it('join finds each address of other regions', async () => {
   ])
 })
 
+it('join takes a region that has the name of a property of all objects', () => {
+  expect(Object.keys(regionsIn('constructor=10.1.0.5:7700'))).toEqual(['constructor'])
+})
+
 it.each(['10.1.0.5:7700', 'us=', ''])('join refuses the regions "%s"', text => {
   expect(() => regionsIn(text)).toThrow('like us=10.1.0.5:7700')
 })
