@@ -171,9 +171,17 @@ export class LocalMember implements Mesh {
     checkSignal(signal, 'ready')
     const timeoutMs = timeout === undefined ? undefined : timerMs(timeout, 'timeout')
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
-    const counted = options.members === undefined && members > 1 ? 'listening' : 'present'
-    await this.modules.membership.whenReady(members, counted, { signal, timeoutMs })
+    const count = (): number => this.#countForReady(options.members !== undefined)
+    await this.modules.membership.whenReady(members, count, { signal, timeoutMs })
     await this.#waitForSync(warm, endMs, signal)
+  }
+
+  /** A new member is present a moment before it counts for `minMembers`. A call after `ready` must not fail for that. */
+  #countForReady(isNumberGiven: boolean): number {
+    const { topology, membership } = this.modules
+    const isEnoughHere = membership.view.listening().length >= this.#settings.minMembers
+    const mustServe = isEnoughHere || !isNumberGiven
+    return mustServe && !topology.hearsEnough() ? topology.membersHeard() : membership.view.present().length
   }
 
   async leave(options: { deadline?: Duration | undefined } = {}): Promise<Remaining> {

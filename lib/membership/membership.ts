@@ -223,11 +223,10 @@ export class Membership {
   }
 
   /**
-   * Resolves when this member has joined and at least `members` members are `counted`. All members must be linked to this
-   * one and hold the same view.
+   * Resolves when this member has joined and `count` gives at least `members`. All members must be linked to this one and
+   * hold the same view.
    */
-  async whenReady(members: number, counted: 'present' | 'listening', options: WaitOptions): Promise<void> {
-    const count = (): number => this.#protocol.view[counted]().length
+  async whenReady(members: number, count: () => number, options: WaitOptions): Promise<void> {
     const isReady = (): boolean => this.#hasJoined && this.#isComplete() && count() >= members
     if (!(await this.#waits.until(isReady, options)))
       throw this.#notReady(count(), members, options.timeoutMs as number)

@@ -156,6 +156,19 @@ describe('minMembers', () => {
     expect(mesh(t, 0).members).toHaveLength(3)
   })
 
+  it.each([{}, { members: 4 }])('serves the first call after ready(%j)', async options => {
+    const t = cluster(4, { seed: 2, options: { minMembers: 4 } })
+    const firstCall = async (member: Mesh): Promise<unknown> => {
+      await member.ready(options)
+      return member.cache('products', { ttl: '1h' }).get('k')
+    }
+    expect(await t.until(Promise.all(t.meshes.map(firstCall)))).toEqual(times(4, () => undefined))
+    t.crash(3)
+    await t.run('5s')
+    t.restart(3)
+    expect(await t.until(Promise.all(times(4, i => firstCall(mesh(t, i)))))).toEqual(times(4, () => undefined))
+  })
+
   it('keeps a mesh from serving until it has enough members', async () => {
     const t = cluster(3, { seed: 6, options: { minMembers: 3 }, start: m => m.cache('products', { ttl: '1h' }) })
     const early = await errorOf(t, mesh(t, 0).cache('products').get('k'))
