@@ -44,7 +44,8 @@ function buildCore(ports: Ports, settings: MeshSettings, { calls, changeRules, l
   const writeLog = new WriteLog()
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
-    bytesPerSecond: settings.transferBytesPerSecond
+    bytesPerSecond: settings.transferBytesPerSecond,
+    awaitsLeaver: () => lives.some(life => life.awaitsLeaver?.())
   })
 
   // Near copies, and the limit for calls of the origin.

@@ -35,10 +35,12 @@ export interface Life {
   viewChanged?(view: View): void
   /** Partitions have other primaries, and have begun to move. */
   tableChanged?(): void
+  /** The feature waits for a member that has left. A newcomer has no link to that one, so it takes no partitions yet. */
+  awaitsLeaver?(): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
   /** The member begins to leave, and still serves. */
-  leaving?(): void
+  leaving?(deadlineMs: number): void
   /** The member confirms no more writes, and gives its records away after this. */
   resigned?(): Promise<void>
   /** The feature has work left. A member that leaves waits for it until its deadline. */

@@ -321,7 +321,7 @@ export class LocalMember implements Mesh {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
     const { topology, membership, partitions, lives } = this.modules
-    for (const life of lives) life.leaving?.()
+    for (const life of lives) life.leaving?.(deadlineMs)
     membership.planWeight(0)
     if (topology.dataMembers().length > 1) await partitions.prepare(0, untilMs - deadlineMs / 2)
     if (!topology.hasSuccessor())

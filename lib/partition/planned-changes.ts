@@ -28,19 +28,21 @@ export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'cl
   readonly partitionAt: (number: number) => Partition
   /** This member has files, and cannot say yet what is in them. */
   readonly isReturning: () => boolean
+  /** A member that has left still has work for the primaries of its keys. A newcomer would not hear of it. */
+  readonly awaitsLeaver: () => boolean
 }
 
 export class PlannedChanges {
   readonly #deps: PlannedChangesDeps
-  /** The members that wait for an answer. */
-  readonly #askers = new Set<Respond>()
+  /** The members that wait for an answer, and their next weight. */
+  readonly #askers = new Map<Respond, number>()
   #isWatching = false
 
   constructor(deps: PlannedChangesDeps) {
     this.#deps = deps
     deps.server.handle('prepare', (peer, { weight }, respond) => {
       if (deps.topology.recordOf(peer)?.nextWeight !== weight) return void respond({ type: 'notPrimary' })
-      this.#askers.add(respond)
+      this.#askers.set(respond, weight)
       if (!this.#isWatching) void this.#answerWhenPrepared()
       return () => this.#askers.delete(respond)
     })
@@ -54,7 +56,8 @@ export class PlannedChanges {
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    for (const respond of this.#askers) respond({ type: 'prepared', isReady })
+    const mayJoin = isReady && !this.#deps.awaitsLeaver()
+    for (const [respond, weight] of this.#askers) respond({ type: 'prepared', isReady: weight > 0 ? mayJoin : isReady })
     this.#askers.clear()
   }
 

@@ -2,7 +2,7 @@
  * Messages about the origin: permits to call it, and writes on their way to it. They are a part of the
  * table in `messages.ts`.
  */
-import { count, listOf, namespaceText, oneOf, peerText, real } from './fields.ts'
+import { count, listOf, name, namespaceText, oneOf, peerText, real } from './fields.ts'
 
 /** Lost members that a newcomer hears of. */
 export const LOST_MAX = 1_024
@@ -23,5 +23,7 @@ export const ORIGIN_LAYOUTS = {
   /** The call has ended, and its permit is free again. */
   permitOver: { namespace: namespaceText, permit: count, outcome: oneOf('ok', 'failed', 'aborted') },
   /** Tells a newcomer which members were lost, and may go on behind a split (PROTOCOL F10). */
-  lost: { members: listOf(peerText, LOST_MAX, 'lost members') }
+  lost: { members: listOf(peerText, LOST_MAX, 'lost members') },
+  /** The sender was primary of the key, and still has to store this version. 0 if it has none any more (PROTOCOL F8). */
+  storePending: { ...name, stamp: real }
 } as const

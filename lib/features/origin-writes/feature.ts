@@ -2,11 +2,12 @@
  * Write-through and write-behind: the writes of a cache with a `store` reach the origin too.
  *
  *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts`
- *                                                                         └─ behind: the queue of `write-behind.ts`
+ *                                                                         └─ behind: `write-behind.ts`, `moved-writes.ts`
  */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { stampMs } from '../../store/version.ts'
+import { MovedWrites } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
 import { type PendingWrite, WriteBehind } from './write-behind.ts'
@@ -16,21 +17,27 @@ const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
   const { random } = modules
-  const onStored = (write: PendingWrite, isLatest: boolean) => tellStored(modules, write, isLatest)
-  const behind = new WriteBehind({ ...modules, random: random.fork('behind'), onStored })
+  const moved = new MovedWrites(modules)
+  const onStored = (write: PendingWrite) => tellStored(modules, write)
+  const behind = new WriteBehind({ ...modules, random: random.fork('behind'), moved, onStored })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes') })
   return {
     calls: { writeWithStore: (definition, write, timeoutMs) => writes.run(definition, write, timeoutMs) },
-    changes: new OriginChanges({ ...modules, random: random.fork('owner'), behind }),
+    changes: new OriginChanges({ ...modules, random: random.fork('owner'), behind, moved }),
     loads: {
       isStorePending: (namespace, key) => behind.isPending(namespace, key),
       whenStored: (namespace, key, onEnd) => behind.whenStored(namespace, key, onEnd)
     },
     life: {
       gauges: () => ({ storesPending: behind.size }),
-      leaving: () => behind.beginLeaving(),
+      tableChanged: () => behind.tableChanged(),
+      awaitsLeaver: () => moved.hasLeaver,
+      leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       isBusy: () => behind.size > 0,
-      stop: () => behind.stop()
+      stop: () => {
+        behind.stop()
+        moved.stop()
+      }
     }
   }
 }
@@ -41,10 +48,9 @@ export function originWrites(modules: Modules): Feature {
  */
 function tellStored(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, log }: Modules,
-  { namespace, key, partition, stamp }: PendingWrite,
-  isLatest: boolean
+  { namespace, key, partition, stamp }: PendingWrite
 ): Promise<void> | undefined {
-  const isLate = isLatest && meshClock.now() - stampMs(stamp) > LATE_MS
+  const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
   const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
   if (topology.primaryOf(partition) === topology.self && !(isLate && isLoadedElsewhere)) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const

@@ -139,7 +139,7 @@ export class FencingTokens {
 }
 
 /** All versions of a cache store the same row, so they share its tokens (PROTOCOL T8). */
-function rowName(namespace: string, key: string): string {
+export function rowName(namespace: string, key: string): string {
   return recordName(withoutVersion(namespace), key)
 }
 

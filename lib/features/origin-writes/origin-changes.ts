@@ -19,6 +19,7 @@ import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { FencingTokens } from './fencing-tokens.ts'
+import type { MovedWrites } from './moved-writes.ts'
 import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
 
@@ -27,6 +28,7 @@ export interface OriginChangesDeps
   readonly primary: Primary
   readonly store: Pick<Store, 'record' | 'put' | 'stampOf'>
   readonly behind: WriteBehind
+  readonly moved: Pick<MovedWrites, 'stampsOf'>
 }
 
 export class OriginChanges implements ChangeRules {
@@ -56,8 +58,6 @@ export class OriginChanges implements ChangeRules {
 
   lose(isLost: (partition: number) => boolean): void {
     this.#tokens.lose(isLost)
-    // This comes last, because waiting reads begin again at once.
-    this.#deps.behind.lose(isLost)
   }
 
   #behind(write: StorableWrite): Made {
@@ -65,10 +65,18 @@ export class OriginChanges implements ChangeRules {
     const { namespace, key } = write
     if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
     if (this.#tokens.isBusy(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
+    if (write.type === 'compareAndSet' && this.#mayBeOldRow(write)) return only({ type: 'keyBusy' })
     if (!behind.hasRoom(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
     const made = this.#inCache(write)
     if (made.record !== undefined) this.#queue(write, made.reply, made.record.stamp)
     return made
+  }
+
+  /** A slow previous primary tells of its write late. The value here may have been loaded before that. */
+  #mayBeOldRow({ namespace, key }: Target): boolean {
+    const { moved, behind, store } = this.#deps
+    if (moved.stampsOf(namespace, key).length === 0) return false
+    return !behind.pendingStamps(namespace, key).includes(store.stampOf(namespace, key))
   }
 
   /** The primary that made a write-behind may have died with its queue, before the writer had the reply. */
@@ -147,13 +155,15 @@ export class OriginChanges implements ChangeRules {
 
   /**
    * A queued write was stored late, or by the previous primary (PROTOCOL F8). A value here may have been loaded before
-   * that, so only this version may stay. It counts as a change again, because other regions may have loaded too.
+   * that, so only this version may stay, or a pending one. It counts as a change again, because other regions may have
+   * loaded too.
    */
   #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
-    const { primary, store } = this.#deps
+    const { primary, store, behind } = this.#deps
     const found = store.record(namespace, key)
     const reply = { type: 'originStoredNoted' } as const
     if (found?.stamp !== stamp) {
+      if (found !== undefined && behind.pendingStamps(namespace, key).includes(found.stamp)) return only(reply)
       const hasValue = primary.stored(namespace, key) !== undefined
       return {
         reply,

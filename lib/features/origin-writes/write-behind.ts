@@ -9,13 +9,13 @@
  * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
  *
  * A load would bring back the old value of the origin. So it waits until the write is stored, and that write has no
- * delay any more. When a partition moves, its waiting writes are stored at once. Then the new primary is told, because
- * it may have loaded an old value.
+ * delay any more. When a partition moves, its waiting writes are stored at once. The new primary knows of them
+ * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
  * The queue is limited in keys and bytes. Beyond that, writes of other keys are refused.
  *
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
- * if the key moves. The call of the previous primary may end after that of the new one.
+ * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
 import { MeshError } from '../../base/errors.ts'
 import { decodeKey } from '../../codec/keys.ts'
@@ -25,6 +25,7 @@ import { type Tracing, traced } from '../../ports/tracing.ts'
 import { versionText } from '../../store/version.ts'
 import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
+import { type MovedWrites, release } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
@@ -33,8 +34,9 @@ const RETRY_LEAVING_MS_MAX = 500
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
-  /** Called after each stored write. `isLatest`: no later write of the key is queued. Undefined if nobody must be told. */
-  readonly onStored: (write: PendingWrite, isLatest: boolean) => Promise<void> | undefined
+  readonly moved: Pick<MovedWrites, 'tell' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
+  /** Called when the last queued write of a key is stored. Undefined if nobody must be told. */
+  readonly onStored: (write: PendingWrite) => Promise<void> | undefined
 }
 
 export interface PendingWrite {
@@ -48,12 +50,13 @@ export interface PendingWrite {
 
 class QueuedWrite {
   write: PendingWrite
-  state: 'waiting' | 'due' | 'storing' = 'waiting'
+  /** `blocked`: another member must store an older write of the key first. */
+  state: 'waiting' | 'due' | 'blocked' | 'storing' = 'waiting'
   /** When the latest value was queued. */
   queuedAtMs: number
   failures = 0
   disarm: Cancel = () => {}
-  call: StoreCall | undefined
+  call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
   readonly readers = new Set<() => void>()
 
@@ -78,6 +81,8 @@ export class WriteBehind {
   #size = 0
   #isLeaving = false
   #isStopped = false
+  /** A member that leaves waits for older writes until this time. Then a wrong order is better than a certain loss. */
+  #blockedUntilMs = Number.POSITIVE_INFINITY
 
   constructor(deps: WriteBehindDeps) {
     this.#deps = deps
@@ -127,53 +132,58 @@ export class WriteBehind {
     queue.bytes += copy.bytes?.length ?? 0
   }
 
-  isPending(namespace: string, key: string): boolean {
-    return this.#queues.get(namespace)?.byKey.has(key) === true
+  /** The versions of the key that the origin still lacks. This member has queued them, or a previous primary. */
+  pendingStamps(namespace: string, key: string): number[] {
+    const own = this.#queues.get(namespace)?.byKey.get(key)
+    const others = this.#deps.moved.stampsOf(namespace, key)
+    return own === undefined ? others : [...others, own.write.stamp]
   }
 
-  /** Ends the delay of the queued write of a key. False if there is none. */
+  isPending(namespace: string, key: string): boolean {
+    return this.pendingStamps(namespace, key).length > 0
+  }
+
+  /** Ends the delay of the pending write of a key. False if there is none. */
   hurry(namespace: string, key: string): boolean {
     const queue = this.#queues.get(namespace)
     const queued = queue?.byKey.get(key)
-    if (queue === undefined || queued === undefined) return false
-    this.#storeSoon(queue, queued)
-    return true
+    if (queue !== undefined && queued !== undefined) this.#storeSoon(queue, queued)
+    return this.isPending(namespace, key)
   }
 
   /**
-   * Calls `onStored` when the write has left the queue, or when the key has moved. The write is stored without a delay.
-   * The returned function cancels the callback. It is undefined if no write is queued.
+   * Calls `onStored` when a pending write has left its queue, or when the key has moved. The write is stored without a
+   * delay. The returned function cancels the callback. It is undefined if no write is pending.
    */
   whenStored(namespace: string, key: string, onStored: () => void): (() => void) | undefined {
     const queue = this.#queues.get(namespace)
     const queued = queue?.byKey.get(key)
-    if (queue === undefined || queued === undefined) return undefined
     const onEnd = (): void => onStored()
+    if (queue === undefined || queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
     this.#storeSoon(queue, queued)
     return () => queued.readers.delete(onEnd)
   }
 
-  /**
-   * The partitions have other primaries. Waiting writes are stored at once, and waiting loads ask the new primaries.
-   */
-  lose(isLost: (partition: number) => boolean): void {
+  /** Partitions have other primaries. Their waiting writes are stored at once, and waiting loads ask the new primaries. */
+  tableChanged(): void {
     for (const queue of this.#queues.values()) {
       for (const queued of [...queue.byKey.values()]) {
-        if (!isLost(queued.write.partition)) continue
+        if (!this.#tellIfMoved(queued)) continue
         this.#storeSoon(queue, queued)
-        release(queued)
+        release(queued.readers)
       }
     }
+    this.#deps.moved.wakeAll()
   }
 
   /** Stores waiting writes now, and later ones without a delay. */
-  beginLeaving(): void {
+  beginLeaving(deadlineMs: number): void {
     this.#isLeaving = true
+    this.#blockedUntilMs = this.#deps.clock.monotonic() + deadlineMs / 2
     for (const queue of this.#queues.values()) {
       for (const queued of [...queue.byKey.values()]) {
-        if (queued.state !== 'waiting') continue
-        this.#makeDue(queue, queued)
+        if (queued.state === 'waiting' || queued.state === 'blocked') this.#makeDue(queue, queued)
       }
     }
   }
@@ -186,7 +196,7 @@ export class WriteBehind {
       for (const queued of queue.byKey.values()) {
         queued.disarm()
         queued.call?.abort()
-        release(queued)
+        release(queued.readers)
       }
       queue.due.clear()
     }
@@ -229,20 +239,47 @@ export class WriteBehind {
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
+      if (this.#waitForOlder(queue, queued)) continue
       queue.storing++
       void this.#store(queue, queued, definition)
     }
   }
 
+  /** Other members hear of the oldest version that may still reach the origin from here. False if the key has not moved. */
+  #tellIfMoved({ write, call }: QueuedWrite): boolean {
+    return this.#deps.moved.tell(write, (call ?? write).stamp)
+  }
+
+  /** False if no other member has an older write of the key. That one would land over this one. */
+  #waitForOlder(queue: CacheQueue, queued: QueuedWrite): boolean {
+    const { moved, clock } = this.#deps
+    const { namespace, key, stamp } = queued.write
+    // The key may have come back. Then the other member waits for a write that this one has replaced.
+    this.#tellIfMoved(queued)
+    const leftMs = this.#blockedUntilMs - clock.monotonic()
+    if (!moved.stampsOf(namespace, key).some(other => other < stamp) || leftMs <= 0) return false
+    const tryAgain = (): void => this.#makeDue(queue, queued)
+    const cancelWait = moved.whenChanged(namespace, key, tryAgain)
+    const cancelTimer = this.#isLeaving ? clock.after(Math.ceil(leftMs), tryAgain) : undefined
+    const disarm = (): void => {
+      cancelWait?.()
+      cancelTimer?.()
+    }
+    queued.state = 'blocked'
+    queued.disarm = disarm
+    return true
+  }
+
   async #store(queue: CacheQueue, queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { write } = queued
     queued.state = 'storing'
-    queued.call = this.#deps.detach(() => startStore(this.#deps, definition, write, definition.storeTimeoutMs))
-    const failed = await queued.call.failed
+    const call = this.#deps.detach(() => startStore(this.#deps, definition, write, definition.storeTimeoutMs))
+    queued.call = { ...call, stamp: write.stamp }
+    const failed = await call.failed
     queued.call = undefined
     queue.storing--
     this.#storeNext(queue)
-    if (failed === undefined) await this.#deps.onStored(write, queued.write === write)
+    if (failed === undefined && queued.write === write) await this.#deps.onStored(write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
     if (failed === undefined) this.#stored(queue, queued, write, definition)
@@ -252,7 +289,7 @@ export class WriteBehind {
   #stored(queue: CacheQueue, queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queue, queued)
-    const isUrgent = this.#isLeaving || queued.readers.size > 0
+    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || queued.readers.size > 0
     this.#schedule(queue, queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
   }
 
@@ -277,7 +314,8 @@ export class WriteBehind {
     queue.byKey.delete(queued.write.key)
     queue.bytes -= queued.write.bytes?.length ?? 0
     this.#size--
-    release(queued)
+    this.#deps.moved.tell(queued.write, 0)
+    release(queued.readers)
   }
 
   #lost(count: number, why: string): void {
@@ -287,12 +325,6 @@ export class WriteBehind {
     const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
     throttledLog.warn(line, `${why}: the origin does not have them`)
   }
-}
-
-function release(queued: QueuedWrite): void {
-  const readers = [...queued.readers]
-  queued.readers.clear()
-  for (const reader of readers) reader()
 }
 
 export interface StoreCallDeps {

@@ -34,7 +34,8 @@ function declare(terms: WriteBehindOptions = {}): void {
   const stats = new Stats()
   const throttledLog = new ThrottledLog({ clock, log: noLog, stats })
   const context = { clock, random, catalog, stats, throttledLog, tracing: noTracing }
-  behind = new WriteBehind({ ...context, detach: fn => fn(), onStored: () => undefined })
+  const moved = { tell: () => false, stampsOf: () => [], whenChanged: () => undefined, wakeAll: () => {} }
+  behind = new WriteBehind({ ...context, moved, detach: fn => fn(), onStored: () => undefined })
 }
 
 beforeEach(() => {

@@ -1,5 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
+import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
@@ -404,6 +405,99 @@ describe('a key that moves with a pending write', () => {
     expect(await t.until(products(t, 1).get(key))).toBe('new')
   })
 
+  const addOne = (now: unknown): number => (now as number) + 1
+
+  /** The origin has 1 and takes 3 s to store 2, which the cache has dropped. */
+  async function writeSlowly(t: Cluster, origin: Rows, key: string): Promise<void> {
+    origin.rows.set(key, 1)
+    origin.beforeMs = (_key, value) => (value === 2 ? 3_000 : 0)
+    await t.until(products(t, 0).set(key, 2))
+    await t.until(products(t, 0).invalidate(key))
+  }
+
+  async function untilJoined(t: Cluster): Promise<void> {
+    const weight = (): number => t.partsOf(3).membership.self.weight
+    for (let i = 0; i < 5_000 && weight() === 0; i++) await t.run('1ms')
+    expect(weight()).toBe(1)
+  }
+
+  it('is not loaded by the new primary before the previous one has stored it', async () => {
+    const { t, origin, key } = await startMoving(3043)
+    await writeSlowly(t, origin, key)
+    t.restart(3)
+    await untilJoined(t)
+    const cache = products(t, 3)
+    await t.until((cache as LoadingCache<unknown>).refresh(key))
+    expect(await t.until(cache.get(key))).toBe(2)
+    expect(await t.until(cache.update(key, addOne))).toBe(3)
+  })
+
+  it('gets no update on a row that was loaded while the previous primary stood still', async () => {
+    const { t, origin, key, primary } = await startMoving(3044)
+    await writeSlowly(t, origin, key)
+    t.restart(3)
+    await untilJoined(t)
+    t.pause(primary)
+    const updating = products(t, 3).update(key, addOne)
+    await t.run('1800ms')
+    t.resume(primary)
+    expect(await t.until(updating)).toBe(3)
+  })
+
+  it('is not loaded by a newcomer that has no link to the member that has left with it', async () => {
+    const { t, origin, key, primary: leaver } = await startMoving(3045)
+    await writeSlowly(t, origin, key)
+    const leaving = mesh(t, leaver).leave()
+    await t.run('1s')
+    t.cut([leaver], [3])
+    t.restart(3)
+    await t.run('1500ms')
+    expect(await t.until(products(t, (leaver + 1) % 3).update(key, addOne))).toBe(3)
+    await t.until(leaving)
+    await untilJoined(t)
+  })
+
+  it('is stored in the order of its writes, also if it comes back', async () => {
+    const { t, origin, key, primary } = await startMoving(3046)
+    origin.beforeMs = (_key, value) => (value === 1 ? 6_000 : 100)
+    await t.until(products(t, primary).set(key, 1))
+    t.restart(3)
+    await untilJoined(t)
+    await t.until(products(t, 3).set(key, 2))
+    await t.run('1s')
+    void mesh(t, 3).leave({ deadline: '20s' })
+    await t.run('2s')
+    await t.until(products(t, primary).set(key, 3))
+    await t.run('8s')
+    expect(origin.valuesOf(key)).toEqual([1, 2, 3])
+  })
+
+  it('keeps a later value in the cache when the previous primary has stored its own', async () => {
+    const { t, origin, key, primary } = await startMoving(3048)
+    origin.beforeMs = () => 2_000
+    await t.until(products(t, primary).set(key, 1))
+    t.restart(3)
+    await untilJoined(t)
+    await t.until(products(t, 3).set(key, 2))
+    await t.run('6s')
+    expect(await t.until(products(t, 3).get(key, { load: false }))).toBe(2)
+  })
+
+  it.each(['the previous primary dies', 'the new one leaves'])('gets its later write if %s', async end => {
+    const { t, origin, key, primary } = await startMoving(3047)
+    origin.fails = (_key, value) => value === 1
+    await t.until(products(t, primary).set(key, 1))
+    t.restart(3)
+    await untilJoined(t)
+    await t.until(products(t, 3).set(key, 2))
+    await t.run('10s')
+    expect(origin.valuesOf(key)).toEqual([])
+    if (end === 'the previous primary dies') t.crash(primary)
+    else void mesh(t, 3).leave()
+    await t.run('5s')
+    expect(origin.valuesOf(key)).toEqual([2])
+  })
+
   it('keeps the newer value in an origin that compares versions', async () => {
     const { t, origin, key, primary } = await startMoving(3042, { delay: '500ms' })
     origin.isCareful = true
@@ -411,10 +505,12 @@ describe('a key that moves with a pending write', () => {
     await t.until(products(t, primary).set(key, 'before'))
     t.restart(3)
     await t.run('2500ms')
-    await t.until(products(t, 1).set(key, 'after'))
+    await t.until(products(t, 3).set(key, 'after'))
+    // The origin still runs its call.
+    t.crash(primary)
     await t.run('12s')
     expect(origin.valuesOf(key)).toEqual(['after'])
-    expect(await t.until(products(t, 1).get(key))).toBe('after')
+    expect(await t.until(products(t, 3).get(key))).toBe('after')
   })
 })
 

@@ -1,0 +1,126 @@
+/**
+ * Queued writes whose key has moved (PROTOCOL F8). They stay in the queue of a previous primary, their *holder*, because
+ * a call of `store` may be running. The holder tells the present primary of each one, until it has left the queue.
+ *
+ *   1. A queues 2, and the origin has 1. The key moves to B.
+ *   2. A tells B of the write. It answers the question of B for its log only after that (PROTOCOL P3).
+ *   3. B loads nothing, because it would get 1. It does not store 3, because 2 would land over it.
+ *   4. A has stored 2, and tells B.
+ *
+ * The holder repeats itself each second, and the others forget a write that it has not named for 3 s. So a lost link, a
+ * stall and a crash need no rule of their own.
+ */
+import { recordName } from '../../base/bytes.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
+import type { Context } from '../../topology/context.ts'
+import { rowName } from './fencing-tokens.ts'
+
+const TICK_MS = 1_000
+/** Ticks are counted, and not the time. So a member that has stalled first reads its messages. */
+const SILENT_TICKS_MAX = 3
+/** Keys with writes at other members. A hundred queues of the default size have so many. */
+const KEYS_MAX = 1_000_000
+
+type Notice = MessageOf<'storePending'>
+
+/** A key with writes in the queues of other members. */
+interface HeardKey {
+  readonly byHolder: Map<PeerId, { readonly stamp: number; silentTicks: number }>
+  readonly waiters: Set<() => void>
+}
+
+export type MovedWritesDeps = Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'>
+
+export class MovedWrites {
+  readonly #deps: MovedWritesDeps
+  /** The writes of this member. A member that was primary meanwhile hears of them too, because its own may wait. */
+  readonly #told = new Map<string, { readonly notice: Notice; readonly peers: ReadonlySet<PeerId> }>()
+  readonly #heard = new Map<string, HeardKey>()
+  #cancelTick: Cancel | undefined
+
+  constructor(deps: MovedWritesDeps) {
+    this.#deps = deps
+    deps.links.listen(['storePending'], (holder, { namespace, key, stamp }) =>
+      this.#hear(holder, rowName(namespace, key), stamp)
+    )
+  }
+
+  /** This member still has to store this version of the key, or none if it is 0. False if no other member must know. */
+  tell({ namespace, key, partition }: { namespace: string; key: string; partition: number }, stamp: number): boolean {
+    const { topology, outbox } = this.#deps
+    const name = recordName(namespace, key)
+    const before = this.#told.get(name)
+    const primary = topology.primaryOf(partition) ?? topology.self
+    if (before === undefined && primary === topology.self) return false
+    const peers = new Set(before?.peers).add(primary)
+    peers.delete(topology.self)
+    const notice = { type: 'storePending', namespace, key, stamp } as const
+    for (const peer of peers)
+      if (before?.notice.stamp !== stamp || !before.peers.has(peer)) outbox.post(peer, 0, notice)
+    if (stamp === 0) this.#told.delete(name)
+    else this.#told.set(name, { notice, peers })
+    this.#tickLater()
+    return true
+  }
+
+  /** The versions of the key that other members still have to store, in whatever version of the cache. */
+  stampsOf(namespace: string, key: string): number[] {
+    const heard = this.#heard.size === 0 ? undefined : this.#heard.get(rowName(namespace, key))
+    return heard === undefined ? [] : [...heard.byHolder.values()].map(({ stamp }) => stamp)
+  }
+
+  /** Calls `onChange` once, when these versions change or keys have moved. Undefined if there are none. */
+  whenChanged(namespace: string, key: string, onChange: () => void): Cancel | undefined {
+    const waiters = this.#heard.size === 0 ? undefined : this.#heard.get(rowName(namespace, key))?.waiters
+    waiters?.add(onChange)
+    return waiters && (() => waiters.delete(onChange))
+  }
+
+  /** A member that has left still has writes to store. */
+  get hasLeaver(): boolean {
+    const leavers = this.#deps.topology.leavers()
+    return leavers.some(leaver => [...this.#heard.values()].some(({ byHolder }) => byHolder.has(leaver)))
+  }
+
+  wakeAll(): void {
+    for (const { waiters } of this.#heard.values()) release(waiters)
+  }
+
+  stop(): void {
+    this.#cancelTick?.()
+    this.#cancelTick = () => {}
+  }
+
+  #hear(holder: PeerId, name: string, stamp: number): void {
+    const heard: HeardKey = this.#heard.get(name) ?? { byHolder: new Map(), waiters: new Set() }
+    const before = heard.byHolder.get(holder)?.stamp
+    if (stamp === 0) heard.byHolder.delete(holder)
+    else heard.byHolder.set(holder, { stamp, silentTicks: 0 })
+    if (heard.byHolder.size === 0) this.#heard.delete(name)
+    else if (this.#heard.size < KEYS_MAX) this.#heard.set(name, heard)
+    if (stamp !== before) release(heard.waiters)
+    this.#tickLater()
+  }
+
+  #tickLater(): void {
+    if (this.#told.size + this.#heard.size > 0) this.#cancelTick ??= this.#deps.clock.after(TICK_MS, () => this.#tick())
+  }
+
+  #tick(): void {
+    this.#cancelTick = undefined
+    for (const { notice, peers } of this.#told.values())
+      for (const peer of peers) this.#deps.outbox.post(peer, 0, notice)
+    for (const [name, { byHolder }] of this.#heard)
+      for (const [holder, write] of byHolder) if (++write.silentTicks > SILENT_TICKS_MAX) this.#hear(holder, name, 0)
+    this.#tickLater()
+  }
+}
+
+/** A waiter may begin to wait again at once. */
+export function release(waiters: Set<() => void>): void {
+  const all = [...waiters]
+  waiters.clear()
+  for (const waiter of all) waiter()
+}
