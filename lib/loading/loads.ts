@@ -185,8 +185,11 @@ export class Loads {
 
   /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
   #findWorker(load: PendingLoad): void {
-    if (this.#results.finishWithLocalResult(load) || this.#joinLocal(load) || this.#askOutside(load)) return
     const definition = this.#deps.catalog.definition(load.namespace)
+    // A load without the primary has not waited for queued writes, so it may have the old row (PROTOCOL F4).
+    const mayUseLocal = definition?.writeBehind === undefined
+    if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
+    if (this.#askOutside(load)) return
     const loader = definition?.load
     const [waiter] = load.waiters
     if (waiter === undefined) this.#deps.singleFlight.end(load)

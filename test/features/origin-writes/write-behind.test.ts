@@ -457,6 +457,18 @@ describe('a key that moves with a pending write', () => {
     await untilJoined(t)
   })
 
+  it('does not get the old row that the new primary has loaded for itself before', async () => {
+    const { t, origin } = await startMesh(3049, { members: 2, writeBehind: { delay: '20s' } })
+    const key = keyOf(t, 0)
+    await writeSlowly(t, origin, key)
+    origin.beforeMs = () => 50
+    t.pause(0)
+    expect(await t.until(products(t, 1).get(key))).toBe(1)
+    t.resume(0)
+    await t.until(mesh(t, 0).leave())
+    expect(await t.until(products(t, 1).update(key, addOne))).toBe(3)
+  })
+
   it('is stored in the order of its writes, also if it comes back', async () => {
     const { t, origin, key, primary } = await startMoving(3046)
     origin.beforeMs = (_key, value) => (value === 1 ? 6_000 : 100)
