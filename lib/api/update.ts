@@ -24,7 +24,7 @@ export interface UpdateTerms<Version> {
   readonly key: Key
   readonly fn: (now: unknown) => unknown
   readonly steps: {
-    read(limits: CallOptions): Promise<{ readonly value: unknown; readonly version: Version } | undefined>
+    read(limits: CallOptions): Promise<{ value: unknown; version: Version; from?: string } | undefined>
     compareAndSet(expected: Version | null, next: unknown, limits: CallOptions): Promise<Version | false>
   }
   /** The time for all tries, with their pauses and the calls of `fn`. */
@@ -39,21 +39,22 @@ export function updateInTries<Version>(
   return async () => {
     const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
     const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
+    let isAlwaysLoaded = true
     for (let tries = 0; tries < TRIES_MAX; tries++) {
       // The second try comes without a pause, because one conflict is seldom followed by another.
       if (tries > 1) await pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX))
       const entry = await steps.read(limits())
+      isAlwaysLoaded &&= entry?.from === 'load'
       const next = await fn(entry?.value)
       signal?.throwIfAborted()
       if (next === undefined) return entry?.value
       const version = await steps.compareAndSet(entry?.version ?? null, next, limits())
       if (version !== false) return next
     }
-    throw new MeshError(
-      'ERR_MESH_CONFLICT',
-      `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`,
-      { cache, key: String(key) }
-    )
+    const message = isAlwaysLoaded
+      ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
+      : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`
+    throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
   }
 }
 

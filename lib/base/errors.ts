@@ -86,7 +86,7 @@ export const ERROR_CODES = {
     todo: 'Try again when the others are back, or answer without the cache; a smaller minMembers serves alone.'
   },
   ERR_MESH_CONFLICT: {
-    when: 'Others changed the key each time that update tried, or were storing it all the time; nothing was changed.',
+    when: 'Others changed the key each time that update tried, were storing it all the time, or the cache did not keep the loaded row; nothing was changed.',
     retryable: true,
     todo: 'Try again, or spread what so many change over several keys or a counter.'
   },

@@ -243,6 +243,23 @@ describe('two writes of one key', () => {
 })
 
 describe('compareAndSet or update', () => {
+  const addSlowly = (t: Cluster) => (now: unknown) => t.sleep('20ms').then(() => (now as number) + 1)
+
+  it('does not lose each try against the refresh that its own read has begun', async () => {
+    const { t, origin } = await startMesh(2095, { refreshAhead: 1 })
+    await t.until(products(t, 0).set('k', 1))
+    expect(await t.until(products(t, 1).update('k', addSlowly(t)))).toBe(2)
+    expect(origin.rows.get('k')).toBe(2)
+  })
+
+  it('says that the cache does not keep the loaded row', async () => {
+    const { t, origin } = await startMesh(2096, { maxValueBytes: 100 })
+    origin.rows.set('k', 'x'.repeat(200))
+    const updating = products(t, 1).update('k', () => 'short')
+    expect((await errorOf(t, updating)).message).toMatch(/did not keep the loaded row.*maxValueBytes/)
+    expect(origin.stored).toEqual([])
+  })
+
   it('calls the store for only one of six callers with the same version', async () => {
     const { t, origin } = await startMesh(2030)
     const key = keyOf(t, 0)
