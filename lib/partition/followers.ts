@@ -9,6 +9,7 @@
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { Copy } from '../store/record.ts'
+import { pageBytesMax } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import {
   EMPTY_LOG,
@@ -27,6 +28,7 @@ import { type Epoch, type History, isSameEpoch } from './history.ts'
 /** More than any record has. */
 const RANKS_MAX = 16
 const NONE: readonly never[] = []
+const NO_END = Number.POSITIVE_INFINITY
 const NO_LACK: Lack = { after: 0, below: 0 }
 
 /** A member, and the rank that it has in a partition. */
@@ -83,8 +85,8 @@ export class Other {
   sent = 0
   /** The losses that it was told last. */
   goneSent = NOTHING_GONE
-  /** More was to follow after the last part. */
-  isPartSent = false
+  /** While it gets the log in several parts: the last position when the first one left. */
+  end = NO_END
   held = 0
   /** It has everything except for changes under way. */
   isLevel = false
@@ -235,17 +237,18 @@ export class Followers<P extends OwnLog> {
     if (other?.phase === 'released') return this.#release()
     if (other?.phase !== 'following' || other.hasNoRoom) return undefined
     const prints = this.#printsFor(other)
-    const { start, rank, lack, sent } = other
+    const { start, rank, lack, sent, end } = other
     const { number: partition, epoch, stamp, gone } = this.#primary
-    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, { rank, from: sent, bytesMax, copy })
+    const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
+    const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
     const evicted = gone.listedSince(sent)
     // The last entries may have ended meanwhile. Then the follower still has to hear that nothing more comes.
-    const hasNews = entries.length > 0 || gone.last.position > sent || other.isPartSent
+    const hasNews = entries.length > 0 || gone.last.position > sent || end !== NO_END
     if (start === undefined && !hasNews) return undefined
     const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
     other.start = undefined
     other.sent = position
-    other.isPartSent = !isComplete
+    other.end = isComplete ? NO_END : Math.min(end, this.#last)
     // Otherwise each change of a key would bring the ids of all its open writes again.
     if (isComplete) other.lack = { after: position, below: 0 }
     const losses = start === undefined && gone.last === other.goneSent ? undefined : gone.last

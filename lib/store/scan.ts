@@ -39,6 +39,15 @@ export interface ChangesPage {
 
 /** A page never takes longer than some milliseconds, because reads wait for it. */
 const PAGE_CHANGES_MAX = 1_024
+const LAST_PAGE_BYTES_MAX = 8 * 1024 * 1024
+
+/**
+ * The room of the next page. `end` was the last position when the reader began, and all changes behind it share one
+ * page. Otherwise two large keys that change between all pages would never let it finish, and it would get only the first.
+ */
+export function pageBytesMax(from: number, end: number, bytesMax: number): number {
+  return from < end ? bytesMax : LAST_PAGE_BYTES_MAX
+}
 
 /**
  * Returns at least one change if there is one. Records that a tombstone covers are changes too, because the receiver may

@@ -5,7 +5,7 @@ import type { Mesh } from '../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
-import { errorOf, formed, mesh, times, watch } from './story.ts'
+import { errorOf, formed, mesh, primaryOfKey, times, type Watched, watch } from './story.ts'
 
 function startCluster(seed: number, size: number, options: Omit<CounterOptions, 'ttl'> = {}): Promise<Cluster> {
   return formed(size, {
@@ -236,4 +236,21 @@ describe('in a deploy that changes backups', () => {
     await t.run('5s')
     expect(await t.until(products(t, primary === NEW ? OLD : NEW).hasMany(keys))).toEqual(keys.map(() => true))
   })
+})
+
+it('a backup confirms writes while two large keys of their partition change in each round trip', async () => {
+  const t = await startCluster(8290, 2)
+  const [first, second, other] = keysOfOnePartition('sim', 'products', 3) as [string, string, string]
+  const cache = mesh(t, primaryOfKey(t, first)).cache('products')
+  const large = new Uint8Array(150_000)
+  const writes: Watched<unknown>[] = []
+  for (let round = 0; round < 150; round++) {
+    for (const key of [first, second]) void cache.set(key, large)
+    if (round === 10)
+      writes.push(
+        ...[cache.delete(other), cache.set(second, large, { backupAcks: 1 })].map(call => watch<unknown>(t, call))
+      )
+    await t.run(0.3)
+  }
+  expect(writes.map(({ state }) => state)).toEqual(['fulfilled', 'fulfilled'])
 })
