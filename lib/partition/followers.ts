@@ -9,7 +9,7 @@
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { Copy } from '../store/record.ts'
-import { pageBytesMax } from '../store/scan.ts'
+import { NO_END, pageBytesMax } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import {
   EMPTY_LOG,
@@ -28,7 +28,6 @@ import { type Epoch, type History, isSameEpoch } from './history.ts'
 /** More than any record has. */
 const RANKS_MAX = 16
 const NONE: readonly never[] = []
-const NO_END = Number.POSITIVE_INFINITY
 const NO_LACK: Lack = { after: 0, below: 0 }
 
 /** A member, and the rank that it has in a partition. */

@@ -40,6 +40,8 @@ export interface ChangesPage {
 /** A page never takes longer than some milliseconds, because reads wait for it. */
 const PAGE_CHANGES_MAX = 1_024
 const LAST_PAGE_BYTES_MAX = 8 * 1024 * 1024
+/** The reader has all pages so far. */
+export const NO_END = Number.POSITIVE_INFINITY
 
 /**
  * The room of the next page. `end` was the last position when the reader began, and all changes behind it share one

@@ -21,7 +21,7 @@ import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { IN_PLACE } from '../../store/record.ts'
-import type { RecordKey } from '../../store/scan.ts'
+import { NO_END, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Topology } from '../../topology/topology.ts'
 import type { DiskFrame, DiskPart } from './frame.ts'
@@ -49,6 +49,8 @@ export class DiskFollower {
   readonly #positions = new Float64Array(PARTITIONS)
   /** The last state of each log that was written. Without one, the files must get the partition as a whole. */
   readonly #logs: (LogState | undefined)[] = []
+  /** For partitions that take several frames: the last position at the first one. */
+  readonly #ends = new Float64Array(PARTITIONS).fill(NO_END)
   readonly #dropped = new Map<number, RecordKey[]>()
   readonly #inFile = new Uint8Array(PARTITIONS)
   /** Partitions with records of caches that no member has declared. */
@@ -152,7 +154,9 @@ export class DiskFollower {
     }
     const after = isWhole ? 0 : position
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
-    const { changes, isComplete } = store.changesIn(query, bytesMax)
+    const end = isWhole ? NO_END : (this.#ends[partition] as number)
+    const { changes, isComplete } = store.changesIn(query, pageBytesMax(after, end, bytesMax))
+    this.#ends[partition] = isComplete ? NO_END : Math.min(end, store.lastPosition(partition))
     if (isComplete && this.#inFile[partition] === IN_FILE.beginning) this.#inFile[partition] = IN_FILE.all
     const entries = changes
       .filter(({ record }) => this.#isWritten(partition, record))

@@ -43,6 +43,20 @@ async function startAll(t: Cluster, indices: Iterable<number> = t.meshes.keys())
 }
 
 describe('after all processes were killed', () => {
+  it('two large keys of one partition are back that have changed between all frames', async () => {
+    const t = await onDisks(1, 9399)
+    const keys = NEIGHBOURS.slice(0, 2)
+    await write(t, 'old', keys)
+    await t.run('1s')
+    t.diskOf(0).delayMs = 20
+    for (let round = 0; round < 100; round++) {
+      await write(t, LARGE, keys)
+      await t.run(15)
+    }
+    await startAll(t)
+    expect(await countOf(t, LARGE, keys)).toBe(2)
+  })
+
   it('all values are back, the changed ones with their last value, and deleted keys stay deleted', async () => {
     const t = await onDisks(5, 9400)
     await write(t, 'old')
