@@ -22,6 +22,7 @@ import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { IN_PLACE, type StoredRecord } from '../../store/record.ts'
+import { NO_END, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Context } from '../../topology/context.ts'
@@ -59,6 +60,7 @@ interface PartUnderWay {
   /** The region has the log up to here when it has the part. */
   position: number
   readonly history: History
+  readonly isComplete: boolean
 }
 
 export interface RegionFollowerDeps
@@ -82,6 +84,8 @@ export class RegionFollower {
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
   readonly #underWay = new Map<number, PartUnderWay>()
+  /** Logs that the region gets in several parts: its position and the last one, when the first part left. */
+  readonly #paged = new Map<number, { readonly position: number; end: number }>()
   /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
   readonly #forgotten = new Map<number, readonly string[]>()
   /** Partitions whose position the other members have not heard of. */
@@ -239,7 +243,7 @@ export class RegionFollower {
   /** Whether the region has these positions of the logs, and all clears up to that time. */
   hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
     for (const { sinceMs } of [this.#clears, ...this.#clearsUnderWay]) if (sinceMs <= atMs) return false
-    for (const [partition, position] of positions) if (this.isUntold(partition, position)) return false
+    for (const [partition, position] of positions) if (position > this.#completeUpTo(partition)) return false
     return true
   }
 
@@ -247,7 +251,7 @@ export class RegionFollower {
   look(): void {
     const { topology, store } = this.#deps
     for (const partition of topology.table().partitionsOf(topology.self))
-      if (store.lastPosition(partition) > this.#positionOf(partition)) this.grown(partition)
+      if (store.lastPosition(partition) > this.#completeUpTo(partition)) this.grown(partition)
     if (this.waiting > 0) this.#schedule()
     else this.#noteIfLevel()
   }
@@ -265,6 +269,11 @@ export class RegionFollower {
     return this.#positions[partition] as number
   }
 
+  /** Until the last part has come, the region may lack a key that had a lower position before its last change. */
+  #completeUpTo(partition: number): number {
+    return Math.min(this.#positionOf(partition), this.#paged.get(partition)?.position ?? NO_END)
+  }
+
   #setPosition(partition: number, position: number, history = this.#deps.partitions.historyOf(partition)): void {
     this.#positions[partition] = position
     this.#histories[partition] = history
@@ -277,7 +286,7 @@ export class RegionFollower {
     const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
     const positions: Position[] = []
     for (const partition of all) {
-      const position = this.#positionOf(partition)
+      const position = this.#completeUpTo(partition)
       const forgotten = this.#forgottenIn(partition)
       if ((position === 0 && forgotten.length === 0) || !this.#deps.partitions.isTaken(partition)) continue
       // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
@@ -362,18 +371,22 @@ export class RegionFollower {
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
     const refused = parts.filter((_, place) => held[place] !== true)
-    for (const [place, { part, position, history }] of parts.entries()) {
+    for (const [place, { part, position, history, isComplete }] of parts.entries()) {
       const { partition } = part
       if (held[place] !== true) continue
+      if (isComplete) this.#paged.delete(partition)
       this.#underWay.delete(partition)
       this.#setPosition(partition, position, history)
       if (this.#forgottenIn(partition) === part.forgotten) this.#forgotten.delete(partition)
-      if (this.isUntold(partition, this.#deps.store.lastPosition(partition)) || this.#forgotten.has(partition))
-        this.#grown.add(partition)
+      const hasMore = !isComplete || this.isUntold(partition, this.#deps.store.lastPosition(partition))
+      if (hasMore || this.#forgotten.has(partition)) this.#grown.add(partition)
     }
     if (refused.length > 0)
       this.#deps.clock.after(RETRY_MS, () => {
         for (const { part } of refused) {
+          // A last part may be too large for a slow path.
+          const paged = this.#paged.get(part.partition)
+          if (paged !== undefined) paged.end = NO_END
           this.#underWay.delete(part.partition)
           this.#grown.add(part.partition)
         }
@@ -390,7 +403,7 @@ export class RegionFollower {
     for (const partition of this.#grown) {
       if (parts.length === BATCH_PARTS_MAX || bytes > BATCH_BYTES_MAX) break
       this.#grown.delete(partition)
-      const next = partitions.isTaken(partition) ? this.#partOf(partition, BATCH_BYTES_MAX) : undefined
+      const next = partitions.isTaken(partition) ? this.#partOf(partition) : undefined
       if (next === undefined) continue
       this.#underWay.set(partition, next)
       parts.push(next)
@@ -401,18 +414,23 @@ export class RegionFollower {
   }
 
   /** Undefined if the region needs to hear nothing of the partition. */
-  #partOf(partition: number, bytesMax: number): PartUnderWay | undefined {
+  #partOf(partition: number): PartUnderWay | undefined {
     const { store, partitions } = this.#deps
     const history = partitions.historyOf(partition)
     const after = this.#positionOf(partition)
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
-    const { changes: all, isComplete } = store.changesIn(query, bytesMax)
-    const position = isComplete ? store.lastPosition(partition) : (all.at(-1)?.position ?? after)
+    const end = this.#paged.get(partition)?.end ?? NO_END
+    const { changes: all, isComplete } = store.changesIn(query, pageBytesMax(after, end, BATCH_BYTES_MAX))
+    const last = store.lastPosition(partition)
+    if (!isComplete) this.#paged.set(partition, { position: this.#completeUpTo(partition), end: Math.min(end, last) })
+    const position = isComplete ? last : (all.at(-1)?.position ?? after)
     const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
     const forgotten = this.#forgottenIn(partition)
-    if (changes.length + forgotten.length > 0) return { part: { partition, forgotten, changes }, position, history }
+    if (changes.length + forgotten.length > 0)
+      return { part: { partition, forgotten, changes }, position, history, isComplete }
     this.#setPosition(partition, position)
-    if (!isComplete) this.#grown.add(partition)
+    if (isComplete) this.#paged.delete(partition)
+    else this.#grown.add(partition)
     return undefined
   }
 

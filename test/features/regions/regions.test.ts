@@ -5,7 +5,8 @@ import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
-import { formed, mesh, primaryOfKey, products, times } from '../../scenario/story.ts'
+import { keysOfOnePartition } from '../../placed.ts'
+import { formed, mesh, primaryOfKey, products, times, watch } from '../../scenario/story.ts'
 
 const EU = [0, 1, 2]
 const US = [3, 4, 5]
@@ -555,6 +556,21 @@ describe('flush with regions', () => {
     t.heal()
     await t.until(products(t, 1).flush({ regions: true }))
     expect(await read(late)).toEqual([2])
+  })
+
+  it('waits for both of two large keys of one partition that keep changing', async () => {
+    const { t } = await twoRegions(64, { load: undefined, regions: 'copy' } as never)
+    const keys = keysOfOnePartition('sim', 'products', 2)
+    const write = () => t.until(products(t, 0).setMany(keys.map(key => [key, new Uint8Array(40_000)])))
+    await write()
+    await write()
+    const flush = products(t, 0).flush({ regions: true })
+    const found = watch(
+      t,
+      flush.then(() => products(t, 3).size())
+    )
+    for (let round = 0; round < 50; round++) await write().then(() => t.run(20))
+    expect(found.value).toBe(2)
   })
 
   it('names the region that has not heard of them', async () => {
