@@ -5,6 +5,7 @@
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { Loads } from '../loading/loads.ts'
+import type { Partitions } from '../partition/partitions.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
 import {
@@ -16,7 +17,7 @@ import {
   type LifetimeTerms,
   softened
 } from '../store/lifetime.ts'
-import type { StoredRecord } from '../store/record.ts'
+import { ASIDE, type StoredRecord, tombstoneFor } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import { keepTermsOf } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
@@ -69,6 +70,7 @@ export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'c
   readonly tombstoneTtlMs: number
   readonly store: Store
   readonly loads: Pick<Loads, 'changed'>
+  readonly partitions: Pick<Partitions, 'changed'>
   readonly changeRules: readonly ChangeRules[]
 }
 
@@ -175,7 +177,7 @@ export class Changes {
       return { reply, record: this.put(request, 'value', found.bytes, expiry) }
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
-    const news = isNews ? (found.news ?? 'change') : undefined
+    const news = isNews ? OWN_CHANGE.news : undefined
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
     const record = { ...found, ...expiry, news, backups: Math.max(found.backups, request.backups) }
     return { reply, record: store.put(record) ? record : undefined }
@@ -230,6 +232,7 @@ export class Changes {
   ): StoredRecord {
     const { catalog, meshClock, topology, loads, store } = this.#deps
     loads.changed(namespace, key)
+    if (news === undefined) this.setAside(namespace, key)
     const record = store.shadowed({
       namespace,
       key,
@@ -245,6 +248,17 @@ export class Changes {
     })
     store.put(record)
     return record
+  }
+
+  /** A record without news will replace this one. An untold change stays beside it, as a tombstone (PROTOCOL R3). */
+  setAside(namespace: string, key: string): void {
+    const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
+    const change = store.isUntold(namespace, key) ? store.record(namespace, key) : undefined
+    if (change === undefined) return
+    const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + key }
+    // `put` would refuse it under a range tombstone.
+    store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
+    partitions.changed(record)
   }
 }
 

@@ -50,9 +50,8 @@ export class Primary {
 
   #keepLoaded(record: StoredRecord): boolean {
     const { store } = this.#deps
-    // The load hides the change before it, of which the `NewsReader` may not have heard.
-    const news = store.isUntold(record.namespace, record.key) ? 'successor' : undefined
-    const shadowed = store.shadowed({ ...record, news })
+    this.changes.setAside(record.namespace, record.key)
+    const shadowed = store.shadowed(record)
     const isKept = store.put(shadowed)
     if (isKept) this.#announce(shadowed)
     return isKept

@@ -46,8 +46,7 @@ const FLAGS_OF_RECORD =
   FLAG.largeValue |
   FLAG.hasLifetime |
   BACKUPS_MASK |
-  FLAG.change |
-  FLAG.successor
+  FLAG.change
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
 const NO_BYTES = new Uint8Array(0)
@@ -143,7 +142,7 @@ export class Records implements CellDirectory {
       bytes,
       expiresAtMs: rows.getDouble(id, EXPIRES_AT),
       negative: (flags & FLAG.negative) !== 0,
-      news: newsIn(flags),
+      news: (flags & FLAG.change) === 0 ? undefined : 'change',
       backups: (flags & BACKUPS_MASK) >>> BACKUPS_SHIFT,
       lifetime
     }
@@ -220,7 +219,7 @@ export class Records implements CellDirectory {
       partition |
       (kind === 'tombstone' ? FLAG.tombstone : 0) |
       (negative ? FLAG.negative : 0) |
-      (news === undefined ? 0 : FLAG[news]) |
+      (news === undefined ? 0 : FLAG.change) |
       (isWideKey(key) ? FLAG.wideKey : 0) |
       (isLarge ? FLAG.largeValue : 0) |
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |
@@ -266,11 +265,6 @@ export class Records implements CellDirectory {
     this.#largeBytes -= (this.#largeValues.get(id) as Uint8Array).length
     this.#largeValues.delete(id)
   }
-}
-
-function newsIn(flags: number): StoredRecord['news'] {
-  if ((flags & (FLAG.change | FLAG.successor)) === 0) return undefined
-  return (flags & FLAG.change) === 0 ? 'successor' : 'change'
 }
 
 /** The bytes that lie in the cell before the key. */

@@ -73,9 +73,8 @@ export const FLAG = {
   copy: 1 << 23,
   /** The value is preceded by its lifetime (`lifetime.ts`). */
   hasLifetime: 1 << 24,
-  /** The two kinds of `StoredRecord.news`. */
-  change: 1 << 29,
-  successor: 1 << 30
+  /** The record has `StoredRecord.news`. */
+  change: 1 << 29
 } as const
 
 /** The number of backups that the record has: two bits of `FLAGS`. */

@@ -12,7 +12,7 @@ import type { Primary } from '../../primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
-import type { StoredRecord } from '../../store/record.ts'
+import { ASIDE, type StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import { keepTermsOf } from '../../topology/cache-definition.ts'
@@ -97,11 +97,9 @@ export class ForeignChanges {
     // The value is gone already. But a load that runs may have read the old row.
     if (isLater && own.kind === 'tombstone') primary.loads.changed(namespace, key)
     else {
-      // Others must still hear of a change that is replaced here. Under the stamp of the later one, it does not end that one.
-      const isNews = store.isUntold(namespace, key)
-      const mark = { news: isNews ? 'successor' : undefined, stamp: isNews && !isLater ? stamp : undefined } as const
+      const isNews = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.
-      this.#remove({ namespace, key }, backups, { note: isNews ? this.#deps.region : region, ...mark })
+      this.#remove({ namespace, key }, backups, { note: isNews ? this.#deps.region : region, news: undefined })
     }
     return true
   }

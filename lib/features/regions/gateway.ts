@@ -9,6 +9,7 @@ import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
+import { ASIDE } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type AnswerDeps, readFor } from './ask.ts'
@@ -99,7 +100,8 @@ export class Gateway {
     const doubtful = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
     if (doubtful.size > 0)
       for (const { namespace, key } of store.namesIn(partition, 0))
-        if (doubtful.has(namespace) && !store.isUntold(namespace, key)) make({ ...unknown, namespace, key })
+        if (doubtful.has(namespace) && !key.startsWith(ASIDE) && !store.isUntold(namespace, key))
+          make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: this.#deps.store.lastPosition(partition) }

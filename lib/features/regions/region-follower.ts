@@ -21,7 +21,7 @@ import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import { IN_PLACE, type StoredRecord } from '../../store/record.ts'
+import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import { NO_END, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -58,7 +58,7 @@ const NO_CACHES: readonly string[] = []
 interface PartUnderWay {
   readonly part: Part
   /** The region has the log up to here when it has the part. */
-  position: number
+  readonly position: number
   readonly history: History
   readonly isComplete: boolean
 }
@@ -68,7 +68,7 @@ export interface RegionFollowerDeps
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
-  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'positionOf' | 'record' | 'rangeTombstonesSince'>
+  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince'>
   readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
@@ -166,26 +166,6 @@ export class RegionFollower {
   #noteIfLevel(): void {
     const { clock, contacts, region } = this.#deps
     if (this.waiting === 0 && contacts.in(region) !== undefined) this.#levelMs = clock.monotonic()
-  }
-
-  changed(record: StoredRecord): void {
-    if (record.news === 'successor') this.#passOver(record)
-    this.grown(record.partition)
-  }
-
-  /**
-   * A region that gets the whole log before a successor needs no successor (PROTOCOL R3). It would drop its value again,
-   * and answer with a successor of its own. So two regions would load the key for ever.
-   */
-  #passOver({ namespace, key, partition }: StoredRecord): void {
-    const { store, partitions } = this.#deps
-    // The store may have refused the successor.
-    if (store.record(namespace, key)?.news !== 'successor') return
-    const position = store.positionOf(namespace, key)
-    const sent = this.#underWay.get(partition)
-    if (position === this.#positionOf(partition) + 1) this.#setPosition(partition, position)
-    else if (sent?.history === partitions.historyOf(partition) && position === sent.position + 1)
-      sent.position = position
   }
 
   grown(partition: number): void {
@@ -450,11 +430,9 @@ export class RegionFollower {
 
   #changeOf(record: StoredRecord): Part['changes'][number] {
     const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
-    // A loaded value may be an older row than the other region has.
-    const isCopied =
-      kind === 'value' && !negative && record.news !== 'successor' && this.#deps.modeOf(namespace) === 'copy'
+    const isCopied = kind === 'value' && !negative && this.#deps.modeOf(namespace) === 'copy'
     const ttlMs = isCopied ? freshUntil(record) - this.#deps.meshClock.now() : 0
     const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
-    return { namespace, key, stamp, value }
+    return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }
   }
 }

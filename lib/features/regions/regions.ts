@@ -98,7 +98,7 @@ export class Regions implements NewsReader {
     store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
     clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
     partitions.logGrown.on(record => {
-      for (const follower of followers) follower.changed(record)
+      for (const follower of followers) follower.grown(record.partition)
     })
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))

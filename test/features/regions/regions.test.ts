@@ -208,7 +208,7 @@ it('a region with another version of a cache hears of a clear and of an invalida
 })
 
 it.each([false, true])(
-  'two regions stop loading a key that both have changed, with a third one cut: %s',
+  'two regions stop loading a key of a busy partition that both have changed, with a third one cut: %s',
   async isCut => {
     let loads = 0
     const t = await formed(3, {
@@ -217,16 +217,18 @@ it.each([false, true])(
       options: index => ({ region: `r${index}` }),
       faults: { betweenRegionsMs: 80 }
     })
+    const [key, neighbour] = keysOfOnePartition('sim', 'products', 2) as [string, string]
     const loadsOfReads = async (): Promise<number> => {
       const before = loads
       for (let round = 0; round < 100; round++) {
-        await t.until(Promise.all([0, 1].map(index => products(t, index).get('lamp'))))
+        await t.until(Promise.all([0, 1].map(index => products(t, index).set(neighbour, round))))
+        await t.until(Promise.all([0, 1].map(index => products(t, index).get(key))))
         await t.run('20ms')
       }
       return loads - before
     }
     if (isCut) t.cut([0, 1], [2])
-    await t.until(Promise.all([0, 1].map(index => products(t, index).delete('lamp'))))
+    await t.until(Promise.all([0, 1].map(index => products(t, index).delete(key))))
     expect(await loadsOfReads()).toBeGreaterThan(2)
     expect(await loadsOfReads()).toBe(0)
   }
