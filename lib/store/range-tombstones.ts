@@ -43,7 +43,7 @@ export interface RangeTombstone {
   readonly stamp: number
   /** The mesh clock when it was created. */
   readonly atMs: number
-  /** Its version in the region that it came from. So no other region has to hear of it from this one. */
+  /** Its version in the region that it came from. */
   readonly foreignStamp?: number | undefined
 }
 

@@ -143,7 +143,8 @@ export class ForeignChanges {
     // No member accepts such a tag from its application.
     if (kind === 'tag' && !isTag(text)) return
     const lifetime = kind === 'tag' ? { tags: encodeTags([text], 'a tag') } : undefined
-    const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp)
+    // The tombstone of a copy has the same stamp, and covers only lower ones.
+    const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
     if (known !== undefined && (known.foreignStamp === stamp || known.stamp > stamp + CLOCKS_APART_STAMPS)) return
     const coveredStamp = versions.regionsOf(namespace) === 'copy' ? stamp : stamp + stampOf(REPLICA_MS_MAX)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }

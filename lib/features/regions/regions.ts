@@ -106,8 +106,13 @@ export class Regions implements NewsReader {
   }
 
   #cleared(tombstone: RangeTombstone): void {
-    const isNews = tombstone.foreignStamp === undefined && this.#isShared(tombstone.namespace)
-    if (isNews) for (const follower of this.#followers) follower.cleared(tombstone)
+    const { namespace, atMs, foreignStamp, stamp } = tombstone
+    // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
+    const isNews =
+      foreignStamp === undefined ||
+      (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > this.#deps.tombstoneTtlMs / 2)
+    if (!isNews || !this.#isShared(namespace)) return
+    for (const follower of this.#followers) follower.cleared({ ...tombstone, stamp: foreignStamp ?? stamp })
   }
 
   isUntold(namespace: string, partition: number, position: number): boolean {

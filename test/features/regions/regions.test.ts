@@ -735,6 +735,31 @@ describe('regions with copies', () => {
     expect([await read(0), await read(3)]).toEqual([[undefined], [undefined]])
   })
 
+  it('keep no such value in a third region, and lose no later one', async () => {
+    const t = await formed(3, {
+      seed: 65,
+      start: member => member.cache('products', { ttl: '1h', regions: 'copy' }),
+      options: index => ({ region: `r${index}`, tombstoneTtl: '10s' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    t.cut([0], [1, 2])
+    await t.until(products(t, 0).set('earlier', 1))
+    await t.run('2s')
+    await t.until(products(t, 1).clear())
+    await t.run('2s')
+    await t.until(products(t, 2).set('later', 2))
+    await t.run('30s')
+    t.heal()
+    t.cut([0], [1])
+    await t.run('6s')
+    t.heal()
+    await t.run('6s')
+    for (const index of [0, 1, 2])
+      expect(await t.until(products(t, index).getMany(['earlier', 'later']))).toEqual([undefined, 2])
+    await t.run('15s')
+    for (const index of [0, 1, 2]) expect(t.partsOf(index).store.rangeTombstonesSince().tombstones).toEqual([])
+  })
+
   it('lose no value to the many other tags that a new process hears of', async () => {
     const t = await sessions(27)
     await t.until(products(t, 0).set('ada', 'cart', { tags: ['ada'] }))
