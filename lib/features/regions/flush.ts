@@ -19,7 +19,7 @@ const RETRY_MS = 100
 /** The time that an answer has to travel back, before the caller stops waiting. */
 const RETURN_MS_MAX = 200
 
-/** The regions that must have heard of all changes, and since when each one serves. */
+/** The regions that must have heard of all changes, and since when each one serves. A member without keys names none, for all. */
 type Regions = MessageOf<'regionFlush'>['regions']
 
 export interface RegionFlushDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
@@ -74,7 +74,7 @@ export class RegionFlush {
     const followers = this.#deps.followers.filter(follower => {
       const asked = regions.find(({ region }) => region === follower.region)
       if (asked !== undefined) follower.servesSince(asked.sinceMs)
-      return asked !== undefined
+      return asked !== undefined || regions.length === 0
     })
     const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), FLUSH_MS_MAX)
     const isMoved = (): boolean => topology.viewHash() !== viewHash

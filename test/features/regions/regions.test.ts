@@ -575,6 +575,22 @@ describe('flush with regions', () => {
     expect(found.value).toBe(2)
   })
 
+  it('waits in a member without keys too', async () => {
+    const t = await formed(3, {
+      seed: 66,
+      start: member => member.cache('products', { ttl: '1h', regions: 'copy' }),
+      options: index => ({ region: index < 2 ? 'eu' : 'us', weight: index === 0 ? 0 : 1 }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    await t.until(products(t, 0).set('p1', 2))
+    await t.until(products(t, 0).flush({ regions: true }))
+    expect(await t.until(products(t, 2).size())).toBe(1)
+    t.cut([0, 1], [2])
+    await t.until(products(t, 0).delete('p1'))
+    const failed = t.until(products(t, 0).flush({ regions: true, timeout: '2s' }))
+    await expect(failed).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', missing: ['us'] })
+  })
+
   it('names the region that has not heard of them', async () => {
     const { t } = await twoRegions(20)
     t.cut(EU, US)
