@@ -98,6 +98,8 @@ export class RegionFollower {
   #heardMs: number
   #clears: Clears
   readonly #clearsUnderWay = new Set<Clears>()
+  /** How often the positions have gone back to 0. */
+  #resets = 0
   #batches = 0
   /** When the last message left. */
   #sentMs = 0
@@ -139,6 +141,7 @@ export class RegionFollower {
 
   #tellAgain(): void {
     this.#noteIfLevel()
+    this.#resets++
     this.#positions.fill(0)
     this.#histories.length = 0
     this.look()
@@ -332,7 +335,7 @@ export class RegionFollower {
       parts: parts.map(({ part }) => part),
       tombstones
     } as const
-    const sinceMs = this.#sinceMs
+    const resets = this.#resets
     const batches = ++this.#batches
     this.#sentMs = this.#deps.clock.monotonic()
     this.#deps.client.begin(contact, message, { timeoutMs: ANSWER_MS_MAX }, reply => {
@@ -342,8 +345,8 @@ export class RegionFollower {
       if (isAnswer) this.#heardMs = this.#deps.meshClock.now()
       else this.#addClears(tombstones, clears.sinceMs)
       if (reply instanceof CallFailed && reply.end === 'timeout') contacts.drop(contact)
-      // A region that has started anew meanwhile gets these parts again, with those before them.
-      this.#answered(parts, isAnswer && sinceMs === this.#sinceMs ? reply.held : [])
+      // After a reset, the region gets these parts again, with those before them.
+      this.#answered(parts, isAnswer && resets === this.#resets ? reply.held : [])
     })
     // A full link refuses at once, and would get the same clears again in this turn, for ever.
     return this.#batches === batches

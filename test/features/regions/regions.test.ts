@@ -946,6 +946,15 @@ describe('a region whose processes all ended', () => {
       expect(await leftInFirstRegion(t)).toEqual([])
     })
 
+    it('tells the changes of partitions that have others under way', async () => {
+      const t = await withUntoldChanges('1d')
+      await t.run('1s')
+      await t.until(products(t, 2).setMany(times(1_000, i => [`other${i}`, i])))
+      await t.run('30ms')
+      declare(t, 2)
+      expect(await leftInFirstRegion(t)).toEqual([])
+    })
+
     it('tells the changes of partitions that have moved meanwhile', async () => {
       const t = await withUntoldChanges('1d')
       await t.until(mesh(t, 3).leave())
