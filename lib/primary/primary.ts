@@ -8,7 +8,6 @@ import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { BACKUPS_MAX } from '../rpc/fields.ts'
 import { CACHE_ONLY, type Change, type ChangeOf, type ChangeResult, OUTRIGHT, type Reply } from '../rpc/messages.ts'
 import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -200,11 +199,12 @@ export class Primary {
     let existed = false
     for (const namespace of others) {
       // No member reads this version any more. A tombstone is needed only where it has left a value.
-      if (!versions.isInUse(namespace) && this.stored(namespace, key) === undefined) {
+      const terms = versions.isInUse(namespace) ? versions.declared(namespace) : this.stored(namespace, key)
+      if (terms === undefined) {
         this.loads.changed(namespace, key)
         continue
       }
-      const backups = versions.declared(namespace)?.backups ?? BACKUPS_MAX
+      const { backups } = terms
       const remove = { type: 'remove', namespace, key, soft, row, backups, backupAcks: 0, ...CACHE_ONLY } as const
       if (this.removeInVersion(remove, mark)) existed = true
     }

@@ -651,3 +651,27 @@ describe('a disk', () => {
     expect(mesh(t, 0).health().ready.ok).toBe(true)
   })
 })
+
+it('values are back although the files leave out an old version of their cache', async () => {
+  let version = 1
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', version })
+  const t = await formed(3, { seed: 9488, start, options: { persist: 'cache' } })
+  const [kept, [deleted = '', tagged = '']] = [NEIGHBOURS.slice(2), NEIGHBOURS]
+  await write(t, 'old', NEIGHBOURS)
+  version = 2
+  // After the second deploy, no process has heard a declaration of the old version.
+  for (const index of [0, 1, 2, 0, 1, 2]) {
+    await t.until(mesh(t, index).leave())
+    t.restart(index)
+    await t.run('2s')
+  }
+  await write(t, 'new', kept)
+  // A second backup for the old version's tombstone would lack the values, and know that a later one is gone.
+  await t.until(products(t, 0).delete(deleted))
+  await t.until(products(t, 0).set(tagged, 'new', { tags: ['sale'] }))
+  await t.until(products(t, 0).invalidateTag('sale'))
+  await t.run('3s')
+  killAll(t)
+  await startAll(t)
+  expect(await countOf(t, 'new', kept)).toBe(kept.length)
+})
