@@ -115,7 +115,7 @@ export interface Log {
   read(partition: number, lack: Lack, options: PageOptions): EntryPage
   /** Stores an entry as its primary has it. False if there is no room. */
   follow(partition: number, entry: Entry): boolean
-  /** Stores an entry of the log that a new primary begins with. False if this member keeps a later version instead. */
+  /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */
   adopt(partition: number, entry: Entry): boolean
   /** Removes the entries behind this position, and the ids of their writes. */
   cut(partition: number, position: number): void

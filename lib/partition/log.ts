@@ -77,8 +77,10 @@ export class StoreLog implements Log {
   }
 
   adopt(partition: number, entry: Entry): boolean {
+    const { store } = this.#deps
     const { namespace, key, stamp } = entry.record
-    if (this.#deps.store.stampOf(namespace, key) > stamp) return false
+    // The store refuses a record whose tag is dead. Only a merge leaves a tombstone that ends older records of the key.
+    if (store.stampOf(namespace, key) > stamp || store.tombstoneOver(entry.record, stamp) !== undefined) return false
     this.follow(partition, entry)
     this.#deps.onMerged(entry.record)
     return true

@@ -297,7 +297,7 @@ export class Partition {
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
     this.gone.last = gone
-    // These are merged later, so that followers get the newer record of this member.
+    // These are merged later, so that followers get the newer record of this member, or a tombstone.
     const outdated = other.copied.filter(entry => !log.adopt(this.number, entry))
     other.copied = NONE
     this.#history = history
@@ -325,7 +325,7 @@ export class Partition {
     this.#history = withEpoch(course, this.epoch)
     this.role = 'primary'
     this.isDoubted = false
-    this.#mergeAll(apartEntries, { ...terms, gone: this.gone.since(terms.since) })
+    this.#mergeAll(apartEntries, terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const gone = joined(goneHere, this.gone.takeCleared())
     if (this.#lacksBelow > 1 || gone.caches.length > 0) this.#noteGone(gone)
@@ -352,14 +352,18 @@ export class Partition {
   }
 
   #merge({ known: since, state }: Other, entries: readonly Entry[]): void {
-    this.#mergeAll(entries, {
-      since,
-      ...apart(this.state(), state as LogState),
-      gone: this.gone.since(since)
-    })
+    this.#mergeAll(entries, { since, ...apart(this.state(), state as LogState) })
   }
 
-  #mergeAll(entries: readonly Entry[], terms: MergeTerms): void {
+  #mergeAll(entries: readonly Entry[], fork: Omit<MergeTerms, 'gone'>): void {
+    const { gone } = this
+    const terms = {
+      ...fork,
+      // A record whose tag is dead may go only when the merge looks for it.
+      get gone() {
+        return gone.since(fork.since)
+      }
+    }
     for (const entry of entries) {
       const changed = this.#deps.log.merge(this.number, entry, terms)
       if (changed !== undefined) this.changed(changed)

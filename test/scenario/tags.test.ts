@@ -2,8 +2,9 @@
  * `invalidateTag` drops all values that have a tag, in every member. A value that was read from the origin before does
  * not come back.
  */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { PartialError } from '../../lib/base/errors.ts'
+import { Sweep } from '../../lib/store/sweep.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
 import { errorOf, keyOf, mesh, orOurError, products, times, watch, withProducts } from './story.ts'
@@ -151,6 +152,26 @@ describe('invalidateTag', () => {
     expect(error.message).toContain('invalidateTag of the mesh')
     expect((await errorOf(t, mesh(t, 0).invalidateTag('a', 5 as never))).message).toContain('mesh.invalidateTag(tag, {')
     await t.until(products(t, 0).invalidateTag([]))
+  })
+
+  it('ends an older value without the tag that a primary has written in a split', async () => {
+    const t = await withProducts(3, 7311)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'first'] as const)))
+    await t.run('1s')
+    t.cut([0], [1, 2])
+    await t.run('6s')
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'older'] as const)))
+    await t.run('1s')
+    await t.until(Promise.all(KEYS.map(key => products(t, 1).set(key, 'newer', { tags: ['red'] }))))
+    await t.run('1s')
+    // The sweep of a large store has not found the values yet when the split ends.
+    const sweep = vi.spyOn(Sweep.prototype, 'sweep').mockReturnValue(0)
+    vi.spyOn(Sweep.prototype, 'isBehind', 'get').mockReturnValue(false)
+    await t.until(products(t, 1).invalidateTag('red'))
+    t.heal()
+    await t.run('6s')
+    sweep.mockRestore()
+    expect(new Set(await t.until(products(t, 0).getMany(KEYS)))).toEqual(new Set([undefined]))
   })
 
   it('leaves no older value without the tag at a backup that has missed both changes', async () => {
