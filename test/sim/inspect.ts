@@ -59,7 +59,8 @@ export function primaryOfKey(cluster: Cluster, call: Pick<ClientCall, 'cache' | 
 export function storedKeysOf(
   cluster: Cluster,
   live: readonly number[],
-  keys: Readonly<Record<string, readonly string[]>>
+  keys: Readonly<Record<string, readonly string[]>>,
+  version = 1
 ): StoredKey[] {
   const members = live.map(member => {
     const { id, seat, weight, host, zone } = cluster.partsOf(member).membership.self
@@ -68,7 +69,7 @@ export function storedKeysOf(
   const table = buildTable(members, saltOf(MESH_NAME), BACKUPS_MAX + 1)
   return Object.entries(keys).flatMap(([name, keysOfCache]) =>
     keysOfCache
-      .map(key => storedKeyOf(cluster, live, table, name as CacheName, key))
+      .map(key => storedKeyOf(cluster, live, table, name as CacheName, key, version))
       .filter(({ records }) => records.size > 0)
   )
 }
@@ -78,9 +79,10 @@ function storedKeyOf(
   live: readonly number[],
   table: PartitionTable,
   cache: CacheName,
-  key: string
+  key: string,
+  version: number
 ): StoredKey {
-  const namespace = namespaceFor(cache)
+  const namespace = namespaceFor(cache, version)
   const encoded = encodeKey(key, cache)
   const records = new Map<string, StoredRecord>()
   // One clock for all members. Otherwise a record could be over at one member and not at another.
@@ -97,6 +99,6 @@ export function partitionOfKey(cache: CacheName, key: string): number {
   return partitionOf(encodeKey(key, cache), cacheSaltOf(namespaceFor(cache), saltOf(MESH_NAME)))
 }
 
-function namespaceFor(cache: CacheName): string {
-  return cache === 'hits' || cache === 'visits' ? counterNamespaceOf(cache) : namespaceOf(cache, 1)
+function namespaceFor(cache: CacheName, version = 1): string {
+  return cache === 'hits' || cache === 'visits' ? counterNamespaceOf(cache) : namespaceOf(cache, version)
 }

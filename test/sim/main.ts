@@ -5,6 +5,7 @@
  * - `npm run sim -- --seed 123` replays one seed and prints its last events.
  * - `--knobs '{"crash":false}'` overrides choices of the seed, to find the cause of a failure.
  * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
+ * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -13,13 +14,14 @@ import { execFileSync, fork } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
 import { commandLine, refuse } from '../command-line.ts'
+import { type DeployKnobs, runDeploys } from './deploys.ts'
 import type { Knobs } from './knobs.ts'
 import { runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
 
 const USAGE =
-  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions]"
+  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys]"
 
 /** The result of one seed, as a job reports it. */
 interface Outcome {
@@ -36,9 +38,9 @@ function wholeNumber(name: string, text: string): number {
   return refuse(`Expected --${name} to be a whole number above 0, got '${text}'.\n${USAGE}`)
 }
 
-function parseKnobs(text: string): Partial<Knobs & DiskKnobs> {
+function parseKnobs(text: string): Partial<Knobs & DiskKnobs & DeployKnobs> {
   try {
-    return JSON.parse(text) as Partial<Knobs & DiskKnobs>
+    return JSON.parse(text) as Partial<Knobs & DiskKnobs & DeployKnobs>
   } catch {
     return refuse(`Expected --knobs to be JSON such as {"crash":false}, got '${text}'.\n${USAGE}`)
   }
@@ -56,12 +58,14 @@ function currentCommit(): string {
 }
 
 function failureOf({ seed, violation, knobs }: Run): string {
-  const command = `npm run sim -- --seed ${seed}${args.restarts ? ' --restarts' : ''}${args.regions ? ' --regions' : ''}`
+  const mode = (['regions', 'deploys', 'restarts'] as const).find(name => args[name])
+  const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}`
   return `\nFAILED seed ${seed} at commit ${currentCommit()}\n  ${violation?.stack}\n  knobs ${knobs}\n  replay: ${command}\n`
 }
 
 function play(seed: number): Promise<Run> {
   if (args.regions) return runRegions(seed)
+  if (args.deploys) return runDeploys(seed, options)
   return args.restarts ? runRestarts(seed, options) : runSeed(seed, options)
 }
 
@@ -139,7 +143,8 @@ const args = commandLine(
     jobs: { type: 'string' },
     knobs: { type: 'string' },
     restarts: { type: 'boolean', default: false },
-    regions: { type: 'boolean', default: false }
+    regions: { type: 'boolean', default: false },
+    deploys: { type: 'boolean', default: false }
   },
   USAGE
 )

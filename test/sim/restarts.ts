@@ -17,7 +17,7 @@ const KEYS = Array.from({ length: 16 }, (_, i) => `k${i}`)
 const MEMBERS = 4
 const ROUNDS = 5
 /** A change is on the disks by then. */
-const WRITTEN_MS = 1_300
+export const WRITTEN_MS = 1_300
 /** By then all members are back, and agree. */
 const SETTLED_MS = 9_000
 /** A call of a slow disk takes up to this time longer. A change waits for the frame before, for its own one, and for a sync. */

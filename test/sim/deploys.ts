@@ -1,0 +1,352 @@
+/**
+ * Random histories of deploys that change the options of a cache: `backups`, `version` and `persist`. A deploy may stop
+ * halfway, so faults also meet members with different options. A second cache in the same partitions is at its `maxBytes`.
+ *
+ * One change follows the other, and waits for its backups. So each read must return the last value of its version, and
+ * never an older one. A value may be missing only in these cases:
+ *
+ * - More members have crashed at once, or were cut off, than it has backups.
+ * - All processes have ended, and not all of them had its version with `persist`.
+ * - Other records have more backups, and a member was cut off, or all have ended with an old version in their memory
+ *   (PROTOCOL P7, D1).
+ */
+import type { Cache } from '../../lib/api/cache.ts'
+import type { Mesh } from '../../lib/api/mesh.ts'
+import type { Random } from '../../lib/ports/runtime.ts'
+import { seededRandom } from '../../lib/sim/world.ts'
+import { type Cluster, cluster } from '../../lib/testing.ts'
+import { type CacheName, Violation } from './checkers/checker.ts'
+import { allBackupsExist } from './checkers/replica-count.ts'
+import { replicasConverge } from './checkers/replicas-converge.ts'
+import { partitionOfKey, storedKeysOf } from './inspect.ts'
+import { WRITTEN_MS } from './restarts.ts'
+import { type History, played, type Run } from './run.ts'
+import { SHORT_TOMBSTONE_MS } from './trouble.ts'
+
+const MEMBERS = [0, 1, 2, 3]
+const VERSIONS = [1, 2, 3]
+const KEY_COUNT = 48
+/** All keys lie in so few partitions that records with different options share a log. */
+const PARTITIONS_USED = 16
+const KEYS = keysOf('safe')
+const BULK_KEYS = keysOf('bulk')
+const TAGS = ['a', 'b']
+const BULK_BYTES_MAX = 8_000
+const BULK_UNITS_MAX = 3_000
+/** By then all members agree, and all backups exist. */
+const SETTLED_MS = 9_000
+
+export interface DeployKnobs {
+  /** Each round has one deploy and one fault. */
+  readonly rounds: number
+  /** The numbers of backups that a release may have. */
+  readonly backupCounts: readonly number[]
+  readonly versions: boolean
+  /** Some releases have `persist: false`. */
+  readonly switchesPersist: boolean
+  /** Applications fill the cache with `maxBytes`. */
+  readonly bulk: boolean
+  /** The checked cache has a loader. So a write also ends the values of other versions. */
+  readonly loads: boolean
+  /** Tombstones end within a round, and members forget the declarations of old versions as soon. */
+  readonly shortTombstones: boolean
+  readonly newIds: boolean
+}
+
+/** The options of the caches in one process. */
+interface Release {
+  readonly backups: number
+  readonly version: number
+  readonly persist: boolean
+}
+
+interface Written {
+  readonly value: number
+  readonly tag: string
+  backups: number
+  mayBeLost: boolean
+}
+
+interface Row {
+  readonly key: string
+  readonly byVersion: Map<number, Written>
+  /** The loader returns this value. */
+  inOrigin: number
+}
+
+export function runDeploys(seed: number, options: { readonly knobs?: Partial<DeployKnobs> } = {}): Promise<Run> {
+  return played(seed, new DeployHistory(seed, options.knobs))
+}
+
+class DeployHistory implements History {
+  readonly #t: Cluster
+  readonly #random: Random
+  readonly #knobs: DeployKnobs
+  readonly #rows: Row[] = KEYS.map(key => ({ key, byVersion: new Map(), inOrigin: 0 }))
+  readonly #releases: Release[] = []
+  /** These members get calls. */
+  readonly #serving = new Set(MEMBERS)
+  /** The releases of all processes so far. */
+  readonly #past: Release[] = []
+  /** Some replicas may have brought values of these versions back from their files, and others not. */
+  readonly #partlyBack = new Set<number>()
+  /** New processes start with this release. */
+  #release: Release
+  #lastValue = 0
+  #loads = 0
+
+  constructor(seed: number, knobs: Partial<DeployKnobs> | undefined) {
+    this.#random = seededRandom(seed).fork('deploys')
+    const often = (): boolean => this.#random.float() < 0.7
+    this.#knobs = {
+      rounds: 3,
+      backupCounts: often() ? [1, 2] : [0, 1, 2],
+      versions: often(),
+      switchesPersist: often(),
+      bulk: often(),
+      loads: !often(),
+      newIds: often(),
+      shortTombstones: !often(),
+      ...knobs
+    }
+    this.#release = this.#nextRelease()
+    this.#t = cluster(MEMBERS.length, {
+      seed,
+      start: (mesh, index) => this.#declare(mesh, index),
+      options: { persist: 'cache', ...(this.#knobs.shortTombstones && { tombstoneTtl: SHORT_TOMBSTONE_MS }) },
+      newIds: this.#knobs.newIds
+    })
+  }
+
+  get summary(): History['summary'] {
+    const { steps, lastEvents, traceHash } = this.#t.world
+    const knobs = JSON.stringify(this.#knobs)
+    return { traceHash, steps, lastEvents, calls: this.#lastValue, originCalls: this.#loads, knobs }
+  }
+
+  async play(): Promise<void> {
+    await this.#t.run('3s')
+    for (let round = 0; round < this.#knobs.rounds; round++) {
+      await this.#call(150)
+      await this.#deploy()
+      await this.#call(40)
+      if (this.#random.float() < 0.5) await this.#settle()
+      await this.#pick([() => this.#crash(1), () => this.#crash(2), () => this.#cutOff(), () => this.#endAll()])()
+      await this.#settle()
+      await this.#t.until(Promise.all(this.#rows.flatMap(row => MEMBERS.map(member => this.#read(row, member)))))
+    }
+  }
+
+  // ── deploys and faults ──
+
+  #nextRelease(): Release {
+    const { backupCounts, versions, switchesPersist } = this.#knobs
+    const [backups, version, persist] = [
+      this.#pick(backupCounts),
+      this.#pick(VERSIONS),
+      this.#pick([true, true, false])
+    ]
+    return { backups, version: versions ? version : 1, persist: persist || !switchesPersist }
+  }
+
+  #declare(mesh: Mesh, index: number): void {
+    const release = this.#release
+    this.#releases[index] = release
+    this.#past.push(release)
+    const load = (key: string): number => {
+      this.#loads++
+      return this.#rowOf(key).inOrigin
+    }
+    const backupAcks = release.backups > 0 ? 'all' : 0
+    mesh.cache('safe', { ttl: '1h', near: false, backupAcks, ...release, ...(this.#knobs.loads && { load }) })
+    mesh.cache('bulk', { ttl: '1h', backups: release.backups, maxBytes: BULK_BYTES_MAX })
+  }
+
+  /** Replaces one process after the other, or only some of them. The calls go on meanwhile. */
+  async #deploy(): Promise<void> {
+    this.#release = this.#nextRelease()
+    this.#t.world.note(`deploy ${JSON.stringify(this.#release)}`)
+    for (const member of this.#some(this.#pick([1, 2, 4, 4, 4]))) {
+      this.#serving.delete(member)
+      await this.#callDuring(this.#meshOf(member).leave())
+      this.#t.restart(member)
+      await this.#callDuring(this.#t.sleep(500 + this.#random.integer(2_000)))
+      this.#serving.add(member)
+    }
+  }
+
+  async #crash(count: number): Promise<void> {
+    const members = this.#some(count)
+    for (const member of members) {
+      this.#serving.delete(member)
+      this.#t.crash(member)
+    }
+    this.#mayLose(({ backups }) => backups < count)
+    await this.#t.run(this.#pick([1_000, 4_000]))
+    await this.#call(40)
+    await this.#start(members)
+  }
+
+  /** The member gets no calls, and comes back with old records. */
+  async #cutOff(): Promise<void> {
+    const member = this.#pick(MEMBERS)
+    this.#serving.delete(member)
+    this.#t.cut([member], [...this.#serving])
+    this.#mayLose(written => written.backups === 0 || this.#hasFewerBackups(written))
+    await this.#t.run('6s')
+    await this.#call(150)
+    this.#t.heal()
+    this.#serving.add(member)
+  }
+
+  /** The next processes may have another release. */
+  async #endAll(): Promise<void> {
+    await this.#call(40)
+    await this.#t.run(WRITTEN_MS)
+    for (const member of MEMBERS) this.#t.crash(member)
+    for (const { version, persist } of this.#past) if (!persist) this.#partlyBack.add(version)
+    const before = [...this.#releases]
+    for (const version of VERSIONS)
+      if (before.every(release => release.version === version && !release.persist))
+        for (const { byVersion } of this.#rows) byVersion.delete(version)
+    if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
+    this.#mayLose(
+      (written, version) =>
+        before.some(release => release.version !== version || !release.persist) ||
+        (this.#release.version === version && !this.#release.persist) ||
+        (this.#hasFewerBackups(written) && this.#past.some(release => release.version !== version))
+    )
+    await this.#start(this.#some(MEMBERS.length))
+  }
+
+  async #start(members: readonly number[]): Promise<void> {
+    this.#t.world.note(`start ${JSON.stringify(this.#release)}`)
+    for (const member of members) {
+      this.#t.restart(member)
+      this.#serving.add(member)
+      await this.#t.run(this.#pick([0, 0, 500]))
+    }
+  }
+
+  /** Some backup of its partition may lack this value. */
+  #hasFewerBackups({ backups }: Written): boolean {
+    return this.#past.some(release => release.backups > backups)
+  }
+
+  #mayLose(isAtRisk: (written: Written, version: number) => boolean): void {
+    for (const { byVersion } of this.#rows)
+      for (const [version, written] of byVersion) written.mayBeLost ||= isAtRisk(written, version)
+  }
+
+  // ── calls ──
+
+  async #callDuring(work: Promise<unknown>): Promise<void> {
+    await this.#call(20)
+    await this.#t.until(work)
+  }
+
+  async #call(countMax: number): Promise<void> {
+    for (let count = this.#random.integer(countMax + 1); count > 0; count--) {
+      const [row, member] = [this.#pick(this.#rows), this.#pick([...this.#serving])]
+      if (this.#knobs.bulk) await this.#t.until(this.#fillBulk(member))
+      await this.#t.until(this.#random.float() < 0.25 ? this.#read(row, member) : this.#change(row, member))
+      await this.#t.run(this.#pick([0, 0, 10, 50]))
+    }
+  }
+
+  #fillBulk(member: number): Promise<unknown> {
+    const value = 'x'.repeat(this.#random.integer(BULK_UNITS_MAX))
+    return this.#meshOf(member).cache('bulk').set(this.#pick(BULK_KEYS), value)
+  }
+
+  /** Makes a change, and notes what each version must have after it (PROTOCOL T8). */
+  #change(row: Row, member: number): Promise<unknown> {
+    const { version, backups } = this.#releases[member] as Release
+    const cache = this.#cacheOf(member)
+    const kind = this.#pick(this.#random.float() < 0.05 ? ['tag', 'clear'] : ['set', 'set', 'set', 'delete', 'touch'])
+    const [value, tag] = [++this.#lastValue, this.#pick(TAGS)]
+    this.#t.world.note(`client ${member} in version ${version}: ${kind} ${row.key} ${value} ${tag}`)
+    if (kind === 'touch') {
+      // A shorter TTL makes a new record, with the backups of the caller.
+      const written = row.byVersion.get(version)
+      if (written !== undefined) written.backups = Math.min(written.backups, backups)
+      return cache.touch(row.key, this.#pick(['30m', '2h'] as const))
+    }
+    if (kind === 'tag') {
+      for (const { byVersion } of this.#rows)
+        for (const [each, written] of byVersion) if (written.tag === tag) byVersion.delete(each)
+      return cache.invalidateTag(tag)
+    }
+    row.inOrigin = value
+    if (kind === 'set') {
+      row.byVersion.set(version, { value, tag, backups, mayBeLost: false })
+      return cache.set(row.key, value, { tags: [tag] })
+    }
+    const prefix = row.key.slice(0, 2)
+    for (const other of this.#rows)
+      if (other === row || (kind === 'clear' && other.key.startsWith(prefix))) other.byVersion.clear()
+    return kind === 'clear' ? cache.clear({ prefix }) : cache.delete(row.key)
+  }
+
+  // ── checks ──
+
+  async #read(row: Row, member: number): Promise<void> {
+    const { version } = this.#releases[member] as Release
+    const value = await this.#cacheOf(member).get(row.key)
+    const written = row.byVersion.get(version)
+    const expected = this.#knobs.loads ? row.inOrigin : written?.value
+    if (value === expected || (value === undefined && written?.mayBeLost)) return
+    throw new Violation(
+      value === undefined ? 'a deploy loses nothing' : 'no old value comes back',
+      `member ${member} reads ${value} for ${row.key} in version ${version}, expected ${expected}`
+    )
+  }
+
+  async #settle(): Promise<void> {
+    await this.#t.run(SETTLED_MS)
+    for (const version of VERSIONS) if (!this.#partlyBack.has(version)) this.#judgeStored(version)
+  }
+
+  /** Also judges versions that no process has now, because a deploy may go back to them. */
+  #judgeStored(version: number): void {
+    // Tombstones do not count. A backup that is no longer needed may keep one, which does no harm.
+    const storedKeys = storedKeysOf(this.#t, MEMBERS, { safe: KEYS }, version).map(stored => ({
+      ...stored,
+      records: new Map([...stored.records].filter(([, { kind }]) => kind === 'value'))
+    }))
+    for (const checker of [replicasConverge, allBackupsExist])
+      checker({ pressure: false }).recordsSettled?.({ storedKeys })
+    if (this.#knobs.loads) return
+    for (const { key, records } of storedKeys)
+      if (records.size > 0 && !this.#rowOf(key).byVersion.has(version))
+        throw new Violation('deletes reach all versions', `${[...records.keys()]} have ${key} in version ${version}`)
+  }
+
+  #rowOf(key: string): Row {
+    return this.#rows[KEYS.indexOf(key)] as Row
+  }
+
+  #meshOf(member: number): Mesh {
+    return this.#t.meshes[member] as Mesh
+  }
+
+  #cacheOf(member: number): Cache<number> {
+    return this.#meshOf(member).cache<number>('safe')
+  }
+
+  /** Different members in random order. */
+  #some(count: number): number[] {
+    const remaining = [...MEMBERS]
+    return MEMBERS.slice(0, count).flatMap(() => remaining.splice(this.#random.integer(remaining.length), 1))
+  }
+
+  #pick<T>(list: readonly T[]): T {
+    return list[this.#random.integer(list.length)] as T
+  }
+}
+
+function keysOf(cache: CacheName): string[] {
+  const keys: string[] = []
+  for (let i = 0; keys.length < KEY_COUNT; i++) if (partitionOfKey(cache, `k${i}`) < PARTITIONS_USED) keys.push(`k${i}`)
+  return keys
+}
