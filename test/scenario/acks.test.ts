@@ -5,7 +5,7 @@ import type { Mesh } from '../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
-import { errorOf, formed, mesh, primaryOfKey, times, type Watched, watch } from './story.ts'
+import { errorOf, formed, keyOf, mesh, primaryOfKey, times, type Watched, watch, withProducts } from './story.ts'
 
 function startCluster(seed: number, size: number, options: Omit<CounterOptions, 'ttl'> = {}): Promise<Cluster> {
   return formed(size, {
@@ -253,4 +253,12 @@ it('a backup confirms writes while two large keys of their partition change in e
     await t.run(0.3)
   }
   expect(writes.map(({ state }) => state)).toEqual(['fulfilled', 'fulfilled'])
+})
+
+it('a backup gets a large batch that takes longer than the timeout to arrive', async () => {
+  // The simulated link needs 40 ms for it.
+  const t = await withProducts(2, 8291, { maxValueBytes: '9mb' }, { options: { timeout: '30ms' } })
+  const cache = mesh(t, 0).cache('products')
+  await t.until(cache.set(keyOf(t, 0), new Uint8Array(8_000_000)))
+  await t.until(cache.flush({ timeout: '500ms' }))
 })
