@@ -58,8 +58,8 @@ export interface ChangeRules {
   make?(change: Change): Made | undefined
   /** Refuses a change that needs the old value, if that value may still be on its way. */
   refusal?(namespace: string): ChangeAnswer | undefined
-  /** A change that was made, maybe by another member, has come again. A result takes the place of its reply. */
-  repeated?(change: Change, reply: ChangeResult): ChangeResult | undefined
+  /** A change that was made, maybe by another member, has come again. A refusal takes the place of its reply. */
+  repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
   /** The key is being deleted, or made stale. */
   removing?(request: ChangeOf<'remove'>): void
   /** The partitions have other primaries now, and their loads are closed. */

@@ -9,6 +9,7 @@ import { BACKUPS_MAX } from '../../rpc/fields.ts'
 import {
   CACHE_ONLY,
   type Change,
+  type ChangeAnswer,
   type ChangeOf,
   type ChangeResult,
   type MessageOf,
@@ -80,11 +81,13 @@ export class OriginChanges implements ChangeRules {
   }
 
   /** The primary that made a write-behind may have died with its queue, before the writer had the reply. */
-  repeated(change: Change, reply: ChangeResult): ChangeResult | undefined {
+  repeated(change: Change, reply: ChangeResult): ChangeAnswer | undefined {
     if (!('origin' in change) || change.origin !== 'behind' || !('stamp' in reply) || this.#queued.has(reply))
       return undefined
-    const { behind, store } = this.#deps
+    const { behind, store, topology } = this.#deps
     const { namespace, key } = change
+    // A backup knows the id too. But its queue would store the write over later ones of the primary.
+    if (!topology.isPrimaryOf(topology.partitionOf(namespace, key))) return { type: 'moved' }
     const isFailedComparison = reply.stamp === 0
     // A later write may be in the origin already, even if its record was cleared or evicted.
     const isReplaced = store.stampOf(namespace, key) !== reply.stamp || behind.isPending(namespace, key)

@@ -4,6 +4,7 @@ import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
+import { WriteHandler } from '../../../lib/primary/write-handler.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { Rows } from '../../scenario/rows.ts'
 import {
@@ -136,6 +137,24 @@ describe('write-behind', () => {
     await t.run('1s')
     expect(stats(t, 2).writesDeduplicatedTotal).toBeGreaterThan(0)
     expect(keys.map(key => origin.valuesOf(key))).toEqual(keys.map(() => [1]))
+  })
+
+  it('does not queue such a write at a member that is not the primary', async () => {
+    const { t, origin } = await startMesh(3094, { members: 2, backupAcks: 1, writeBehind: { delay: '1s' } })
+    const key = keyOf(t, 1)
+    const handle = vi.spyOn(WriteHandler.prototype, 'handle')
+    await t.until(products(t, 0).delete(keyOf(t, 0)))
+    const backup = handle.mock.contexts[0] as WriteHandler
+    await t.until(products(t, 0).set(key, 1))
+    const resent = handle.mock.lastCall![0]
+    handle.mockRestore()
+    // A writer with an older view sends the write again, to a member that knows its id as a backup.
+    const respond = vi.fn()
+    backup.handle(resent, respond)
+    await t.until(products(t, 0).set(key, 2))
+    await t.run('2s')
+    expect(origin.valuesOf(key)).toEqual([2])
+    expect(respond.mock.calls).toEqual([[{ type: 'moved' }]])
   })
 
   it('does not store such a write over a later one that was cleared', async () => {
