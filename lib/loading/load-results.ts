@@ -131,7 +131,8 @@ export class LoadResults {
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
     const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
-    const record = { namespace, key, partition, stamp, kind: 'value', bytes, negative, backups, ...expiry } as const
+    const value = { kind: 'value', bytes, negative, isNews: false, backups } as const
+    const record = { namespace, key, partition, stamp, ...value, ...expiry }
     if (!this.#deps.keep(record)) return undefined
     emitFill(this.#deps.cacheEvents, load, result)
     return record

@@ -156,7 +156,7 @@ export class StoreLog implements Log {
       const isLater = record.stamp > other.record.stamp
       // An older value was written before the split, and the other side has not known it.
       const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
-      if (lost.news === 'change' && lost.stamp >= sinceStamp) onLost(lost)
+      if (lost.isNews && lost.stamp >= sinceStamp) onLost(lost)
       if (isLater) return this.#keepOver(record, other)
     }
     if (record !== undefined) this.#forgetLost(record, terms.since)
@@ -212,7 +212,7 @@ export class StoreLog implements Log {
       Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + WAY_MS_MAX >= expiry.expiresAtMs
     // Three regions that merge at once would answer each new version with another one, for ever.
     if (isNothingNew && writes.length === 0) return undefined
-    const merged = this.#put(store.shadowed({ ...own, bytes, news: 'change', ...expiry }, shorter))
+    const merged = this.#put(store.shadowed({ ...own, bytes, isNews: true, ...expiry }, shorter))
     const position = store.positionOf(own.namespace, own.key)
     for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
     return merged
@@ -242,9 +242,8 @@ export class StoreLog implements Log {
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
     const { merge, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (merge === undefined || codec === undefined || name === undefined) return undefined
-    // A loaded row may be older than a delete. But `touch` and copies of other regions leave no `news` either.
-    if ([own, other].some(({ negative, news }) => negative || (load !== undefined && news !== 'change')))
-      return undefined
+    // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
+    if ([own, other].some(({ negative, isNews }) => negative || (load !== undefined && !isNews))) return undefined
     const location = { cache: name, key: own.key }
     const entryFor = ({ bytes, lifetime, ...rest }: StoredRecord): CacheEntry<unknown> => ({
       value: codec.decode(bytes, location),

@@ -36,12 +36,12 @@ export interface Target {
 export interface Mark {
   /** The tombstone of a delete keeps this text. */
   readonly note?: string
-  readonly news: StoredRecord['news']
+  readonly isNews: boolean
   /** Undefined for a new one. */
   readonly stamp?: number | undefined
 }
 
-export const OWN_CHANGE: Mark = { news: 'change' }
+export const OWN_CHANGE: Mark = { isNews: true }
 
 export interface Made<Reply = ChangeResult> {
   readonly reply: Reply
@@ -177,9 +177,8 @@ export class Changes {
       return { reply, record: this.put(request, 'value', found.bytes, expiry) }
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
-    const news = isNews ? OWN_CHANGE.news : undefined
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
-    const record = { ...found, ...expiry, news, backups: Math.max(found.backups, request.backups) }
+    const record = { ...found, ...expiry, isNews, backups: Math.max(found.backups, request.backups) }
     return { reply, record: store.put(record) ? record : undefined }
   }
 
@@ -228,11 +227,11 @@ export class Changes {
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
     { expiresAtMs, lifetime }: Expiry,
-    { news, stamp }: Mark = OWN_CHANGE
+    { isNews, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
     const { catalog, meshClock, topology, loads, store } = this.#deps
     loads.changed(namespace, key)
-    if (news === undefined) this.setAside(namespace, key)
+    if (!isNews) this.setAside(namespace, key)
     const record = store.shadowed({
       namespace,
       key,
@@ -242,7 +241,7 @@ export class Changes {
       bytes,
       expiresAtMs,
       negative: false,
-      news,
+      isNews,
       backups: backups ?? catalog.definition(namespace)?.backups ?? BACKUPS_MAX,
       lifetime
     })
@@ -250,7 +249,7 @@ export class Changes {
     return record
   }
 
-  /** A record without news will replace this one. An untold change stays beside it, as a tombstone (PROTOCOL R3). */
+  /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */
   setAside(namespace: string, key: string): void {
     const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
     const change = store.isUntold(namespace, key) ? store.record(namespace, key) : undefined

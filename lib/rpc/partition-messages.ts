@@ -57,7 +57,7 @@ const record: Field<StoredRecord> = object(
     stamp: real,
     kind: oneOf('value', 'tombstone'),
     negative: flag,
-    news: optional(oneOf('change')),
+    isNews: flag,
     backups,
     expiresAtMs: real,
     bytes: valueBytes,

@@ -155,7 +155,7 @@ export class Evictor {
   /** The `NewsReader` may not have heard of this change. */
   isUntold(id: number): boolean {
     const { records } = this.#index
-    if (this.newsReader === undefined || !records.rows.hasFlag(id, FLAG.change)) return false
+    if (this.newsReader === undefined || !records.rows.hasFlag(id, FLAG.news)) return false
     return this.newsReader.isUntold(this.#index.usageOf(id).name, records.partitionOf(id), records.rows.positionOf(id))
   }
 

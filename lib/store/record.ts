@@ -16,14 +16,14 @@ export interface StoredRecord {
   /** The loader has found nothing. The record spares the origin the next call, and `has` answers false. */
   readonly negative: boolean
   /** Other regions must hear of the record, because the application has changed the key in this region. */
-  readonly news?: 'change' | undefined
+  readonly isNews: boolean
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
   readonly backups: number
   /** Undefined if the value is fresh until it expires, and has neither tags nor a shadow. */
   readonly lifetime?: Lifetime | undefined
 }
 
-/** A change that makes room before other regions have heard of it stays under this prefix. No encoded key begins so. */
+/** A change that is replaced before other regions have heard of it stays under this prefix. No encoded key has it. */
 export const ASIDE = '~'
 
 /** Copies a small value for a reader, in place of the store. It gets the memory of the record itself. */

@@ -46,7 +46,7 @@ const FLAGS_OF_RECORD =
   FLAG.largeValue |
   FLAG.hasLifetime |
   BACKUPS_MASK |
-  FLAG.change
+  FLAG.news
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
 const NO_BYTES = new Uint8Array(0)
@@ -142,7 +142,7 @@ export class Records implements CellDirectory {
       bytes,
       expiresAtMs: rows.getDouble(id, EXPIRES_AT),
       negative: (flags & FLAG.negative) !== 0,
-      news: (flags & FLAG.change) === 0 ? undefined : 'change',
+      isNews: (flags & FLAG.news) !== 0,
       backups: (flags & BACKUPS_MASK) >>> BACKUPS_SHIFT,
       lifetime
     }
@@ -213,13 +213,13 @@ export class Records implements CellDirectory {
   }
 
   #writeRow(id: number, record: StoredRecord, cellValue: Uint8Array): void {
-    const { key, partition, kind, negative, news, backups, lifetime } = record
+    const { key, partition, kind, negative, isNews, backups, lifetime } = record
     const isLarge = cellValue.length > SLAB_VALUE_BYTES_MAX
     const flags =
       partition |
       (kind === 'tombstone' ? FLAG.tombstone : 0) |
       (negative ? FLAG.negative : 0) |
-      (news === undefined ? 0 : FLAG.change) |
+      (isNews ? FLAG.news : 0) |
       (isWideKey(key) ? FLAG.wideKey : 0) |
       (isLarge ? FLAG.largeValue : 0) |
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |

@@ -73,8 +73,8 @@ export const FLAG = {
   copy: 1 << 23,
   /** The value is preceded by its lifetime (`lifetime.ts`). */
   hasLifetime: 1 << 24,
-  /** The record has `StoredRecord.news`. */
-  change: 1 << 29
+  /** Other regions must hear of the record. */
+  news: 1 << 29
 } as const
 
 /** The number of backups that the record has: two bits of `FLAGS`. */

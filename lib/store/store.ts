@@ -269,8 +269,7 @@ export class Store {
   /** The record, or the tombstone that is left of it. Undefined if nobody needs one. */
   #lasting(record: StoredRecord, position: number, nowMs: number): StoredRecord | undefined {
     const isUntold =
-      record.news !== undefined &&
-      this.#evictor.newsReader?.isUntold(record.namespace, record.partition, position) === true
+      record.isNews && this.#evictor.newsReader?.isUntold(record.namespace, record.partition, position) === true
     const neededMs = isUntold ? nowMs + UNTOLD_MS : 0
     if (this.tombstoneOver(record, record.stamp) !== undefined)
       return isUntold ? tombstoneFor(record, neededMs) : undefined

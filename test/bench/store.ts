@@ -100,7 +100,15 @@ function lruCache(): Cache {
 
 function storeCache(): Cache {
   const random = seededRandom('store')
-  const rest = { namespace: 'bench', partition: 0, stamp: 1, kind: 'value', negative: false, backups: 0 } as const
+  const rest = {
+    namespace: 'bench',
+    partition: 0,
+    stamp: 1,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 0
+  } as const
   const recordOf = (key: string): StoredRecord => ({ ...rest, key, bytes: VALUE, expiresAtMs: 3_600_000 })
   const bytesMax = CACHED * entryBytes(recordOf('k'.repeat(KEY_LENGTH)))
   const store = new Store({ bytesMax, stats: new Stats(), random })

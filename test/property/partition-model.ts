@@ -187,6 +187,7 @@ export class ModelLog implements Log {
       kind: 'value',
       bytes: Buffer.from(writes.join()),
       negative: false,
+      isNews: false,
       backups: backupsOf(key, this.#mode)
     } as const
     return {

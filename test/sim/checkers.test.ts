@@ -254,6 +254,7 @@ describe('the checkers of stored records', () => {
     bytes: new Uint8Array(1),
     expiresAtMs: 1,
     negative: false,
+    isNews: false,
     backups
   })
   const storedState = (records: Record<string, StoredRecord>): { storedKeys: StoredKey[] } => ({

@@ -174,7 +174,7 @@ export class OriginChanges implements ChangeRules {
       }
     }
     primary.loads.changed(namespace, key)
-    const record = { ...found, news: 'change' } as const
+    const record = { ...found, isNews: true }
     store.put(record)
     return { reply, record }
   }

@@ -73,7 +73,7 @@ export class ForeignChanges {
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
-    return own?.kind === 'value' && own.news === 'change' && own.stamp !== stamp && value !== undefined
+    return own?.kind === 'value' && own.isNews && own.stamp !== stamp && value !== undefined
   }
 
   #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
@@ -93,13 +93,13 @@ export class ForeignChanges {
     const { store, primary, versions } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
     // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
-    if (isLater && own.news === 'change' && versions.declared(namespace)?.hasStore !== true) return false
+    if (isLater && own.isNews && versions.declared(namespace)?.hasStore !== true) return false
     // The value is gone already. But a load that runs may have read the old row.
     if (isLater && own.kind === 'tombstone') primary.loads.changed(namespace, key)
     else {
-      const isNews = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
+      const isUntold = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.
-      this.#remove({ namespace, key }, backups, { note: isNews ? this.#deps.region : region, news: undefined })
+      this.#remove({ namespace, key }, backups, { note: isUntold ? this.#deps.region : region, isNews: false })
     }
     return true
   }
@@ -110,7 +110,7 @@ export class ForeignChanges {
     // A touched value has the same version, and a later expiry.
     if (own?.stamp === stamp && !this.#lastsLonger(value, own)) return
     // A region that has not heard of the change here gets this value in its place.
-    const mark = { news: this.#deps.store.isUntold(namespace, key) ? 'change' : undefined, stamp } as const
+    const mark = { isNews: this.#deps.store.isUntold(namespace, key), stamp }
     if (value === undefined) return this.#remove({ namespace, key }, backups, mark)
     const { bytes, ttlMs, tags } = value
     const keep = keepTermsOf(this.#deps.versions.declared(namespace), tags)

@@ -10,7 +10,7 @@
  *                      └────────────────────────────────────────────────────────┘
  *
  * Only the primary tells the region. It also tells the other members its positions, so the next primary goes on from there
- * (PROTOCOL R2). Records without `news` are passed over: they were loaded, or came from another region.
+ * (PROTOCOL R2). Records that are no news are passed over: they were loaded, or came from another region.
  */
 import { NO_TAGS } from '../../codec/tags.ts'
 import { forkOf, type History } from '../../partition/history.ts'
@@ -417,11 +417,11 @@ export class RegionFollower {
     return undefined
   }
 
-  #isToTell({ namespace, stamp, news }: StoredRecord): boolean {
+  #isToTell({ namespace, stamp, isNews }: StoredRecord): boolean {
     const mode = this.#deps.modeOf(namespace)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost = mode === 'copy' && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
-    if (news === undefined && !isLost) return false
+    if (!isNews && !isLost) return false
     if (mode === undefined) this.#undeclared.add(namespace)
     return mode !== undefined && mode !== 'none'
   }

@@ -9,7 +9,15 @@ const members = new Set(Array.from({ length: 100 }, (_, i) => `member ${i}`))
 const newValue = (): GrowingValue => new GrowingValue(defaultCodec.encode(members, { cache: '', key: '' }))
 
 function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
-  const fixed = { namespace: 'n', key: 'k', partition: 7, kind: 'value', negative: false, backups: 1 } as const
+  const fixed = {
+    namespace: 'n',
+    key: 'k',
+    partition: 7,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 1
+  } as const
   return { ...fixed, stamp, bytes, expiresAtMs: 1 }
 }
 

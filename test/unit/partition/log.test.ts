@@ -12,7 +12,15 @@ const RECORDS = 20_000
 
 function logOf(count: number) {
   const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
-  const fixed = { namespace: 'n', partition: 0, kind: 'value', expiresAtMs: 1e9, negative: false, backups: 1 } as const
+  const fixed = {
+    namespace: 'n',
+    partition: 0,
+    kind: 'value',
+    expiresAtMs: 1e9,
+    negative: false,
+    isNews: false,
+    backups: 1
+  } as const
   const record = (i: number): StoredRecord => ({
     ...fixed,
     key: `k${i}`,

@@ -28,7 +28,18 @@ beforeEach(() => {
 
 function put(key: string, partition: number, namespace = 'n'): void {
   const bytes = new Uint8Array(1)
-  store.put({ namespace, key, partition, stamp: 1, kind: 'value', bytes, expiresAtMs: 10, negative: false, backups: 0 })
+  store.put({
+    namespace,
+    key,
+    partition,
+    stamp: 1,
+    kind: 'value',
+    bytes,
+    expiresAtMs: 10,
+    negative: false,
+    isNews: false,
+    backups: 0
+  })
 }
 
 function page(partition = 0): MessageOf<'page'> {

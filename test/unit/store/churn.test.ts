@@ -40,6 +40,7 @@ function churned(seed: number, o: { bytesMax: number; keys: number; steps: numbe
       bytes: new Uint8Array(random.float() < 0.002 ? 9_000 : random.integer(200)).fill(n),
       expiresAtMs: nowMs + random.integer(600_000),
       negative: n % 3 === 0,
+      isNews: n % 5 === 0,
       backups: n % 4
     }
   }

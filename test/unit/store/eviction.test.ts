@@ -8,7 +8,15 @@ const NOW_MS = 215_000_000_000
 const HOUR_MS = 3_600_000
 
 function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
-  const rest = { namespace: 'n', partition: 0, stamp: 1, kind: 'value', negative: false, backups: 0 } as const
+  const rest = {
+    namespace: 'n',
+    partition: 0,
+    stamp: 1,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 0
+  } as const
   return { ...rest, key, bytes: new Uint8Array(100), expiresAtMs: NOW_MS + HOUR_MS, ...over }
 }
 

@@ -7,7 +7,15 @@ import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
 function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
-  const rest = { namespace: 'n', partition: 0, stamp: 1, kind: 'value', negative: false, backups: 1 } as const
+  const rest = {
+    namespace: 'n',
+    partition: 0,
+    stamp: 1,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 1
+  } as const
   return { ...rest, key, bytes: new Uint8Array(100), expiresAtMs: 1_000, lifetime: undefined, ...over }
 }
 
@@ -178,7 +186,14 @@ describe('room in a store with copies', () => {
 describe('a record that goes before a record that it has replaced would have expired', () => {
   const shadowed = (key: string, over: Partial<StoredRecord> = {}): StoredRecord =>
     record(key, { ...over, ...shadowUntil(200, 5_000) })
-  const tombstone = { kind: 'tombstone', bytes: new Uint8Array(0), expiresAtMs: 5_000, negative: false, backups: 1 }
+  const tombstone = {
+    kind: 'tombstone',
+    bytes: new Uint8Array(0),
+    expiresAtMs: 5_000,
+    negative: false,
+    isNews: false,
+    backups: 1
+  }
 
   it.each([true, false])('leaves a tombstone when it expires (primary: %s)', isPrimary => {
     const { store, stats } = storeFor(10)

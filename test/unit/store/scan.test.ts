@@ -6,7 +6,15 @@ import type { PositionedRecord } from '../../../lib/store/scan.ts'
 import { Store } from '../../../lib/store/store.ts'
 
 function record(namespace: string, key: string, over: Partial<StoredRecord> = {}): StoredRecord {
-  const rest = { stamp: 7, kind: 'value', expiresAtMs: 1_000, negative: false, backups: 1, partition: 3 } as const
+  const rest = {
+    stamp: 7,
+    kind: 'value',
+    expiresAtMs: 1_000,
+    negative: false,
+    isNews: false,
+    backups: 1,
+    partition: 3
+  } as const
   return { ...rest, namespace, key, bytes: new Uint8Array(50), lifetime: undefined, ...over }
 }
 

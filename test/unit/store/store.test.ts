@@ -6,7 +6,15 @@ import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
 function record(key: string, bytes = 100, over: Partial<StoredRecord> = {}): StoredRecord {
-  const rest = { namespace: 'n', partition: 0, stamp: 1, kind: 'value', negative: false, backups: 0 } as const
+  const rest = {
+    namespace: 'n',
+    partition: 0,
+    stamp: 1,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 0
+  } as const
   return { ...rest, key, bytes: new Uint8Array(bytes), expiresAtMs: 1_000, ...over }
 }
 

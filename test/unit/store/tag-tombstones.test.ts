@@ -26,7 +26,14 @@ const tagged = (tags: readonly string[]): LifetimeTerms => ({
 })
 
 function record(key: string, stamp: number, tags: string[] = [], namespace = 'n'): StoredRecord {
-  const rest = { partition: 0, kind: 'value', negative: false, backups: 0, bytes: new Uint8Array(1) } as const
+  const rest = {
+    partition: 0,
+    kind: 'value',
+    negative: false,
+    isNews: false,
+    backups: 0,
+    bytes: new Uint8Array(1)
+  } as const
   const kept = expiryWithTags({ expiresAtMs: FOREVER_MS }, tagged(tags))
   return { ...rest, ...kept, namespace, key, stamp }
 }
