@@ -29,6 +29,8 @@ export interface PartitionFilter {
   readonly recent: readonly AddedKey[]
   /** `recent` has every key that was added after this time. */
   readonly recentFromMs: number
+  /** When the first `fill` began that has found this record. A record that is lost and made anew has a later time. */
+  readonly keptFromMs: number
 }
 
 /** A salt is a random whole number below this. */
@@ -40,7 +42,7 @@ const READ_BEFORE_MS = 60_000
 
 export const UNFILLED: PartitionFilter = {
   ...{ bits: undefined, hashes: 0, salt: 0, filledAtMs: 0 },
-  ...{ recent: [], recentFromMs: 0 }
+  ...{ recent: [], recentFromMs: 0, keptFromMs: Number.POSITIVE_INFINITY }
 }
 
 /** An empty filter for one partition of a cache with so many keys. Some partitions have more keys than others. */
@@ -84,7 +86,7 @@ export function joined(a: PartitionFilter, b: PartitionFilter): PartitionFilter 
   const isSameFill = later.salt === earlier.salt && later.bits?.length === earlier.bits?.length
   const sinceMs = isSameFill ? 0 : later.filledAtMs - READ_BEFORE_MS
   const missing = earlier.recent.filter(({ atMs }) => atMs >= sinceMs)
-  const all = withKeys(later, missing)
+  const all = { ...withKeys(later, missing), keptFromMs: Math.min(a.keptFromMs, b.keptFromMs) }
   const recentFromMs = Math.max(all.recentFromMs, earlier.recentFromMs, sinceMs)
   if (isSameFill)
     return { ...all, recentFromMs, bits: all.bits?.map((byte, i) => byte | (earlier.bits?.[i] as number)) }

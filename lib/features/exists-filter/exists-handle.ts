@@ -1,7 +1,7 @@
 /**
  * `cache.exists`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
  *
- *   fill   read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
+ *   fill   mark the records ─▶ read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
  *   add    add the keys to the filters of their partitions
  *   clear  delete the filters
  *
@@ -24,7 +24,8 @@ import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED
 import { type ExistsFilters, filterKeyOf } from './filters.ts'
 import { GRACE_MS } from './quorum.ts'
 
-type Change = (before: PartitionFilter) => PartitionFilter
+/** Undefined leaves the record as it is. */
+type Change = (before: PartitionFilter) => PartitionFilter | undefined
 
 /** The cache with the filters of all caches. */
 interface FilterCache {
@@ -67,11 +68,16 @@ export class ExistsHandle implements Exists<Key> {
     checkIterable(keys, 'exists.fill', this.#name)
     const timeoutMs = callTimeoutMs(options) ?? FILL_TIMEOUT_MS
     await unlessAborted(options?.signal, async () => {
-      await this.#whenComplete(timeoutMs)
-      const filters = await this.#filtersOf(definition, keys, options?.signal)
+      const beganMs = this.#deps.meshClock.now()
+      // The keys that are added meanwhile are only in the records. If one is lost, its partition must stay unfilled.
+      const isKept = ({ keptFromMs }: PartitionFilter): boolean => keptFromMs <= beganMs
+      const mark: Change = before => (isKept(before) ? undefined : { ...before, keptFromMs: beganMs })
+      const marks = Array.from({ length: PARTITIONS }, (_, partition) => [partition, mark] as const)
+      await this.#change(definition, marks, timeoutMs)
+      const filters = await this.#filtersOf(definition, keys, beganMs, options?.signal)
       const changes = filters.map((filter, partition): [number, Change] => [
         partition,
-        before => joined(filter, before)
+        before => (isKept(before) ? joined(filter, before) : undefined)
       ])
       await this.#change(definition, changes, timeoutMs)
     })
@@ -113,7 +119,7 @@ export class ExistsHandle implements Exists<Key> {
     const { clock, filters, filterCache } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const change = ([partition, fn]: readonly [number, Change]): Promise<unknown> => {
-      const changed = (before: unknown): PartitionFilter => fn((before as PartitionFilter | undefined) ?? UNFILLED)
+      const changed = (before: unknown): unknown => fn((before as PartitionFilter | undefined) ?? UNFILLED)
       const timeout = Math.max(1, endMs - clock.monotonic())
       return filterCache.update(filterKeyOf(namespace, partition), changed, { timeout })
     }
@@ -142,10 +148,11 @@ export class ExistsHandle implements Exists<Key> {
   async #filtersOf(
     { namespace, existsKeys, existsFalsePositives }: CacheDefinition,
     keys: Iterable<Key> | AsyncIterable<Key>,
+    filledAtMs: number,
     signal: AbortSignal | undefined
   ): Promise<PartitionFilter[]> {
-    const { clock, meshClock, random, topology } = this.#deps
-    const fill = { salt: random.integer(SALT_LIMIT), filledAtMs: meshClock.now() }
+    const { clock, random, topology } = this.#deps
+    const fill = { salt: random.integer(SALT_LIMIT), filledAtMs }
     const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(existsKeys, existsFalsePositives, fill))
     let count = 0
     for await (const key of keys) {

@@ -285,6 +285,19 @@ describe('`exists.fill`', () => {
     expect(await withoutValue(t, 1, ['known', existingKey(1)])).toEqual([existingKey(1)])
   })
 
+  it('denies no key that was added meanwhile, even if its record is lost', async () => {
+    const { t } = await startMesh(1)
+    async function* rows(): AsyncGenerator<string> {
+      yield 'known'
+      await products(t, 0).exists.add(['late', 'later'])
+      // Two crashes or a full memory remove records too.
+      await products(t, 0).exists.clear()
+      await products(t, 0).exists.add('later')
+    }
+    await t.until(products(t, 0).exists.fill(rows()))
+    expect(await withoutValue(t, 0, ['known', 'late', 'later'])).toEqual([])
+  })
+
   it('works in a member without keys', async () => {
     const loaded: string[] = []
     const t = cluster(3, {
