@@ -18,6 +18,7 @@ import { Refusals, refusalsIn } from './refusals.ts'
 import { expandRange } from './sources.ts'
 
 const FIND_MS_MAX = 2_000
+const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 /** Rounds are frequent while the mesh forms, and rare later. */
 const EARLY_ROUND_EVERY_MS = 1_000
 const EARLY_ROUNDS = 10
@@ -161,14 +162,18 @@ export class Discovery {
   /** Undefined if the source has failed or has not answered in time. Then other members may be there. */
   async #addressesOf(source: DiscoverySource): Promise<readonly Address[] | undefined> {
     const controller = new AbortController()
-    const disarm = this.#deps.clock.after(FIND_MS_MAX, () => controller.abort(new Error('discovery took too long')))
+    const disarm = this.#deps.clock.after(FIND_MS_MAX, () => controller.abort(new Error(TOO_SLOW)))
     // A lookup that outlives this member would keep the process alive.
     const unsubscribe = whenAborted(this.#stopped.signal, () => controller.abort(new Error('this member has left')))
     const warn = (code: string, message: string): void => this.#deps.log.warn({ code }, message)
+    const { signal } = controller
+    // A source may ignore the signal, and a plain function does not get it.
+    const aborted = () => new Promise<never>((_, reject) => whenAborted(signal, () => reject(signal.reason)))
     try {
       // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
-      const find = async () => [(await source.find({ signal: controller.signal, warn })) ?? []].flat().map(String)
-      return await within(this.#deps.clock, FIND_MS_MAX, this.#reportErrors(source.name, find))
+      const find = async () =>
+        [(await Promise.race([source.find({ signal, warn }), aborted()])) ?? []].flat().map(String)
+      return await this.#reportErrors(source.name, find)
     } finally {
       unsubscribe()
       disarm()

@@ -6,7 +6,7 @@ import type { Address, PeerId } from './transport.ts'
 
 /**
  * A source may be asked at any time, also before `announce`. Its answer may contain this member itself. If it throws,
- * the error is reported and the source is asked again later.
+ * or takes more than 2 s, that is reported and the source is asked again later.
  */
 export interface DiscoverySource {
   readonly name: string

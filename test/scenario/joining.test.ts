@@ -162,6 +162,15 @@ describe('a joining member', () => {
     expect(withdraw).toHaveBeenCalledOnce()
   })
 
+  it('says so if its discovery always answers too late', async () => {
+    const t = await formed(1, { seed: 9410 })
+    const warned: string[] = []
+    const log = { ...noLog, warn: (_: object, message: string) => void warned.push(message) }
+    const late = newcomer(t, { name: 'slow', find: () => t.sleep('3s').then(() => ['member-0:7700']) }, { log })
+    await t.until(late.start())
+    expect(warned).toEqual([expect.stringMatching(/'slow' failed.*no answer within 2 s.*This member may be alone/)])
+  })
+
   it('starts alone within 6 s if its discovery fails for good, and says so', async () => {
     const t = await formed(2, { seed: 9405, start: declare })
     const warned: string[] = []
