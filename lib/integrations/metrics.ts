@@ -62,11 +62,11 @@ export const METRICS: readonly Metric[] = [
     'Rises: your database is slow. With `staleWhileRevalidate`, callers do not wait for it.',
     ({ loadDurations }) => histogramOf(loadDurations)
   ),
-  ofCaches(
-    'evictions_total',
+  // A member also evicts counts, and values of caches that only others have declared.
+  ofMember(
+    'evictionsTotal',
     'Values evicted to make room.',
-    'Rises steadily: memory is full, and values go before their time. Raise `memory`, or the `maxBytes` of the cache.',
-    ({ evictions }) => evictions
+    'Rises steadily: memory is full, and values go before their time. Raise `memory`, or the `maxBytes` of the cache that `cachemesh_cache_evictions_total` names.'
   ),
   ofMember(
     'memoryBytes',
@@ -126,6 +126,7 @@ export const METRICS: readonly Metric[] = [
   ofCaches('deletes_total', 'Values deleted.', undefined, ({ deletes }) => deletes),
   ofCaches('cache_records', 'Records in this member, backups included.', undefined, ({ records }) => records),
   ofCaches('cache_bytes', 'Bytes of these records.', undefined, ({ bytes }) => bytes),
+  ofCaches('cache_evictions_total', 'Evicted values of a declared cache.', undefined, ({ evictions }) => evictions),
   ofMember('primaryPartitions', 'Partitions of this member, of 4,096.'),
   ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),

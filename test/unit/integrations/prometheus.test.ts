@@ -80,6 +80,19 @@ it('counts reads by cache and source, and durations in rising buckets', async ()
   expect(counts.at(-1)).toBeGreaterThan(0)
 })
 
+it('counts the evictions of a member that has not declared the cache', async () => {
+  const t = cluster(2, { seed: 1, options: index => ({ memory: '1mb', weight: index }) })
+  await t.run('8s')
+  const [application, holder] = t.meshes as [Mesh, Mesh]
+  const cache = application.cache('pages', { ttl: '1h' })
+  for (let i = 0; i < 30; i++) await t.until(cache.set(`${i}`, 'x'.repeat(50_000)))
+  const { evictionsTotal } = holder.stats()
+  expect(evictionsTotal).toBeGreaterThan(0)
+  expect(samplesIn(metricsText(holder), 'cachemesh_evictions_total')).toEqual([
+    `cachemesh_evictions_total ${evictionsTotal}`
+  ])
+})
+
 it('lets the application reset its registry', async () => {
   const register = new Registry()
   collectMetrics(await busyMember(), register)
