@@ -7,6 +7,7 @@ import { afterEach, describe, expect, test } from 'vitest'
 import { type Admitted, admitDialer, dialMember, socketTo } from '../../lib/adapters/libp2p/handshake.ts'
 import { type MeshKey, meshKeys } from '../../lib/adapters/mesh-keys.ts'
 import { listenOnLoopback } from './loopback.ts'
+import { settleInRealTime as settle } from './settle.ts'
 
 /** The handshake on real sockets, with ends that keep the rules and ends that do not. */
 const SECRET = 'MTIzNDU2Nzg5MGFiY2RlZmdoaWprbG1ub3BxcnN0dXY='
@@ -118,6 +119,24 @@ describe('the handshake', () => {
     })
     const signal = AbortSignal.timeout(5_000)
     await expect(dialMember(socketTo(address), keys, privateKey, signal)).rejects.toThrow(/did not prove its own key/)
+  })
+
+  test.each(['dialer', 'listener'] as const)('leaves a %s that closes its socket at a forged record', async role => {
+    const { address, outcomes } = await listenAs(await side())
+    const toListener = connect(address).on('error', () => {})
+    const ways: { listener: Socket; dialer?: Socket } = { listener: toListener }
+    const between = await listen(raw => {
+      ways.dialer = raw
+      raw.pipe(toListener).pipe(raw)
+    })
+    cleanups.push(() => toListener.destroy())
+    const ends = { dialer: await dial(between, await side()), listener: (await outcomes[0]) as Admitted }
+    // The forger keeps the alert from the other end, which would close the connection.
+    const way = ways[role] as Socket
+    way.unpipe().write(Buffer.concat([Buffer.of(23, 3, 3, 0, 100), Buffer.alloc(100)]))
+    const { socket } = ends[role]
+    socket.resume()
+    await settle(() => socket.destroyed, 'the socket is closed')
   })
 
   test('ends at the deadline of the dialer if the listener falls silent', async () => {

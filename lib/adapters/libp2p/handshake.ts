@@ -87,6 +87,7 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
       pskCallback: () => key,
       checkServerIdentity: () => new Error('the listener showed a certificate instead of the key')
     })
+    closeAtTlsError(socket)
     await next(socket, 'secureConnect')
     return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'dialer', privateKey) }
   } catch (error) {
@@ -111,12 +112,21 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
     // The types of this option lack the field. TLS servers of Node pass it here too.
     ...{ pskCallback: (_: TLSSocket, identity: string) => keyFor(identity)?.psk ?? null }
   })
+  closeAtTlsError(socket)
   try {
     await next(socket, 'secure')
   } catch (error) {
     throw isStranger ? new StrangerError() : error
   }
   return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'listener', privateKey) }
+}
+
+/**
+ * After a forged record, Node leaves the socket open and keeps all later bytes in memory. A listener's socket without a
+ * server of Node does not even get an `error`. So this needs a private event, and a test fails if it moves.
+ */
+function closeAtTlsError(socket: TLSSocket): void {
+  socket.on('_tlsError', (error: Error) => socket.destroy(error))
 }
 
 /** Undefined if the connection was made by a certificate instead of the key. */
