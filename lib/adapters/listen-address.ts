@@ -51,12 +51,6 @@ export function formatAddress(host: string, port: number): Address {
   return isIP(host) === 6 ? `[${host}]:${port}` : `${host}:${port}`
 }
 
-/** The address as a multiaddr. It has no peer id, because the handshake tells who answers. */
-export function multiaddrText(host: string, port: number): string {
-  const kind = { 0: 'dns', 4: 'ip4', 6: 'ip6' }[isIP(host)] ?? 'dns'
-  return `/${kind}/${host}/tcp/${port}`
-}
-
 /** The IP address to listen on. A name is looked up once. */
 export async function resolveHost(host: string): Promise<string> {
   if (isIP(host) !== 0) return host

@@ -4,7 +4,6 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import type { Stream } from '@libp2p/interface'
-import { multiaddr } from '@multiformats/multiaddr'
 import { afterEach, describe, expect, test, vi } from 'vitest'
 import { FrameStream } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { admitDialer, PUBLIC_KEY_BYTES, read } from '../../lib/adapters/libp2p/handshake.ts'
@@ -14,6 +13,7 @@ import { meshNode } from '../../lib/adapters/libp2p/node.ts'
 import { Libp2pPubSub } from '../../lib/adapters/libp2p/pubsub.ts'
 import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX } from '../../lib/adapters/libp2p/relay.ts'
 import { StreamSocket } from '../../lib/adapters/libp2p/stream-socket.ts'
+import { Tcp } from '../../lib/adapters/libp2p/tcp.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
 import type { Address, LinkEvents } from '../../lib/ports/transport.ts'
@@ -23,7 +23,6 @@ import { settleInRealTime as settle } from './settle.ts'
 
 /** Problems that only the real network has: frozen sockets, peers that break the protocol, ports and processes. */
 const KEYS = await meshKeys('real', [])
-const NODE_SETTINGS = { keys: KEYS, onStranger: () => {} }
 const cleanups: (() => Promise<unknown> | unknown)[] = []
 
 afterEach(async () => {
@@ -194,13 +193,9 @@ describe('gossip', () => {
   })
 
   test('a peer receives gossip again after the stream to it has failed, even if the connection stays open', async () => {
-    const [a, b] = [await meshNode(NODE_SETTINGS), await meshNode(NODE_SETTINGS)]
-    for (const { libp2p, stop } of [a, b]) {
-      cleanups.push(stop)
-      await libp2p.start()
-    }
-    await b.listen(multiaddr('/ip4/127.0.0.1/tcp/0'))
-    const connection = await a.libp2p.dial(multiaddr(`/ip4/127.0.0.1/tcp/${b.port()}`))
+    const [dialer, listener] = [await rawPeer(), await rawPeer()]
+    const [a, b] = [dialer.node, listener.node]
+    const connection = await dialer.connectTo(`127.0.0.1:${await listener.tcp.listen('127.0.0.1', 0)}`)
     const links = { up: () => [{ id: connection.remotePeer.toString(), connection }] }
     const [from, to] = [new Libp2pPubSub(a, links, throwingLog), new Libp2pPubSub(b, { up: () => [] }, throwingLog)]
     const received = new Set<string>()
@@ -372,18 +367,20 @@ async function proxyTo(target: Address) {
 
 /** A peer of the same mesh that sends the messages of the protocol by hand. */
 async function rawPeer() {
-  const node = await meshNode(NODE_SETTINGS)
-  cleanups.push(() => node.stop())
+  const node = await meshNode()
+  const stop = new AbortController()
+  cleanups.push(node.stop, () => stop.abort())
   await node.libp2p.start()
+  const tcp = new Tcp(node, { keys: KEYS, onStranger: () => {}, stopped: stop.signal, log: throwingLog })
+  const connectTo = async (address: Address) => node.upgradeOutbound(await tcp.dial(address, stop.signal), stop.signal)
   const dial = async (address: Address) => {
-    const [host, port] = address.split(':')
-    const connection = await node.libp2p.dial(multiaddr(`/ip4/${host}/tcp/${port}`), { force: true })
+    const connection = await connectTo(address)
     const greetings: Greeting[] = []
     const onFrame = (frame: Uint8Array) => void greetings.push(decodeGreeting(frame)!)
     const data = new FrameStream(lanesOf(connection).data, 100, { onFrame, onEnd: () => {}, onDrain: () => {} })
     return { connection, data, greetings }
   }
-  return { node, id: node.libp2p.peerId.toString(), dial }
+  return { node, tcp, id: node.libp2p.peerId.toString(), connectTo, dial }
 }
 
 async function linkedRawPeer({ address, transport }: Awaited<ReturnType<typeof member>>) {

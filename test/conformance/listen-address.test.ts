@@ -4,7 +4,6 @@ import {
   announced,
   announcedHosts,
   formatAddress,
-  multiaddrText,
   parseAddress,
   parseListen,
   plainHost
@@ -25,9 +24,6 @@ test('an address stays the same when it is parsed and formatted again', () => {
     const { host, port } = parseAddress(address)
     expect(formatAddress(host, port)).toBe(address)
   }
-  expect(multiaddrText('::1', 1)).toBe('/ip6/::1/tcp/1')
-  expect(multiaddrText('10.0.0.1', 1)).toBe('/ip4/10.0.0.1/tcp/1')
-  expect(multiaddrText('cache.internal', 1)).toBe('/dns/cache.internal/tcp/1')
 })
 
 describe('the announced address', () => {

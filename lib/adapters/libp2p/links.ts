@@ -22,10 +22,17 @@
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
 import { whenAborted } from '../../base/async.ts'
-import { CONNECT_MS_MAX, FRAME_BYTES_MAX, type Lane, type LinkEvents, type PeerId } from '../../ports/transport.ts'
+import {
+  type Address,
+  CONNECT_MS_MAX,
+  FRAME_BYTES_MAX,
+  type Lane,
+  type LinkEvents,
+  type PeerId
+} from '../../ports/transport.ts'
 import { FrameStream, type FrameStreamEvents } from './frame-stream.ts'
 import { lanesOf } from './muxer.ts'
-import { relayOf } from './relay.ts'
+import { relayOf } from './node.ts'
 
 export interface LinkHost {
   readonly self: PeerId
@@ -52,12 +59,17 @@ interface Link {
   readonly connection: Connection
   readonly lanes: Record<Lane, FrameStream>
   readonly offer: number
+  /** The addresses at which this member has reached the peer. A new `connect` to one of them makes no connection. */
+  readonly addresses: Set<Address>
   /** `onUp` has been called. A frame that is sent before belongs to an older link of the same peer. */
   isReported: boolean
 }
 
 const LANES: readonly Lane[] = ['data', 'bulk']
 const CLOSE_MS_MAX = 500
+
+/** The most addresses that are remembered for a link. A peer is rarely dialled by more than a few names. */
+const ADDRESSES_MAX = 8
 
 /** The links of a member, and the connections that may become links. */
 export class Libp2pLinks {
@@ -89,6 +101,15 @@ export class Libp2pLinks {
   /** The connection that carries the link to a peer. */
   connectionTo(id: PeerId): Connection | undefined {
     return this.#links.get(id)?.connection
+  }
+
+  reachedAt(id: PeerId, address: Address): void {
+    const addresses = this.#links.get(id)?.addresses
+    if (addresses !== undefined && addresses.size < ADDRESSES_MAX) addresses.add(address)
+  }
+
+  peerAt(address: Address): PeerId | undefined {
+    return [...this.up()].find(({ addresses }) => addresses.has(address))?.id
   }
 
   /** Takes a new connection, from either side. */
@@ -212,7 +233,7 @@ export class Libp2pLinks {
     data.setEvents(eventsOf('data'), FRAME_BYTES_MAX)
     // A frame that has overtaken the greeting has waited in its lane.
     const bulk = new FrameStream(lanesOf(connection).bulk, FRAME_BYTES_MAX, eventsOf('bulk'))
-    const link: Link = { id, connection, lanes: { data, bulk }, offer, isReported: false }
+    const link: Link = { id, connection, lanes: { data, bulk }, offer, addresses: new Set(), isReported: false }
     this.#links.set(id, link)
     this.#host.deliver(events => {
       link.isReported = true

@@ -113,11 +113,6 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
     this.#waiting.add(stream)
   }
 
-  override async close(options?: AbortOptions): Promise<void> {
-    await super.close(options)
-    await this.wire.flush(options?.signal)
-  }
-
   #giveTurns(): void {
     for (const stream of this.#waiting) {
       if (this.wire.isFull) return

@@ -4,15 +4,28 @@
  * libp2p is made for an open network of strangers. A mesh has few processes that trust each other, often on one host.
  * Most numbers here switch off a defence against strangers, because such a defence would cut the mesh into pieces. The
  * handshake keeps strangers out earlier.
+ *
+ * The node has no transport, so it neither dials nor listens. It gets sockets whose handshake is over.
  */
 import './polyfill.ts'
 import { type GossipSub, gossipsub, multicodec } from '@libp2p/gossipsub'
-import { type Libp2p, type PrivateKey, serviceCapabilities, type Topology, type Upgrader } from '@libp2p/interface'
-import { createLibp2p, type Libp2pOptions } from 'libp2p'
+import {
+  type Connection,
+  type Libp2p,
+  type Logger,
+  type PrivateKey,
+  serviceCapabilities,
+  type Topology,
+  type Upgrader
+} from '@libp2p/interface'
+import { multiaddr } from '@multiformats/multiaddr'
+import { createLibp2p } from 'libp2p'
 import { MeshError } from '../../base/errors.ts'
 import { GOSSIP_BYTES_MAX } from '../../ports/pubsub.ts'
-import { CONNECT_MS_MAX } from '../../ports/transport.ts'
-import { meshTcp, type TcpInit } from './tcp.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { Admitted } from './handshake.ts'
+import { meshMuxer } from './muxer.ts'
+import { Wire } from './wire.ts'
 
 export interface MeshNode {
   readonly libp2p: Libp2p
@@ -20,33 +33,20 @@ export interface MeshNode {
   /** The listener of gossipsub for peers that come and go. Undefined while the node does not run. */
   gossipTopology(): Topology | undefined
   readonly privateKey: PrivateKey
-  /** Makes a connection of libp2p from a wire. */
-  readonly upgrader: Upgrader
-  /** Listens on one more address, or rejects if that fails. */
-  listen(multiaddr: Multiaddr): Promise<void>
-  /** The port on which the node listens. */
-  port(): number | undefined
+  /** The log of libp2p, which `DEBUG` switches on. */
+  readonly log: Logger
+  /** These two make a connection of libp2p from a socket. `relay` is the member that passes its bytes on. */
+  upgradeOutbound(admitted: Admitted, signal: AbortSignal, relay?: PeerId): Promise<Connection>
+  upgradeInbound(admitted: Admitted, signal: AbortSignal, relay?: PeerId): Promise<void>
   /** Closes everything. Afterwards no part of the node keeps the process alive. */
   stop(): Promise<void>
 }
 
-type Multiaddr = ReturnType<Libp2p['getMultiaddrs']>[number]
-
 const KIB = 1024
 const MIB = 1024 * KIB
 
-/** The default refuses the sixth connection a second from one address, and members of one host share an address. */
-const CONNECTION_MANAGER = {
-  maxConnections: 4_000,
-  inboundConnectionThreshold: 2_000,
-  maxIncomingPendingConnections: 4_000,
-  maxParallelDials: 128,
-  dialTimeout: CONNECT_MS_MAX,
-  addressDialTimeout: CONNECT_MS_MAX,
-  inboundUpgradeTimeout: CONNECT_MS_MAX,
-  // libp2p never reconnects by itself. The core decides when to dial which member.
-  reconnectRetries: 0
-} satisfies Libp2pOptions['connectionManager']
+/** libp2p refuses connections beyond this number. Its default is too low for a large mesh. */
+const CONNECTIONS_MAX = 4_000
 
 /**
  * The size of the unique id in front of each message. By default the id is a hash of the content, and the second of two
@@ -91,15 +91,13 @@ const GOSSIP = {
     maxIdontwantMessageIDs: 512,
     maxPeerInfos: 16
   },
-  // The default treats peers with the same address as one attacker with many names. With 15 members on a host, none
-  // would receive anything.
-  scoreParams: { IPColocationFactorWeight: 0, behaviourPenaltyWeight: 0, retainScore: 0 }
+  scoreParams: { behaviourPenaltyWeight: 0, retainScore: 0 }
 } satisfies Parameters<typeof gossipsub>[0]
 
 /** Node accepts underscores instead of dashes in its options. */
 const TLS_KEYLOG_OPTION = /--tls[-_]keylog\b/
 
-export async function meshNode(init: TcpInit): Promise<MeshNode> {
+export async function meshNode(): Promise<MeshNode> {
   if (TLS_KEYLOG_OPTION.test(`${process.execArgv.join(' ')} ${process.env.NODE_OPTIONS ?? ''}`))
     throw new MeshError(
       'ERR_MESH_SECRET',
@@ -107,9 +105,7 @@ export async function meshNode(init: TcpInit): Promise<MeshNode> {
     )
   const libp2p = await createLibp2p({
     start: false,
-    addresses: { listen: [] },
-    transports: [meshTcp(init)],
-    connectionManager: CONNECTION_MANAGER,
+    connectionManager: { maxConnections: CONNECTIONS_MAX, maxIncomingPendingConnections: CONNECTIONS_MAX },
     // The monitor aborts a connection when one ping fails. A stalled peer or a bulk transfer is enough for that. The
     // failure detector of the mesh is more patient.
     connectionMonitor: { enabled: false },
@@ -117,13 +113,7 @@ export async function meshNode(init: TcpInit): Promise<MeshNode> {
       // Each member speaks gossipsub, so no peer is asked for its protocols. `pubsub.ts` tells gossipsub of the peers.
       identify: () => ({ [serviceCapabilities]: ['@libp2p/identify'] }),
       gossip: gossipsub(GOSSIP),
-      parts: (components): Parts => ({
-        transports: components.transportManager,
-        addresses: components.addressManager,
-        registrar: components.registrar,
-        upgrader: components.upgrader,
-        privateKey: components.privateKey
-      })
+      parts: ({ registrar, upgrader, privateKey }): Parts => ({ registrar, upgrader, privateKey })
     }
   })
   const { gossip, parts } = libp2p.services
@@ -143,50 +133,52 @@ function keepNoDeliveries(gossip: object): void {
 }
 
 interface Parts {
-  transports: { listen(addresses: Multiaddr[]): Promise<void>; getAddrs(): Multiaddr[] }
-  addresses: object
   registrar: { getTopologies(protocol: string): Topology[] }
   upgrader: Upgrader
   privateKey: PrivateKey
 }
 
-function nodeOf(libp2p: Libp2p, gossip: GossipSub, parts: Parts): MeshNode {
+function nodeOf(libp2p: Libp2p, gossip: GossipSub, { registrar, upgrader, privateKey }: Parts): MeshNode {
+  const log = libp2p.logger.forComponent('cachemesh')
+  const wireOf = ({ socket, peer }: Admitted, direction: 'inbound' | 'outbound', relay: PeerId | undefined) => {
+    // The address has no host. libp2p and gossipsub would take the members of one host for an attacker with many names.
+    const remoteAddr = multiaddr(relay === undefined ? `/p2p/${peer}` : `/p2p/${relay}/p2p-circuit/p2p/${peer}`)
+    return new Wire(socket, { remoteAddr, direction, log })
+  }
+  // libp2p has nothing to negotiate: the peer, the encryption and the muxer are known.
+  const termsOf = ({ peer }: Admitted, signal: AbortSignal) =>
+    ({ skipEncryption: true, remotePeer: peer, muxerFactory: meshMuxer(), signal }) as const
   return {
     libp2p,
     gossip,
-    gossipTopology: () => parts.registrar.getTopologies(multicodec)[0],
-    privateKey: parts.privateKey,
-    upgrader: parts.upgrader,
-    listen: multiaddr => parts.transports.listen([multiaddr]),
-    port() {
-      const tcpComponent = parts.transports
-        .getAddrs()[0]
-        ?.getComponents()
-        .find(part => part.name === 'tcp')
-      return tcpComponent?.value === undefined ? undefined : Number(tcpComponent.value)
-    },
+    gossipTopology: () => registrar.getTopologies(multicodec)[0],
+    privateKey,
+    log,
+    upgradeOutbound: (admitted, signal, relay) =>
+      upgrader.upgradeOutbound(wireOf(admitted, 'outbound', relay), termsOf(admitted, signal)).catch(error => {
+        admitted.socket.destroy()
+        throw error
+      }),
+    upgradeInbound: (admitted, signal, relay) =>
+      upgrader.upgradeInbound(wireOf(admitted, 'inbound', relay), termsOf(admitted, signal)),
     async stop() {
       const heartbeat = heartbeatTimerOf(gossip)
       await libp2p.stop()
-      releaseTimers(parts.addresses, heartbeat)
+      clearTimeout(heartbeat)
     }
   }
 }
 
-/**
- * Stops two timers that survive the stop of libp2p. They would keep a finished process alive for up to a second. One is
- * the delayed update of the address manager, which the closing listener has started. The other is the next heartbeat of
- * gossipsub. Neither has any effect when it fires.
- *
- * Both are private fields. If one is missing, that is no error: only the second is lost. A test waits for the end of a
- * process and fails if they move.
- */
-function releaseTimers(addresses: object, heartbeat: NodeJS.Timeout | undefined): void {
-  const update = (addresses as { _updatePeerStoreAddresses?: { stop?: () => void } })._updatePeerStoreAddresses
-  update?.stop?.()
-  clearTimeout(heartbeat)
+/** The member that relays this connection, if there is one. */
+export function relayOf({ remoteAddr }: Connection): PeerId | undefined {
+  const [first, second] = remoteAddr.getComponents()
+  return second?.name === 'p2p-circuit' ? first?.value : undefined
 }
 
+/**
+ * The next heartbeat of gossipsub survives the stop of libp2p. It has no effect, but would keep a finished process alive
+ * for up to a second. If this private field moves, only that second is lost.
+ */
 function heartbeatTimerOf(gossip: object): NodeJS.Timeout | undefined {
   return (gossip as { status?: { heartbeatTimeout?: NodeJS.Timeout } }).status?.heartbeatTimeout
 }

@@ -23,16 +23,14 @@
 import './polyfill.ts'
 import { pipeline } from 'node:stream'
 import { publicKeyFromRaw } from '@libp2p/crypto/keys'
-import type { Connection, Logger, PrivateKey, Stream, Upgrader } from '@libp2p/interface'
+import type { Connection, Stream } from '@libp2p/interface'
 import { peerIdFromPublicKey, peerIdFromString } from '@libp2p/peer-id'
-import { multiaddr } from '@multiformats/multiaddr'
 import { whenAborted } from '../../base/async.ts'
 import { CONNECT_MS_MAX, type PeerId } from '../../ports/transport.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { type Admitted, admitDialer, dialMember, PUBLIC_KEY_BYTES, read } from './handshake.ts'
+import { admitDialer, dialMember, PUBLIC_KEY_BYTES, read } from './handshake.ts'
+import { type MeshNode, relayOf } from './node.ts'
 import { StreamSocket } from './stream-socket.ts'
-import { admittedAs } from './tcp.ts'
-import { Wire } from './wire.ts'
 
 export const RELAY_PROTOCOL = '/cachemesh/relay/1'
 
@@ -41,9 +39,7 @@ export const RELAYED_STREAMS_MAX = 32
 
 export interface RelayInit {
   readonly keys: readonly MeshKey[]
-  readonly privateKey: PrivateKey
-  readonly upgrader: Upgrader
-  readonly log: Logger
+  readonly node: MeshNode
   /** The connection that has the direct link to this peer. */
   readonly directConnectionTo: (peer: PeerId) => Connection | undefined
 }
@@ -54,23 +50,20 @@ export class Relay {
 
   constructor(init: RelayInit) {
     this.#init = init
-    this.#ownKey = Buffer.from(init.privateKey.publicKey.raw)
+    this.#ownKey = Buffer.from(init.node.privateKey.publicKey.raw)
   }
 
   /** Connects to the peer through the member at the other end of this connection. */
   async dial(carrier: Connection, peer: PeerId, signal: AbortSignal): Promise<Connection> {
-    const { keys, privateKey, upgrader } = this.#init
+    const { keys, node } = this.#init
     const key = peerIdFromString(peer).publicKey?.raw
     if (key === undefined) throw new Error(`${peer} is not the id of a member`)
-    const admitted = await dialMember(() => openStream(carrier, key, signal), keys, privateKey, signal)
+    const admitted = await dialMember(() => openStream(carrier, key, signal), keys, node.privateKey, signal)
     if (admitted.peer.toString() !== peer) {
       admitted.socket.destroy()
       throw new Error('the relay has led to another member')
     }
-    return await upgrader.upgradeOutbound(this.#wireOf(admitted, carrier, 'outbound'), {
-      ...admittedAs(admitted.peer),
-      signal
-    })
+    return await node.upgradeOutbound(admitted, signal, carrier.remotePeer.toString())
   }
 
   /** Takes a stream that a peer has opened: as the listener, or as the relay. */
@@ -83,7 +76,7 @@ export class Relay {
       if (key.equals(this.#ownKey)) await this.#admit(socket, connection, signal)
       else await this.#passOn(socket, connection, key, signal)
     } catch (error) {
-      this.#init.log.trace('a relayed connection has failed - %e', error)
+      this.#init.node.log.trace('a relayed connection has failed - %e', error)
       socket.destroy(error as Error)
     } finally {
       cancel()
@@ -91,9 +84,8 @@ export class Relay {
   }
 
   async #admit(socket: StreamSocket, carrier: Connection, signal: AbortSignal): Promise<void> {
-    const { keys, privateKey, upgrader } = this.#init
-    const admitted = await admitDialer(socket, keys, privateKey)
-    await upgrader.upgradeInbound(this.#wireOf(admitted, carrier, 'inbound'), { ...admittedAs(admitted.peer), signal })
+    const { keys, node } = this.#init
+    await node.upgradeInbound(await admitDialer(socket, keys, node.privateKey), signal, carrier.remotePeer.toString())
   }
 
   async #passOn(socket: StreamSocket, connection: Connection, key: Uint8Array, signal: AbortSignal): Promise<void> {
@@ -105,17 +97,6 @@ export class Relay {
       // Either end has closed the connection, or is gone. Both streams have ended by now.
     })
   }
-
-  #wireOf({ socket, peer }: Admitted, carrier: Connection, direction: 'inbound' | 'outbound'): Wire {
-    const remoteAddr = multiaddr(`/p2p/${carrier.remotePeer}/p2p-circuit/p2p/${peer}`)
-    return new Wire(socket, { remoteAddr, direction, log: this.#init.log })
-  }
-}
-
-/** The member that relays this connection, if there is one. */
-export function relayOf({ remoteAddr }: Connection): PeerId | undefined {
-  const [first, second] = remoteAddr.getComponents()
-  return second?.name === 'p2p-circuit' ? first?.value : undefined
 }
 
 async function openStream(connection: Connection, listenerKey: Uint8Array, signal: AbortSignal): Promise<StreamSocket> {

@@ -10,7 +10,7 @@
  * - A muxer for two lanes (`muxer.ts`).
  * - Connections through a third member, if the path between two is broken (`relay.ts`).
  *
- * libp2p neither dials nor reconnects by itself here, and judges no peer. The core decides whom to dial and who is
+ * libp2p neither dials nor listens here (`tcp.ts`), and judges no peer. The core decides whom to dial and who is
  * dead.
  *
  * This module loads libp2p, which takes 0.4 s and 35 MB. So only a member with a network imports it.
@@ -21,10 +21,11 @@
 import { setMaxListeners } from 'node:events'
 import { frameMemory } from './frame-stream.ts'
 import './polyfill.ts'
+import { clearTimeout, setTimeout } from 'node:timers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Connection, Stream } from '@libp2p/interface'
-import { multiaddr } from '@multiformats/multiaddr'
 import { assert } from '../../base/assert.ts'
+import { whenAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { PubSub } from '../../ports/pubsub.ts'
 import type { Logger } from '../../ports/runtime.ts'
@@ -39,14 +40,14 @@ import {
   type PeerId,
   type Transport
 } from '../../ports/transport.ts'
-import { socketPath } from '../discovery/private-directory.ts'
-import { announced, announcedHosts, multiaddrText, parseAddress, parseListen, resolveHost } from '../listen-address.ts'
+import { announced, announcedHosts, parseListen, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
 import { Libp2pLinks } from './links.ts'
-import { type MeshNode, meshNode } from './node.ts'
+import { type MeshNode, meshNode, relayOf } from './node.ts'
 import { OrderedEvents } from './ordered-events.ts'
 import { Libp2pPubSub } from './pubsub.ts'
-import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX, Relay, relayOf } from './relay.ts'
+import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX, Relay } from './relay.ts'
+import { Tcp } from './tcp.ts'
 
 export interface Libp2pInit {
   /** The preferred key comes first. There are several during a rotation. */
@@ -61,10 +62,7 @@ export interface Libp2pInit {
 
 /** Makes the private key of the member too, so that `transport.self` is known before the start. */
 export async function libp2pAdapters(init: Libp2pInit): Promise<{ transport: Transport; pubsub: PubSub }> {
-  const events = new OrderedEvents<LinkEvents>(init.log)
-  const onStranger = (host: string) => events.deliver(listener => listener.onStranger?.(host))
-  const { keys, socketDirectory } = init
-  const transport = new Libp2pTransport(init, await meshNode({ keys, socketDirectory, onStranger }), events)
+  const transport = new Libp2pTransport(init, await meshNode())
   return { transport, pubsub: transport.pubsub }
 }
 
@@ -76,8 +74,8 @@ const FLUSH_POLL_MS = 3
 /** The most dials at the same time. The core needs far fewer, so more would mean a bug in it. */
 const DIALS_MAX = 1_024
 
-/** The most addresses that are remembered for a link. A peer is rarely dialled by more than a few names. */
-const ADDRESSES_PER_PEER_MAX = 8
+/** A dial ends a little earlier than `CONNECT_MS_MAX`, because its timer may fire late. */
+const DIAL_MS_MAX = CONNECT_MS_MAX - 100
 
 interface Dial {
   readonly result: Promise<PeerId>
@@ -90,31 +88,31 @@ class Libp2pTransport implements Transport {
   readonly #init: Libp2pInit
   readonly #node: MeshNode
   readonly #links: Libp2pLinks
+  readonly #tcp: Tcp
   readonly #relay: Relay
   readonly #events: OrderedEvents<LinkEvents>
   /** The dials under way. A second `connect` to the same address joins the first. */
   readonly #dials = new Map<Address, Dial>()
-  /** The addresses at which linked peers were reached. A new `connect` to one of them makes no connection. */
-  readonly #reachedAddresses = new Map<PeerId, Set<Address>>()
+  readonly #stopped = new AbortController()
   #ownAddresses: readonly Address[] = []
   #state: 'new' | 'started' | 'stopped' = 'new'
   #stopping: Promise<void> | undefined
 
-  constructor(init: Libp2pInit, node: MeshNode, events: OrderedEvents<LinkEvents>) {
+  constructor(init: Libp2pInit, node: MeshNode) {
     this.#init = init
     this.#node = node
     this.self = node.libp2p.peerId.toString()
-    this.#events = events
+    this.#events = new OrderedEvents(init.log)
+    // Each connection that is being upgraded listens for the stop.
+    setMaxListeners(0, this.#stopped.signal)
     this.#links = new Libp2pLinks({
       self: this.self,
       deliver: notify => this.#events.deliver(notify),
       connectionsOf: id => connectionsOf(node, id)
     })
-    this.#relay = new Relay({
-      ...{ keys: init.keys, privateKey: node.privateKey, upgrader: node.upgrader },
-      log: node.libp2p.logger.forComponent('cachemesh:relay'),
-      directConnectionTo: id => this.#directConnectionTo(id)
-    })
+    const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
+    this.#tcp = new Tcp(node, { ...init, onStranger, stopped: this.#stopped.signal })
+    this.#relay = new Relay({ keys: init.keys, node, directConnectionTo: id => this.#directConnectionTo(id) })
     this.pubsub = new Libp2pPubSub(node, this.#links, init.log)
   }
 
@@ -138,7 +136,7 @@ class Libp2pTransport implements Transport {
       throw error
     }
     // A link may have come up before `start` has ended. Its `onUp` is delivered after this call.
-    this.#events.open({ ...boundTo(events), onDown: (peer, reason) => this.#onDown(events, peer, reason) })
+    this.#events.open(events)
     return this.#ownAddresses
   }
 
@@ -190,57 +188,33 @@ class Libp2pTransport implements Transport {
     let last: unknown
     for (let port = portFrom; port <= portTo; port++) {
       try {
-        await this.#node.listen(multiaddr(multiaddrText(ip, port)))
-        const addresses = announced(hosts, this.#node.port() ?? port)
-        for (const address of addresses) await this.#listenOnFile(address)
+        const addresses = announced(hosts, await this.#tcp.listen(ip, port))
+        for (const address of addresses) await this.#tcp.listenOnFile(address)
         return addresses
       } catch (error) {
         last = error
-        if (!/EADDRINUSE/.test(messageOf(error))) break
+        if (codeOf(error) !== 'EADDRINUSE') break
       }
     }
     throw listenError(listen, last)
-  }
-
-  /** Listens on the socket file for this address. If that fails, members of this host come by TCP too. */
-  async #listenOnFile(address: Address): Promise<void> {
-    const { socketDirectory, log } = this.#init
-    const path = socketDirectory && socketPath(socketDirectory, address)
-    if (!path) return
-    try {
-      await this.#node.listen(multiaddr(`/unix/${encodeURIComponent(path)}`))
-    } catch (err) {
-      log.debug({ err }, `this member cannot listen on ${path}, so the processes of this host connect by TCP`)
-    }
   }
 
   // Dialing ---------------------------------------------------------------------------------------------------------
 
   async #connect(address: Address, controller: AbortController): Promise<PeerId> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
-    const { host, port } = parseAddress(address)
     if (this.#ownAddresses.includes(address)) return this.self
-    const known = this.#peerAt(address)
+    const known = this.#links.peerAt(address)
     if (known !== undefined) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
-    const { signal } = controller
-    // Node would keep a signal from `AbortSignal.any` for ever, because libp2p leaves a listener on it.
-    const timeout = AbortSignal.timeout(CONNECT_MS_MAX - CONNECT_SLACK_MS)
-    timeout.addEventListener('abort', () => controller.abort(timeout.reason), { once: true })
-    try {
-      // Without `force`, libp2p would return an older connection to the same address, which may be dying.
-      const connection = await this.#node.libp2p.dial(multiaddr(multiaddrText(host, port)), { signal, force: true })
-      await this.#links.join(connection, signal)
-      const id = connection.remotePeer.toString()
-      this.#rememberAddress(id, address)
+    return await this.#dial(controller, async signal => {
+      const admitted = await this.#tcp.dial(address, signal)
+      const id = admitted.peer.toString()
+      if (id === this.self) admitted.socket.destroy()
+      else await this.#links.join(await this.#node.upgradeOutbound(admitted, signal), signal)
+      this.#links.reachedAt(id, address)
       return id
-    } catch (error) {
-      // libp2p throws this error if it finds in the handshake that it talks to itself.
-      if (error instanceof Error && error.name === 'InvalidPeerIdError') return this.self
-      if (timeout.aborted) throw new NoAnswer('no answer in time', { cause: error })
-      if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
-      throw new Error(reasonOf(signal.aborted ? signal.reason : error), { cause: error })
-    }
+    })
   }
 
   async #connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
@@ -248,23 +222,28 @@ class Libp2pTransport implements Transport {
     if (this.#links.isUp(peer)) return
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
-    const signal = AbortSignal.timeout(CONNECT_MS_MAX - CONNECT_SLACK_MS)
-    try {
+    await this.#dial(new AbortController(), async signal => {
       const connection = await this.#relay.dial(carrier, peer, signal)
       await this.#links.join(connection, signal)
       // The peer has made a link at the same time, and that one counts.
       if (this.#links.connectionTo(peer) !== connection) connection.abort(new Error('another link is up'))
-    } catch (error) {
-      if (signal.aborted) throw new NoAnswer('no answer in time', { cause: error })
-      throw new Error(reasonOf(error), { cause: error })
-    }
+    })
   }
 
-  /** The peer that has a direct link and was reached at this address. */
-  #peerAt(address: Address): PeerId | undefined {
-    for (const [id, addresses] of this.#reachedAddresses)
-      if (addresses.has(address) && this.#directConnectionTo(id) !== undefined) return id
-    return undefined
+  /** Ends a dial at its deadline or at the stop, and gives its errors the form that `Transport` promises. */
+  async #dial<T>(controller: AbortController, dial: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const timer = setTimeout(() => controller.abort(new NoAnswer('no answer in time')), DIAL_MS_MAX)
+    const cancel = whenAborted(this.#stopped.signal, () => controller.abort(this.#stopped.signal.reason))
+    try {
+      return await dial(controller.signal)
+    } catch (error) {
+      controller.signal.throwIfAborted()
+      if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
+      throw new Error(reasonOf(error), { cause: error })
+    } finally {
+      clearTimeout(timer)
+      cancel()
+    }
   }
 
   #directConnectionTo(peer: PeerId): Connection | undefined {
@@ -272,18 +251,7 @@ class Libp2pTransport implements Transport {
     return connection === undefined || relayOf(connection) !== undefined ? undefined : connection
   }
 
-  #rememberAddress(id: PeerId, address: Address): void {
-    if (!this.#links.isUp(id)) return
-    const addresses = this.#reachedAddresses.get(id) ?? new Set()
-    if (addresses.size < ADDRESSES_PER_PEER_MAX) this.#reachedAddresses.set(id, addresses.add(address))
-  }
-
   // Ends ------------------------------------------------------------------------------------------------------------
-
-  #onDown(events: LinkEvents, peer: PeerId, reason: string): void {
-    if (!this.#links.isUp(peer)) this.#reachedAddresses.delete(peer)
-    events.onDown(peer, reason)
-  }
 
   /** Removes the peer from libp2p's peer store, which never forgets an id. Each restarted process has a new one. */
   #onDisconnect(peer: { toString(): PeerId }): void {
@@ -297,13 +265,14 @@ class Libp2pTransport implements Transport {
 
   async #stop(): Promise<void> {
     this.#events.close()
+    this.#stopped.abort(new Error('the transport has stopped'))
     this.pubsub.stop()
     this.#links.stop()
     // A socket that closes while the peer still sends is reset. The peer then loses the bytes that it has not read. So
     // the order is:
     // 1. The peers read to the end.
     // 2. The connections close.
-    // 3. libp2p stops. This destroys the sockets of incoming connections, with all bytes that still wait there.
+    // 3. libp2p stops.
     for (let waitedMs = 0; this.#links.isClosing && waitedMs < FLUSH_MS_MAX; waitedMs += FLUSH_POLL_MS)
       await sleep(FLUSH_POLL_MS)
     const signal = AbortSignal.timeout(GOODBYE_MS_MAX)
@@ -321,22 +290,8 @@ class Libp2pTransport implements Transport {
   }
 }
 
-/** libp2p's deadline is shorter by this time. So a dial that fails late still settles within `CONNECT_MS_MAX`. */
-const CONNECT_SLACK_MS = 100
-
 function connectionsOf(node: MeshNode, id: PeerId): readonly Connection[] {
   return node.libp2p.getConnections().filter(connection => connection.remotePeer.toString() === id)
-}
-
-/** The callbacks as plain functions. A spread of `events` itself would lose the methods of a class. */
-function boundTo(events: LinkEvents): LinkEvents {
-  return {
-    onUp: (peer, relay) => events.onUp(peer, relay),
-    onDown: (peer, reason) => events.onDown(peer, reason),
-    onFrame: (peer, lane, frame) => events.onFrame(peer, lane, frame),
-    onDrain: (peer, lane) => events.onDrain(peer, lane),
-    onStranger: host => events.onStranger?.(host)
-  }
 }
 
 /** A short reason without the address, because the caller knows it. */
@@ -345,22 +300,21 @@ function reasonOf(error: unknown): string {
   return code === undefined ? messageOf(error) : `it cannot be reached (${code})`
 }
 
-/** The code of the system. If a name has several addresses, only the message has it. */
+/** The code of the system. Errors of Node and of TLS have other codes, which tell less than their messages. */
 function codeOf(error: unknown): string | undefined {
-  const code = /\bE[A-Z]{4,}\b/.exec(messageOf(error))?.[0] ?? (error as NodeJS.ErrnoException).code
-  return code !== undefined && /^E[A-Z]{4,}$/.test(code) ? code : undefined
+  const { code = '' } = error as NodeJS.ErrnoException
+  return /^E[A-Z]{4,}$/.test(code) ? code : undefined
 }
 
 function listenError(listen: string, cause: unknown): MeshError {
-  const message = messageOf(cause)
-  if (/EADDRINUSE/.test(message))
+  const code = codeOf(cause) ?? messageOf(cause)
+  if (code === 'EADDRINUSE')
     return new MeshError(
       'ERR_MESH_LISTEN',
       `listen is '${listen}', and no port of it is free. Give a range with a port for every process on this host, ` +
         `for example 'host:7700-7731', or port 0 for any free one`,
       { cause }
     )
-  const code = /\bE[A-Z]{4,}\b/.exec(message)?.[0] ?? message.split('\n', 1)[0]
   return new MeshError(
     'ERR_MESH_LISTEN',
     `listen is '${listen}', which cannot be listened on (${code}). The host must be an address of this machine, and ` +

@@ -8,6 +8,7 @@
  */
 import './polyfill.ts'
 import type { Socket } from 'node:net'
+import { finished } from 'node:stream/promises'
 import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
@@ -46,6 +47,8 @@ export class Wire extends AbstractMultiaddrConnection {
     socket.on('end', () => this.onTransportClosed())
     socket.on('close', () => this.onTransportClosed())
     socket.on('error', error => this.abort(error))
+    // A peer that has closed its half and reads nothing would keep the socket open.
+    this.addEventListener('close', () => socket.destroy())
   }
 
   /** True if the socket should get no more bytes. An urgent frame would have to wait for all of them. */
@@ -72,33 +75,14 @@ export class Wire extends AbstractMultiaddrConnection {
     this.#socket.uncork()
   }
 
-  /** Resolves when the kernel has all written bytes, or can never get them. */
-  flush(signal?: AbortSignal): Promise<void> {
-    return new Promise(resolve => {
-      const socket = this.#socket
-      if (socket.writableLength === 0 || !socket.writable) return resolve()
-      const done = () => {
-        socket.off('close', done)
-        signal?.removeEventListener('abort', done)
-        resolve()
-      }
-      socket.on('close', done)
-      signal?.addEventListener('abort', done)
-      socket.write(NO_BYTES, done)
-    })
-  }
-
   override sendData(data: Uint8ArrayList): SendResult {
     for (const part of data) this.write(part)
     return { sentBytes: data.byteLength, canSendMore: !this.isFull }
   }
 
+  /** Resolves when the kernel has all written bytes. After a rejection, the caller aborts the connection. */
   override async sendClose(options?: AbortOptions): Promise<void> {
-    const signal = options?.signal
-    if (signal?.aborted !== true) await this.flush(signal)
-    // A peer that reads nothing would keep the socket open.
-    if (signal?.aborted === true) this.#socket.destroy()
-    else this.#socket.destroySoon()
+    await finished(this.#socket.end(), { readable: false, signal: options?.signal })
   }
 
   override sendReset(): void {
@@ -113,5 +97,3 @@ export class Wire extends AbstractMultiaddrConnection {
     this.#socket.resume()
   }
 }
-
-const NO_BYTES = new Uint8Array(0)
