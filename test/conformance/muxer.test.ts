@@ -126,6 +126,19 @@ describe('the muxer', () => {
     await settle(() => remoteStream.status === 'reset', 'the other side knows')
   })
 
+  test("a stream of libp2p's own protocols keeps the order of its bytes, and is reset if too many wait", async () => {
+    const { dialer, remote } = await pair()
+    const [ownStream, remoteStream] = await opened(dialer, remote)
+    const parts = [3, 2 * WINDOW_BYTES, 5].map((bytes, i) => Buffer.alloc(bytes, i))
+    const received: Uint8Array[] = []
+    remoteStream.addEventListener('message', event => received.push(event.data.subarray()))
+    for (const part of parts) ownStream.send(part)
+    await settle(() => Buffer.concat(received).equals(Buffer.concat(parts)), 'all parts')
+    remoteStream.pause()
+    for (let i = 0; i < 20 && ownStream.status === 'open'; i++) ownStream.send(new Uint8Array(WINDOW_BYTES))
+    expect([ownStream.status, ownStream.queuedBytes]).toEqual(['aborted', 0])
+  })
+
   const violations: Record<string, (send: Awaited<ReturnType<typeof rawPeer>>['send']) => void> = {
     'sends more than its credit': send => {
       send('open', 3, 0)

@@ -80,19 +80,16 @@ export class FrameStream {
 
   /** Returns false if the frame was not taken, because too much waits or the stream has ended. */
   send(frame: Uint8Array): boolean {
-    if (this.#events === undefined || this.#stream.status !== 'open') return false
+    if (this.#events === undefined || this.#stream.writeStatus !== 'writable') return false
     const queuedBytes = this.#stream.queuedBytes
     if (queuedBytes > 0 && queuedBytes + frame.byteLength > QUEUED_BYTES_MAX) {
       this.#hasRefused = true
       return false
     }
-    try {
-      this.#write(frame)
-      return true
-    } catch {
-      // The stream has closed between the check and the write. Its close event follows.
-      return false
-    }
+    const header = Buffer.allocUnsafe(HEADER_BYTES)
+    header.writeUInt32BE(frame.byteLength)
+    this.#stream.write(header, frame)
+    return true
   }
 
   /** Tells the peer that nothing more comes. Frames that wait are still sent. */
@@ -110,12 +107,6 @@ export class FrameStream {
     this.#stream.abort(new Error(reason))
   }
 
-  #write(frame: Uint8Array): void {
-    const header = Buffer.allocUnsafe(HEADER_BYTES)
-    header.writeUInt32BE(frame.byteLength)
-    this.#stream.write(header, frame)
-  }
-
   #onBytes(bytes: Uint8Array): void {
     // The receiver of a frame may have ended the link. The rest of the piece was not meant for the next link.
     if (this.#events === undefined || this.#reader.push(bytes, () => this.#events !== undefined)) return
@@ -125,7 +116,7 @@ export class FrameStream {
   }
 
   #onDrain(): void {
-    if (!this.#hasRefused || this.#stream.queuedBytes > DRAIN_BYTES) return
+    if (!this.#hasRefused || this.#stream.status !== 'open' || this.#stream.queuedBytes > DRAIN_BYTES) return
     this.#hasRefused = false
     this.#events?.onDrain()
   }

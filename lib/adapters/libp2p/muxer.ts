@@ -4,8 +4,8 @@
  * A frame of a link needs a head in front of it and a place in a queue. But yamux and libp2p's streams cost three
  * queues, three events and twenty small objects for each frame. They also answer each frame with a window update, which
  * is encrypted and written by itself. Here a frame with nothing before it goes from `write` to the socket in one copy.
- * A received frame goes from the socket to its reader as a view, without an event. The other protocols of libp2p use
- * the queues and events of libp2p's own streams.
+ * A received frame goes from the socket to its reader as a view, without an event. The other protocols of libp2p send
+ * the same way, and receive by the events of libp2p's own streams.
  *
  * Lanes: streams 0 and 1 are open from the beginning, and carry the frames of the link. So a link negotiates nothing.
  *
@@ -27,6 +27,7 @@
  * TCP frees dead connections.
  */
 import './polyfill.ts'
+import { once } from 'node:events'
 import type {
   AbortOptions,
   Connection,
@@ -132,12 +133,10 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
       muxer: this,
       log: this.log.newScope(`${direction}:${number}`),
       // A reader never gets more bytes than the credit that it has given.
-      maxReadBufferLength: 2 * WINDOW_BYTES,
-      maxWriteBufferLength: WRITE_BYTES_MAX
+      maxReadBufferLength: 2 * WINDOW_BYTES
     })
     this.#streams.set(number, stream)
     stream.addEventListener('close', () => {
-      stream.dropQueued()
       this.#streams.delete(number)
       this.#waiting.delete(stream)
     })
@@ -186,10 +185,15 @@ export function lanesOf({ streams: [data, bulk] }: Pick<Connection, 'streams'>):
   return { data: asMuxStream(data), bulk: asMuxStream(bulk) }
 }
 
-/** The most bytes that may wait in a stream of libp2p's own protocols. Beyond that the stream is reset. */
-const WRITE_BYTES_MAX = 8 * 1024 * 1024
+/**
+ * The most bytes that may wait in a stream of libp2p's own protocols, which do not wait for a slow peer. Beyond that the
+ * stream is reset, and `pubsub.ts` opens it again.
+ */
+const WRITE_BYTES_MAX = 4 * 1024 * 1024
 
-/** One stream. Frames use `write` and `onBytes`. libp2p's own protocols use the inherited queues and events. */
+export const NO_BYTES = new Uint8Array(0)
+
+/** One stream. Frames use `write` and `onBytes`. libp2p's own protocols use the inherited `send` and events. */
 export class MuxStream extends AbstractStream {
   /** Gets all later bytes without an event. Earlier bytes come as an event. */
   onBytes: ((bytes: Uint8Array) => void) | undefined
@@ -198,12 +202,15 @@ export class MuxStream extends AbstractStream {
   readonly #queue = new ByteQueue()
   #sendCredit = WINDOW_BYTES
   #receiveCredit = WINDOW_BYTES
-  #hasTurn = false
 
   constructor(init: MuxStreamInit) {
-    super({ ...init, maxMessageSize: PIECE_BYTES })
+    super(init)
     this.#muxer = init.muxer
     this.number = init.number
+    this.addEventListener('close', () => {
+      this.#queue.clear()
+      this.safeDispatchEvent('drain')
+    })
   }
 
   // Sending ---------------------------------------------------------------------------------------------------------
@@ -230,59 +237,36 @@ export class MuxStream extends AbstractStream {
 
   /** The bytes that wait in this stream. */
   get queuedBytes(): number {
-    return this.#queue.byteLength + this.writeBuffer.byteLength
+    return this.#queue.byteLength
   }
 
   /** Sends one piece of the queue, if there are bytes, credit and room for it. */
   #sendQueued(): boolean {
     const bytes = Math.min(PIECE_BYTES, this.#queue.byteLength, this.#sendCredit)
-    if (bytes === 0 || this.writeBuffer.byteLength > 0 || this.#muxer.wire.isFull) return false
+    if (bytes === 0 || this.#muxer.wire.isFull) return false
     const piece = this.#newPiece(bytes)
     this.#queue.take(bytes, piece, piece.byteLength - bytes)
     this.#muxer.wire.writePiece(piece)
     return true
   }
 
-  /**
-   * libp2p calls this with a piece of its queue. It sends as much as credit and room allow, and one piece in a turn.
-   */
+  /** libp2p calls this for each `send`. All bytes are taken, so the queue of libp2p stays empty. */
   override sendData(data: Uint8ArrayList): SendResult {
-    const { wire } = this.#muxer
-    const bytes = data.byteLength
-    const sentBytes = wire.isFull ? 0 : Math.min(data.byteLength, this.#sendCredit)
-    if (sentBytes > 0) {
-      const piece = this.#newPiece(sentBytes)
-      let at = piece.byteLength - sentBytes
-      for (const part of sentBytes === bytes ? data : data.sublist(0, sentBytes)) {
-        piece.set(part, at)
-        at += part.byteLength
-      }
-      wire.writePiece(piece)
-    }
-    const isTurnOver = this.#hasTurn && this.writeBuffer.byteLength > 0
-    const canSendMore = sentBytes === bytes && !wire.isFull && !isTurnOver
-    // Without credit the stream asks for no turn. It goes on when the peer gives credit.
-    if (!canSendMore && (this.#sendCredit > 0 || sentBytes === bytes)) this.#muxer.requestTurn(this)
-    return { sentBytes, canSendMore }
+    this.write(NO_BYTES, data.subarray())
+    if (this.queuedBytes > WRITE_BYTES_MAX)
+      this.abort(new Error(`more than ${WRITE_BYTES_MAX} bytes wait for the peer`))
+    return { sentBytes: data.byteLength, canSendMore: true }
   }
 
   takeTurn(): void {
-    const hadQueued = this.#queue.byteLength > 0
     this.#sendQueued()
-    if (this.#queue.byteLength > 0 && this.#sendCredit > 0) this.#muxer.requestTurn(this)
-    if (hadQueued) this.safeDispatchEvent('drain')
-    else this.#continueSending()
+    if (this.queuedBytes > 0 && this.#sendCredit > 0) this.#muxer.requestTurn(this)
+    this.safeDispatchEvent('drain')
   }
 
-  #continueSending(): void {
-    this.writableNeedsDrain = false
-    this.#hasTurn = true
-    try {
-      this.processSendQueue()
-    } finally {
-      this.#hasTurn = false
-    }
-    if (!this.writableNeedsDrain) this.safeDispatchEvent('drain')
+  /** Resolves when the queue is empty. A stream that closes empties it too. */
+  async whenSent(signal: AbortSignal | undefined): Promise<void> {
+    while (this.queuedBytes > 0) await once(this, 'drain', { signal })
   }
 
   onCredit(bytes: number): boolean {
@@ -295,13 +279,7 @@ export class MuxStream extends AbstractStream {
   }
 
   #maySendNow(bytes: number): boolean {
-    return (
-      bytes <= this.#sendCredit &&
-      bytes <= PIECE_BYTES_MAX &&
-      this.queuedBytes === 0 &&
-      !this.writableNeedsDrain &&
-      !this.#muxer.wire.isFull
-    )
+    return bytes <= this.#sendCredit && bytes <= PIECE_BYTES_MAX && this.queuedBytes === 0 && !this.#muxer.wire.isFull
   }
 
   /** The bytes belong at its end. Credit for the peer goes with them, which saves a write and a wakeup of the peer. */
@@ -348,32 +326,8 @@ export class MuxStream extends AbstractStream {
 
   // Ends ------------------------------------------------------------------------------------------------------------
 
-  override async close(options?: AbortOptions): Promise<void> {
-    if (this.#queue.byteLength > 0) await this.#whenQueueIsSent(options?.signal)
-    await super.close(options)
-  }
-
-  dropQueued(): void {
-    this.#queue.clear()
-  }
-
-  /** Resolves when the queue is empty, or the stream has closed. */
-  async #whenQueueIsSent(signal: AbortSignal | undefined): Promise<void> {
-    while (this.#queue.byteLength > 0 && this.status === 'open') {
-      await new Promise<void>((resolve, reject) => {
-        const onAbort = () => reject(signal?.reason)
-        const onEvent = () => {
-          signal?.removeEventListener('abort', onAbort)
-          resolve()
-        }
-        this.addEventListener('drain', onEvent, { once: true })
-        this.addEventListener('close', onEvent, { once: true })
-        signal?.addEventListener('abort', onAbort, { once: true })
-      })
-    }
-  }
-
-  override async sendCloseWrite(): Promise<void> {
+  override async sendCloseWrite(options?: AbortOptions): Promise<void> {
+    await this.whenSent(options?.signal)
     this.#muxer.sendHead('fin', this.number, 0)
   }
 

@@ -7,10 +7,9 @@
 import './polyfill.ts'
 import { Duplex } from 'node:stream'
 import type { Stream } from '@libp2p/interface'
-import { asMuxStream, type MuxStream } from './muxer.ts'
+import { asMuxStream, type MuxStream, NO_BYTES } from './muxer.ts'
 
 const CLOSE_MS_MAX = 1_000
-const NO_BYTES = new Uint8Array(0)
 
 export class StreamSocket extends Duplex {
   readonly #stream: MuxStream

@@ -11,7 +11,6 @@ import type { Socket } from 'node:net'
 import { finished } from 'node:stream/promises'
 import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
-import type { Uint8ArrayList } from 'uint8arraylist'
 import { SpareMemory } from '../../base/spare-memory.ts'
 
 /** The most bytes that may wait in the socket. They keep it busy for a turn, and do not delay an urgent frame for long. */
@@ -39,11 +38,7 @@ export class Wire extends AbstractMultiaddrConnection {
     this.#socket = socket
     socket.setKeepAlive(true, KEEP_ALIVE_MS)
     socket.on('data', (chunk: Uint8Array) => (this.onChunk === undefined ? this.onData(chunk) : this.onChunk(chunk)))
-    socket.on('drain', () => {
-      this.onWritable()
-      // libp2p passes this event on to each stream, and a socket drains after each large frame.
-      if (this.writableNeedsDrain) this.safeDispatchEvent('drain')
-    })
+    socket.on('drain', () => this.onWritable())
     socket.on('end', () => this.onTransportClosed())
     socket.on('close', () => this.onTransportClosed())
     socket.on('error', error => this.abort(error))
@@ -75,9 +70,8 @@ export class Wire extends AbstractMultiaddrConnection {
     this.#socket.uncork()
   }
 
-  override sendData(data: Uint8ArrayList): SendResult {
-    for (const part of data) this.write(part)
-    return { sentBytes: data.byteLength, canSendMore: !this.isFull }
+  override sendData(): SendResult {
+    throw new Error('only the muxer writes to a wire, and it does not use the queue of libp2p')
   }
 
   /** Resolves when the kernel has all written bytes. After a rejection, the caller aborts the connection. */
