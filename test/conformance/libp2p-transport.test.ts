@@ -8,7 +8,7 @@ import { afterEach, describe, expect, test, vi } from 'vitest'
 import { FrameStream } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { admitDialer, PUBLIC_KEY_BYTES, read } from '../../lib/adapters/libp2p/handshake.ts'
 import { decodeGreeting, encodeGreeting, type Greeting } from '../../lib/adapters/libp2p/links.ts'
-import { lanesOf } from '../../lib/adapters/libp2p/muxer.ts'
+import { lanesOf, WINDOW_BYTES } from '../../lib/adapters/libp2p/muxer.ts'
 import { meshNode } from '../../lib/adapters/libp2p/node.ts'
 import { Libp2pPubSub } from '../../lib/adapters/libp2p/pubsub.ts'
 import { RELAY_PROTOCOL, RELAYED_STREAMS_MAX } from '../../lib/adapters/libp2p/relay.ts'
@@ -135,6 +135,26 @@ describe('links', () => {
     data.send(encodeGreeting({ kind: 'accept', offer: greetings[0]!.offer }))
     await settle(() => a.events.frames === 1, 'the frame')
     expect(a.events.history).toEqual(['up'])
+  })
+
+  test('a stop ends no lane while frames wait in the other one', async () => {
+    const a = await member()
+    const { node, connection } = await linkedRawPeer(a)
+    await settle(() => a.events.history.length === 1, 'up')
+    const { data, bulk } = lanesOf(connection)
+    let bulkBytes = 0
+    bulk.onBytes = bytes => {
+      bulkBytes += bytes.byteLength
+    }
+    let bulkBytesAtEnd: number | undefined
+    data.addEventListener('remoteCloseWrite', () => {
+      bulkBytesAtEnd = bulkBytes
+    })
+    a.transport.send(node.libp2p.peerId.toString(), 'bulk', new Uint8Array(2 * WINDOW_BYTES))
+    await a.transport.stop()
+    await settle(() => connection.status !== 'open', 'the end')
+    // On a busy machine, the deadline of the stop may cut the connection first.
+    expect(bulkBytesAtEnd ?? Number.POSITIVE_INFINITY).toBeGreaterThan(2 * WINDOW_BYTES)
   })
 
   test('the link to a killed process goes down without an error in the log', async () => {

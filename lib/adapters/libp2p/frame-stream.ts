@@ -6,7 +6,7 @@
  * the parts that it stores for long.
  *
  * `onEnd` reports the end of the stream once. The stream ends when it closes here, when the peer closes its half, or
- * when the peer breaks the rules. `onEnd` does not follow a call of `abort` or `close`.
+ * when the peer breaks the rules. `onEnd` does not follow a call of `abort`.
  *
  * Not promised: a limit for the pace of frames. They are delivered as they arrive, and the receiver limits its own
  * work.
@@ -73,11 +73,6 @@ export class FrameStream {
     this.#reader.frameBytesMax = frameBytesMax
   }
 
-  /** False once both sides have closed the stream, or one has reset it. */
-  get isOpen(): boolean {
-    return this.#stream.status === 'open'
-  }
-
   /** Returns false if the frame was not taken, because too much waits or the stream has ended. */
   send(frame: Uint8Array): boolean {
     if (this.#events === undefined || this.#stream.writeStatus !== 'writable') return false
@@ -90,16 +85,6 @@ export class FrameStream {
     header.writeUInt32BE(frame.byteLength)
     this.#stream.write(header, frame)
     return true
-  }
-
-  /** Tells the peer that nothing more comes. Frames that wait are still sent. */
-  close(): void {
-    this.#events = undefined
-    this.#stream.close({ signal: AbortSignal.timeout(CLOSE_MS_MAX) }).catch((error: unknown) => {
-      // Either the peer took nothing within the deadline, and the abort frees the stream. Or the connection has ended
-      // meanwhile, and the abort does nothing.
-      this.#stream.abort(error instanceof Error ? error : new Error('the link was closed'))
-    })
   }
 
   abort(reason: string): void {
@@ -127,8 +112,6 @@ export class FrameStream {
     events?.onEnd(reason)
   }
 }
-
-const CLOSE_MS_MAX = 1_000
 
 /** Assembles frames from pieces of any size. */
 export class FrameReader {

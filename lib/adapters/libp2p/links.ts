@@ -19,6 +19,7 @@
  * candidates. Until then, refused ones stay open. One of them may have the stream of gossipsub, which sends nothing more
  * once it is lost.
  */
+import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
 import { whenAborted } from '../../base/async.ts'
@@ -142,21 +143,14 @@ export class Libp2pLinks {
     if (link !== undefined) this.#end(link, reason)
   }
 
-  /**
-   * Ends all candidates, and begins to close the links. Each peer closes its side when it has read everything. Once all
-   * have done so, `isClosing` is false.
-   */
-  stop(): void {
+  /** Ends all candidates at once, and each link when its peer has read everything or the signal aborts. */
+  async stop(signal: AbortSignal): Promise<void> {
     this.#isStopped = true
     for (const candidate of [...this.#candidates.values()].reverse()) {
       candidate.onDecided?.('the transport has stopped')
       this.#fail(candidate, 'the transport has stopped')
     }
-    for (const { lanes } of this.up()) for (const lane of LANES) lanes[lane].close()
-  }
-
-  get isClosing(): boolean {
-    return [...this.up()].some(({ lanes }) => LANES.some(lane => lanes[lane].isOpen))
+    await Promise.all([...this.up()].map(({ connection }) => flushAndClose(connection, signal)))
   }
 
   // ── the agreement ──
@@ -265,6 +259,21 @@ function decisionOf(candidate: Candidate, signal: AbortSignal): Promise<string> 
 function greet({ data }: Candidate, greeting: Greeting): void {
   // A lane that takes no greeting is closing, and reports its end by an event.
   data.send(encodeGreeting(greeting))
+}
+
+/**
+ * The peer ends the link with its first lane, so both lanes are sent before. The peer then closes the connection. A socket
+ * that closed here while the peer still sends would be reset, and the peer would lose the bytes that it has not read.
+ */
+async function flushAndClose(connection: Connection, signal: AbortSignal): Promise<void> {
+  const { data, bulk } = lanesOf(connection)
+  try {
+    await bulk.whenSent(signal)
+    await data.close({ signal })
+    if (connection.status === 'open') await once(connection, 'close', { signal })
+  } catch (error) {
+    connection.abort(error as Error)
+  }
 }
 
 function closeConnection(connection: Connection): void {

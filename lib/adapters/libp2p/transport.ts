@@ -22,7 +22,6 @@ import { setMaxListeners } from 'node:events'
 import { frameMemory } from './frame-stream.ts'
 import './polyfill.ts'
 import { clearTimeout, setTimeout } from 'node:timers'
-import { setTimeout as sleep } from 'node:timers/promises'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
 import { whenAborted } from '../../base/async.ts'
@@ -66,10 +65,8 @@ export async function libp2pAdapters(init: Libp2pInit): Promise<{ transport: Tra
   return { transport, pubsub: transport.pubsub }
 }
 
-/** The time that a stop gives to frames taken before it, and then to the goodbyes of connections. */
-const FLUSH_MS_MAX = 300
-const GOODBYE_MS_MAX = 200
-const FLUSH_POLL_MS = 3
+/** The time that a stop gives to frames taken before it. */
+const FLUSH_MS_MAX = 500
 
 /** The most dials at the same time. The core needs far fewer, so more would mean a bug in it. */
 const DIALS_MAX = 1_024
@@ -267,25 +264,10 @@ class Libp2pTransport implements Transport {
     this.#events.close()
     this.#stopped.abort(new Error('the transport has stopped'))
     this.pubsub.stop()
-    this.#links.stop()
-    // A socket that closes while the peer still sends is reset. The peer then loses the bytes that it has not read. So
-    // the order is:
-    // 1. The peers read to the end.
-    // 2. The connections close.
-    // 3. libp2p stops.
-    for (let waitedMs = 0; this.#links.isClosing && waitedMs < FLUSH_MS_MAX; waitedMs += FLUSH_POLL_MS)
-      await sleep(FLUSH_POLL_MS)
-    const signal = AbortSignal.timeout(GOODBYE_MS_MAX)
-    // Each connection listens to it. With eleven of them, Node would warn of a leak.
+    const signal = AbortSignal.timeout(FLUSH_MS_MAX)
+    // Each link listens to it. With eleven of them, Node would warn of a leak.
     setMaxListeners(0, signal)
-    await Promise.all(
-      this.#node.libp2p.getConnections().map(connection =>
-        connection.close({ signal }).catch((error: unknown) => {
-          // The peer has not answered in time.
-          connection.abort(error instanceof Error ? error : new Error('the transport has stopped'))
-        })
-      )
-    )
+    await this.#links.stop(signal)
     await this.#node.stop()
   }
 }
