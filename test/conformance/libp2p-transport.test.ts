@@ -127,6 +127,16 @@ describe('links', () => {
     expect(a.events.history).toEqual(['up', 'down: the peer has opened a newer link', 'up'])
   })
 
+  test('a connection that does not become the link is closed', async () => {
+    const [a, b] = [await member(), await member()]
+    const proxy = await proxyTo(a.address)
+    await a.transport.connect(b.address)
+    expect(await b.transport.connect(proxy.address)).toBe(a.transport.self)
+    await settle(() => proxy.sockets.every(socket => socket.destroyed), 'the second connection is closed')
+    expect(await b.transport.connect(proxy.address)).toBe(a.transport.self)
+    expect([proxy.sockets.length, a.events.history, b.events.history]).toEqual([2, ['up'], ['up']])
+  })
+
   test('a frame that overtakes the accept is delivered after onUp', async () => {
     const { member: a, dial } = await memberAndRawPeer('larger')
     const { connection, data, greetings } = await dial()

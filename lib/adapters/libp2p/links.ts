@@ -15,9 +15,8 @@
  * One race is left. An offer that was given up may arrive after a later one. So offers are numbered, and a link does not
  * give way to a lower number.
  *
- * A link ends when one of its lanes ends, even without an error. All connections of the peer are closed then, except for
- * candidates. Until then, refused ones stay open. One of them may have the stream of gossipsub, which sends nothing more
- * once it is lost.
+ * A link ends when one of its lanes ends, even without an error. Its connection is closed then, and so is each refused
+ * one.
  */
 import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
@@ -39,7 +38,8 @@ export interface LinkHost {
   readonly self: PeerId
   /** Delivers an event to the listener of the transport, in order. After a stop the event is dropped. */
   deliver(notify: (events: LinkEvents) => void): void
-  connectionsOf(peer: PeerId): readonly Connection[]
+  /** This connection has become a link, so other protocols may use it. */
+  onLinked(connection: Connection): void
 }
 
 /** A connection that is neither accepted nor refused yet. */
@@ -135,7 +135,7 @@ export class Libp2pLinks {
     if (!this.#hasLinkLike(connection)) throw new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
 
-  /** Ends the link to a peer, and closes all its connections. */
+  /** Ends the link to a peer, and all its candidates. */
   close(id: PeerId, reason: string): void {
     // The last one comes first, so that none of them is offered meanwhile.
     for (const candidate of this.#candidatesOf(id).reverse()) this.#fail(candidate, reason)
@@ -171,8 +171,7 @@ export class Libp2pLinks {
     const isAccepted = isAnswer ? kind === 'accept' : this.#accepts(candidate, greeting)
     if (!isAnswer) greet(candidate, { kind: isAccepted ? 'accept' : 'refuse', offer })
     if (isAccepted) this.#up(candidate, offer)
-    // A refused connection is of no use if the link has ended meanwhile.
-    else if (!this.isUp(candidate.id)) closeConnection(candidate.connection)
+    else closeConnection(candidate.connection)
     this.#decided(candidate, isAccepted ? 'the link has ended' : 'the peer has another link')
   }
 
@@ -229,6 +228,7 @@ export class Libp2pLinks {
     const bulk = new FrameStream(lanesOf(connection).bulk, FRAME_BYTES_MAX, eventsOf('bulk'))
     const link: Link = { id, connection, lanes: { data, bulk }, offer, addresses: new Set(), isReported: false }
     this.#links.set(id, link)
+    this.#host.onLinked(connection)
     this.#host.deliver(events => {
       link.isReported = true
       events.onUp(id, relayOf(connection))
@@ -239,8 +239,7 @@ export class Libp2pLinks {
     if (this.#links.get(link.id) !== link) return
     this.#links.delete(link.id)
     for (const lane of LANES) link.lanes[lane].abort(reason)
-    for (const connection of this.#host.connectionsOf(link.id))
-      if (!this.#candidates.has(connection)) closeConnection(connection)
+    closeConnection(link.connection)
     this.#host.deliver(events => events.onDown(link.id, reason))
   }
 }

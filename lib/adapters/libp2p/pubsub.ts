@@ -4,11 +4,10 @@
  * Each message is sent behind a unique id of sixteen bytes: a random part for this process, and a counter. By this id,
  * gossipsub recognises duplicates. So the same bytes published twice are two messages.
  *
- * gossipsub opens its stream to a peer only once, when it hears of a connection. The stream may end while a
- * connection to the peer stays open. It may overflow. Or two connections were made at once, and the one with the stream
- * was closed. From then on the peer gets no message, and no event reports it. So every two seconds this member looks
- * for linked peers without such a stream. It offers them to gossipsub again. This needs a private field of gossipsub,
- * and a test checks that it exists. Without it only the hints are lost.
+ * gossipsub opens its stream to a peer only once, when it hears of a link. The stream may overflow while the link stays
+ * up. Or the stream of an older link was still closing. From then on the peer gets no message, and no event reports it.
+ * So every two seconds this member looks for linked peers without such a stream. It offers them to gossipsub again. This
+ * needs a private field of gossipsub, and a test checks that it exists. Without it only the hints are lost.
  */
 import { randomBytes } from 'node:crypto'
 import { clearInterval, setInterval } from 'node:timers'
@@ -81,7 +80,6 @@ export class Libp2pPubSub implements PubSub {
     this.#isRunning = true
     this.#gossip.addEventListener('message', event => this.#onMessage(event.detail.topic, event.detail.data))
     const { libp2p, gossipTopology } = this.#node
-    libp2p.addEventListener('connection:open', event => this.#offer(event.detail))
     libp2p.addEventListener('peer:disconnect', event => gossipTopology()?.onDisconnect?.(event.detail))
     for (const topic of this.#listeners.keys()) this.#gossip.subscribe(topic)
     this.#checkTimer = setInterval(() => this.#reopenStreams(), CHECK_EVERY_MS).unref()
@@ -111,12 +109,12 @@ export class Libp2pPubSub implements PubSub {
     for (const { id, connection } of this.#links.up()) {
       if (streamsOutbound?.has(id) !== false) continue
       this.#log.debug({ peer: id }, 'gossip had no stream to a linked peer and opens one')
-      this.#offer(connection)
+      this.offer(connection)
     }
   }
 
   /** gossipsub opens a stream on this connection, unless it has one to the peer. */
-  #offer(connection: Connection): void {
+  offer(connection: Connection): void {
     void this.#node.gossipTopology()?.onConnect?.(connection.remotePeer, connection)
   }
 }

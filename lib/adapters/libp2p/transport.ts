@@ -105,7 +105,7 @@ class Libp2pTransport implements Transport {
     this.#links = new Libp2pLinks({
       self: this.self,
       deliver: notify => this.#events.deliver(notify),
-      connectionsOf: id => connectionsOf(node, id)
+      onLinked: connection => this.pubsub.offer(connection)
     })
     const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
     this.#tcp = new Tcp(node, { ...init, onStranger, stopped: this.#stopped.signal })
@@ -220,10 +220,7 @@ class Libp2pTransport implements Transport {
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
     await this.#dial(new AbortController(), async signal => {
-      const connection = await this.#relay.dial(carrier, peer, signal)
-      await this.#links.join(connection, signal)
-      // The peer has made a link at the same time, and that one counts.
-      if (this.#links.connectionTo(peer) !== connection) connection.abort(new Error('another link is up'))
+      await this.#links.join(await this.#relay.dial(carrier, peer, signal), signal)
     })
   }
 
@@ -251,10 +248,8 @@ class Libp2pTransport implements Transport {
   // Ends ------------------------------------------------------------------------------------------------------------
 
   /** Removes the peer from libp2p's peer store, which never forgets an id. Each restarted process has a new one. */
-  #onDisconnect(peer: { toString(): PeerId }): void {
-    const isConnected = connectionsOf(this.#node, peer.toString()).length > 0
-    if (isConnected || this.#state !== 'started') return
-    this.#node.libp2p.peerStore.delete(peer as Connection['remotePeer']).catch((err: unknown) => {
+  #onDisconnect(peer: Connection['remotePeer']): void {
+    this.#node.libp2p.peerStore.delete(peer).catch((err: unknown) => {
       // This only costs memory, and the next disconnect of the peer tries again.
       this.#init.log.debug({ err }, 'a peer that has gone could not be forgotten')
     })
@@ -270,10 +265,6 @@ class Libp2pTransport implements Transport {
     await this.#links.stop(signal)
     await this.#node.stop()
   }
-}
-
-function connectionsOf(node: MeshNode, id: PeerId): readonly Connection[] {
-  return node.libp2p.getConnections().filter(connection => connection.remotePeer.toString() === id)
 }
 
 /** A short reason without the address, because the caller knows it. */
