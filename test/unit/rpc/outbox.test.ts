@@ -140,6 +140,22 @@ describe('an outbox', () => {
     expect(transport.taken).toHaveLength(0)
   })
 
+  it('refuses a page of keys above the size of a frame, for which the transport would throw', () => {
+    const { outbox } = setup()
+    const keys = new Array<string>(6_000).fill('€'.repeat(1_000))
+    expect(outbox.post('peer', 1, { type: 'page', keys, partition: 1 })).toBeUndefined()
+  })
+
+  it('sends a large value on the bulk lane also if a lease or another region brings it', () => {
+    const { clock, transport, outbox } = setup()
+    const large = { bytes: new Uint8Array(100_000), tags: new Uint8Array(), stamp: 1 }
+    const previous = { ...large, expiresAtMs: 1, stale: true }
+    outbox.post('peer', 1, { type: 'lease', lease: 1, instanceId: 1, reason: 'stale', previous })
+    outbox.post('peer', 2, { type: 'regionValue', value: { ...large, ttlMs: 1, negative: false } })
+    clock.endTurn()
+    expect(transport.kinds('bulk')).toEqual([['lease'], ['regionValue']])
+  })
+
   it('drops waiting messages with their link, and begins a new link with the greeting', () => {
     const { clock, transport, outbox } = setup()
     const departure = outbox.post('peer', 1, { type: 'absent' })
