@@ -222,6 +222,26 @@ describe('gossip', () => {
     expect(new Set(received.filter(text => text.endsWith('news')))).toEqual(new Set(['hub: news']))
   })
 
+  test('a peer receives gossip on a new link, although gossip for it was stuck on the old one', async () => {
+    const [a, b] = [await member(), await member()]
+    const received = new Set<string>()
+    a.pubsub.subscribe('topic', message => received.add(Buffer.from(message).toString()))
+    const publishUntilReceived = (text: string) =>
+      settle(() => {
+        b.pubsub.publish('topic', Buffer.from(text))
+        return received.has(text)
+      }, text)
+    const proxy = await proxyTo(b.address)
+    await a.transport.connect(proxy.address)
+    await publishUntilReceived('a message on the old link')
+    proxy.freeze()
+    for (let bytes = 0; bytes < 2 * WINDOW_BYTES; bytes += 30_000) b.pubsub.publish('topic', new Uint8Array(30_000))
+    a.transport.close(b.transport.self, 'test')
+    await a.transport.connect(b.address)
+    await settle(() => proxy.sockets.every(socket => socket.destroyed), 'both ends have given up the old connection')
+    await publishUntilReceived('a message on the new link')
+  })
+
   test('a peer receives gossip again after the stream to it has failed, even if the connection stays open', async () => {
     const [dialer, listener] = [await rawPeer(), await rawPeer()]
     const [a, b] = [dialer.node, listener.node]

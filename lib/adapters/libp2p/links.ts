@@ -40,6 +40,7 @@ export interface LinkHost {
   deliver(notify: (events: LinkEvents) => void): void
   /** This connection has become a link, so other protocols may use it. */
   onLinked(connection: Connection): void
+  onUnlinked(connection: Connection): void
 }
 
 /** A connection that is neither accepted nor refused yet. */
@@ -239,6 +240,7 @@ export class Libp2pLinks {
     if (this.#links.get(link.id) !== link) return
     this.#links.delete(link.id)
     for (const lane of LANES) link.lanes[lane].abort(reason)
+    this.#host.onUnlinked(link.connection)
     closeConnection(link.connection)
     this.#host.deliver(events => events.onDown(link.id, reason))
   }

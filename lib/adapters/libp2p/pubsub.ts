@@ -5,13 +5,14 @@
  * gossipsub recognises duplicates. So the same bytes published twice are two messages.
  *
  * gossipsub opens its stream to a peer only once, when it hears of a link. The stream may overflow while the link stays
- * up. Or the stream of an older link was still closing. From then on the peer gets no message, and no event reports it.
- * So every two seconds this member looks for linked peers without such a stream. It offers them to gossipsub again. This
- * needs a private field of gossipsub, and a test checks that it exists. Without it only the hints are lost.
+ * up. From then on the peer gets no message, and no event reports it. So every two seconds this member looks for linked
+ * peers without such a stream. It offers them to gossipsub again. This needs a private field of gossipsub, and a test
+ * checks that it exists. Without it only the hints are lost.
  */
+import './polyfill.ts'
 import { randomBytes } from 'node:crypto'
 import { clearInterval, setInterval } from 'node:timers'
-import type { GossipSub } from '@libp2p/gossipsub'
+import { type GossipSub, multicodec } from '@libp2p/gossipsub'
 import type { Connection } from '@libp2p/interface'
 import { GOSSIP_BYTES_MAX, type PubSub } from '../../ports/pubsub.ts'
 import type { Cancel, Logger } from '../../ports/runtime.ts'
@@ -116,5 +117,14 @@ export class Libp2pPubSub implements PubSub {
   /** gossipsub opens a stream on this connection, unless it has one to the peer. */
   offer(connection: Connection): void {
     void this.#node.gossipTopology()?.onConnect?.(connection.remotePeer, connection)
+  }
+
+  /**
+   * The link on this connection has ended. gossipsub forgets the topics of a peer when one of its streams fails. So it
+   * stops reading now: a closing connection may fail after the next link has told the topics, and they are told only once.
+   */
+  withdraw({ streams, remotePeer }: Connection): void {
+    for (const stream of streams) if (stream.protocol === multicodec) void stream.closeRead()
+    this.#node.gossipTopology()?.onDisconnect?.(remotePeer)
   }
 }

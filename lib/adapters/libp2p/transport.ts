@@ -105,7 +105,8 @@ class Libp2pTransport implements Transport {
     this.#links = new Libp2pLinks({
       self: this.self,
       deliver: notify => this.#events.deliver(notify),
-      onLinked: connection => this.pubsub.offer(connection)
+      onLinked: connection => this.pubsub.offer(connection),
+      onUnlinked: connection => this.pubsub.withdraw(connection)
     })
     const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
     this.#tcp = new Tcp(node, { ...init, onStranger, stopped: this.#stopped.signal })
