@@ -21,7 +21,7 @@
 import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
-import { whenAborted } from '../../base/async.ts'
+import { unlessAborted } from '../../base/async.ts'
 import {
   type Address,
   CONNECT_MS_MAX,
@@ -132,7 +132,8 @@ export class Libp2pLinks {
   /** Resolves once there is a link to the peer of this connection. It may be another connection, but no longer way. */
   async join(connection: Connection, signal: AbortSignal): Promise<void> {
     const candidate = this.#candidates.get(connection)
-    const reason = candidate === undefined ? 'the connection has ended' : await decisionOf(candidate, signal)
+    const reason =
+      candidate === undefined ? 'the connection has ended' : await unlessAborted(signal, () => decisionOf(candidate))
     if (!this.#hasLinkLike(connection)) throw new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
 
@@ -147,10 +148,7 @@ export class Libp2pLinks {
   /** Ends all candidates at once, and each link when its peer has read everything or the signal aborts. */
   async stop(signal: AbortSignal): Promise<void> {
     this.#isStopped = true
-    for (const candidate of [...this.#candidates.values()].reverse()) {
-      candidate.onDecided?.('the transport has stopped')
-      this.#fail(candidate, 'the transport has stopped')
-    }
+    for (const candidate of [...this.#candidates.values()].reverse()) this.#fail(candidate, 'the transport has stopped')
     await Promise.all([...this.up()].map(({ connection }) => flushAndClose(connection, signal)))
   }
 
@@ -246,14 +244,9 @@ export class Libp2pLinks {
   }
 }
 
-function decisionOf(candidate: Candidate, signal: AbortSignal): Promise<string> {
-  signal.throwIfAborted()
-  return new Promise((resolve, reject) => {
-    const cancel = whenAborted(signal, () => reject(signal.reason))
-    candidate.onDecided = reason => {
-      cancel()
-      resolve(reason)
-    }
+function decisionOf(candidate: Candidate): Promise<string> {
+  return new Promise(resolve => {
+    candidate.onDecided = resolve
   })
 }
 

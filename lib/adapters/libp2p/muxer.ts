@@ -81,20 +81,15 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
       onHead: (kind, stream, number) => this.#onHead(kind, stream, number),
       onBytes: (stream, bytes) => this.#streams.get(stream)?.receive(bytes)
     })
-    this.#read = chunk => {
+    const onChunk = (chunk: Uint8Array): void => {
       if (this.status !== 'closed' && !reader.push(chunk))
         this.wire.abort(new Error('the peer broke the muxer’s rules'))
     }
-    connection.onChunk = this.#read
-    connection.onWritable = () => this.#giveTurns()
+    connection.open(onChunk, () => this.giveTurns())
   }
 
-  readonly #read: (chunk: Uint8Array) => void
-
-  /** Takes the bytes that came before this muxer was made. */
-  override onData(data: Uint8Array | Uint8ArrayList): void {
-    for (const chunk of data instanceof Uint8Array ? [data] : data) this.#read(chunk)
-  }
+  /** libp2p never calls this, because a wire has no `message` events. */
+  override onData(): void {}
 
   override onCreateStream(options: CreateStreamOptions): MuxStream {
     this.#lastOwnNumber += 2
@@ -114,7 +109,7 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
     this.#waiting.add(stream)
   }
 
-  #giveTurns(): void {
+  giveTurns(): void {
     for (const stream of this.#waiting) {
       if (this.wire.isFull) return
       this.#waiting.delete(stream)
@@ -274,7 +269,7 @@ export class MuxStream extends AbstractStream {
     this.#sendCredit += bytes
     if (this.#sendCredit > WINDOW_BYTES) return false
     if (hadNone && this.queuedBytes > 0) this.#muxer.requestTurn(this)
-    if (!this.#muxer.wire.isFull) this.#muxer.wire.onWritable()
+    this.#muxer.giveTurns()
     return true
   }
 

@@ -18,9 +18,8 @@
  * Not promised: that a frame taken by `send` leaves at once, or that a dead peer is noticed.
  */
 
-import { setMaxListeners } from 'node:events'
-import { frameMemory } from './frame-stream.ts'
 import './polyfill.ts'
+import { setMaxListeners } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
@@ -41,6 +40,7 @@ import {
 } from '../../ports/transport.ts'
 import { announced, announcedHosts, parseListen, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
+import { frameMemory } from './frame-stream.ts'
 import { Libp2pLinks } from './links.ts'
 import { type MeshNode, meshNode, relayOf } from './node.ts'
 import { OrderedEvents } from './ordered-events.ts'
@@ -149,17 +149,21 @@ class Libp2pTransport implements Transport {
     if (before !== undefined && !anew) return before.result
     before?.controller.abort(new Error('a later dial has taken its place'))
     const controller = new AbortController()
-    const result = this.#events
-      .withoutEvents(() => this.#connect(address, controller))
-      .finally(() => {
-        if (this.#dials.get(address)?.controller === controller) this.#dials.delete(address)
-      })
+    const result = this.#connect(address, controller).finally(() => {
+      if (this.#dials.get(address)?.controller === controller) this.#dials.delete(address)
+    })
     this.#dials.set(address, { result, controller })
     return result
   }
 
-  connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
-    return this.#events.withoutEvents(() => this.#connectThrough(relay, peer))
+  async connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
+    if (this.#state !== 'started') throw new Error('this transport does not run')
+    if (this.#links.isUp(peer)) return
+    const carrier = this.#directConnectionTo(relay)
+    if (carrier === undefined) throw new Error('this member has no direct link to the relay')
+    await this.#dial(new AbortController(), async signal => {
+      await this.#links.join(await this.#relay.dial(carrier, peer, signal), signal)
+    })
   }
 
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
@@ -212,16 +216,6 @@ class Libp2pTransport implements Transport {
       else await this.#links.join(await this.#node.upgradeOutbound(admitted, signal), signal)
       this.#links.reachedAt(id, address)
       return id
-    })
-  }
-
-  async #connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
-    if (this.#state !== 'started') throw new Error('this transport does not run')
-    if (this.#links.isUp(peer)) return
-    const carrier = this.#directConnectionTo(relay)
-    if (carrier === undefined) throw new Error('this member has no direct link to the relay')
-    await this.#dial(new AbortController(), async signal => {
-      await this.#links.join(await this.#relay.dial(carrier, peer, signal), signal)
     })
   }
 

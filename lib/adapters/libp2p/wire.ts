@@ -1,8 +1,7 @@
 /**
  * A connection whose peer has been admitted, as libp2p and the muxer see it.
  *
- * The muxer is its only user and takes a short way. `write` gives bytes to the socket, `onChunk` brings received bytes,
- * and `onWritable` reports that `isFull` has become false. The TLS socket encrypts beneath.
+ * The muxer is its only user and takes a short way, past the queues and events of libp2p. The TLS socket encrypts beneath.
  *
  * Node's TLS socket sends the first write of a turn at once, and collects the others for the next turn.
  */
@@ -23,8 +22,6 @@ const KEEP_ALIVE_MS = 30_000
 export const pieceMemory = new SpareMemory()
 
 export class Wire extends AbstractMultiaddrConnection {
-  onChunk: ((chunk: Uint8Array) => void) | undefined
-  onWritable: () => void = () => {}
   readonly #socket: Socket
   /** The pieces that the socket has not written yet, in order. */
   readonly #pieces: Uint8Array[] = []
@@ -37,13 +34,16 @@ export class Wire extends AbstractMultiaddrConnection {
     super(init)
     this.#socket = socket
     socket.setKeepAlive(true, KEEP_ALIVE_MS)
-    socket.on('data', (chunk: Uint8Array) => (this.onChunk === undefined ? this.onData(chunk) : this.onChunk(chunk)))
-    socket.on('drain', () => this.onWritable())
     socket.on('end', () => this.onTransportClosed())
     socket.on('close', () => this.onTransportClosed())
     socket.on('error', error => this.abort(error))
     // A peer that has closed its half and reads nothing would keep the socket open.
     this.addEventListener('close', () => socket.destroy())
+  }
+
+  /** Received bytes wait in the socket until this call. `onWritable` reports that `isFull` has become false. */
+  open(onChunk: (chunk: Uint8Array) => void, onWritable: () => void): void {
+    this.#socket.on('data', onChunk).on('drain', onWritable)
   }
 
   /** True if the socket should get no more bytes. An urgent frame would have to wait for all of them. */
