@@ -8,7 +8,7 @@
 import type { CommandName } from '../../api/commands.ts'
 import * as bits from './bits.ts'
 import * as hashes from './hashes.ts'
-import { expire, persist, timeOfEnd } from './lifetimes.ts'
+import { expire, persist, timeLeft } from './lifetimes.ts'
 import * as lists from './lists.ts'
 import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, type Terms } from './outcome.ts'
 import { kindOf, randomParts } from './parts.ts'
@@ -24,10 +24,8 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   GET: [0, 0, strings.get],
   EXISTS: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1 })],
   DEL: [0, 0, (_, held) => (held === undefined ? { reply: 0 } : { reply: 1, change: 'delete' })],
-  TTL: [0, 0, timeOfEnd(1_000, 'now')],
-  PTTL: [0, 0, timeOfEnd(1, 'now')],
-  EXPIRETIME: [0, 0, timeOfEnd(1_000, '1970')],
-  PEXPIRETIME: [0, 0, timeOfEnd(1, '1970')],
+  TTL: [0, 0, timeLeft(1_000)],
+  PTTL: [0, 0, timeLeft(1)],
   INCR: [0, 0, strings.add(() => 1)],
   DECR: [0, 0, strings.add(() => -1)],
   INCRBY: [1, 1, strings.add(([by]) => integerOf(by))],

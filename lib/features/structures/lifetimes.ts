@@ -54,11 +54,11 @@ export const persist: Command = (_, held) => {
   return { reply: 1, change: { lifetime: Number.POSITIVE_INFINITY } }
 }
 
-/** When the value ends, in units of so many milliseconds. A stale value has no time left. */
-export function timeOfEnd(unitMs: number, since: 'now' | '1970'): Command {
+/** The time until the value ends, in units of so many milliseconds. A stale value has no time left. */
+export function timeLeft(unitMs: number): Command {
   return (_, held, { now }) => {
     if (held === undefined) return { reply: -2 }
-    const ms = since === 'now' ? Math.max(0, held.expiresAt - now) : held.expiresAt
-    return { reply: ms === Number.POSITIVE_INFINITY ? -1 : Math.round(ms / unitMs) }
+    const leftMs = Math.max(0, held.expiresAt - now)
+    return { reply: leftMs === Number.POSITIVE_INFINITY ? -1 : Math.round(leftMs / unitMs) }
   }
 }

@@ -4,7 +4,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { defaultCodec } from '../../../../lib/codec/values.ts'
 import { createMesh } from '../../../../lib/index.ts'
 import { subtract } from '../../../../lib/integrations/redis/combined-sets.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
@@ -124,16 +123,6 @@ it('a pipeline copies and renames one value after the other', async () => {
     writes.mock.invocationCallOrder[i] as number
   ])
   expect(order).toEqual(order.toSorted((a, b) => a - b))
-})
-
-it('TTL and its relatives decode no value', async () => {
-  const end = 4_000_000_000
-  await redis.multi().sadd('timed', 'ada').expireat('timed', end).exec()
-  const decode = vi.spyOn(defaultCodec, 'decode')
-  onTestFinished(() => decode.mockRestore())
-  await Promise.all([redis.ttl('timed'), redis.pttl('timed'), redis.pexpiretime('timed')])
-  expect(await redis.expiretime('timed')).toBe(end)
-  expect(decode.mock.results.filter(({ value }) => typeof value !== 'number')).toEqual([])
 })
 
 it('a difference does not look for each member in each empty set', () => {
