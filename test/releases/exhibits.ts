@@ -12,7 +12,7 @@ import { CHANGE_LAYOUTS, CHANGE_REPLY_LAYOUTS } from '../../lib/rpc/change-messa
 import { object } from '../../lib/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../lib/rpc/frame.ts'
 import { readChanges, readPublished, writeChanges, writePublished } from '../../lib/rpc/gossip-messages.ts'
-import { MESSAGE_TYPES, type Message, readGossip, writeGossip } from '../../lib/rpc/messages.ts'
+import { LAYOUTS, MESSAGE_TYPES, type Message, readGossip, writeGossip } from '../../lib/rpc/messages.ts'
 import { Dice } from '../fuzz/dice.ts'
 import { randomFrom, randomMessage } from '../fuzz/messages.ts'
 import { record } from '../member-record.ts'
@@ -75,7 +75,7 @@ export function rewritten({ name, bytes }: Exhibit, version: number): Exhibit {
   return { name, bytes: Buffer.from(write(value as never, version)).toString('hex'), value: textOf(value) }
 }
 
-/** One exhibit for each layout, with random values. */
+/** Exhibits for each layout. */
 export function exhibits(version: number): Exhibit[] {
   const samples = [...messages(), ...gossip(), ...files(), ...values()]
   return samples.map(([name, value]) => {
@@ -97,7 +97,20 @@ function messages(): Sample[] {
     const reply = randomFrom(new Dice(type), from => object(layout, { type }).read(from))
     return framed(`changed ${type}`, { type: 'changed', last: true, replies: [{ place: 3, reply }] })
   })
-  return [...MESSAGE_TYPES.map(type => framed(type, randomMessage(new Dice(type), type))), ...ofChange, ...ofReply]
+  const random = MESSAGE_TYPES.map(type => framed(type, randomMessage(new Dice(type), type)))
+  const full = MESSAGE_TYPES.map(type => framed(`${type} full`, fullMessage(type)))
+  return [...random, ...full, ...ofChange, ...ofReply]
+}
+
+/** Each list has an item, and each optional field a value. Random messages mostly lack the layouts inside of them. */
+function fullMessage(type: Message['type']): object {
+  let last = 0
+  const text = (): string => `t${++last}`
+  const reader = {
+    ...{ u8: () => 1, length: () => 1, u32: () => ++last, f64: () => ++last },
+    ...{ bytes: () => Uint8Array.of(++last), text, sameText: text, left: Number.MAX_SAFE_INTEGER }
+  }
+  return object(LAYOUTS[type], { type }).read(reader as unknown as ByteReader)
 }
 
 function gossip(): Sample[] {
@@ -111,7 +124,7 @@ function gossip(): Sample[] {
 }
 
 function files(): Sample[] {
-  const { entries } = randomMessage(new Dice('file'), 'fetched') as { entries?: unknown[] }
+  const { entries } = fullMessage('fetched') as { entries?: unknown[] }
   const log = { history: [{ stamp: 1, member: 'a', apartFrom: 2, from: 3 }], upTo: 9, last: 8, depth: 1 }
   const part = { partition: 4, isWhole: true, dropped: [{ namespace: 'n', key: 'k' }], entries, isComplete: true }
   const parts = [
