@@ -451,6 +451,8 @@ export class Partition {
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
+    // The files also tell of partitions that were given away. Their old losses would end the records of other members.
+    if (history.length === 0 && this.#deps.store.lastEntry(this.number) === 0) this.gone.forget()
     this.gone.last = gone
     this.stamp = stamp
     this.#deps.store.raisePosition(this.number, upTo)

@@ -127,3 +127,16 @@ test('a backup that has given its copy up gets no more parts', () => {
   write('k2')
   expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['room', undefined])
 })
+
+test('files that end without a partition leave no loss that would end the records of others', () => {
+  const log = emptyLog()
+  const partition = new Partition(0, {
+    ...{ self: 'a', store: log, log },
+    ...{ replicasOf: () => ['a', 'b'], nextReplicasOf: () => [] },
+    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
+  })
+  partition.cleared(3, { namespace: 'n', stamp: 9 }, false)
+  partition.restored(EMPTY_LOG)
+  partition.take(EPOCH, [])
+  expect(partition.state().gone).toEqual(NOTHING_GONE)
+})
