@@ -391,12 +391,13 @@ describe('during a write-through', () => {
     const { t, origin } = await startMesh(2044, { members: 2 })
     const [key, compared] = keysOf(t, 0, 2) as [string, string]
     origin.beforeMs = () => 50
-    const writing = errorOf(t, products(t, 1).set(key, 'new', { timeout: '1s' }))
-    const comparing = errorOf(t, products(t, 1).compareAndSet(compared, null, 'new', { timeout: '1s' }))
+    const writing = watch(t, products(t, 1).set(key, 'new', { timeout: '1s' }))
+    const comparing = watch(t, products(t, 1).compareAndSet(compared, null, 'new', { timeout: '1s' }))
     await t.run('20ms')
     fail(t)
-    expect(await writing).toMatchObject({ code: 'ERR_MESH_TIMEOUT', outcome: 'unknown', retryable: true })
-    const error = await comparing
+    const error = await errorOf(t, comparing.promise)
+    const unknown = { code: 'ERR_MESH_TIMEOUT', outcome: 'unknown', retryable: true }
+    expect(await errorOf(t, writing.promise)).toMatchObject(unknown)
     expect(error).toMatchObject({ code: 'ERR_MESH_TIMEOUT', outcome: 'unknown', retryable: false })
     expect(error.message).toContain('has taken the write')
     expect([key, compared].map(each => origin.rows.get(each))).toEqual(['new', 'new'])
