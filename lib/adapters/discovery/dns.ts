@@ -5,8 +5,7 @@
  * a thread of the pool. But that lookup also applies the search list, so this file reads and applies it too. Otherwise
  * `shop.svc` would work for everything in a Kubernetes cluster except for the mesh.
  *
- * - A name that does not exist is an empty answer: no member is ready yet. If it stays so, it may be misspelt, and
- *   there is a warning.
+ * - A name that does not exist is an empty answer: no member is ready yet.
  * - If the name servers fail, `find` fails too: nobody knows whether others are there.
  *
  * Not promised:
@@ -30,8 +29,6 @@ const NAME_CHARACTERS_MAX = 253
 /** Two tries fit into the two seconds that a discovery has. Node's own first try alone would take five. */
 const TRIES = 2
 const TRY_MS = 500
-/** About a minute after the start. By then, DNS should name this member at least. */
-const EMPTY_ANSWERS_MAX = 20
 
 const OPTIONS: ReadonlySet<string> = new Set(['port'])
 const DNS_NAME = /^[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?$/
@@ -64,20 +61,10 @@ export function dns(name: string, o: { port: number }): DiscoverySource {
 export function dnsSource(name: string, o: { port: number }, system: DnsSystem): DiscoverySource {
   checkName(name)
   checkOptions(name, o)
-  let emptyAnswers = 0
   return {
     name: `dns ${name}`,
-    async find({ signal, warn }) {
-      const found = await unlessAborted(signal, () => findAddresses(name, o.port, system, signal))
-      emptyAnswers = found.length === 0 ? emptyAnswers + 1 : 0
-      if (emptyAnswers === EMPTY_ANSWERS_MAX) warn?.('CACHEMESH_DISCOVERY', noAddress(name))
-      return found
-    }
+    find: ({ signal }) => unlessAborted(signal, () => findAddresses(name, o.port, system, signal))
   }
-}
-
-function noAddress(name: string): string {
-  return `DNS has had no address for '${name}' for a minute or more, so this member may be alone, with a cache of its own. Check the name in dns(). On Kubernetes, check the selector of the headless service too.`
 }
 
 const machine: DnsSystem = {

@@ -257,19 +257,3 @@ describe('options', () => {
     expect(dns('_mesh._tcp.shop.svc.', { port: 65_535 }).name).toBe('dns _mesh._tcp.shop.svc.')
   })
 })
-
-it('warns once if its name stays without an address, because it may be misspelt', async () => {
-  const { system, source } = shop(undefined)
-  const warned: string[] = []
-  const search = async (rounds: number): Promise<void> => {
-    for (let i = 0; i < rounds; i++) await source.find({ signal, warn: (code, text) => warned.push(`${code} ${text}`) })
-  }
-  await search(15)
-  system.zone['shop.svc'] = { A: ['10.0.0.5'] }
-  await search(30)
-  system.zone = {}
-  await search(15)
-  expect(warned).toEqual([])
-  await search(50)
-  expect(warned).toEqual([expect.stringMatching(/^CACHEMESH_DISCOVERY DNS has had no address for 'shop.svc'/)])
-})
