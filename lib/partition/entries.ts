@@ -37,9 +37,9 @@ export interface LogState extends Course {
 export interface Gone {
   /** The position of the last loss. */
   readonly position: number
-  /** The highest version of them in each of a few caches. */
-  readonly caches: readonly Loss[]
-  /** The same for all other caches together. */
+  /** The highest version of them in each of a few caches, and the position of its last loss. */
+  readonly caches: readonly (Loss & { readonly position: number })[]
+  /** The highest version in all other caches together. */
   readonly stamp: number
 }
 
@@ -103,6 +103,17 @@ export interface MergeTerms {
   readonly held?: ReadonlySet<number> | undefined
 }
 
+/** The records of another log. It has dropped each record that it should have, and has no print of. */
+export interface OtherRecords {
+  readonly prints: readonly number[]
+  /** It should have the records up to this position. */
+  readonly upTo: number
+  /** It should have only the records with at least this many backups. */
+  readonly depth: number
+  /** It has never had a record above these versions, so that one counts as changed. */
+  readonly gone: Gone
+}
+
 export interface PageOptions {
   readonly rank: number
   readonly from: number
@@ -124,8 +135,8 @@ export interface Log {
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
   /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
   printsIn(partition: number, rank: number): readonly number[]
-  /** Removes the records up to `position` that have none of these prints. Those above `gone` count as changed instead. */
-  dropOthers(partition: number, prints: readonly number[], position: number, gone: Gone): readonly EvictedRecord[]
+  /** Removes the records that another log no longer has. */
+  dropOthers(partition: number, other: OtherRecords): readonly EvictedRecord[]
   /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
   merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
 }

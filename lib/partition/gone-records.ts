@@ -1,8 +1,8 @@
 /**
  * The records of one log that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
  *
- * It keeps the position of the last loss, and the highest version in each cache. With one version for all caches, the
- * evictions of a full cache would end the values of the others after each split.
+ * It keeps the position of the last loss and the highest version, both for each cache. Otherwise the evictions of a full
+ * cache would end the values of the others after each split.
  *
  * The last evictions are also listed by name, for followers that lag a little. Another log that lacks more gets the prints
  * of all records, and drops the others.
@@ -27,11 +27,6 @@ export class GoneRecords {
   /** All evictions behind this position are listed. */
   #listedFrom = 0
 
-  /** All that is gone, if a record has gone behind this position. Otherwise nothing. */
-  since(position: number): Gone {
-    return this.last.position > position ? this.last : NOTHING_GONE
-  }
-
   /** The evictions behind this position, as far as they are listed. */
   listedSince(position: number): readonly EvictedRecord[] {
     return this.#listed.length === 0 ? NONE : this.#listed.filter(evicted => evicted.position > position)
@@ -42,8 +37,10 @@ export class GoneRecords {
     return this.last.position <= position || this.#listedFrom <= position
   }
 
-  note(gone: Gone): void {
-    this.last = { ...joined(this.last, gone), position: gone.position }
+  /** These losses happen at this position, even if another log has had them at an earlier one. */
+  note({ caches, stamp }: Gone, position: number): void {
+    const moved = { position, caches: caches.map(loss => ({ ...loss, position })), stamp }
+    this.last = { ...joined(this.last, moved), position }
   }
 
   /** Lists an eviction, and forgets those that were sent to all followers. */
@@ -83,7 +80,7 @@ export class GoneRecords {
     const { caches, stamp } = this.#cleared
     if (gone.position > upTo && gone.stamp >= stamp && caches.every(loss => mayBeGone(gone, loss)))
       this.#cleared = NOTHING_GONE
-    if (gone.position > this.last.position) this.note(gone)
+    if (gone.position > 0) this.last = joined(this.last, gone)
   }
 
   forget(): void {
@@ -93,7 +90,13 @@ export class GoneRecords {
 }
 
 export function goneOf({ namespace, stamp }: Loss, position = 0): Gone {
-  return { position, caches: [{ namespace, stamp }], stamp: 0 }
+  return { position, caches: [{ namespace, stamp, position }], stamp: 0 }
+}
+
+/** The losses that a log with this fork has not heard of. It has dropped the records of all earlier ones. */
+export function goneSince(gone: Gone, fork: number): Gone {
+  if (gone.position <= fork) return NOTHING_GONE
+  return { ...gone, caches: gone.caches.filter(({ position }) => position > fork) }
 }
 
 /** False if the record is newer than all that are gone from its cache. */
@@ -106,8 +109,12 @@ export function joined(a: Gone, b: Gone): Gone {
   const caches = [...a.caches]
   for (const loss of b.caches) {
     const place = caches.findIndex(({ namespace }) => namespace === loss.namespace)
-    if (place === -1) caches.push(loss)
-    else if (loss.stamp > (caches[place] as Loss).stamp) caches[place] = loss
+    const known = caches[place]
+    if (known === undefined) caches.push(loss)
+    else {
+      const [stamp, position] = [Math.max(known.stamp, loss.stamp), Math.max(known.position, loss.position)]
+      caches[place] = { namespace: loss.namespace, stamp, position }
+    }
   }
   const [latestOther] = caches.length > CACHES_MAX ? caches.sort((x, y) => y.stamp - x.stamp).splice(CACHES_MAX) : NONE
   const stamp = Math.max(a.stamp, b.stamp, latestOther?.stamp ?? 0)

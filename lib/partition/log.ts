@@ -19,11 +19,11 @@ import {
   type Entry,
   type EntryPage,
   type EvictedRecord,
-  type Gone,
   type Lack,
   type Log,
   type MergeTerms,
   NOTHING_GONE,
+  type OtherRecords,
   type PageOptions
 } from './entries.ts'
 import { mayBeGone } from './gone-records.ts'
@@ -113,16 +113,16 @@ export class StoreLog implements Log {
     return this.#deps.store.namesIn(partition, rank).map(printOf)
   }
 
-  dropOthers(partition: number, prints: readonly number[], position: number, gone: Gone): readonly EvictedRecord[] {
+  dropOthers(partition: number, { prints, upTo, depth, gone }: OtherRecords): readonly EvictedRecord[] {
     const { store } = this.#deps
     const kept = new Set(prints)
     const dropped: EvictedRecord[] = []
-    for (const { namespace, key } of store.namesIn(partition, 0)) {
+    for (const { namespace, key } of store.namesIn(partition, depth)) {
       const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
-      if (record === undefined || store.positionOf(namespace, key) > position) continue
+      if (record === undefined || store.positionOf(namespace, key) > upTo) continue
       const isLater = !mayBeGone(gone, record)
       // The other log has never had a later one, so its member must get it like a change.
-      if (isLater && Number.isFinite(position)) store.renew(namespace, key)
+      if (isLater && Number.isFinite(upTo)) store.renew(namespace, key)
       if (isLater) continue
       this.#drop({ partition, namespace, key })
       dropped.push({ namespace, key, stamp: record.stamp })

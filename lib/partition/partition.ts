@@ -31,12 +31,13 @@ import {
   type LogState,
   type MergeTerms,
   NOTHING_GONE,
+  type OtherRecords,
   type Part,
   type Receipt,
   type Start
 } from './entries.ts'
 import { Followers, type FollowersDeps, type Other } from './followers.ts'
-import { GoneRecords, goneOf, joined } from './gone-records.ts'
+import { GoneRecords, goneOf, goneSince, joined } from './gone-records.ts'
 import {
   begunApart,
   type Epoch,
@@ -292,7 +293,7 @@ export class Partition {
     const { history, upTo, last, depth, gone, stamp } = state
     const terms = { since: other.since, ...apart(state, this.state()), held: prints && new Set(prints) }
     const own = this.#entriesAfter(other.since)
-    const goneHere = this.gone.since(other.since)
+    const goneHere = goneSince(this.gone.last, other.since)
     log.cut(this.number, other.since)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
@@ -306,7 +307,7 @@ export class Partition {
     this.#lacksBelow = 0
     this.stamp = Math.max(stamp, this.stamp)
     this.#deps.store.raisePosition(this.number, Math.max(last, upTo))
-    if (prints !== undefined) log.dropOthers(this.number, prints, other.since, gone)
+    if (prints !== undefined) log.dropOthers(this.number, recordsOf(other, prints, other.since))
     other.phase = 'heard'
     this.#begin([...own, ...outdated], terms, goneHere)
   }
@@ -328,7 +329,7 @@ export class Partition {
     this.#mergeAll(apartEntries, terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const gone = joined(goneHere, this.gone.takeCleared())
-    if (this.#lacksBelow > 1 || gone.caches.length > 0) this.#noteGone(gone)
+    if (this.#lacksBelow > 1 || gone.caches.length > 0 || gone.stamp > 0) this.#noteGone(gone)
     this.gone.listFrom(this.#last)
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
     if (!this.followers.has(1)) this.followers.remove(({ state }) => state === EMPTY_LOG)
@@ -361,7 +362,7 @@ export class Partition {
       ...fork,
       // A record whose tag is dead may go only when the merge looks for it.
       get gone() {
-        return gone.since(fork.since)
+        return goneSince(gone.last, fork.since)
       }
     }
     for (const entry of entries) {
@@ -372,13 +373,14 @@ export class Partition {
 
   /** The other side has dropped records since the fork. They must not live on here. */
   #merged(other: Other, prints: readonly number[] | undefined): void {
-    const { gone, stamp, history, depth } = other.state as LogState
+    const { stamp, history, depth } = other.state as LogState
     if (isSameEpoch(lastEpoch(history), this.#epochBefore)) this.#lacksBelow = Math.min(this.#lacksBelow, depth)
     this.stamp = Math.max(this.stamp, stamp)
     // Two logs that share nothing may both be right about the other records. A deleted value must not come back.
-    const since = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
+    const upTo = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
     if (prints !== undefined)
-      for (const evicted of this.#deps.log.dropOthers(this.number, prints, since, gone)) this.evicted(evicted)
+      for (const evicted of this.#deps.log.dropOthers(this.number, recordsOf(other, prints, upTo)))
+        this.evicted(evicted)
     this.followers.callReplicas()
     this.followers.giveRole(other)
   }
@@ -403,7 +405,7 @@ export class Partition {
   #noteGone(gone: Gone): void {
     const position = this.#last + 1
     this.#deps.store.raisePosition(this.number, position)
-    this.gone.note({ ...gone, position })
+    this.gone.note(gone, position)
     this.followers.tellAll()
   }
 
@@ -495,7 +497,7 @@ export class Partition {
     if (start !== undefined && start.fork > this.#upTo) return 'behind'
     if (start !== undefined) this.#follow(start)
     else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.#hasNoRoom ? 'room' : 'behind'
-    if (prints !== undefined) log.dropOthers(this.number, prints, position, ALL_GONE)
+    if (prints !== undefined) log.dropOthers(this.number, { prints, upTo: position, depth: 0, gone: ALL_GONE })
     log.dropNamed(this.number, evicted)
     for (const entry of entries)
       if (!log.follow(this.number, entry)) {
@@ -544,6 +546,12 @@ export class Partition {
 function isAbove(a: readonly number[], b: readonly number[]): boolean {
   const place = a.findIndex((value, i) => value !== b[i])
   return place >= 0 && (a[place] as number) > (b[place] as number)
+}
+
+/** A backup says nothing about records that it does not keep. A primary may have deleted any record. */
+function recordsOf({ id, state, since }: Other, prints: readonly number[], upTo: number): OtherRecords {
+  const { history, depth, gone } = state as LogState
+  return { prints, upTo, depth: lastEpoch(history).member === id ? 0 : depth, gone: goneSince(gone, since) }
 }
 
 /** Since when each side has written without the other, if their logs share nothing. */

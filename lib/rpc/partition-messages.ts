@@ -85,7 +85,7 @@ const history = listOf(object({ stamp: real, member: peerText, apartFrom: real, 
 /** The records that are gone without a tombstone (`Gone` in `partition/entries.ts`). */
 const gone = object({
   position: real,
-  caches: listOf(object({ namespace: namespaceText, stamp: real }), 16, 'caches'),
+  caches: listOf(object({ namespace: namespaceText, stamp: real, position: real }), 16, 'caches'),
   stamp: real
 })
 

@@ -10,12 +10,12 @@ import {
   type Entry,
   type EntryPage,
   type EvictedRecord,
-  type Gone,
   type Lack,
   type Log,
   type LogPage,
   type LogState,
   type MergeTerms,
+  type OtherRecords,
   type Part,
   type Receipt
 } from '../../lib/partition/entries.ts'
@@ -142,13 +142,13 @@ export class ModelLog implements Log {
       if ((this.records.get(key)?.record.stamp ?? 0) <= stamp) this.records.delete(key)
   }
 
-  dropOthers(_: number, prints: readonly number[], position: number, gone: Gone): EvictedRecord[] {
+  dropOthers(_: number, { prints, upTo, depth, gone }: OtherRecords): EvictedRecord[] {
     const missing = [...this.records.values()].filter(
-      entry => !prints.includes(printOf(entry)) && entry.position <= position
+      entry => !prints.includes(printOf(entry)) && entry.position <= upTo && entry.record.backups >= depth
     )
     const dropped = missing.filter(({ record }) => mayBeGone(gone, record))
     for (const { record } of dropped) this.records.delete(record.key)
-    if (Number.isFinite(position))
+    if (Number.isFinite(upTo))
       for (const entry of missing) if (!dropped.includes(entry)) this.put(entry.record, entry.writes)
     return dropped.map(({ record }) => ({ namespace: '', key: record.key, stamp: record.stamp }))
   }

@@ -128,7 +128,10 @@ function files(): Sample[] {
   const log = { history: [{ stamp: 1, member: 'a', apartFrom: 2, from: 3 }], upTo: 9, last: 8, depth: 1 }
   const part = { partition: 4, isWhole: true, dropped: [{ namespace: 'n', key: 'k' }], entries, isComplete: true }
   const parts = [
-    { ...part, log: { ...log, gone: { position: 5, caches: [{ namespace: 'n', stamp: 8 }], stamp: 6 }, stamp: 7 } }
+    {
+      ...part,
+      log: { ...log, gone: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6 }, stamp: 7 }
+    }
   ]
   return [['file', { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4, tombstones: [], parts }]]
 }

@@ -2,6 +2,7 @@
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import { keysOfOnePartition } from '../placed.ts'
 import { formed, mesh, times } from './story.ts'
 
 const KEYS = times(300, i => `session ${i}`)
@@ -48,4 +49,28 @@ it('a cache at its maxBytes leaves the backups of another one alone', async () =
   t.crash(5)
   await t.run('1s')
   expect(await lostSessions(t)).toBe(0)
+})
+
+it('a second backup that is cut off ends no values with one backup, although older ones were cleared', async () => {
+  const withTwoBackups = (member: Mesh): void => {
+    member.cache('sessions', { ttl: '1d' })
+    member.cache('pages', { ttl: '1h', backups: 2 })
+  }
+  const t = await formed(4, { seed: 9_202, start: withTwoBackups })
+  const keys = keysOfOnePartition('sim', 'sessions', 10)
+  const [kept, cleared] = [keys.slice(0, 5), keys.slice(5)]
+  await t.until(pages(t, 0).setMany(keysOfOnePartition('sim', 'pages', 1).map(key => [key, 'page'])))
+  await t.until(sessions(t, 0).setMany(kept.map(key => [key, 1])))
+  await t.until(sessions(t, 0).setMany(cleared.map(key => [key, 1, { tags: ['ended'] }])))
+  await t.until(sessions(t, 0).invalidateTag('ended'))
+  await t.run('3s')
+  const second = t.meshes.findIndex(({ id }) => id === t.partsOf(0).topology.replicasOf(0)[2])
+  t.cut(
+    [second],
+    [0, 1, 2, 3].filter(index => index !== second)
+  )
+  await t.run('8s')
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(sessions(t, 0).getMany(keys))).toEqual([...kept.map(() => 1), ...cleared.map(() => undefined)])
 })

@@ -7,8 +7,6 @@
  *
  * - More members have crashed at once, or were cut off, than it has backups.
  * - All processes have ended, and not all of them had its version with `persist`.
- * - Other records have more backups, and a member was cut off, or all have ended with an old version in their memory
- *   (PROTOCOL P7, D1).
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -192,7 +190,7 @@ class DeployHistory implements History {
     const member = this.#pick(MEMBERS)
     this.#serving.delete(member)
     this.#t.cut([member], [...this.#serving])
-    this.#mayLose(written => written.backups === 0 || this.#hasFewerBackups(written))
+    this.#mayLose(({ backups }) => backups === 0)
     await this.#t.run('6s')
     await this.#call(150)
     this.#t.heal()
@@ -211,10 +209,9 @@ class DeployHistory implements History {
         for (const { byVersion } of this.#rows) byVersion.delete(version)
     if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
     this.#mayLose(
-      (written, version) =>
+      (_, version) =>
         before.some(release => release.version !== version || !release.persist) ||
-        (this.#release.version === version && !this.#release.persist) ||
-        (this.#hasFewerBackups(written) && this.#past.some(release => release.version !== version))
+        (this.#release.version === version && !this.#release.persist)
     )
     await this.#start(this.#some(MEMBERS.length))
   }
@@ -226,11 +223,6 @@ class DeployHistory implements History {
       this.#serving.add(member)
       await this.#t.run(this.#pick([0, 0, 500]))
     }
-  }
-
-  /** Some backup of its partition may lack this value. */
-  #hasFewerBackups({ backups }: Written): boolean {
-    return this.#past.some(release => release.backups > backups)
   }
 
   #mayLose(isAtRisk: (written: Written, version: number) => boolean): void {

@@ -652,12 +652,20 @@ describe('a disk', () => {
   })
 })
 
-it('values are back although the files leave out an old version of their cache', async () => {
+it.each([1, 2])('values are back if the files lack an old version, beside a cache with %i backups', async backups => {
   let version = 1
-  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', version })
+  const start = (member: Mesh): void => {
+    member.cache('products', { ttl: '1h', version })
+    member.cache('pages', { ttl: '1h', backups })
+  }
   const t = await formed(3, { seed: 9488, start, options: { persist: 'cache' } })
   const [kept, [deleted = '', tagged = '']] = [NEIGHBOURS.slice(2), NEIGHBOURS]
   await write(t, 'old', NEIGHBOURS)
+  await t.until(
+    mesh(t, 0)
+      .cache('pages')
+      .setMany(keysOfOnePartition('sim', 'pages', 1).map(key => [key, 'page']))
+  )
   version = 2
   // After the second deploy, no process has heard a declaration of the old version.
   for (const index of [0, 1, 2, 0, 1, 2]) {

@@ -49,7 +49,12 @@ test('a member drops exactly the records that another log no longer has, however
   frame.add(0, message)
   const [received] = readFrame(frame.finish({ clockMs: 1, viewHash: 2 })).messages
   if (received?.message.type !== 'fetched') throw new Error('another message has arrived')
-  const dropped = own.log.dropOthers(0, received.message.prints ?? [], RECORDS, received.message.gone)
+  const dropped = own.log.dropOthers(0, {
+    prints: received.message.prints ?? [],
+    upTo: RECORDS,
+    depth: 0,
+    gone: received.message.gone
+  })
   expect(dropped.map(({ key }) => key)).toEqual(gone)
   expect(own.store.size).toBe(RECORDS - gone.length)
 })
