@@ -62,8 +62,6 @@ export interface ChangeRules {
   repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
   /** The key is being deleted, or made stale. */
   removing?(request: ChangeOf<'remove'>): void
-  /** The partitions have other primaries now, and their loads are closed. */
-  lose?(isLost: (partition: number) => boolean): void
 }
 
 export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
@@ -107,12 +105,6 @@ export class Changes {
       if (made !== undefined) return made
     }
     throw new Error(`This member was built without the feature for this ${change.type}.`)
-  }
-
-  /** The partitions have other primaries now. */
-  lose(isLost: (partition: number) => boolean): void {
-    this.rowVersions.lose(isLost)
-    for (const rules of this.#deps.changeRules) rules.lose?.(isLost)
   }
 
   write(request: ChangeOf<'write'>, mark = OWN_CHANGE): Made<MessageOf<'written' | 'tooLarge'>> {

@@ -235,6 +235,6 @@ export class Primary {
   /** The partitions have other primaries now. They ask for the records that are here. */
   lose(isLost: (partition: number) => boolean): void {
     this.#deps.singleFlight.fenceMatching(load => !load.isLocal && isLost(load.partition))
-    this.changes.lose(isLost)
+    this.changes.rowVersions.lose(isLost)
   }
 }

@@ -87,7 +87,7 @@ export const CHANGE_LAYOUTS = {
     /** After this time the writer does not return the token any more. */
     lifeMs: real
   },
-  /** The origin has this version of the key now. A cached value with another version may be older. */
+  /** The origin has this version of the key now, or may have it. A cached value with another version may be older. */
   originStored: { ...name, stamp: real }
 } as const
 
@@ -110,7 +110,7 @@ export const MADE_LAYOUTS = {
 export const CHANGE_REPLY_LAYOUTS = {
   ...MADE_LAYOUTS,
   /** The fencing token (`fencingToken`), and a version that orders this write among other writes of the key to the origin. */
-  tokenIssued: { state: oneOf('open', 'busy', 'differs', 'full'), fencingToken: real, stamp: real },
+  tokenIssued: { state: oneOf('open', 'busy', 'differs', 'full'), issuer: peerText, fencingToken: real, stamp: real },
   originStoredNoted: {},
   /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). */
   underReplicated: { stamp: real, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },

@@ -24,6 +24,8 @@ export const ORIGIN_LAYOUTS = {
   permitOver: { namespace: namespaceText, permit: count, outcome: oneOf('ok', 'failed', 'aborted') },
   /** Tells a newcomer which members were lost, and may go on behind a split (PROTOCOL F10). */
   lost: { members: listOf(peerText, LOST_MAX, 'lost members') },
-  /** The sender was primary of the key, and still has to store this version. 0 if it has none any more (PROTOCOL F8). */
-  storePending: { ...name, stamp: real }
+  /** The sender was primary of the key, and has queued this version or issued its token. 0: not any more (PROTOCOL F11). */
+  storePending: { ...name, kind: oneOf('queued', 'shared', 'exclusive'), stamp: real },
+  /** Tells the issuer of a fencing token that its write has ended, perhaps at another primary. */
+  tokenOver: { ...name, fencingToken: real }
 } as const

@@ -1,16 +1,17 @@
 /**
  * Write-through and write-behind: the writes of a cache with a `store` reach the origin too.
  *
- *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts`
- *                                                                         └─ behind: `write-behind.ts`, `moved-writes.ts`
+ *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
+ *                                                                         └─ behind: `write-behind.ts` ────┘
  */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { stampMs } from '../../store/version.ts'
-import { MovedWrites } from './moved-writes.ts'
+import { FencingTokens } from './fencing-tokens.ts'
+import { MovedWrites, type OpenWrite } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
-import { type PendingWrite, WriteBehind } from './write-behind.ts'
+import { WriteBehind } from './write-behind.ts'
 
 /** After this time, other regions may load the key without asking this one, and so get the old row (PROTOCOL R6). */
 const LATE_MS = 5_000
@@ -18,37 +19,50 @@ const LATE_MS = 5_000
 export function originWrites(modules: Modules): Feature {
   const { random } = modules
   const moved = new MovedWrites(modules)
-  const onStored = (write: PendingWrite) => tellStored(modules, write)
+  const onStored = (write: OpenWrite) => tellStored(modules, write)
+  const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
   const behind = new WriteBehind({ ...modules, random: random.fork('behind'), moved, onStored })
-  const writes = new OriginWrites({ ...modules, random: random.fork('writes') })
+  const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
+  const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
   return {
     calls: { writeWithStore: (definition, write, timeoutMs) => writes.run(definition, write, timeoutMs) },
-    changes: new OriginChanges({ ...modules, random: random.fork('owner'), behind, moved }),
+    changes: new OriginChanges({ ...modules, behind, tokens, moved }),
     loads: {
       isStorePending: (namespace, key) => behind.isPending(namespace, key),
       whenStored: (namespace, key, onEnd) => behind.whenStored(namespace, key, onEnd)
     },
     life: {
       gauges: () => ({ storesPending: behind.size }),
-      tableChanged: () => behind.tableChanged(),
+      tableChanged: () => {
+        behind.tableChanged()
+        tokens.tableChanged()
+      },
       awaitsLeaver: () => moved.hasLeaver,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
-      isBusy: () => behind.size > 0,
+      isBusy: () => behind.size > 0 || !tokens.isEmpty,
       stop: () => {
         behind.stop()
+        tokens.stop()
         moved.stop()
       }
     }
   }
 }
 
+/** A primary needs no request for this. It could be refused, because the writer has died (`minMembers`). */
+function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
+  const { namespace, key, partition, stamp } = write
+  if (!modules.topology.isPrimaryOf(partition)) return tellStored(modules, write)
+  return void modules.primary.perform({ type: 'originStored', namespace, key, stamp })
+}
+
 /**
- * Tells the primary of a value that this member has stored, because the old row may have been loaded meanwhile.
+ * Tells the primary of a value that was stored, because the old row may have been loaded meanwhile.
  * Undefined if this member is still primary, and no other region may have loaded it.
  */
 function tellStored(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, log }: Modules,
-  { namespace, key, partition, stamp }: PendingWrite
+  { namespace, key, partition, stamp }: OpenWrite
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
   const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'

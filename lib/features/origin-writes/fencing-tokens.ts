@@ -12,8 +12,8 @@
  * are open at the same time are contested. The value of a contested token is not cached. The key is left empty, and the
  * next read loads it. The same happens if a token is not returned in time.
  *
- * The primary may not know a token, because the key has moved or the time of the token is over. Then the token counts
- * as contested, and so do the open ones. This is always safe, because it only costs a load.
+ * The primary may not know a token, because another member has issued it or its time is over. Then the token counts as
+ * contested, and so do the open ones. When a key moves, its tokens stay with their issuer (`moved-writes.ts`).
  *
  * A comparison needs the only token of the key. Otherwise two comparisons with the same version could both reach the
  * origin. Other writers are told to try again. After a split, each side has its own tokens.
@@ -25,10 +25,12 @@
  *
  * Not promised: the order in an origin that still runs an old `store` call. Its time may be over, or its writer dead.
  */
-import { recordName } from '../../base/bytes.ts'
-import { withoutVersion } from '../../placement/partitioner.ts'
-import type { Cancel, Clock, Random } from '../../ports/runtime.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
 import type { Expiry } from '../../store/lifetime.ts'
+import type { Context } from '../../topology/context.ts'
+import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 
 /** Open tokens of all keys. */
 const TOKENS_MAX = 65_536
@@ -36,34 +38,21 @@ const TOKENS_MAX = 65_536
 const LIFE_MS_MAX = 60 * 60_000
 
 export interface FencingToken {
-  readonly number: number
   /** The expiry of the value that a comparison replaces. The new value may take it over. */
   readonly kept: Expiry | undefined
 }
 
-interface OpenToken extends FencingToken {
-  readonly exclusive: boolean
+/** The open tokens of one key. `stamp` is the version of the first one. */
+interface KeyTokens extends OpenWrite {
+  readonly kind: 'shared' | 'exclusive'
+  readonly open: Map<number, FencingToken & { readonly disarm: Cancel }>
   isContested: boolean
-  readonly disarm: Cancel
 }
 
-interface KeyTokens {
-  readonly partition: number
-  readonly open: Map<number, OpenToken>
-}
-
-export interface TokenOptions {
-  readonly partition: number
-  readonly exclusive: boolean
-  readonly kept: Expiry | undefined
-  readonly lifeMs: number
-}
-
-export interface FencingTokensDeps {
-  readonly clock: Clock
-  readonly random: Random
-  /** A token was not returned in time. The origin may have a value that the primary does not know. */
-  readonly onOverdue: (namespace: string, key: string) => void
+export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'random' | 'links' | 'outbox'> {
+  readonly moved: Pick<MovedWrites, 'tell' | 'stampsOf'>
+  /** A token has not come back with its write. The origin may have a value that the primary does not know. */
+  readonly onAbandoned: (write: OpenWrite) => Promise<void> | undefined
 }
 
 export class FencingTokens {
@@ -73,76 +62,87 @@ export class FencingTokens {
 
   constructor(deps: FencingTokensDeps) {
     this.#deps = deps
+    deps.links.listen(['tokenOver'], (_, notice) => this.end(deps.self, notice))
   }
 
   get isFull(): boolean {
     return this.#size >= TOKENS_MAX
   }
 
-  /** Whether the writer has to wait for the tokens of others. */
-  isBusy(namespace: string, key: string, exclusive: boolean): boolean {
-    const keyTokens = this.#byKey.get(rowName(namespace, key))
-    if (keyTokens === undefined) return false
-    return exclusive || [...keyTokens.open.values()].some(token => token.exclusive)
+  get isEmpty(): boolean {
+    return this.#size === 0
   }
 
-  open(namespace: string, key: string, { partition, exclusive, kept, lifeMs }: TokenOptions): FencingToken {
-    const name = rowName(namespace, key)
-    const keyTokens = this.#byKey.get(name) ?? { partition, open: new Map<number, OpenToken>() }
-    this.#byKey.set(name, keyTokens)
+  /** Whether the writer has to wait for the tokens of others. A previous primary may have issued them. */
+  isBusy(namespace: string, key: string, exclusive: boolean): boolean {
+    const own = this.#byKey.get(rowName(namespace, key))?.kind
+    const isOpen = (kind: KeyTokens['kind']) =>
+      kind === own || this.#deps.moved.stampsOf(namespace, key, kind).length > 0
+    return isOpen('exclusive') || (exclusive && isOpen('shared'))
+  }
+
+  /** Call it only if `isBusy` is false. Returns the number of the token. */
+  open(write: OpenWrite & Pick<KeyTokens, 'kind'>, kept: Expiry | undefined, lifeMs: number): number {
+    const name = rowName(write.namespace, write.key)
+    const tokens: KeyTokens = this.#byKey.get(name) ?? { ...write, open: new Map(), isContested: false }
+    this.#byKey.set(name, tokens)
     const number = 1 + this.#deps.random.integer(Number.MAX_SAFE_INTEGER - 1)
-    const disarm = this.#deps.clock.after(Math.max(1, Math.min(lifeMs, LIFE_MS_MAX)), () => {
-      this.#remove(name, number)
-      this.#deps.onOverdue(namespace, key)
-    })
-    contest(keyTokens)
-    const token = { number, exclusive, kept, disarm, isContested: keyTokens.open.size > 0 }
-    keyTokens.open.set(number, token)
+    const disarm = this.#deps.clock.after(Math.max(1, Math.min(lifeMs, LIFE_MS_MAX)), () =>
+      this.#abandon(tokens, number)
+    )
+    tokens.isContested = tokens.open.size > 0
+    tokens.open.set(number, { kept, disarm })
     this.#size++
-    return token
+    return number
   }
 
   /** A writer returns its token. The result is undefined if the value must not be cached. */
   close(namespace: string, key: string, number: number): FencingToken | undefined {
-    const name = rowName(namespace, key)
-    const token = this.#remove(name, number)
-    if (token !== undefined) return token.isContested ? undefined : token
-    const keyTokens = this.#byKey.get(name)
-    if (keyTokens !== undefined) contest(keyTokens)
-    return undefined
+    const tokens = this.#byKey.get(rowName(namespace, key))
+    if (tokens === undefined) return undefined
+    const token = this.#remove(tokens, number)
+    tokens.isContested ||= token === undefined
+    return tokens.isContested ? undefined : token
+  }
+
+  /** A write has ended, and may have gone to another primary. So its issuer need not wait for the token any more. */
+  end(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
+    if (issuer !== this.#deps.self) return void this.#deps.outbox.post(issuer, 0, notice)
+    const tokens = this.#byKey.get(rowName(notice.namespace, notice.key))
+    if (tokens?.open.has(notice.fencingToken)) this.#abandon(tokens, notice.fencingToken)
   }
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */
   contest(namespace: string, key: string): void {
-    const keyTokens = this.#byKey.get(rowName(namespace, key))
-    if (keyTokens !== undefined) contest(keyTokens)
+    const tokens = this.#byKey.get(rowName(namespace, key))
+    if (tokens !== undefined) tokens.isContested = true
   }
 
-  /** The new primaries do not know these tokens, and treat them as contested. */
-  lose(isLost: (partition: number) => boolean): void {
-    for (const [name, { partition, open }] of this.#byKey) {
-      if (!isLost(partition)) continue
-      for (const number of [...open.keys()]) this.#remove(name, number)
-    }
+  /** A key may come back after another primary has changed it. So its tokens are contested. */
+  tableChanged(): void {
+    for (const tokens of this.#byKey.values())
+      if (this.#deps.moved.tell(tokens, tokens.stamp)) tokens.isContested = true
   }
 
-  #remove(name: string, number: number): OpenToken | undefined {
-    const keyTokens = this.#byKey.get(name)
-    const token = keyTokens?.open.get(number)
-    if (keyTokens === undefined || token === undefined) return undefined
+  stop(): void {
+    for (const { open } of this.#byKey.values()) for (const { disarm } of open.values()) disarm()
+  }
+
+  /** The token stays until the primary has dropped the value. Otherwise a comparison could build on that value. */
+  #abandon(tokens: KeyTokens, number: number): void {
+    tokens.isContested = true
+    void Promise.resolve(this.#deps.onAbandoned(tokens)).then(() => this.#remove(tokens, number))
+  }
+
+  #remove(tokens: KeyTokens, number: number): FencingToken | undefined {
+    const token = tokens.open.get(number)
+    if (token === undefined) return undefined
     token.disarm()
     this.#size--
-    keyTokens.open.delete(number)
-    if (keyTokens.open.size === 0) this.#byKey.delete(name)
+    tokens.open.delete(number)
+    if (tokens.open.size > 0) return token
+    this.#byKey.delete(rowName(tokens.namespace, tokens.key))
+    this.#deps.moved.tell(tokens, 0)
     return token
   }
-}
-
-/** All versions of a cache store the same row, so they share its tokens (PROTOCOL T8). */
-export function rowName(namespace: string, key: string): string {
-  return recordName(withoutVersion(namespace), key)
-}
-
-function contest({ open }: KeyTokens): void {
-  for (const token of open.values()) token.isContested = true
 }

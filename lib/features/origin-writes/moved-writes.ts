@@ -1,6 +1,7 @@
 /**
- * Queued writes whose key has moved (PROTOCOL F8). They stay in the queue of a previous primary, their *holder*, because
- * a call of `store` may be running. The holder tells the present primary of each one, until it has left the queue.
+ * Writes on their way to the origin whose key has moved (PROTOCOL F11). A previous primary, their *holder*, has queued
+ * them or has issued their fencing tokens. They stay there, because a call of `store` may be running. The holder tells
+ * the present primary of each one, until it has ended.
  *
  *   1. A queues 2, and the origin has 1. The key moves to B.
  *   2. A tells B of the write. It answers the question of B for its log only after that (PROTOCOL P3).
@@ -11,11 +12,11 @@
  * stall and a crash need no rule of their own.
  */
 import { recordName } from '../../base/bytes.ts'
+import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { Context } from '../../topology/context.ts'
-import { rowName } from './fencing-tokens.ts'
 
 const TICK_MS = 1_000
 /** Ticks are counted, and not the time. So a member that has stalled first reads its messages. */
@@ -25,7 +26,16 @@ const KEYS_MAX = 1_000_000
 
 type Notice = MessageOf<'storePending'>
 
-/** A key with writes in the queues of other members. */
+export interface OpenWrite {
+  readonly namespace: string
+  readonly key: string
+  readonly partition: number
+  readonly stamp: number
+  /** Default 'queued'. */
+  readonly kind?: Notice['kind']
+}
+
+/** A key with writes of one kind at other members. */
 interface HeardKey {
   readonly byHolder: Map<PeerId, { readonly stamp: number; silentTicks: number }>
   readonly waiters: Set<() => void>
@@ -42,21 +52,21 @@ export class MovedWrites {
 
   constructor(deps: MovedWritesDeps) {
     this.#deps = deps
-    deps.links.listen(['storePending'], (holder, { namespace, key, stamp }) =>
-      this.#hear(holder, rowName(namespace, key), stamp)
+    deps.links.listen(['storePending'], (holder, { namespace, key, kind, stamp }) =>
+      this.#hear(holder, kind + rowName(namespace, key), stamp)
     )
   }
 
-  /** This member still has to store this version of the key, or none if it is 0. False if no other member must know. */
-  tell({ namespace, key, partition }: { namespace: string; key: string; partition: number }, stamp: number): boolean {
+  /** This version of the key may still reach the origin, or none if it is 0. False if no other member must know. */
+  tell({ namespace, key, partition, kind = 'queued' }: OpenWrite, stamp: number): boolean {
     const { topology, outbox } = this.#deps
-    const name = recordName(namespace, key)
+    const name = kind + recordName(namespace, key)
     const before = this.#told.get(name)
     const primary = topology.primaryOf(partition) ?? topology.self
     if (before === undefined && primary === topology.self) return false
     const peers = new Set(before?.peers).add(primary)
     peers.delete(topology.self)
-    const notice = { type: 'storePending', namespace, key, stamp } as const
+    const notice = { type: 'storePending', namespace, key, kind, stamp } as const
     for (const peer of peers)
       if (before?.notice.stamp !== stamp || !before.peers.has(peer)) outbox.post(peer, 0, notice)
     if (stamp === 0) this.#told.delete(name)
@@ -65,20 +75,20 @@ export class MovedWrites {
     return true
   }
 
-  /** The versions of the key that other members still have to store, in whatever version of the cache. */
-  stampsOf(namespace: string, key: string): number[] {
-    const heard = this.#heard.size === 0 ? undefined : this.#heard.get(rowName(namespace, key))
+  /** The versions of the key that other members hold, in whatever version of the cache. */
+  stampsOf(namespace: string, key: string, kind: Notice['kind'] = 'queued'): number[] {
+    const heard = this.#heard.size === 0 ? undefined : this.#heard.get(kind + rowName(namespace, key))
     return heard === undefined ? [] : [...heard.byHolder.values()].map(({ stamp }) => stamp)
   }
 
-  /** Calls `onChange` once, when these versions change or keys have moved. Undefined if there are none. */
+  /** Calls `onChange` once, when the queued versions change or keys have moved. Undefined if there are none. */
   whenChanged(namespace: string, key: string, onChange: () => void): Cancel | undefined {
-    const waiters = this.#heard.size === 0 ? undefined : this.#heard.get(rowName(namespace, key))?.waiters
+    const waiters = this.#heard.size === 0 ? undefined : this.#heard.get(`queued${rowName(namespace, key)}`)?.waiters
     waiters?.add(onChange)
     return waiters && (() => waiters.delete(onChange))
   }
 
-  /** A member that has left still has writes to store. */
+  /** A member that has left still holds writes. */
   get hasLeaver(): boolean {
     const leavers = this.#deps.topology.leavers()
     return leavers.some(leaver => [...this.#heard.values()].some(({ byHolder }) => byHolder.has(leaver)))
@@ -116,6 +126,11 @@ export class MovedWrites {
       for (const [holder, write] of byHolder) if (++write.silentTicks > SILENT_TICKS_MAX) this.#hear(holder, name, 0)
     this.#tickLater()
   }
+}
+
+/** All versions of a cache store the same row (PROTOCOL T8). */
+export function rowName(namespace: string, key: string): string {
+  return recordName(withoutVersion(namespace), key)
 }
 
 /** A waiter may begin to wait again at once. */

@@ -5,30 +5,21 @@
 import type { StorableWrite } from '../../api/feature-calls.ts'
 import { type ChangeRules, type Changes, type Made, only, type Target } from '../../primary/changes.ts'
 import type { Primary } from '../../primary/primary.ts'
-import { BACKUPS_MAX } from '../../rpc/fields.ts'
-import {
-  CACHE_ONLY,
-  type Change,
-  type ChangeAnswer,
-  type ChangeOf,
-  type ChangeResult,
-  type MessageOf,
-  OUTRIGHT
-} from '../../rpc/messages.ts'
+import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../../rpc/messages.ts'
 import { expiryFrom, expiryWithTags } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
-import { FencingTokens } from './fencing-tokens.ts'
+import type { FencingTokens } from './fencing-tokens.ts'
 import type { MovedWrites } from './moved-writes.ts'
 import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
 
-export interface OriginChangesDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'random' | 'stats' | 'topology' | 'catalog' | 'versions'> {
+export interface OriginChangesDeps extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions'> {
   readonly primary: Primary
   readonly store: Pick<Store, 'record' | 'put' | 'stampOf'>
   readonly behind: WriteBehind
+  readonly tokens: FencingTokens
   readonly moved: Pick<MovedWrites, 'stampsOf'>
 }
 
@@ -42,7 +33,7 @@ export class OriginChanges implements ChangeRules {
   constructor(deps: OriginChangesDeps) {
     this.#deps = deps
     this.#changes = deps.primary.changes
-    this.#tokens = new FencingTokens({ ...deps, onOverdue: (namespace, key) => this.#tokenOverdue(namespace, key) })
+    this.#tokens = deps.tokens
   }
 
   make(change: Change): Made | undefined {
@@ -55,10 +46,6 @@ export class OriginChanges implements ChangeRules {
   /** A write-through may have reached the origin before a delete that is for the cache alone. So it must not be cached. */
   removing({ namespace, key, origin }: ChangeOf<'remove'>): void {
     if (origin === 'none') this.#tokens.contest(namespace, key)
-  }
-
-  lose(isLost: (partition: number) => boolean): void {
-    this.#tokens.lose(isLost)
   }
 
   #behind(write: StorableWrite): Made {
@@ -131,35 +118,25 @@ export class OriginChanges implements ChangeRules {
   /** The version is made before the writer calls the origin, so that a later call has a higher one. */
   #issueToken(request: ChangeOf<'issueToken'>): MessageOf<'tokenIssued'> {
     const { namespace, key, exclusive, lifeMs } = request
-    const refused = (state: 'busy' | 'differs' | 'full') =>
-      ({ type: 'tokenIssued', state, fencingToken: 0, stamp: 0 }) as const
+    const { behind, versions, topology, meshClock } = this.#deps
+    const reply = { type: 'tokenIssued', issuer: topology.self } as const
+    const refused = (state: 'busy' | 'differs' | 'full') => ({ ...reply, state, fencingToken: 0, stamp: 0 })
     if (this.#tokens.isFull) return refused('full')
     if (this.#tokens.isBusy(namespace, key, exclusive)) return refused('busy')
     // A queued write of the row is older, and must reach the origin first.
-    const { behind, versions } = this.#deps
     if ([namespace, ...versions.othersOf(namespace)].some(version => behind.hurry(version, key))) return refused('busy')
     const found = this.#changes.valueAt(request)
     if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
-    const partition = this.#deps.topology.partitionOf(namespace, key)
-    const expiry = found && expiryWithTags(found)
-    const { number } = this.#tokens.open(namespace, key, { partition, exclusive, kept: expiry, lifeMs })
-    const stamp = this.#deps.meshClock.stamp()
-    return { type: 'tokenIssued', state: 'open', fencingToken: number, stamp }
-  }
-
-  /** The origin may have a value that this member does not know. So the key is left empty, in all versions. */
-  #tokenOverdue(namespace: string, key: string): void {
-    const { topology, catalog, stats, primary } = this.#deps
-    if (!topology.isPrimaryOf(topology.partitionOf(namespace, key))) return
-    stats.storesContestedTotal++
-    const backups = catalog.definition(namespace)?.backups ?? BACKUPS_MAX
-    primary.perform({ type: 'remove', namespace, key, backups, backupAcks: 0, ...OUTRIGHT, ...CACHE_ONLY })
+    const [partition, stamp] = [topology.partitionOf(namespace, key), meshClock.stamp()]
+    const write = { namespace, key, partition, stamp, kind: exclusive ? 'exclusive' : 'shared' } as const
+    const fencingToken = this.#tokens.open(write, found && expiryWithTags(found), lifeMs)
+    return { ...reply, state: 'open', fencingToken, stamp }
   }
 
   /**
-   * A queued write was stored late, or by the previous primary (PROTOCOL F8). A value here may have been loaded before
-   * that, so only this version may stay, or a pending one. It counts as a change again, because other regions may have
-   * loaded too.
+   * A write was stored late or under a previous primary, or its token was abandoned. A value here may have been loaded
+   * before that, so only this version may stay, or a pending one. It counts as a change again, because other regions may
+   * have loaded too.
    */
   #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
     const { primary, store, behind } = this.#deps

@@ -25,6 +25,7 @@ import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
 import type { CacheDefinition } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
+import type { FencingTokens } from './fencing-tokens.ts'
 import { startStore } from './write-behind.ts'
 
 /** The pause before a writer asks again for a busy key. */
@@ -33,7 +34,8 @@ const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
-export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'tracing'> {
+export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
+  readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
 }
 
@@ -60,23 +62,26 @@ export class OriginWrites {
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {
-    const { writeClient } = this.#deps
+    const { writeClient, topology, tokens } = this.#deps
+    const viewHash = topology.viewHash()
     const issued = await this.#takeToken(definition, write, leftMs)
     // Only a comparison can get no token.
     if (issued === undefined) return DIFFERS as never
-    const guarded = { ...write, origin: 'through', fencingToken: issued.fencingToken } as const
+    const { issuer, fencingToken } = issued
+    const guarded = { ...write, origin: 'through', fencingToken } as const
     const stored = { key: write.key, bytes: bytesOf(write), stamp: issued.stamp }
     const storeMs = Math.min(definition.storeTimeoutMs, leftMs())
     const storeError = await startStore(this.#deps, definition, stored, storeMs).failed
-    if (storeError !== undefined) {
-      await this.#leaveEmpty(definition, guarded, leftMs())
-      throw storeError
-    }
     try {
-      return await writeClient.run(definition, guarded, leftMs())
+      if (storeError === undefined) return await writeClient.run(definition, guarded, leftMs())
+      await this.#leaveEmpty(definition, guarded, leftMs())
     } catch (error) {
       throw unconfirmed(definition, error, write.type !== 'compareAndSet')
+    } finally {
+      const { namespace, key } = write
+      if (topology.viewHash() !== viewHash) tokens.end(issuer, { type: 'tokenOver', namespace, key, fencingToken })
     }
+    throw storeError
   }
 
   /** Undefined if the key had another version. */

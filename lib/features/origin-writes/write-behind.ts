@@ -25,7 +25,7 @@ import { type Tracing, traced } from '../../ports/tracing.ts'
 import { versionText } from '../../store/version.ts'
 import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import { type MovedWrites, release } from './moved-writes.ts'
+import { type MovedWrites, type OpenWrite, release } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
@@ -39,13 +39,9 @@ export interface WriteBehindDeps
   readonly onStored: (write: PendingWrite) => Promise<void> | undefined
 }
 
-export interface PendingWrite {
-  readonly namespace: string
-  readonly key: string
-  readonly partition: number
+export interface PendingWrite extends OpenWrite {
   /** Undefined for a delete. */
   readonly bytes: Uint8Array | undefined
-  readonly stamp: number
 }
 
 class QueuedWrite {

@@ -427,6 +427,74 @@ describe('during a write-through', () => {
   })
 })
 
+describe('a key that moves during a write-through', () => {
+  const addOne = (now: unknown): number => ((now as number | undefined) ?? 0) + 1
+
+  /** The key will move to member 3 when that one starts. The origin has 1, and takes 3 s for the next call. */
+  async function startMoving(seed: number) {
+    const { t, origin } = await startMesh(seed, { members: 4 })
+    const key = keyOf(t, 3)
+    t.crash(3)
+    await t.run('8s')
+    origin.rows.set(key, 1)
+    origin.beforeMs = () => (origin.calls === 1 ? 3_000 : 0)
+    const primary = primaryOfKey(t, key)
+    return { t, origin, key, primary, other: (primary + 1) % 3 }
+  }
+
+  async function join(t: Cluster, key: string): Promise<void> {
+    await t.run('50ms')
+    t.restart(3)
+    await t.run('2s')
+    expect(primaryOfKey(t, key)).toBe(3)
+  }
+
+  it.each(['primary', 'other'] as const)('loses no update of the %s member', async writer => {
+    const { t, origin, key, ...members } = await startMoving(2050)
+    const first = products(t, members[writer]).update(key, addOne)
+    await join(t, key)
+    expect(await t.until(Promise.all([first, products(t, 3).update(key, addOne, { timeout: '2s' })]))).toEqual([2, 3])
+    expect(origin.valuesOf(key)).toEqual([2, 3])
+  })
+
+  it('loses no update if its primary leaves', async () => {
+    const { t, origin, key, primary, other } = await startMoving(2051)
+    const first = products(t, other).update(key, addOne)
+    await t.run('50ms')
+    const leaving = mesh(t, primary).leave()
+    await t.run('1s')
+    expect(primaryOfKey(t, key)).not.toBe(primary)
+    await t.until(Promise.all([first, products(t, other).update(key, addOne), leaving]))
+    expect(origin.valuesOf(key)).toEqual([2, 3])
+  })
+
+  it('lets a set wait for an update', async () => {
+    const { t, origin, key, other } = await startMoving(2052)
+    const first = products(t, other).update(key, addOne)
+    await join(t, key)
+    await t.until(Promise.all([first, products(t, 3).set(key, 10)]))
+    expect(origin.valuesOf(key)).toEqual([2, 10])
+  })
+
+  it('lets an update wait for a set', async () => {
+    const { t, origin, key, other } = await startMoving(2053)
+    const first = products(t, other).set(key, 10)
+    await join(t, key)
+    await t.until(Promise.all([first, products(t, 3).update(key, addOne)]))
+    expect(origin.valuesOf(key)).toEqual([10, 11])
+  })
+
+  it('keeps no old value if the writer crashes after the commit', async () => {
+    const { t, origin, key, other } = await startMoving(2054)
+    watch(t, products(t, other).update(key, addOne))
+    await join(t, key)
+    t.crash(other)
+    await t.run('20s')
+    expect(origin.rows.get(key)).toBe(2)
+    expect(await t.until(products(t, 3).update(key, addOne))).toBe(3)
+  })
+})
+
 /** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
 async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
   const { t, origin } = await startMesh(seed, { members: 4, storeTimeout: '1s' })
@@ -473,7 +541,7 @@ describe('a cache with write-through', () => {
   it('would end with such values without fencing tokens', async () => {
     const { close } = FencingTokens.prototype
     const spy = vi.spyOn(FencingTokens.prototype, 'close').mockImplementation(function (this: FencingTokens, ...args) {
-      return close.apply(this, args) ?? { number: args[2], kept: undefined }
+      return close.apply(this, args) ?? { kept: undefined }
     })
     const wrong: string[] = []
     for (let seed = 2100; seed < 2112 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))
