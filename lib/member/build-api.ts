@@ -51,6 +51,7 @@ export interface Serving extends Context {
 
 export function buildApi(serving: Serving): {
   readonly caches: CacheRegistry
+  readonly reads: Reads
   readonly writeClient: WriteClient
   readonly clears: Clears
 } {
@@ -82,5 +83,5 @@ export function buildApi(serving: Serving): {
     random: random.fork('updates'),
     shortTtls: new ShortTtls(serving.log)
   })
-  return { caches, writeClient, clears }
+  return { caches, reads, writeClient, clears }
 }

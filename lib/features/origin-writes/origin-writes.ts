@@ -17,9 +17,11 @@
  * the primary, and the key is left empty.
  */
 import type { StorableWrite as Write } from '../../api/feature-calls.ts'
+import { readOptionsOf } from '../../api/requests.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
+import type { Reads } from '../../client/reads.ts'
 import type { WriteClient } from '../../client/write.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
@@ -34,7 +36,9 @@ const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
-export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
+export interface OriginWritesDeps
+  extends Pick<Context, 'clock' | 'random' | 'stats' | 'timeoutMs' | 'topology' | 'tracing'> {
+  readonly reads: Pick<Reads, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
 }
@@ -62,26 +66,50 @@ export class OriginWrites {
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {
-    const { writeClient, topology, tokens } = this.#deps
+    const { topology, tokens } = this.#deps
     const viewHash = topology.viewHash()
     const issued = await this.#takeToken(definition, write, leftMs)
     // Only a comparison can get no token.
     if (issued === undefined) return DIFFERS as never
-    const { issuer, fencingToken } = issued
-    const guarded = { ...write, origin: 'through', fencingToken } as const
-    const stored = { key: write.key, bytes: bytesOf(write), stamp: issued.stamp }
-    const storeMs = Math.min(definition.storeTimeoutMs, leftMs())
-    const storeError = await startStore(this.#deps, definition, stored, storeMs).failed
+    const { issuer, fencingToken, stamp } = issued
     try {
-      if (storeError === undefined) return await writeClient.run(definition, guarded, leftMs())
-      await this.#leaveEmpty(definition, guarded, leftMs())
-    } catch (error) {
-      throw unconfirmed(definition, error, write.type !== 'compareAndSet')
+      return await this.#withToken(definition, { ...write, origin: 'through', fencingToken }, stamp, leftMs)
     } finally {
       const { namespace, key } = write
       if (topology.viewHash() !== viewHash) tokens.end(issuer, { type: 'tokenOver', namespace, key, fencingToken })
     }
-    throw storeError
+  }
+
+  async #withToken<W extends Write>(
+    definition: CacheDefinition,
+    write: W,
+    stamp: number,
+    leftMs: () => number
+  ): Promise<ReplyTo<W>> {
+    let isStored = false
+    try {
+      if (await this.#hasUnexpectedRow(definition, write, leftMs())) return DIFFERS as never
+      const stored = { key: write.key, bytes: bytesOf(write), stamp }
+      const storeError = await startStore(this.#deps, definition, stored, Math.min(definition.storeTimeoutMs, leftMs()))
+        .failed
+      if (storeError !== undefined) throw storeError
+      isStored = true
+    } finally {
+      if (!isStored) await this.#leaveEmpty(definition, write, leftMs())
+    }
+    try {
+      return await this.#deps.writeClient.run(definition, write, leftMs())
+    } catch (error) {
+      throw unconfirmed(definition, error, write.type !== 'compareAndSet')
+    }
+  }
+
+  /** A key without a value has no version. Since the caller's read, another writer may have made the row and left it empty. */
+  async #hasUnexpectedRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
+    if (write.type !== 'compareAndSet' || write.expectedStamp !== 0 || definition.load === undefined) return false
+    const target = { definition, key: decodeKey(write.key), encodedKey: write.key, timeoutMs: this.#deps.timeoutMs }
+    const request = { ...target, ...readOptionsOf(definition, { allowStale: false }), isExact: true } as const
+    return (await this.#deps.reads.read(request, { signal: undefined, timeoutMs }))?.negative === false
   }
 
   /** Undefined if the key had another version. */

@@ -283,6 +283,14 @@ describe('compareAndSet or update', () => {
     expect(await cached(t, key)).toBe(109)
   })
 
+  it('does not take a key for missing if the origin has its row', async () => {
+    const { t, origin } = await startMesh(2035)
+    origin.rows.set('k', 1)
+    expect(await t.until(products(t, 1).compareAndSet('k', null, 2))).toBe(false)
+    expect(origin.calls).toBe(0)
+    expect(await t.until(products(t, 2).update('k', addSlowly(t), { timeout: '1s' }))).toBe(2)
+  })
+
   it('is stored before a set that comes later', async () => {
     const { t, origin } = await startMesh(2032)
     const key = keyOf(t, 0)
@@ -466,6 +474,15 @@ describe('a key that moves during a write-through', () => {
     expect(primaryOfKey(t, key)).not.toBe(primary)
     await t.until(Promise.all([first, products(t, other).update(key, addOne), leaving]))
     expect(origin.valuesOf(key)).toEqual([2, 3])
+  })
+
+  it('loses no update that makes the row', async () => {
+    const { t, origin, key, other } = await startMoving(2055)
+    origin.rows.delete(key)
+    const first = products(t, other).update(key, addOne)
+    await join(t, key)
+    await t.until(Promise.all([first, products(t, 3).update(key, addOne)]))
+    expect(origin.valuesOf(key)).toEqual([1, 2])
   })
 
   it('lets a set wait for an update', async () => {
