@@ -45,7 +45,7 @@ function buildCore(ports: Ports, settings: MeshSettings, { calls, changeRules, l
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
     bytesPerSecond: settings.transferBytesPerSecond,
-    awaitsLeaver: () => lives.some(life => life.awaitsLeaver?.())
+    allowsWeight: weight => lives.every(life => life.allowsWeight?.(weight) !== false)
   })
 
   // Near copies, and the limit for calls of the origin.

@@ -35,8 +35,8 @@ export interface Life {
   viewChanged?(view: View): void
   /** Partitions have other primaries, and have begun to move. */
   tableChanged?(): void
-  /** The feature waits for a member that has left. A newcomer has no link to that one, so it takes no partitions yet. */
-  awaitsLeaver?(): boolean
+  /** False while no member may take this weight (PROTOCOL P5). A member that leaves takes 0. */
+  allowsWeight?(weight: number): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
   /** The member begins to leave, and still serves. */

@@ -26,10 +26,8 @@ const KEEP_MS_MAX = 500
 export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
   readonly store: Pick<Store, 'heldPartitions'>
   readonly partitionAt: (number: number) => Partition
-  /** This member has files, and cannot say yet what is in them. */
-  readonly isReturning: () => boolean
-  /** A member that has left still has work for the primaries of its keys. A newcomer would not hear of it. */
-  readonly awaitsLeaver: () => boolean
+  /** The features of this member may delay a planned change (`member/feature.ts`). */
+  readonly allowsWeight: (weight: number) => boolean
 }
 
 export class PlannedChanges {
@@ -49,15 +47,15 @@ export class PlannedChanges {
   }
 
   async #answerWhenPrepared(): Promise<void> {
-    const { clock } = this.#deps
+    const { clock, allowsWeight } = this.#deps
     this.#isWatching = true
     const untilMs = clock.monotonic() + KEEP_MS_MAX
     let isReady = this.#isPrepared()
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    const mayJoin = isReady && !this.#deps.awaitsLeaver()
-    for (const [respond, weight] of this.#askers) respond({ type: 'prepared', isReady: weight > 0 ? mayJoin : isReady })
+    for (const [respond, weight] of this.#askers)
+      respond({ type: 'prepared', isReady: isReady && allowsWeight(weight) })
     this.#askers.clear()
   }
 
@@ -105,10 +103,10 @@ export class PlannedChanges {
 
   /** The replicas of the next table have all records of which this member is primary. */
   #isPrepared(): boolean {
-    const { topology, store, partitionAt, isReturning } = this.#deps
+    const { topology, store, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>
       !topology.isPrimaryOf(number) || partitionAt(number).followers.isPrepared()
-    return !isReturning() && store.heldPartitions().every(isPrepared)
+    return allowsWeight(0) && store.heldPartitions().every(isPrepared)
   }
 }
 

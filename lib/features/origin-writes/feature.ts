@@ -37,7 +37,8 @@ export function originWrites(modules: Modules): Feature {
         behind.tableChanged()
         tokens.tableChanged()
       },
-      awaitsLeaver: () => moved.hasLeaver,
+      // A newcomer has no link to a member that has left, and would not hear of its writes.
+      allowsWeight: weight => weight === 0 || !moved.hasLeaver,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       isBusy: () => behind.size > 0 || !tokens.isEmpty,
       stop: () => {

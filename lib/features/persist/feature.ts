@@ -9,6 +9,7 @@ export function persistOn(disk: Disk): MakeFeature {
     return {
       life: {
         joined: () => persistence.restore(),
+        allowsWeight: () => !persistence.isReturning,
         gauges: () => ({ diskBytes: persistence.bytes, diskLagMs: persistence.lagMs }),
         resigned: () => persistence.close(),
         isBusy: () => persistence.isBusy,

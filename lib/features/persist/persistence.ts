@@ -48,6 +48,8 @@ interface Restored {
 }
 
 export class Persistence {
+  /** This member cannot say yet what is in its files, so others wait for it (PROTOCOL D3). */
+  isReturning = false
   readonly #deps: PersistenceDeps
   readonly #placement: number
   readonly #follower: DiskFollower
@@ -95,7 +97,7 @@ export class Persistence {
   async restore(): Promise<string | undefined> {
     const { disk, clock, topology, partitions } = this.#deps
     let restored: Restored | undefined
-    partitions.isReturning = true
+    this.isReturning = true
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
@@ -109,7 +111,7 @@ export class Persistence {
     const areOthersHere = (): boolean =>
       countWithKeys(topology.members()) >= (last?.members ?? 0) || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
-    partitions.isReturning = false
+    this.isReturning = false
     if (last !== undefined) this.#cameBack(last.members)
     return last?.seat
   }
