@@ -30,7 +30,9 @@ export class Hits {
     const count = await this.get(key)
     if (count === undefined || count.value <= 0) return count
     // If the window has just ended, this begins a count of -1. It must not give the next window a free hit.
-    return this.add(key, -1, '1ms')
+    const rest = await this.add(key, -1, '1ms')
+    // Another call may have taken the last hit meanwhile.
+    return rest.value < 0 ? this.add(key, 1, '1ms') : rest
   }
 
   get(key: string): Promise<Count | undefined> {

@@ -66,6 +66,13 @@ describe('a store for express-rate-limit', () => {
     ])
   })
 
+  it('takes the last hit back only once', async () => {
+    const store = storeOf(mesh, 'last-refund')
+    await store.increment('ann')
+    await Promise.all([store.decrement('ann'), store.decrement('ann'), store.decrement('ann')])
+    expect(await store.increment('ann')).toMatchObject({ totalHits: 1 })
+  })
+
   it('resets one key, or all of its limiter', async () => {
     const [api, login] = [storeOf(mesh, 'api'), storeOf(mesh, 'api/login')]
     for (const key of ['ann', 'bob']) await Promise.all([api.increment(key), login.increment(key)])
