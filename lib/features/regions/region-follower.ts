@@ -16,7 +16,9 @@ import { NO_TAGS } from '../../codec/tags.ts'
 import { forkOf, type History } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
+import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
+import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
@@ -34,9 +36,9 @@ const GATHER_MS = 20
 const BATCHES_MAX = 32
 const BATCH_PARTS_MAX = 256
 const BATCH_BYTES_MAX = 64 * 1024
-/** A change without its key and value. */
-const CHANGE_BYTES = 40
+/** A batch has this time for each `ANSWER_BYTES` that are on their way. Otherwise a slow path would carry it again for ever. */
 const ANSWER_MS_MAX = 3_000
+const ANSWER_BYTES = 128 * 1024
 const RETRY_MS = 200
 /** The members of a region that starts name times that are closer to each other. */
 const ONE_START_MS = 1_000
@@ -57,6 +59,7 @@ const NO_CACHES: readonly string[] = []
 
 interface PartUnderWay {
   readonly part: Part
+  readonly bytes: number
   /** The region has the log up to here when it has the part. */
   readonly position: number
   readonly history: History
@@ -101,6 +104,7 @@ export class RegionFollower {
   /** How often the positions have gone back to 0. */
   #resets = 0
   #batches = 0
+  #bytesUnderWay = 0
   /** When the last message left. */
   #sentMs = 0
   #isScheduled = false
@@ -322,6 +326,14 @@ export class RegionFollower {
     const contact = contacts.in(region)
     if (contact === undefined) return false
     const parts = this.#takeParts()
+    // A large part is the last one. It leaves alone, so that small changes and clears do not wait for it.
+    const large = (parts.at(-1)?.bytes ?? 0) > BATCH_BYTES_MAX ? parts.splice(-1) : []
+    const isSent = this.#send(contact, parts)
+    return large.length > 0 ? this.#send(contact, large) : isSent
+  }
+
+  /** Sends the parts, and all clears that wait. */
+  #send(contact: PeerId, parts: readonly PartUnderWay[]): boolean {
     const clears = this.#clears
     const tombstones = clears.tombstones.since()
     if (parts.length + tombstones.length === 0) return false
@@ -338,13 +350,17 @@ export class RegionFollower {
     const resets = this.#resets
     const batches = ++this.#batches
     this.#sentMs = this.#deps.clock.monotonic()
-    this.#deps.client.begin(contact, message, { timeoutMs: ANSWER_MS_MAX }, reply => {
+    const bytes = parts.reduce((sum, part) => sum + part.bytes, 0)
+    this.#bytesUnderWay += bytes
+    const timeoutMs = ANSWER_MS_MAX * Math.max(1, Math.round(this.#bytesUnderWay / ANSWER_BYTES))
+    this.#deps.client.begin(contact, message, { timeoutMs }, reply => {
       this.#batches--
+      this.#bytesUnderWay -= bytes
       const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
       if (tombstones.length > 0) this.#clearsUnderWay.delete(clears)
       if (isAnswer) this.#heardMs = this.#deps.meshClock.now()
       else this.#addClears(tombstones, clears.sinceMs)
-      if (reply instanceof CallFailed && reply.end === 'timeout') contacts.drop(contact)
+      if (reply instanceof CallFailed && reply.end === 'timeout') this.#deps.contacts.drop(contact)
       // After a reset, the region gets these parts again, with those before them.
       this.#answered(parts, isAnswer && resets === this.#resets ? reply.held : [])
     })
@@ -391,7 +407,7 @@ export class RegionFollower {
       this.#underWay.set(partition, next)
       parts.push(next)
       stats.regionChangesSentTotal += next.part.changes.length
-      for (const { key, value } of next.part.changes) bytes += key.length + (value?.bytes.length ?? 0) + CHANGE_BYTES
+      bytes += next.bytes
     }
     return parts
   }
@@ -408,9 +424,9 @@ export class RegionFollower {
     if (!isComplete) this.#paged.set(partition, { position: this.#completeUpTo(partition), end: Math.min(end, last) })
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
     const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
-    const forgotten = this.#forgottenIn(partition)
-    if (changes.length + forgotten.length > 0)
-      return { part: { partition, forgotten, changes }, position, history, isComplete }
+    const part = { partition, forgotten: this.#forgottenIn(partition), changes }
+    if (changes.length + part.forgotten.length > 0)
+      return { part, bytes: regionPartBytes(part), position, history, isComplete }
     this.#setPosition(partition, position)
     if (isComplete) this.#paged.delete(partition)
     else this.#grown.add(partition)

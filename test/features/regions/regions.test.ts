@@ -803,6 +803,29 @@ describe('regions with copies', () => {
     expect(await t.until(products(t, 1).size())).toBe(9)
   })
 
+  it('get a large value over a slow path, and small changes pass it', async () => {
+    const t = await formed(2, {
+      seed: 29,
+      start: member => member.cache('products', { ttl: '1h', regions: 'copy', maxValueBytes: '8mb' }),
+      options: index => ({ region: `r${index}`, memory: '1gb' })
+    })
+    const send = t.network.send.bind(t.network)
+    t.network.send = (from, link, lane, frame) => {
+      // The path carries 500 KB a second.
+      t.network.faults.betweenRegionsMs = frame.length / 500
+      return send(from, link, lane, frame)
+    }
+    const [here, there] = [products(t, 0), products(t, 1)]
+    await t.until(here.setMany(Object.entries({ before: 1, large: new Uint8Array(6_000_000), after: 1 })))
+    await t.run('1s')
+    expect(await t.until(there.size())).toBe(2)
+    // This value waits behind the large one, and needs that time too.
+    await t.until(here.set('medium', new Uint8Array(100_000)))
+    await t.run('13s')
+    expect(await t.until(there.size())).toBe(4)
+    expect(mesh(t, 0).stats().requestsTimedOutTotal).toBe(0)
+  })
+
   it('pass on the value of another region in place of their own', async () => {
     const t = await formed(3, {
       seed: 18,
