@@ -5,7 +5,8 @@
  * a thread of the pool. But that lookup also applies the search list, so this file reads and applies it too. Otherwise
  * `shop.svc` would work for everything in a Kubernetes cluster except for the mesh.
  *
- * - A name that does not exist is an empty answer: no member is ready yet.
+ * - A name that does not exist is an empty answer: no member is ready yet. After a minute there is a warning, because
+ *   the name may be misspelt.
  * - If the name servers fail, `find` fails too: nobody knows whether others are there.
  *
  * Not promised:
@@ -29,6 +30,8 @@ const NAME_CHARACTERS_MAX = 253
 /** Two tries fit into the two seconds that a discovery has. Node's own first try alone would take five. */
 const TRIES = 2
 const TRY_MS = 500
+/** By then, DNS should name this member at least. */
+const EMPTY_MS_MAX = 60_000
 
 const OPTIONS: ReadonlySet<string> = new Set(['port'])
 const DNS_NAME = /^[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?$/
@@ -40,6 +43,7 @@ export interface DnsSystem {
   nameServers(): NameServers
   /** The text of resolv.conf, or an empty one if there is no such file. */
   resolvConf(): Promise<string>
+  monotonic(): number
 }
 
 export interface NameServers {
@@ -61,13 +65,25 @@ export function dns(name: string, o: { port: number }): DiscoverySource {
 export function dnsSource(name: string, o: { port: number }, system: DnsSystem): DiscoverySource {
   checkName(name)
   checkOptions(name, o)
+  let warnAtMs: number | undefined
   return {
     name: `dns ${name}`,
-    find: ({ signal }) => unlessAborted(signal, () => findAddresses(name, o.port, system, signal))
+    async find({ signal, warn }) {
+      const found = await unlessAborted(signal, () => findAddresses(name, o.port, system, signal))
+      warnAtMs = found.length > 0 ? undefined : (warnAtMs ?? system.monotonic() + EMPTY_MS_MAX)
+      if (warnAtMs === undefined || system.monotonic() < warnAtMs) return found
+      warnAtMs = Number.POSITIVE_INFINITY
+      warn?.(
+        'CACHEMESH_DISCOVERY',
+        `DNS has had no address for '${name}' for a minute, so this member may be alone, with a cache of its own. Check the name in dns(). On Kubernetes, check the selector of the headless service too.`
+      )
+      return found
+    }
   }
 }
 
 const machine: DnsSystem = {
+  monotonic: () => performance.now(),
   // Each lookup has its own resolver. It reads the current name servers, and can be cancelled without harm to others.
   nameServers: () => new Resolver({ timeout: TRY_MS, tries: TRIES }),
   async resolvConf() {

@@ -14,6 +14,8 @@ type Records = { A?: string[] | Error; AAAA?: string[] | Error; SRV?: Srv[] | Er
 class FakeSystem implements DnsSystem {
   zone: Record<string, Records> = {}
   conf = ''
+  nowMs = 0
+  readonly monotonic = (): number => this.nowMs
   /** While set, questions wait for it; cancelling rejects it. */
   gate: PromiseWithReject | undefined
   readonly asked: string[] = []
@@ -256,4 +258,23 @@ describe('options', () => {
     expect(dns('shop.svc.cluster.local', { port: 1 }).name).toBe('dns shop.svc.cluster.local')
     expect(dns('_mesh._tcp.shop.svc.', { port: 65_535 }).name).toBe('dns _mesh._tcp.shop.svc.')
   })
+})
+
+it('warns once if its name has no address for a minute, however often it is asked', async () => {
+  const { system, source } = shop(undefined)
+  const warned: string[] = []
+  const search = async (seconds: number): Promise<void> => {
+    for (let i = 0; i < 2 * seconds; i++, system.nowMs += 500)
+      await source.find({ signal, warn: (code, text) => warned.push(`${code} ${text}`) })
+  }
+  await search(55)
+  system.zone['shop.svc'] = { A: ['10.0.0.5'] }
+  await search(100)
+  system.zone = {}
+  await search(55)
+  expect(warned).toEqual([])
+  await search(10)
+  expect(warned).toEqual([expect.stringMatching(/^CACHEMESH_DISCOVERY DNS has had no address for 'shop.svc'/)])
+  await search(200)
+  expect(warned).toHaveLength(1)
 })
