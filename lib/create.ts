@@ -135,7 +135,26 @@ async function start(given: MeshSettings): Promise<LocalMember> {
   // A source remembers its mesh, and an application may give one source to several meshes.
   const sources = given.sources.map(source => (source.remake === undefined ? source : madeAgain(source.remake)))
   const settings = { ...given, sources }
-  return settings.thread ? awaited(startWithThread(settings)) : startMember(settings)
+  try {
+    return await (settings.thread ? awaited(startWithThread(settings)) : startMember(settings))
+  } catch (cause) {
+    if (!lacksDescriptors(cause)) throw cause
+    throw new MeshError(
+      'ERR_MESH_LISTEN',
+      `The mesh '${settings.name}' cannot start, because this process has no free file descriptor. It needs a few, and one for each other member. Raise the limit (ulimit -n, or LimitNOFILE with systemd), or look for files and sockets that stay open.`,
+      { cause }
+    )
+  }
+}
+
+/**
+ * Any step of a start may need one, also the loading of code. Only the message tells it each time: the code of an error
+ * does not leave a thread, and `networkInterfaces` knows only the number.
+ */
+function lacksDescriptors(error: unknown): boolean {
+  return (
+    error instanceof Error && (/\b(E[MN]FILE|system error 24)\b/.test(error.message) || lacksDescriptors(error.cause))
+  )
 }
 
 export async function startMember(settings: MeshSettings): Promise<LocalMember> {

@@ -57,7 +57,11 @@ export async function resolveHost(host: string): Promise<string> {
   try {
     return (await lookup(host)).address
   } catch (cause) {
-    throw new MeshError('ERR_MESH_LISTEN', `listen names the host '${host}', which cannot be looked up`, { cause })
+    throw new MeshError(
+      'ERR_MESH_LISTEN',
+      `listen names the host '${host}', which cannot be looked up. Check the name, or give an IP address of this machine`,
+      { cause }
+    )
   }
 }
 
@@ -68,11 +72,11 @@ export async function resolveHost(host: string): Promise<string> {
 export function announcedHosts(
   listenIp: string,
   announce: readonly string[] | undefined,
-  interfaces: NodeJS.Dict<NetworkInterfaceInfo[]> = networkInterfaces()
+  interfaces?: NodeJS.Dict<NetworkInterfaceInfo[]>
 ): readonly { host: string; port: number }[] {
   if (announce !== undefined && announce.length > 0) return announce.map(parseAnnounce)
   if (!isWildcard(listenIp)) return [{ host: listenIp, port: 0 }]
-  const routable = routableHosts(listenIp, interfaces)
+  const routable = routableHosts(listenIp, interfaces ?? ownInterfaces())
   const [only] = routable
   if (only === undefined || routable.length > 1)
     throw new MeshError(
@@ -82,6 +86,19 @@ export function announcedHosts(
         `for example announce: ['${only ?? '10.0.0.5'}']`
     )
   return [{ host: only, port: 0 }]
+}
+
+/** A sandbox may hide them, such as systemd with `RestrictAddressFamilies`. */
+function ownInterfaces(): NodeJS.Dict<NetworkInterfaceInfo[]> {
+  try {
+    return networkInterfaces()
+  } catch (cause) {
+    throw new MeshError(
+      'ERR_MESH_LISTEN',
+      `listen names no host, and the system does not list its addresses (${(cause as Error).message}). Set announce to the address that others should dial`,
+      { cause }
+    )
+  }
 }
 
 export function announced(hosts: readonly { host: string; port: number }[], boundPort: number): readonly Address[] {

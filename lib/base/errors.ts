@@ -101,9 +101,9 @@ export const ERROR_CODES = {
     todo: 'Give every member the same secret: openssl rand -base64 32'
   },
   ERR_MESH_LISTEN: {
-    when: 'The address cannot be listened on or announced.',
+    when: 'The address cannot be listened on or announced, or a start finds no free file descriptor.',
     retryable: false,
-    todo: 'Give another port or a range, or announce one address.'
+    todo: 'Give another port or a range, announce one address, or raise the limit of open files.'
   },
   ERR_MESH_LEFT: {
     when: 'This member has left the mesh.',

@@ -1,0 +1,41 @@
+/** A start on a machine that refuses something. */
+import { syncBuiltinESMExports } from 'node:module'
+import { Server } from 'node:net'
+import os from 'node:os'
+import { afterEach, expect, it, vi } from 'vitest'
+import { createMesh } from '../../../lib/index.ts'
+
+const options = { name: 'start-errors', secret: 's'.repeat(32), discovery: [() => []], log: false as const }
+
+afterEach(() => {
+  vi.restoreAllMocks()
+  syncBuiltinESMExports()
+})
+
+function refuseInterfaces(number: number): void {
+  vi.spyOn(os, 'networkInterfaces').mockImplementation(() => {
+    throw new Error(`A system error occurred: uv_interface_addresses returned Unknown system error ${number}`)
+  })
+  syncBuiltinESMExports()
+}
+
+it('says what to do if the process has no free file descriptor', async () => {
+  vi.spyOn(Server.prototype, 'listen').mockImplementation(() => {
+    throw Object.assign(new Error('listen EMFILE: too many open files'), { code: 'EMFILE' })
+  })
+  refuseInterfaces(24)
+  for (const listen of ['127.0.0.1:0', '0.0.0.0:0'])
+    await expect(createMesh({ ...options, listen })).rejects.toMatchObject({
+      code: 'ERR_MESH_LISTEN',
+      message: expect.stringMatching(/no free file descriptor.*ulimit -n/)
+    })
+})
+
+it('needs the addresses of the machine only for a wildcard, and asks for announce if they are hidden', async () => {
+  refuseInterfaces(97)
+  await (await createMesh({ ...options, listen: '127.0.0.1:0' })).leave()
+  await expect(createMesh({ ...options, listen: '0.0.0.0:0' })).rejects.toMatchObject({
+    code: 'ERR_MESH_LISTEN',
+    message: expect.stringMatching(/Set announce/)
+  })
+})
