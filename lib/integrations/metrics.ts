@@ -117,6 +117,16 @@ export const METRICS: readonly Metric[] = [
     'Above 10,000: values may be older than their rows. `CACHEMESH_POSTGRES_LATE` in the logs says why.'
   ),
   ofMember(
+    'regionLagMs',
+    'Age of the oldest change that another region may not have heard of.',
+    'Above 30,000: that region may answer with old values. `CACHEMESH_REGION_LATE` in the logs names it. Check the path to it.'
+  ),
+  ofMember(
+    'diskLagMs',
+    'Age of the oldest change that the files of `persist` may lack.',
+    'Above 10,000: a crash of all processes would lose the changes of that time. Check whether the disk is slow or full.'
+  ),
+  ofMember(
     'storesLostTotal',
     'Values of `writeBehind` caches that the database never got.',
     'Above 0: writes are lost. `CACHEMESH_STORES_LOST` in the logs says why.'

@@ -25,6 +25,8 @@ const WORST: Readonly<Record<string, 'min' | 'max'>> = {
   cachemesh_refused_by: 'max',
   cachemesh_event_loop_delay_ms: 'max',
   cachemesh_origin_lag_ms: 'max',
+  cachemesh_region_lag_ms: 'max',
+  cachemesh_disk_lag_ms: 'max',
   cachemesh_info: 'max'
 }
 

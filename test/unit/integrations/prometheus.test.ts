@@ -114,3 +114,21 @@ it.each([false, true])('counts nothing twice in the sum of two workers, with all
   expect(valuesOf('info')).toEqual([1])
   expect(valuesOf('primary_partitions').reduce((sum, value) => sum + value)).toBe(4_096)
 })
+
+it('tells how far the disk and other regions lag behind, and takes the worst of two workers', async () => {
+  const t = cluster(3, { seed: 1, options: index => ({ region: index < 2 ? 'eu' : 'us' }) })
+  await t.run('8s')
+  t.cut([0, 1], [2])
+  await t.run('30s')
+  const members = t.meshes.slice(0, 2)
+  const workers = members.map(member => {
+    const register = new Registry()
+    collectMetrics(member, register)
+    return register.getMetricsAsJSON()
+  })
+  const text = await AggregatorRegistry.aggregate(await Promise.all(workers)).metrics()
+  const lagMs = Math.max(...members.map(member => member.stats().regionLagMs))
+  expect(lagMs).toBeGreaterThan(20_000)
+  expect(samplesIn(text, 'cachemesh_region_lag_ms')).toEqual([`cachemesh_region_lag_ms ${lagMs}`])
+  expect(samplesIn(text, 'cachemesh_disk_lag_ms')).toEqual(['cachemesh_disk_lag_ms 0'])
+})
