@@ -79,3 +79,10 @@ it('an integration adds how far the mesh is behind its database, and its warning
   forget()
   expect([mesh(t, 0), mesh(t, 1)].map(member => member.stats().originLagMs)).toEqual([30, 0])
 })
+
+it('a member with thousands of caches gives its report to the others', async () => {
+  const t = await formed(2, { seed: 906 })
+  for (let i = 0; i < 4_000; i++) mesh(t, 1).cache(`tenant-${i}`, { ttl: '1h' })
+  const reports = await t.until(mesh(t, 0).statsOfAll())
+  expect(reports.map(({ caches }) => Object.keys(caches).length)).toEqual([0, 4_000])
+})
