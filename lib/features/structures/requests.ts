@@ -30,7 +30,10 @@ export function applyOf(
       command,
       "Write cache.apply(key, 'INCR')."
     )
-  checkTakesCommands(definition)
+  // These commands write nothing, and only `TYPE` decodes the value.
+  const suitsCache =
+    command === 'TTL' || command === 'PTTL' || (command === 'TYPE' && definition.codec === defaultCodec)
+  if (!suitsCache) checkTakesCommands(definition)
   const bytes = given.map(each => bytesOfArgument(each, definition))
   const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)
   if (total > ARGUMENTS_BYTES_MAX)
@@ -54,7 +57,12 @@ export function applyOf(
 
 export function checkTakesCommands({ name, codec, store, tagsOf }: CacheDefinition): void {
   if (codec === defaultCodec && store === undefined && tagsOf === undefined) return
-  refuse(`cache '${name}'`, 'without store, codec and tags', 'a command', 'Use update instead.')
+  const option = store !== undefined ? 'store' : tagsOf !== undefined ? 'tags' : 'codec'
+  throw new MeshError(
+    'ERR_MESH_OPTION',
+    `The cache '${name}' has the option ${option}, so it does not take this command. Read the whole value with get, and write it with set or update.`,
+    { cache: name }
+  )
 }
 
 function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {

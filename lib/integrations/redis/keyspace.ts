@@ -20,14 +20,12 @@ function countOf(results: readonly boolean[]): number {
   return results.filter(Boolean).length
 }
 
-/** `TTL` and its relatives. -1 means that the key has no end, and -2 that there is no key. */
-export async function timeLeft({ cache }: Session, [command, name]: Request): Promise<Reply> {
+/** `EXPIRETIME` and `PEXPIRETIME`. -1 means that the key has no end, and -2 that there is no key. */
+export async function expiryTime({ cache }: Session, [command, name]: Request): Promise<Reply> {
   const entry = await cache.getEntry(keyOf(name as Buffer))
   if (entry === undefined) return -2
   if (entry.expiresAt === Number.POSITIVE_INFINITY) return -1
-  const word = wordOf(command)
-  const ms = word.endsWith('EXPIRETIME') ? entry.expiresAt : Math.max(0, entry.expiresAt - Date.now())
-  return word.startsWith('P') ? ms : Math.round(ms / 1_000)
+  return wordOf(command).startsWith('P') ? entry.expiresAt : Math.round(entry.expiresAt / 1_000)
 }
 
 export async function listKeys({ cache }: Session, [, pattern]: Request): Promise<Reply> {

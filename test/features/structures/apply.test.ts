@@ -169,7 +169,14 @@ describe('apply', () => {
   it('refuses caches whose values it cannot make', async () => {
     const t = await formed(1, { seed: 1407 })
     const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
-    expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/without store, codec and tags.*update/)
+    expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/has the option store.*set or update/)
+  })
+
+  it('tells the type and the time left in such a cache too', async () => {
+    const t = await formed(1, { seed: 1408 })
+    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
+    await t.until(stored.set('k', 'row'))
+    expect(await t.until(Promise.all([stored.apply('k', 'TYPE'), stored.apply('k', 'TTL')]))).toEqual(['string', 3_600])
   })
 })
 

@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { defaultCodec } from '../../../../lib/codec/values.ts'
 import { createMesh } from '../../../../lib/index.ts'
 import { Turns } from '../../../../lib/integrations/redis/turns.ts'
 import { type RedisDoorOptions, redisDoor } from '../../../../lib/integrations/redis.ts'
@@ -43,6 +44,15 @@ async function conversation(socket: Socket, text: string): Promise<string> {
 const talk = (text: string): Promise<string> => conversation(connect(door.address), `${text}QUIT\r\n`)
 
 describe('a client', () => {
+  it('gets the time that a value has left, which is not decoded for that', async () => {
+    await redis.set('large', 'text', 'EX', 1_000)
+    const decode = vi.spyOn(defaultCodec, 'decode')
+    onTestFinished(() => decode.mockRestore())
+    expect(Math.min(await redis.ttl('large'), await redis.pttl('large'))).toBeGreaterThan(0)
+    expect(decode.mock.results.map(({ value }) => typeof value)).toEqual(['number', 'number'])
+    await redis.del('large')
+  })
+
   it('reads and writes the values of Node, and Node those of the client', async () => {
     const cache = mesh.cache<unknown>('redis')
     await redis.set('from:client', 'größe')
