@@ -28,6 +28,7 @@ import {
   type LoadDeps,
   type LoadResult,
   type LoadRun,
+  NESTED_LOADS,
   previousEntry,
   refused,
   settleInTime
@@ -276,7 +277,7 @@ function refusedByGate({ name, loadTimeoutMs }: CacheDefinition, why: GateRefusa
     case 'late':
       return refused(
         'ERR_MESH_OVERLOADED',
-        `A load of cache '${name}' waited ${loadTimeoutMs} ms for the origin and was not started. Slow down, or raise loadConcurrency if the origin can take more calls.`
+        `A load of cache '${name}' waited ${loadTimeoutMs} ms for the origin and was not started. Slow down, or raise loadConcurrency if the origin can take more calls. ${NESTED_LOADS}`
       )
   }
 }

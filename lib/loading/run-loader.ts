@@ -89,6 +89,10 @@ export const ABORTED: LoadResult = {
   ...{ negative: false, ttlMs: 0, keep: undefined, backups: 0, isAborted: true }
 }
 
+/** Loaders that wait for loads of their own cache may hold all permits. The gate cannot tell that from a slow origin. */
+export const NESTED_LOADS =
+  'If the loader reads other keys of its own cache, loads may wait for each other: put these keys into a second cache.'
+
 /** The options that the loader passed to `store()`. The cache decides about missing ones. */
 export interface Chosen {
   readonly ttlMs?: number | undefined
@@ -154,7 +158,7 @@ export function settleInTime(
   return new Promise((resolve, reject) => {
     const disarm = deps.clock.after(definition.loadTimeoutMs, () => {
       const late = new LateLoad(
-        `The loader of cache '${definition.name}' did not settle within ${definition.loadTimeoutMs} ms and was aborted. Raise loadTimeout, or make the loader honour its signal.`
+        `The loader of cache '${definition.name}' did not settle within ${definition.loadTimeoutMs} ms and was aborted. Raise loadTimeout, or make the loader honour its signal. ${NESTED_LOADS}`
       )
       aborter.abort(late)
       reject(late)

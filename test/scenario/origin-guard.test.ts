@@ -253,3 +253,12 @@ it('loads that have waited for loadTimeout do not make others run without a perm
   await t.until(Promise.all(reads))
   expect(calls.max).toBe(4)
 })
+
+it('loaders that wait for other keys of their own cache end with errors that name this cause', async () => {
+  const load = async (key: string): Promise<unknown> => (key === 'inner' ? 'row' : products(t, 0).get('inner'))
+  const t: Cluster = await withProducts(1, 1144, { load, loadConcurrency: 1, loadTimeout: '1s' })
+  const reads = await t.until(Promise.allSettled(['a', 'b', 'c'].map(key => products(t, 0).get(key))))
+  const message = expect.stringMatching(/other keys of its own cache.*second cache/)
+  expect(reads[0]).toMatchObject({ reason: { code: 'ERR_MESH_LOAD_TIMEOUT', message } })
+  expect(reads[2]).toMatchObject({ reason: { code: 'ERR_MESH_OVERLOADED', message } })
+})
