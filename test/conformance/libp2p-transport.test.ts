@@ -269,6 +269,7 @@ describe('gossip', () => {
     await publishUntilReceived('a message after the stream has failed')
     const { score } = b.gossip as unknown as { score: { deliveryRecords: { records: Map<string, unknown> } } }
     expect(score.deliveryRecords.records.size, 'notes that gossipsub keeps of deliveries').toBe(0)
+    expect(b.gossip, 'notes that gossipsub keeps of senders').toHaveProperty('acceptFromWhitelist.size', 0)
   })
 })
 

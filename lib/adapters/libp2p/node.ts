@@ -114,19 +114,22 @@ export async function meshNode(): Promise<MeshNode> {
     }
   })
   const { gossip, parts } = libp2p.services
-  keepNoDeliveries(gossip)
+  keepNoScores(gossip)
   return nodeOf(libp2p, gossip, parts as Parts)
 }
 
 /**
- * gossipsub notes each delivery for two minutes, to score its peers. All peers have the secret, so no score counts here.
- * The notes have no limit and no option, and take some 50 MB at a thousand messages a second. A test fails if these private
- * functions move.
+ * gossipsub keeps notes to score its peers. All peers have the secret, so no score counts here. The notes have no limit
+ * and no option. A test fails if these private functions move.
+ *
+ * - It notes each delivery for two minutes. That takes some 50 MB at a thousand messages a second.
+ * - It notes each sender. The last message of a leaving member is read after the end of its link, so its note would stay.
  */
-function keepNoDeliveries(gossip: object): void {
+function keepNoScores(gossip: object): void {
   const ignore = (): void => {}
   const { score = {} } = gossip as { score?: object }
   Object.assign(score, { validateMessage: ignore, deliverMessage: ignore, duplicateMessage: ignore })
+  Object.assign(gossip, { acceptFrom: () => true })
 }
 
 interface Parts {
