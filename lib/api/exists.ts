@@ -7,7 +7,7 @@ export interface Exists<K extends Key = string> {
    * Replaces the filter with a new one of these keys. The old filter stays in use until the new one is complete. Keys
    * that are added meanwhile are in both. A list must be fresh: it needs all keys that were added over a minute ago.
    *
-   * `timeout` limits the wait for other members, once before the first key and once after the last. Default '30s'.
+   * `timeout` limits the wait for other members, once at the first key and once after the last. Default '30s'.
    *
    * @example await products.exists.fill(allIds)
    */

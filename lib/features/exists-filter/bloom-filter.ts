@@ -96,7 +96,10 @@ export function joined(a: PartitionFilter, b: PartitionFilter): PartitionFilter 
 
 function positionsOf(key: string, salt: number, hashes: number, { length }: Uint8Array): number[] {
   const { low, high } = hash64Of(key, { low: salt | 0, high: (salt / 2 ** 32) | 0 })
-  return Array.from({ length: hashes }, (_, i) => ((low + Math.imul(i, high)) >>> 0) % (length * 8))
+  // With `Array.from`, a fill of a million keys takes several times as long.
+  const positions: number[] = []
+  for (let i = 0; i < hashes; i++) positions.push(((low + Math.imul(i, high)) >>> 0) % (length * 8))
+  return positions
 }
 
 function isSet(bits: Uint8Array, at: number): boolean {

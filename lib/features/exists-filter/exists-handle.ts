@@ -73,8 +73,9 @@ export class ExistsHandle implements Exists<Key> {
       const isKept = ({ keptFromMs }: PartitionFilter): boolean => keptFromMs <= beganMs
       const mark: Change = before => (isKept(before) ? undefined : { ...before, keptFromMs: beganMs })
       const marks = Array.from({ length: PARTITIONS }, (_, partition) => [partition, mark] as const)
-      await this.#change(definition, marks, timeoutMs)
-      const filters = await this.#filtersOf(definition, keys, beganMs, options?.signal)
+      const marked = this.#change(definition, marks, timeoutMs)
+      // The keys are asked for at once. A stream without a reader drops its lines, and its error ends the process.
+      const [filters] = await Promise.all([this.#filtersOf(definition, keys, beganMs, marked, options?.signal), marked])
       const changes = filters.map((filter, partition): [number, Change] => [
         partition,
         before => (isKept(before) ? joined(filter, before) : undefined)
@@ -144,11 +145,12 @@ export class ExistsHandle implements Exists<Key> {
     }
   }
 
-  /** A filter for each partition. */
+  /** A filter for each partition. The keys after the first one are read when the records are `marked`. */
   async #filtersOf(
     { namespace, existsKeys, existsFalsePositives }: CacheDefinition,
     keys: Iterable<Key> | AsyncIterable<Key>,
     filledAtMs: number,
+    marked: Promise<void>,
     signal: AbortSignal | undefined
   ): Promise<PartitionFilter[]> {
     const { clock, random, topology } = this.#deps
@@ -156,6 +158,7 @@ export class ExistsHandle implements Exists<Key> {
     const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(existsKeys, existsFalsePositives, fill))
     let count = 0
     for await (const key of keys) {
+      if (count === 0) await marked
       signal?.throwIfAborted()
       const encoded = encodeKey(key, this.#name)
       fillIn(filters[topology.partitionOf(namespace, encoded)] as (typeof filters)[0], encoded)

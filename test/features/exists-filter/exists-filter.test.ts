@@ -1,4 +1,6 @@
 /** The exists filter. It keeps missing keys from the origin, and never denies a key that exists. */
+import { createInterface } from 'node:readline'
+import { Readable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
@@ -296,6 +298,13 @@ describe('`exists.fill`', () => {
     }
     await t.until(products(t, 0).exists.fill(rows()))
     expect(await withoutValue(t, 0, ['known', 'late', 'later'])).toEqual([])
+  })
+
+  it('misses no line of a stream that flows already', async () => {
+    const { t } = await startMesh(2)
+    const lines = createInterface({ input: Readable.from(['first\nsecond\n']) })
+    await t.until(products(t, 0).exists.fill(lines))
+    expect(await withoutValue(t, 1, ['first', 'second', 'unknown'])).toEqual(['unknown'])
   })
 
   it('works in a member without keys', async () => {
