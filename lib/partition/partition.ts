@@ -357,6 +357,7 @@ export class Partition {
   }
 
   #mergeAll(entries: readonly Entry[], fork: Omit<MergeTerms, 'gone'>): void {
+    if (entries.length === 0) return
     const { gone } = this
     const terms = {
       ...fork,
