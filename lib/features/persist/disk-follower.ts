@@ -106,6 +106,7 @@ export class DiskFollower {
 
   /** Partitions that need the older files, one after the other. Undefined if there are none. */
   rest(): readonly DiskPart[] | undefined {
+    if (!this.#inFile.includes(IN_FILE.nothing) && !this.#inFile.includes(IN_FILE.beginning)) return undefined
     const parts = this.#parts(0, partition => {
       if (this.#inFile[partition] === IN_FILE.nothing) {
         // An empty partition begins anew too, because a change counts only behind a whole part.
@@ -118,11 +119,12 @@ export class DiskFollower {
   }
 
   #hasChanged(partition: number): boolean {
-    const { store, partitions, topology } = this.#deps
-    const last = store.lastPosition(partition)
+    const last = this.#deps.store.lastPosition(partition)
+    if (last === 0 && this.#positions[partition] === 0) return false
+    const { partitions, topology } = this.#deps
     // If only the files have it, they must hear that it is gone. But they keep what a leaving member gives to others,
     // because those may have no disk.
-    if (last === 0 && (topology.state === 'leaving' || this.#positions[partition] === 0)) return false
+    if (last === 0 && topology.state === 'leaving') return false
     const isSame =
       this.#positions[partition] === last && this.#logs[partition]?.history === partitions.historyOf(partition)
     return !isSame || this.#dropped.has(partition)
