@@ -83,7 +83,7 @@ export class RegionFollower {
   readonly #deps: RegionFollowerDeps
   /** How far the region has each log, and the history of the log at that time. */
   readonly #positions = new Float64Array(PARTITIONS)
-  readonly #histories: (History | undefined)[] = []
+  readonly #histories = new Array<History | undefined>(PARTITIONS).fill(undefined)
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
   readonly #underWay = new Map<number, PartUnderWay>()
@@ -147,7 +147,7 @@ export class RegionFollower {
     this.#noteIfLevel()
     this.#resets++
     this.#positions.fill(0)
-    this.#histories.length = 0
+    this.#histories.fill(undefined)
     this.look()
   }
 
