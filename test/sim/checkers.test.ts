@@ -401,7 +401,7 @@ describe('the checkers of loads', () => {
   const abortedWhileAwaited = (askedMs: number, stableSinceMs: number): void => {
     const mesh = new FakeMesh()
     mesh.stableSinceMs = stableSinceMs
-    const checkers = loadCheckers(['aborts'], mesh.history, ROOMY)
+    const checkers = loadCheckers(mesh.history, ROOMY)
     const call = { kind: 'get', cache: 'loaded', key: 'k', member: 1, beganMs: 1_200 } as const
     for (const checker of checkers) {
       checker.callBegan?.(call)

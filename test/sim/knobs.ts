@@ -84,7 +84,7 @@ export interface Knobs {
   readonly newIds: boolean
 }
 
-export function chooseKnobs(random: Random): Knobs {
+export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
   const half = (): boolean => random.float() < 0.5
   const quarter = (): boolean => random.float() < 0.25
   return {
@@ -139,6 +139,12 @@ export function chooseKnobs(random: Random): Knobs {
     wrongClocks: quarter(),
     newIds: half()
   }
+}
+
+/** Three members with one backup. Clients only read, and nothing goes wrong. */
+export const NO_KNOBS: Knobs = {
+  ...chooseKnobs({ float: () => 1, integer: () => 0 }),
+  ...{ members: 3, backups: 1, acks: 1, hosts: 0 }
 }
 
 /** More than half of the members. */

@@ -13,19 +13,13 @@ import { plant } from '../plant.ts'
 import { expectFound } from './planted.ts'
 
 /** The origin is so slow that callers give up while it works. */
-const IMPATIENT_CALLERS = {
-  aborts: true,
-  slowOrigin: true,
-  failingOrigin: false,
-  downOrigin: false,
-  callerLoads: false
-}
-const FAILING_ORIGIN = { failingOrigin: true, downOrigin: true }
+const IMPATIENT_CALLERS = { aborts: true, slowOrigin: true, deletes: true, clears: true }
+const FAILING_ORIGIN = { failingOrigin: true, downOrigin: true, deletes: true, clears: true }
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a primary that is not told when a caller gives up', async () => {
     plant(Client.prototype, 'cancel', () => {})
-    await expectFound(/^aborted when the last has gone/, { from: 80, knobs: IMPATIENT_CALLERS, loadRules: ['aborts'] })
+    await expectFound(/^aborted when the last has gone/, IMPATIENT_CALLERS)
   })
 
   it('a primary that ends a load for all callers when one gives up', async () => {
@@ -43,12 +37,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
         for (const each of open) each()
       }
     })
-    await expectFound(/^not aborted before the last has gone/, {
-      from: 61,
-
-      knobs: IMPATIENT_CALLERS,
-      loadRules: ['aborts']
-    })
+    await expectFound(/^not aborted before the last has gone/, IMPATIENT_CALLERS)
   })
 
   it('a primary that repeats an old failure to later callers', async () => {
@@ -67,12 +56,18 @@ describe('the checkers find', { tags: ['long'] }, () => {
         respond(reply)
       })
     })
-    await expectFound(/^a failure is told once/, { from: 4, knobs: FAILING_ORIGIN, loadRules: ['errors'] })
+    await expectFound(/^a failure is told once/, FAILING_ORIGIN)
   })
 
   it('a lease that outlives its holder', async () => {
     plant(Loads.prototype, 'linkDown', () => {})
-    await expectFound(/^(reads end in time|everything settles)/, { from: 3 })
+    await expectFound(/^(reads end in time|everything settles)/, {
+      crash: true,
+      callerLoads: true,
+      slowOrigin: true,
+      deletes: true,
+      shop: true
+    })
   })
 
   it('an error object that two callers share', async () => {
@@ -87,11 +82,11 @@ describe('the checkers find', { tags: ['long'] }, () => {
         throw errors.get(message)
       }
     })
-    await expectFound(/^each caller gets its own error/, { from: 2, knobs: FAILING_ORIGIN, loadRules: ['errors'] })
+    await expectFound(/^each caller gets its own error/, FAILING_ORIGIN)
   })
 
   it('a key that is loaded again at once after a failure', async () => {
     plant(LoadBackoffs.prototype, 'of', () => undefined)
-    await expectFound(/^a failed key rests/, { from: 61, knobs: FAILING_ORIGIN, loadRules: ['backoff'] })
+    await expectFound(/^a failed key rests/, FAILING_ORIGIN)
   })
 })

@@ -16,7 +16,7 @@ import { once } from 'node:events'
 import { commandLine, refuse } from '../command-line.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
 import type { Knobs } from './knobs.ts'
-import { runRegions } from './regions.ts'
+import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
 
@@ -30,6 +30,8 @@ interface Outcome {
   readonly failures: readonly string[]
 }
 
+type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs>
+
 type Judge = (seed: number) => Promise<Outcome>
 
 function wholeNumber(name: string, text: string): number {
@@ -38,9 +40,9 @@ function wholeNumber(name: string, text: string): number {
   return refuse(`Expected --${name} to be a whole number above 0, got '${text}'.\n${USAGE}`)
 }
 
-function parseKnobs(text: string): Partial<Knobs & DiskKnobs & DeployKnobs> {
+function parseKnobs(text: string): AnyKnobs {
   try {
-    return JSON.parse(text) as Partial<Knobs & DiskKnobs & DeployKnobs>
+    return JSON.parse(text) as AnyKnobs
   } catch {
     return refuse(`Expected --knobs to be JSON such as {"crash":false}, got '${text}'.\n${USAGE}`)
   }
@@ -64,7 +66,7 @@ function failureOf({ seed, violation, knobs }: Run): string {
 }
 
 function play(seed: number): Promise<Run> {
-  if (args.regions) return runRegions(seed)
+  if (args.regions) return runRegions(seed, options)
   if (args.deploys) return runDeploys(seed, options)
   return args.restarts ? runRestarts(seed, options) : runSeed(seed, options)
 }

@@ -3,16 +3,8 @@ import { describe, it } from 'vitest'
 import { NearCache } from '../../lib/near-cache/near-cache.ts'
 import { NearCaches } from '../../lib/near-cache/near-caches.ts'
 import { plant } from '../plant.ts'
-import type { Knobs } from './knobs.ts'
 import { expectFound } from './planted.ts'
 
-/** The only fault of the network is that half of all gossip is lost. */
-const QUIET: Partial<Knobs> = {
-  ...{ near: true, gossipLoss: true, backups: 0 },
-  ...{ crash: false, leave: false, split: false, oneWay: false, pause: false, loss: false, rolling: false },
-  ...{ lostLinks: false, longSplits: false, pressure: false, linger: false },
-  ...{ powerLoss: false, brokenPaths: false, slowLoops: false, shop: false, lateWrites: false }
-}
 const FOUND = /^(near entries keep up|deletes stay deleted|reads go forward)/
 
 describe('the checkers find', { tags: ['long'] }, () => {
@@ -21,11 +13,11 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(NearCache.prototype, 'keep', function (this: NearCache, encodedKey, key, fetched, ageMs) {
       keep.call(this, encodedKey, key, fetched, ageMs - 3_000)
     })
-    await expectFound(FOUND, { from: 22, knobs: QUIET })
+    await expectFound(FOUND, { near: true, gossipLoss: true, backups: 0 })
   })
 
   it('a writer that keeps its own near entry', async () => {
     plant(NearCaches.prototype, 'changing', (_cache, _key, work) => work)
-    await expectFound(FOUND, { from: 11 })
+    await expectFound(FOUND, { near: true })
   })
 })

@@ -1,6 +1,5 @@
 /**
- * Plants bugs in the partitions, one by one. The right checker must find each of them within twenty seeds. A search
- * fixes only the knobs that its bug needs, and the seed chooses the others.
+ * Plants bugs in the partitions, one by one. The right checker must find each of them within twenty seeds.
  */
 import { describe, it } from 'vitest'
 import { EMPTY_LOG } from '../../lib/partition/entries.ts'
@@ -13,22 +12,13 @@ import { stampMs } from '../../lib/store/version.ts'
 import { plant } from '../plant.ts'
 import { expectFound } from './planted.ts'
 
-const WITH_BACKUPS = { copies: true, pressure: false, linger: false }
-const WITHOUT_FAULTS = {
-  ...WITH_BACKUPS,
-  ...{ crash: false, split: false, oneWay: false, pause: false, loss: false, lostLinks: false },
-  ...{ powerLoss: false, brokenPaths: false, slowLoops: false, lateWrites: false }
-}
-const ONLY_LEAVES = { ...WITHOUT_FAULTS, leave: true, rolling: true }
-const ONLY_LATE_WRITES = { ...WITHOUT_FAULTS, leave: false, rolling: false, lateWrites: true, shop: true }
-
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a merge that replaces a newer record by an older one', async () => {
     plant(StoreLog.prototype, 'merge', function (this: StoreLog, partition, entry) {
       this.follow(partition, entry)
       return entry.record
     })
-    await expectFound(/^versions rise/, { from: 2, knobs: WITH_BACKUPS })
+    await expectFound(/^versions rise/, { copies: true, sets: true, split: true, pause: true, lateWrites: true })
   })
 
   it('a write that is acknowledged before a follower has it', async () => {
@@ -36,8 +26,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
       onEnd({ end: 'done', acked: backupAcks, wanted: backupAcks, missing: [] })
     )
     await expectFound(/^(acked writes survive|nothing unseen is replaced)/, {
-      from: 30,
-      knobs: { ...WITH_BACKUPS, crash: true, acks: 1, shop: true, lateWrites: false, split: false, oneWay: false }
+      copies: true,
+      shop: true,
+      lateWrites: true
     })
   })
 
@@ -47,7 +38,10 @@ describe('the checkers find', { tags: ['long'] }, () => {
       return followed.call(this, { ...part, epoch: { ...part.epoch, stamp: Number.MAX_SAFE_INTEGER } })
     })
     await expectFound(/^(nothing unseen is replaced|replicas converge|no stale read|only replicas hold)/, {
-      knobs: ONLY_LATE_WRITES
+      copies: true,
+      lateWrites: true,
+      shop: true,
+      loss: true
     })
   })
 
@@ -56,9 +50,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Partition.prototype, 'answered', function (this: Partition, id) {
       answered.call(this, id, EMPTY_LOG)
     })
-    await expectFound(/^(joins and leaves lose nothing|replicas converge)/, {
-      from: 28,
-      knobs: { ...ONLY_LEAVES, backups: 0 }
+    await expectFound(/^(joins and leaves lose nothing|replicas converge|only replicas hold)/, {
+      copies: true,
+      sets: true,
+      leave: true,
+      rolling: true,
+      backups: 0
     })
   })
 
@@ -68,7 +65,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(StoreLog.prototype, 'follow', function (this: StoreLog, partition, entry) {
       return ++changes % 20 === 0 || follow.call(this, partition, entry)
     })
-    await expectFound(/^(all backups exist|replicas converge|acked writes survive)/)
+    await expectFound(/^(all backups exist|replicas converge|acked writes survive)/, { copies: true, bulk: true })
   })
 
   it('a tombstone that ends after a second', async () => {
@@ -81,6 +78,11 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Store.prototype, 'follow', function (this: Store, change, nowMs) {
       return follow.call(this, { ...change, record: shortened(change.record) }, nowMs)
     })
-    await expectFound(/^(deletes stay deleted|replicas converge|all backups exist)/)
+    await expectFound(/^(deletes stay deleted|replicas converge|all backups exist)/, {
+      bulk: true,
+      rolling: true,
+      halfCopies: true,
+      members: 4
+    })
   })
 })

@@ -5,32 +5,27 @@ import { Partitions } from '../../lib/partition/partitions.ts'
 import { Primary } from '../../lib/primary/primary.ts'
 import { Evictor } from '../../lib/store/memory-limit.ts'
 import { plant } from '../plant.ts'
-import { runRegions } from './regions.ts'
+import { withSeeds } from '../seeds.ts'
+import { expectFoundIn } from './planted.ts'
+import { type RegionKnobs, runRegions } from './regions.ts'
 
-const SEEDS_MAX = 40
-
-/** Tells of the first history that breaks a promise. Undefined if there is none. */
-async function failureOf(from: number, count: number): Promise<string | undefined> {
-  for (let seed = from; seed < from + count; seed++) {
-    const { violation } = await runRegions(seed)
-    if (violation !== undefined) return `seed ${seed}: ${violation.message}`
-  }
-  return undefined
+async function expectNoViolation(seed: number): Promise<void> {
+  expect((await runRegions(seed)).violation, `replay: npm run sim -- --regions --seed ${seed}`).toBeUndefined()
 }
 
 describe('regions', () => {
-  it('hear of all changes, whatever fails', async () => {
-    expect(await failureOf(2, 1)).toBeUndefined()
-  })
+  withSeeds('hear of all changes, whatever fails', { from: 2, count: 9 }, expectNoViolation)
 
-  it('do so in many more histories', { tags: ['long'] }, async () => {
-    expect(await failureOf(6_001, 8)).toBeUndefined()
-  })
-
-  it('agree on a cart that all of them have changed at once, and then are silent', { tags: ['long'] }, async () => {
-    expect(await failureOf(952_058, 1)).toBeUndefined()
-  })
+  it('agree on a cart that all of them have changed at once, and then are silent', { tags: ['long'] }, () =>
+    expectNoViolation(952_058)
+  )
 })
+
+/** The histories have two regions without files, and faults from the first round on. No region ends. */
+function expectFound(promise: RegExp, aimed: Partial<RegionKnobs> = {}): Promise<void> {
+  const knobs = { regions: 2, files: false, beginsCalm: false, ends: 0, ...aimed }
+  return expectFoundIn(seed => runRegions(seed, { knobs }), promise)
+}
 
 describe('random histories of regions find', { tags: ['long'] }, () => {
   it('a new primary that takes unsent changes for told', async () => {
@@ -39,7 +34,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
       const positions = notice.positions.map(told => ({ ...told, position: told.position + 1_000 }))
       heard.call(this, { ...notice, positions })
     })
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/regions converge|merged carts keep all items/)
+    await expectFound(/regions converge|merged carts keep all items/)
   })
 
   it('a change that is told again by the region that hears of it', async () => {
@@ -47,7 +42,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
     plant(Primary.prototype, 'perform', function (this: Primary, change) {
       return perform.call(this, change)
     })
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/no change goes in circles/)
+    await expectFound(/no change goes in circles/)
   })
 
   it('an old change of another region that is made again', async () => {
@@ -60,28 +55,26 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
       if (before.length % 20 === 0) before.at(-10)?.(change.stamp + 1)
       return result
     })
-    expect(await failureOf(4, 20)).toMatch(
-      /regions converge|no change goes in circles|news arrive in time|merged carts keep all items/
-    )
+    await expectFound(/regions converge|no change goes in circles|news arrive in time|merged carts keep all items/)
   })
 
   it('a value that another region has written in place of one that it did not know', async () => {
     plant(Partitions.prototype, 'mergeValues', () => false)
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/merged carts keep all items/)
+    await expectFound(/merged carts keep all items/)
   })
 
   it('a flush that waits for nothing', async () => {
     plant(RegionFollower.prototype, 'hasHeard', () => true)
-    expect(await failureOf(2, SEEDS_MAX)).toMatch(/flush waits for all regions/)
+    await expectFound(/flush waits for all regions/)
   })
 
   it('a region that starts anew and counts as told', async () => {
     plant(RegionFollower.prototype, 'servesSince', () => {})
-    expect(await failureOf(6, SEEDS_MAX)).toMatch(/a region has all copies again|merged carts keep all items/)
+    await expectFound(/a region has all copies again|merged carts keep all items/, { ends: 1 })
   })
 
   it('a change that is forgotten when its value expires', async () => {
     plant(Evictor.prototype, 'isUntold', () => false)
-    expect(await failureOf(10, SEEDS_MAX)).toMatch(/regions converge/)
+    await expectFound(/regions converge/)
   })
 })

@@ -15,7 +15,6 @@ import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 24 }, (_, i) => `k${i}`)
 const MEMBERS = 3
-const ROUNDS = 4
 /** A crashed member is replaced, and its copies are made again. */
 const RECOVERED_MS = 7_000
 const SETTLED_MS = 12_000
@@ -28,20 +27,31 @@ const WRITTEN_MS = 1_300
 /** The order of two writes in the cache and in the database is the same if they are this far apart. */
 const WRITES_APART_MS = 500
 
-export function runRegions(seed: number): Promise<Run> {
-  return played(seed, new RegionHistory(seed))
+export interface RegionKnobs {
+  readonly regions: number
+  readonly distanceMs: number
+  readonly mode: 'invalidate' | 'fetch'
+  readonly files: boolean
+  /** One frame in a hundred is lost. */
+  readonly loss: boolean
+  readonly rounds: number
+  /** The first round has no faults, unless frames are lost. */
+  readonly beginsCalm: boolean
+  /** The share of the rounds with faults in which all members of a region end. */
+  readonly ends: number
+}
+
+export function runRegions(seed: number, { knobs = {} }: { readonly knobs?: Partial<RegionKnobs> } = {}): Promise<Run> {
+  return played(seed, new RegionHistory(seed, knobs))
 }
 
 class RegionHistory implements History {
   readonly #t: Cluster
   readonly #random: Random
-  readonly #regions: number
-  readonly #distanceMs: number
-  readonly #mode: 'invalidate' | 'fetch'
   readonly #carts: RegionCarts
   readonly #flushes: Random
   readonly #ends: Random
-  readonly #hasFiles: boolean
+  readonly #knobs: RegionKnobs
   readonly #rows = new Map(KEYS.map(key => [key, 0]))
   readonly #changedMs = new Map<string, number>()
   /** Members that have not recovered from their last fault, by region. */
@@ -53,15 +63,19 @@ class RegionHistory implements History {
   #calls = 0
   #loads = 0
 
-  constructor(seed: number) {
+  constructor(seed: number, knobs: Partial<RegionKnobs>) {
     const chosen = cluster(1, { seed }).random.fork('regions')
-    this.#regions = 2 + chosen.integer(2)
-    this.#distanceMs = 15 + chosen.integer(100)
-    this.#mode = chosen.integer(4) === 2 ? 'fetch' : 'invalidate'
     this.#ends = chosen.fork('ends')
-    this.#hasFiles = this.#ends.float() < 0.5
-    const files = this.#hasFiles ? { persist: 'cache' } : {}
-    const t: Cluster = cluster(this.#regions * MEMBERS, {
+    this.#knobs = {
+      regions: 2 + chosen.integer(2),
+      distanceMs: 15 + chosen.integer(100),
+      mode: chosen.integer(4) === 2 ? 'fetch' : 'invalidate',
+      files: this.#ends.float() < 0.5,
+      loss: chosen.float() < 0.3,
+      ...{ rounds: 4, beginsCalm: true, ends: 0.6, ...knobs }
+    }
+    const files = this.#knobs.files ? { persist: 'cache' } : {}
+    const t: Cluster = cluster(this.#knobs.regions * MEMBERS, {
       seed,
       // An application has no mesh before it is ready.
       start: mesh => {
@@ -69,22 +83,17 @@ class RegionHistory implements History {
       },
       options: index => ({ region: `r${regionOf(index)}`, tombstoneTtl: '20s', ...files }),
       newIds: seed % 2 === 1,
-      faults: { betweenRegionsMs: this.#distanceMs, loss: chosen.float() < 0.3 ? 0.01 : 0 }
+      faults: { betweenRegionsMs: this.#knobs.distanceMs, loss: this.#knobs.loss ? 0.01 : 0 }
     })
     this.#t = t
     this.#random = chosen
     this.#flushes = chosen.fork('flushes')
-    this.#carts = new RegionCarts(t, chosen.fork('carts'), this.#regions > 2)
+    this.#carts = new RegionCarts(t, chosen.fork('carts'), this.#knobs.regions > 2)
   }
 
   get summary(): History['summary'] {
     const { steps, lastEvents } = this.#t.world
-    const knobs = JSON.stringify({
-      regions: this.#regions,
-      distanceMs: this.#distanceMs,
-      mode: this.#mode,
-      files: this.#hasFiles
-    })
+    const knobs = JSON.stringify(this.#knobs)
     return { traceHash: this.#t.traceHash, steps, lastEvents, calls: this.#calls, originCalls: this.#loads, knobs }
   }
 
@@ -101,15 +110,15 @@ class RegionHistory implements History {
       ttl: '1d',
       backupAcks: 1,
       load,
-      regions: this.#mode,
+      regions: this.#knobs.mode,
       tags: (_, key) => [`t${Number(key.slice(1)) % 4}`]
     })
   }
 
   async play(): Promise<void> {
     await this.#t.run('5s')
-    for (let round = 0; round < ROUNDS; round++) {
-      this.#isCalm = round === 0 && this.#t.network.faults.loss === 0
+    for (let round = 0; round < this.#knobs.rounds; round++) {
+      this.#isCalm = round === 0 && this.#knobs.beginsCalm && !this.#knobs.loss
       for (let steps = 60 + this.#random.integer(60); steps > 0; steps--) {
         if (!this.#isCalm && this.#random.float() < 0.12) await this.#makeFault()
         else if (this.#random.float() < 0.4) await this.#change()
@@ -117,7 +126,8 @@ class RegionHistory implements History {
         if (steps % 4 === 0) this.#carts.add(this.#pick(this.#live()))
         await this.#t.run(this.#random.integer(80))
       }
-      if (!this.#isCalm && this.#ends.float() < 0.6) await this.#endRegion(this.#ends.integer(this.#regions))
+      if (!this.#isCalm && this.#ends.float() < this.#knobs.ends)
+        await this.#endRegion(this.#ends.integer(this.#knobs.regions))
       await this.#endFaults()
       await this.#judge(round)
     }
@@ -178,7 +188,7 @@ class RegionHistory implements History {
   }
 
   async #expectNews(keys: readonly string[]): Promise<void> {
-    await this.#t.run(this.#distanceMs + NEWS_MS)
+    await this.#t.run(this.#knobs.distanceMs + NEWS_MS)
     for (const index of this.#live()) {
       const key = this.#pick(keys)
       const value = await this.#t.until(this.#rowsAt(index).get(key))
@@ -201,7 +211,7 @@ class RegionHistory implements History {
   // ── faults ──
 
   async #makeFault(): Promise<void> {
-    const [a, b] = [this.#random.integer(this.#regions), this.#random.integer(this.#regions)]
+    const [a, b] = [this.#random.integer(this.#knobs.regions), this.#random.integer(this.#knobs.regions)]
     await this.#pick([
       () => a !== b && this.#t.cut(membersOf(a), membersOf(b)),
       () => a !== b && this.#t.cutOneWay(membersOf(a), membersOf(b)),
@@ -245,7 +255,7 @@ class RegionHistory implements History {
     await this.#t.until(
       this.#notesAt(ready[this.#ends.integer(ready.length)] as number).set(`${this.#notes++}`, 'here')
     )
-    if (this.#hasFiles) await this.#t.run(WRITTEN_MS)
+    if (this.#knobs.files) await this.#t.run(WRITTEN_MS)
     else await this.#tellAll(region)
     for (const index of members) this.#t.crash(index)
     await this.#changeFor(this.#ends.integer(4_000))

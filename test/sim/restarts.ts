@@ -15,7 +15,6 @@ import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 16 }, (_, i) => `k${i}`)
 const MEMBERS = 4
-const ROUNDS = 5
 /** A change is on the disks by then. */
 export const WRITTEN_MS = 1_300
 /** By then all members are back, and agree. */
@@ -38,6 +37,8 @@ interface Change {
 const DISKS = ['usual', 'slow', 'one full', 'all full'] as const
 
 export interface DiskKnobs {
+  /** Each round has some changes and one end. */
+  readonly rounds: number
   readonly disks: (typeof DISKS)[number]
 }
 
@@ -62,7 +63,7 @@ class RestartHistory implements History {
     })
     this.#random = this.#t.random.fork('restarts')
     this.#disks = this.#t.random.fork('disks')
-    this.#knobs = { disks: this.#pick(DISKS, this.#disks), ...knobs }
+    this.#knobs = { rounds: 5, disks: this.#pick(DISKS, this.#disks), ...knobs }
     const full = { usual: 0, slow: 0, 'one full': 1, 'all full': MEMBERS }[this.#knobs.disks]
     for (let index = 0; index < full; index++) this.#t.diskOf(index).bytesMax = SMALL_DISK_BYTES
   }
@@ -75,7 +76,7 @@ class RestartHistory implements History {
 
   async play(): Promise<void> {
     await this.#t.run('3s')
-    for (let round = 0; round < ROUNDS; round++) {
+    for (let round = 0; round < this.#knobs.rounds; round++) {
       await this.#write()
       await this.#pick([
         () => this.#endAll(index => this.#t.crash(index)),

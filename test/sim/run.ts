@@ -30,7 +30,7 @@ import { noStaleReads } from './checkers/freshness.ts'
 import { joinsAndLeavesLoseNothing } from './checkers/joins-and-leaves.ts'
 import { keysAreComplete } from './checkers/key-lists.ts'
 import { liveness } from './checkers/liveness.ts'
-import { type LoadRule, loadCheckers } from './checkers/loads.ts'
+import { loadCheckers } from './checkers/loads.ts'
 import { membershipIsCorrect } from './checkers/membership.ts'
 import { memoryIsBounded } from './checkers/memory.ts'
 import { smallerSideRefuses } from './checkers/min-members.ts'
@@ -98,8 +98,6 @@ export async function played(seed: number, history: History): Promise<Run> {
 export interface RunOptions {
   /** These override the choices of the seed. */
   readonly knobs?: Partial<Knobs>
-  /** The rules for loads that checkers judge. Default: all. */
-  readonly loadRules?: readonly LoadRule[]
 }
 
 export async function runSeed(seed: number, options: RunOptions = {}): Promise<Run> {
@@ -137,14 +135,14 @@ class Simulation {
   #isChaos = false
   #firstViolation: Error | undefined
 
-  constructor(seed: number, { knobs = {}, loadRules = ['aborts', 'errors', 'backoff'] }: RunOptions) {
+  constructor(seed: number, { knobs = {} }: RunOptions) {
     this.#seed = seed
     const random = cluster(1, { seed }).random.fork('knobs')
     this.#knobs = { ...chooseKnobs(random), ...knobs }
     const callerRandom = random.fork('moods')
     this.#random = random.fork('workload')
     this.#versions = versionsRise(this.#history, store => this.#evictionStateOf(store))
-    this.#checkers = this.#checkersFor(loadRules)
+    this.#checkers = this.#allCheckers()
     this.#origin = new Origin(this.#knobs, random.fork('origin'), {
       now: () => this.#cluster.now,
       sleep: ms => this.#cluster.sleep(ms),
@@ -265,7 +263,7 @@ class Simulation {
     losses: this.#losses
   }
 
-  #checkersFor(loadRules: readonly LoadRule[]): Checker[] {
+  #allCheckers(): Checker[] {
     const [history, knobs] = [this.#history, this.#knobs]
     return [
       viewsConverge(),
@@ -280,7 +278,7 @@ class Simulation {
       liveness(history, this.#paths, knobs),
       memoryIsBounded(),
       smallerSideRefuses(this.#paths, knobs),
-      ...loadCheckers(loadRules, history, knobs),
+      ...loadCheckers(history, knobs),
       ackedWritesSurvive(history, knobs),
       deletesStay(history, knobs),
       replicasConverge(knobs),

@@ -11,17 +11,9 @@ import { BackupReads } from '../../lib/primary/backup-reads.ts'
 import { Store } from '../../lib/store/store.ts'
 import { Topology } from '../../lib/topology/topology.ts'
 import { plant } from '../plant.ts'
-import type { Knobs } from './knobs.ts'
 import { expectFound } from './planted.ts'
 
-/** Most faults are off, and clients do little besides using the shop and the caches with backups. */
-const QUIET: Partial<Knobs> = {
-  ...{ crash: false, leave: false, split: false, oneWay: false, pause: false, loss: false, gossipLoss: false },
-  ...{ lostLinks: false, clockJumps: false, rolling: false, restartAtOnce: false, longSplits: false },
-  ...{ powerLoss: false, brokenPaths: false, slowLoops: false, hosts: 0, zones: false },
-  ...{ pressure: false, linger: false, bulk: false, many: false, near: false, clears: false, aborts: false },
-  ...{ shop: true, copies: true, backups: 1, acks: 1 }
-}
+const SHOP = { shop: true, copies: true }
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a read that sometimes fails and does not load', async () => {
@@ -31,7 +23,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       if (++reads % 20 === 0) return Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'planted'))
       return read.apply(this, request)
     })
-    await expectFound(/^a loader is enough/, { knobs: QUIET })
+    await expectFound(/^a loader is enough/, SHOP)
   })
 
   it('a reader that neither asks backups nor waits for a new primary', async () => {
@@ -41,18 +33,15 @@ describe('the checkers find', { tags: ['long'] }, () => {
       return replicasOf.call(this, partition, backups === undefined ? undefined : 0)
     })
     plant(Topology.prototype, 'change', () => Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'planted')))
-    await expectFound(/^reachable values are read/, { from: 43, knobs: { ...QUIET, crash: true } })
+    await expectFound(/^reachable values are read/, { ...SHOP, powerLoss: true })
   })
 
   it('a new primary that treats the records it still lacks as absent', async () => {
     plant(Partitions.prototype, 'isSyncing', () => false)
     await expectFound(/^(nothing unseen is replaced|acked writes survive|versions rise)/, {
-      from: 11,
-      // Among zones, the new primary may be a member without a copy. After a loss of power, many calls wait for it.
-      knobs: {
-        ...{ ...QUIET, members: 6, zones: true, halfCopies: true, powerLoss: true, minMembers: false },
-        ...{ counts: true, compares: true }
-      }
+      ...SHOP,
+      pause: true,
+      lateWrites: true
     })
   })
 
@@ -62,12 +51,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const { namespace, key, stamp } = change.record
       return this.stampOf(namespace, key) === stamp || follow.call(this, change, nowMs)
     })
-    await expectFound(/^a touch lasts/, { from: 2, knobs: { ...QUIET, crash: true } })
+    await expectFound(/^a touch lasts/, { shop: true, rolling: true })
   })
 
   it('a backup that answers with an older version than its reader has seen', async () => {
     plant(SessionVersions.prototype, 'seenStamp', () => 0)
     plant(BackupReads.prototype, 'isOutdated', () => false)
-    await expectFound(/^backups go forward/, { from: 266, knobs: { ...QUIET, split: true, oneWay: true } })
+    await expectFound(/^backups go forward/, { copies: true, split: true, oneWay: true, backups: 2 })
   })
 })

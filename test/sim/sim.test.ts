@@ -14,18 +14,15 @@ import { Store } from '../../lib/store/store.ts'
 import { MeshClock } from '../../lib/store/version.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
-import type { Knobs } from './knobs.ts'
+import { type Knobs, NO_KNOBS } from './knobs.ts'
 import { expectFound } from './planted.ts'
 import { runSeed } from './run.ts'
 
-/** Most faults are off, so that the planted bug stands out. */
-const FEW_FAULTS: Partial<Knobs> = {
+const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
   ...{ crash: false, split: false, oneWay: false, pause: false, loss: false },
-  ...{ powerLoss: false, brokenPaths: false, slowLoops: false },
-  ...{ stoppedClocks: false, lostMinute: false, wrongClocks: false }
+  ...{ powerLoss: false, brokenPaths: false, slowLoops: false, lostLinks: false, lateWrites: false },
+  ...{ stoppedClocks: false, lostMinute: false, wrongClocks: false, pressure: false }
 }
-
-const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = { ...FEW_FAULTS, lostLinks: false, lateWrites: false, pressure: false }
 
 describe('the simulator', () => {
   withSeeds('finds no violation', { from: 1, count: 40 }, async seed => {
@@ -42,7 +39,8 @@ describe('the simulator', () => {
     expect(second.traceHash).toBe(first.traceHash)
     expect(second.steps).toBe(first.steps)
     expect(first.calls).toBeGreaterThan(50)
-    expect((await runSeed(2)).traceHash).not.toBe(first.traceHash)
+    const traceOf = async (seed: number) => (await runSeed(seed, { knobs: NO_KNOBS })).traceHash
+    expect(await traceOf(2)).not.toBe(await traceOf(1))
   })
 })
 
@@ -59,29 +57,29 @@ function hearAboutSelf(react: (table: MemberTable, record: MemberFields, nowMs: 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a primary that forgets its running loads', async () => {
     plant(SingleFlight.prototype, 'openLoad', () => undefined)
-    await expectFound(/^one origin call/, { from: 2 })
+    await expectFound(/^one origin call/, { slowOrigin: true, deletes: true })
   })
 
   it('a load that is stored although the key was deleted meanwhile', async () => {
     plant(SingleFlight.prototype, 'fence', () => {})
-    await expectFound(/^(no stale read|versions rise)/, { from: 25 })
+    await expectFound(/^(no stale read|versions rise)/, { slowOrigin: true, deletes: true })
   })
 
   it('a clock that gives the same version twice', async () => {
     plant(MeshClock.prototype, 'stamp', () => 4_096_000)
-    await expectFound(/^versions rise/)
+    await expectFound(/^versions rise/, { sets: true, copies: true })
   })
 
   it('a member that never refutes its own death', async () => {
     hearAboutSelf(() => {})
-    await expectFound(/^views converge/)
+    await expectFound(/^views converge/, { split: true, pause: true })
   })
 
   it('a member that accepts its own death', async () => {
     hearAboutSelf((table, record, nowMs) => {
       if (record.status === 'dead') table.declareDead(record.id, nowMs)
     })
-    await expectFound(/^a member sees itself/, { from: 3 })
+    await expectFound(/^a member sees itself/, { split: true, pause: true })
   })
 
   it('a member that refutes its death without a higher incarnation', async () => {
@@ -89,7 +87,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(MemberTable.prototype, 'tellOfSelf', function (this: MemberTable, self) {
       tellOfSelf.call(this, { ...self, incarnation: this.self.incarnation })
     })
-    await expectFound(/^views converge/)
+    await expectFound(/^views converge/, { split: true, pause: true })
   })
 
   it('a member that stops before it has said goodbye', async () => {
@@ -97,14 +95,16 @@ describe('the checkers find', { tags: ['long'] }, () => {
       return this.stop().then(() => new Promise(() => {}))
     })
     await expectFound(/^(no suspicion after a leave|views converge)/, {
-      from: 30,
-      knobs: { leave: true, crash: false, powerLoss: false }
+      leave: true,
+      rolling: true,
+      members: 4,
+      pressure: true
     })
   })
 
   it('members that never declare anybody dead', async () => {
     plant(MemberTable.prototype, 'declareDead', () => {})
-    await expectFound(/^views converge/, { from: 69 })
+    await expectFound(/^views converge/, { powerLoss: true, members: 4, hosts: 2, newIds: true })
   })
 
   it('a reply that never reaches its caller', async () => {
@@ -112,12 +112,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Client.prototype, 'reply', function (this: Client, peer, call, answer) {
       if (answer.type !== 'loaded') reply.call(this, peer, call, answer)
     })
-    await expectFound(/^(everything settles|reads end in time)/)
+    await expectFound(/^(everything settles|reads end in time)/, { pressure: true, many: true, deletes: true })
   })
 
   it('a primary that makes a repeated write twice', async () => {
     plant(WriteLog.prototype, 'replyTo', () => undefined)
-    await expectFound(/^no add twice/, { from: 34 })
+    await expectFound(/^no add twice/, { counts: true, lostLinks: true, pause: true, oneWay: true })
   })
 
   it('an add that is acknowledged but not counted', async () => {
@@ -127,7 +127,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const lost = change.type === 'add' && ++adds % 10 === 0
       return perform.call(this, lost ? { ...change, by: 0 } : change)
     })
-    await expectFound(/^no add lost/, { from: 61 })
+    await expectFound(/^no add lost/, { counts: true })
   })
 
   it('a command that is acknowledged but not made, while members join and leave', async () => {
@@ -137,8 +137,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const lost = change.type === 'apply' && change.command === 'INCR' && ++commands % 10 === 0
       return perform.call(this, lost ? { ...change, command: 'INCRBY', arguments: [Buffer.from('0')] } : change)
     })
-    const knobs = { ...ONLY_JOINS_AND_LEAVES, counts: true, commands: true, leave: true, rolling: true }
-    await expectFound(/^no add lost/, { knobs })
+    await expectFound(/^no add lost/, { counts: true, commands: true, leave: true, rolling: true })
   })
 
   it('a `compareAndSet` that succeeds for every caller', async () => {
@@ -148,12 +147,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
       const reply = perform.call(this, { ...change, type: 'write' })
       return reply.type === 'written' ? { ...reply, type: 'compared', done: true } : reply
     })
-    await expectFound(/^one compare wins/, { from: 69 })
+    await expectFound(/^one compare wins/, { compares: true })
   })
 
   it('a clear that removes no records', async () => {
     plant(Store.prototype, 'addRangeTombstone', () => {})
-    await expectFound(/^no stale read/, { from: 6 })
+    await expectFound(/^no stale read/, { clears: true, sets: true })
   })
 
   it('a `keys()` that leaves out a key', async () => {
@@ -161,6 +160,6 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(Store.prototype, 'keysIn', function* (this: Store, ...where) {
       for (const key of keysIn.apply(this, where)) if (key !== 'sk3') yield key
     })
-    await expectFound(/^no key missed/, { from: 19, knobs: { ...FEW_FAULTS, clears: true } })
+    await expectFound(/^no key missed/, { clears: true, sets: true })
   })
 })

@@ -8,17 +8,10 @@ const NOTICE_WITH_LOSSES_MS = 2_000
 /** The shortest rest of a key after a failed load (F6). */
 const BACKOFF_MS = 100
 
-const RULES = { aborts: abortsWithLastWaiter, errors: reportsFailuresOnce, backoff: backsOff } as const
-
 /** The promises about loads, apart from the single flight (`single-load.ts`). */
-export type LoadRule = keyof typeof RULES
-
-export function loadCheckers(
-  rules: readonly LoadRule[],
-  history: MeshHistory,
-  { loss }: Pick<Knobs, 'loss'>
-): Checker[] {
-  return rules.map(rule => RULES[rule](history, loss ? NOTICE_WITH_LOSSES_MS : NOTICE_MS))
+export function loadCheckers(history: MeshHistory, { loss }: Pick<Knobs, 'loss'>): Checker[] {
+  const noticeMs = loss ? NOTICE_WITH_LOSSES_MS : NOTICE_MS
+  return [abortsWithLastWaiter(history, noticeMs), reportsFailuresOnce(history, noticeMs), backsOff(history)]
 }
 
 /**
