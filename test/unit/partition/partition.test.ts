@@ -15,13 +15,16 @@ function emptyLog(): ModelLog {
   )
 }
 
-/** The primary `a` and its backup `b`. */
-function primary(log: ModelLog): Partition {
-  const partition = new Partition(0, {
-    ...{ self: 'a', store: log, log },
-    ...{ replicasOf: () => ['a', 'b'], nextReplicasOf: () => [] },
+function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b']): Partition {
+  return new Partition(0, {
+    ...{ self, store: log, log, replicasOf: () => replicas, nextReplicasOf: () => [] },
     ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
   })
+}
+
+/** The primary `a` and its backup `b`. */
+function primary(log: ModelLog): Partition {
+  const partition = partitionAt('a', log)
   partition.take(EPOCH, [])
   return partition
 }
@@ -53,12 +56,7 @@ test('a backup gets the ids of the writes behind its last complete part only', (
 })
 
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
-  const log = emptyLog()
-  const backup = new Partition(0, {
-    ...{ self: 'b', store: log, log },
-    ...{ replicasOf: () => ['a', 'c', 'b'], nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
-  })
+  const backup = partitionAt('b', emptyLog(), ['a', 'c', 'b'])
   const history = [{ ...EPOCH, from: 0 }]
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
   const rest = { ...part, start: undefined, gone: undefined }
@@ -129,12 +127,7 @@ test('a backup that has given its copy up gets no more parts', () => {
 })
 
 test('files that end without a partition leave no loss that would end the records of others', () => {
-  const log = emptyLog()
-  const partition = new Partition(0, {
-    ...{ self: 'a', store: log, log },
-    ...{ replicasOf: () => ['a', 'b'], nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
-  })
+  const partition = partitionAt('a', emptyLog())
   partition.cleared(3, { namespace: 'n', stamp: 9 }, false)
   partition.restored(EMPTY_LOG)
   partition.take(EPOCH, [])
