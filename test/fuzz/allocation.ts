@@ -33,12 +33,13 @@ export class AllocationMeter {
 
   /** The bytes that the work allocates, or undefined if they are unknown. An error of the work is passed on. */
   bytesOf(work: () => void): number | undefined {
-    if (sumOf(used()) - this.#usedAfterClean > ALLOCATED_BYTES_MAX) {
+    let before = used()
+    if (sumOf(before) - this.#usedAfterClean > ALLOCATED_BYTES_MAX) {
       this.#collect({ type: 'minor' })
       this.#collect({ type: 'minor' })
-      this.#usedAfterClean = sumOf(used())
+      before = used()
+      this.#usedAfterClean = sumOf(before)
     }
-    const before = used()
     work()
     const after = used()
     return after.heap < before.heap || after.outside < before.outside ? undefined : sumOf(after) - sumOf(before)

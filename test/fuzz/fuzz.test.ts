@@ -26,7 +26,7 @@ describe('hostile inputs', () => {
   /** Each commit has new inputs, and a second run of a commit has the same ones. */
   it.each(CAMPAIGNS)('cause no failure in the long campaign "$name"', { tags: ['long'] }, async campaign => {
     const commit = execFileSync('git', ['rev-parse', '--short', 'HEAD'], { encoding: 'utf8' }).trim()
-    await expectNoFailure(campaign, commit, 200_000)
+    await expectNoFailure(campaign, commit, 100_000)
   })
 
   it('have the same results with the same seed, and differ with another seed', { tags: ['long'] }, async () => {

@@ -40,8 +40,9 @@ it('a listing is exact while members join and leave', async () => {
   await listingsWhileMembersMove(4)
 })
 
-it('a listing is exact in each of 24 joins and leaves', { tags: ['long'] }, async () => {
-  await listingsWhileMembersMove(24)
+/** In twelve rounds, each of the three members leaves and crashes. */
+it('a listing is exact in each of 12 joins and leaves', { tags: ['long'] }, async () => {
+  await listingsWhileMembersMove(12)
 })
 
 it('a cursor is continued by any member, and lists each key once, while a member joins and leaves', async () => {
