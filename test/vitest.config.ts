@@ -76,6 +76,7 @@ export default defineConfig({
           name: 'core',
           include: CORE,
           maxWorkers: WORKERS,
+          isolate: false,
           execArgv: FOR_SIMULATORS,
           setupFiles: ['test/without-features.ts']
         }
