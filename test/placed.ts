@@ -18,10 +18,11 @@ export function placed(mesh: string, members: readonly Member[], cache: string, 
 }
 
 /** Keys that all lie in one partition. */
-export function keysOfOnePartition(mesh: string, cache: string, count: number): string[] {
+export function keysOfOnePartition(mesh: string, cache: string, count: number, partition = 0): string[] {
   const salt = cacheSaltOf(namespaceOf(cache, 1), saltOf(mesh))
   const keys: string[] = []
-  for (let i = 0; keys.length < count; i++) if (partitionOf(encodeKey(`${i}`, cache), salt) === 0) keys.push(`${i}`)
+  for (let i = 0; keys.length < count; i++)
+    if (partitionOf(encodeKey(`${i}`, cache), salt) === partition) keys.push(`${i}`)
   return keys
 }
 

@@ -238,7 +238,7 @@ export class Partition {
       this.#decide()
   }
 
-  /** Begins with the log that shares most with the others, then with the one that lacks least, then with the longest one. */
+  /** Begins with the log that shares most with the others. Next count the least lack, the length and the latest epoch. */
   #decide(): void {
     const heard = this.followers.all.filter(({ phase }) => phase === 'heard')
     // At the start of a mesh this is so for thousands of partitions at once.
@@ -247,7 +247,7 @@ export class Partition {
     const states = [own, ...heard.map(({ state }) => state as LogState)]
     const sharedBy = (log: LogState): number =>
       states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
-    const ranking = (log: LogState): number[] => [sharedBy(log), -log.depth, log.upTo]
+    const ranking = (log: LogState): number[] => [sharedBy(log), -log.depth, log.upTo, lastEpoch(log.history).stamp]
     let [base, best]: [Other | undefined, number[]] = [undefined, ranking(own)]
     for (const other of heard) {
       const state = other.state as LogState

@@ -683,3 +683,20 @@ it.each([1, 2])('values are back if the files lack an old version, beside a cach
   await startAll(t)
   expect(await countOf(t, 'new', kept)).toBe(kept.length)
 })
+
+it('values without backups that are older than an invalidated one are back after each restart', async () => {
+  const t = await withProducts(4, 2, { backups: 0 }, { options: { persist: 'cache' }, newIds: true })
+  const pairs = times(16, partition => keysOfOnePartition('sim', 'products', 2, partition) as [string, string])
+  const kept = pairs.map(([key]) => key)
+  await write(t, 'kept', kept)
+  await t.until(Promise.all(pairs.map(([, key]) => products(t, 0).set(key, 'offer', { tags: ['sale'] }))))
+  await t.run('2s')
+  await t.until(products(t, 0).invalidateTag('sale'))
+  await t.run('3s')
+  // The members take their weight one after the other, so a partition may leave its member and come back at once.
+  for (let restart = 0; restart < 2; restart++) {
+    killAll(t)
+    await startAll(t)
+  }
+  expect(await countOf(t, 'kept', kept)).toBe(kept.length)
+})
