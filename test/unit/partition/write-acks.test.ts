@@ -1,0 +1,24 @@
+/** Writes that wait for followers. The scenarios have the usual cases, and this file has a race of a few milliseconds. */
+import { expect, it, vi } from 'vitest'
+import type { Partition } from '../../../lib/partition/partition.ts'
+import { WriteAcks, type WriteAcksDeps } from '../../../lib/partition/write-acks.ts'
+import { ManualClock } from '../rpc/manual-clock.ts'
+
+it('a write from the smaller side of a split is confirmed only when the returned members have told their logs', () => {
+  let hearsEnough = false
+  const topology = { replicasOf: () => ['self', 'backup'], isSuspected: () => false, hearsEnough: () => hearsEnough }
+  const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
+  const partition = { role: 'primary', isComplete: true, followers: { heldOf: () => 1 } }
+  const onEnd = vi.fn()
+  const write = { namespace: 'carts', key: 'k', backups: 1, backupAcks: 1, position: 1 }
+  acks.begin(partition as unknown as Partition, write, 5_000, onEnd, () => {})
+
+  hearsEnough = true
+  partition.isComplete = false
+  acks.changed()
+  expect(onEnd).not.toHaveBeenCalled()
+
+  partition.isComplete = true
+  acks.changed()
+  expect(onEnd).toHaveBeenCalledWith(expect.objectContaining({ end: 'done', acked: 1 }))
+})
