@@ -31,7 +31,8 @@ const entries = Object.fromEntries(names.map(path => (path === '.' ? 'index' : p
 
 const chunks = await writeCode({ ...entries, ...PROGRAMS })
 await writeTypes(entries)
-for (const { name, exports } of chunks.filter(({ name }) => name in entries)) {
+// A shared part may have the name of an entry.
+for (const { name, exports } of chunks.filter(({ name, isEntry }) => isEntry && name in entries)) {
   writeFileSync(join(ESM, `${name}.js`), `export { ${exports.join(', ')} } from '../commonjs/${name}.js'\n`)
 }
 // Node and TypeScript take a file for CommonJS only if the nearest package.json says so.
