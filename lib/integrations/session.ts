@@ -10,6 +10,7 @@ import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
 import type { Duration, Mesh } from '../index.ts'
 import { exactTtl } from './exact-ttl.ts'
+import { inTurn } from './in-turn.ts'
 import { unlessWritten } from './unless-written.ts'
 
 export interface SessionOptions {
@@ -26,6 +27,8 @@ type Answer = (error: unknown, answer?: never) => void
 export interface SessionStore {
   get(id: string, callback: Answer): void
   set(id: string, session: object, callback?: Done): void
+  /** `@fastify/session` saves with it. It fails with the code 'ENOENT' if the session was ended or regenerated. */
+  compareAndSet(id: string, generation: string, session: object, callback?: Done): void
   destroy(id: string, callback?: Done): void
   touch(id: string, session: object, callback?: Done): void
   /** The cookies in it expire as they did when the session was last changed. */
@@ -36,6 +39,7 @@ export interface SessionStore {
 
 interface StoredSession {
   readonly cookie?: { expires?: Date | string | null }
+  readonly __fastifySessionMetadata?: { readonly generation?: string }
 }
 
 /**
@@ -62,6 +66,17 @@ export function sessionStore<Base extends EventEmitter>(
         const lifetime = lifetimeOf(session, ttl)
         if (lifetime === 0) await sessions.delete(id)
         else await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
+      }),
+    compareAndSet: (id, generation, session, callback) =>
+      answer(callback, async () => {
+        const [text, lifetime] = [JSON.stringify(session), lifetimeOf(session, ttl)]
+        const replace = (stored: string | undefined): string => {
+          if (stored !== undefined && generationOf(id, JSON.parse(stored)) === generation) return text
+          throw Object.assign(new Error('The session was ended or regenerated meanwhile.'), { code: 'ENOENT' })
+        }
+        const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
+        // Fastify saves in each request, and a page may send a hundred at once.
+        await inTurn(`${name} ${id}`, () => sessions.update(id, replace, options)).catch(unlessWritten)
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
     touch: (id, session, callback) =>
@@ -93,6 +108,10 @@ function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration | 'forev
   if (Number.isNaN(expiresAt)) return ttl
   const leftMs = expiresAt - Date.now()
   return leftMs > 0 ? exactTtl(leftMs) : 0
+}
+
+function generationOf(id: string, session: StoredSession): string {
+  return session.__fastifySessionMetadata?.generation ?? id
 }
 
 /** `touch` changes only the time of the stored text, so the cookie in it may be older. */

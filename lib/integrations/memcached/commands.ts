@@ -5,9 +5,9 @@
  * other is an object with its flags.
  */
 import type { Entry, Version } from '../../index.ts'
+import { inTurn } from '../in-turn.ts'
 import { bytesOf, isStructure, keyOf, tooLarge, VALUES_BYTES_MAX, valuesOf } from '../redis/keys.ts'
 import { refusalOf } from '../redis/replies.ts'
-import { inTurn } from '../redis/scripts/evaluate.ts'
 import type { Database, StoredKey } from '../redis/session.ts'
 import { Turns } from '../redis/turns.ts'
 import type { Input } from './input.ts'

@@ -144,6 +144,31 @@ describe('sessionStore', () => {
     expect(await call(t, done => first.length(done))).toBe(0)
   })
 
+  it('saves for @fastify/session only over the generation that the request has read', async () => {
+    const { t, stores } = await startStores(36)
+    const [first, second] = stores as Two
+    const save = (expected: string, generation: string, cookie = {}): Promise<unknown> =>
+      call(t, done => first.compareAndSet('a', expected, { __fastifySessionMetadata: { generation }, cookie }, done))
+    // A session of an earlier release has no generation, and its id counts as one.
+    await call(t, done => second.set('a', {}, done))
+    await save('a', 'regenerated')
+    await expect(save('a', 'a')).rejects.toMatchObject({ code: 'ENOENT' })
+    await save('regenerated', 'regenerated', { expires: inMs(-1) })
+    await expect(save('regenerated', 'regenerated')).rejects.toMatchObject({ code: 'ENOENT' })
+    expect(await call(t, done => second.get('a', done))).toBeUndefined()
+  })
+
+  it('saves one session for many requests at once, and repeats no save', async () => {
+    const { t, stores } = await startStores(37)
+    const [first] = stores as Two
+    await call(t, done => first.set('a', {}, done))
+    const save = (page: number) => new Promise(done => first.compareAndSet('a', 'a', { page }, done))
+    const errors = await t.until(Promise.all(Array.from({ length: 50 }, (_, page) => save(page))))
+    expect(errors.filter(Boolean)).toEqual([])
+    const { local, primary } = (t.meshes[0] as Mesh).cache('sessions').stats().reads
+    expect(local + primary).toBe(50)
+  })
+
   it('knows the logins and logouts of another region', async () => {
     const t = cluster(2, { seed: 35, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
     await t.run('8s')

@@ -1,5 +1,6 @@
 /** `EVAL` and its relatives. A script has one key, and its commands take effect together. */
 import type { CommandName, RunCommand } from '../../../index.ts'
+import { inTurn } from '../../in-turn.ts'
 import { time } from '../clients.ts'
 import { keyOf } from '../keys.ts'
 import { OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
@@ -36,21 +37,6 @@ export function callOn(key: Buffer, run: RunCommand): CallCommand {
     } catch (error) {
       return refusalOf(error)
     }
-  }
-}
-
-/** The last script on each key. */
-const turns = new Map<string, Promise<unknown>>()
-
-/** Scripts on one key run one after the other. Otherwise only one of them would succeed, and all others would run again. */
-export async function inTurn<T>(name: string, work: () => Promise<T>): Promise<T> {
-  const before = turns.get(name)
-  const turn = before === undefined ? work() : before.then(work, work)
-  turns.set(name, turn)
-  try {
-    return await turn
-  } finally {
-    if (turns.get(name) === turn) turns.delete(name)
   }
 }
 
