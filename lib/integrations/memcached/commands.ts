@@ -55,7 +55,9 @@ export async function answer(cache: Database, text: string, input: Input): Promi
   if (line[0] === 'quit' || text.startsWith('\x80')) return undefined
   // A web page can make a browser talk to this machine. The body of its request may have commands.
   if (!COMMANDS.has(line[0] ?? '') && text.includes('HTTP/')) return undefined
-  const isQuiet = line.at(-1) === 'noreply'
+  const [least = 0, , run] = COMMANDS.get(line[0] ?? '') ?? []
+  // A key may have this name too.
+  const isQuiet = line.at(-1) === 'noreply' && line.length > least + 1 && run !== read
   if (isQuiet) line.pop()
   const reply = await replyTo(cache, line, input)
   return isQuiet ? NOTHING : Buffer.from(`${reply}\r\n`, 'latin1')
@@ -69,8 +71,8 @@ async function replyTo(cache: Database, line: readonly string[], input: Input): 
   }
   const [least, most, run = undefined] = COMMANDS.get(line[0] ?? '') ?? [0, 0]
   if (run === undefined || line.length <= least || line.length > most + 1) return 'ERROR'
-  if (line.some(word => word.length > KEY_LENGTH_MAX)) return WRONG_FORMAT
   const data = run === write ? await valueBehind(line, input) : NOTHING
+  if (line.some(word => word.length > KEY_LENGTH_MAX)) return WRONG_FORMAT
   return typeof data === 'string' ? data : run(cache, line, data).catch(refused)
 }
 

@@ -83,6 +83,16 @@ it('a key may end with any letter', async () => {
   expect(await talk('delete citt\xc3\xa0\r\n')).toBe('DELETED\r\n')
 })
 
+it('a key may have the name noreply', async () => {
+  expect(await talk('set noreply 0 0 1 noreply\r\nN\r\nget none noreply\r\ndelete noreply\r\n')).toBe(
+    'VALUE noreply 0 1\r\nN\r\nEND\r\nDELETED\r\n'
+  )
+})
+
+it('the value of a key that is too long is no command', async () => {
+  expect(await talk(`set ${'k'.repeat(251)} 0 0 9\r\nflush_all\r\n`)).toBe('CLIENT_ERROR bad command line format\r\n')
+})
+
 it('a value that is too large is refused, and the next command still works', async () => {
   const size = 15 * 1024 ** 2
   expect(await talk(`set big 0 0 ${size}\r\n${'x'.repeat(size)}\r\nversion\r\n`)).toMatch(
