@@ -1,4 +1,5 @@
 /** The values of a cache that other processes have declared: `get`, `set` and `delete` for one, and the others for many. */
+import type { PrefixOptions } from '../../index.ts'
 import { parseKey, parseTtl, parseValue } from './arguments.ts'
 import { type Call, Refused, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
@@ -39,9 +40,10 @@ export function deleteValue(call: Call, cacheName: string, keyArgument: string):
 }
 
 export function clear(call: Call, cacheName: string): Promise<void> {
+  const range = rangeOf(call)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
-    await cache.clear(rangeOf(call))
+    await cache.clear(range)
     const { prefix } = call.options
     const which = prefix === undefined ? 'All values' : `All values whose keys begin with ${prefix}`
     call.show({ lines: textLines([`${which} are deleted.`]), json: { cleared: true } })
@@ -57,17 +59,18 @@ export function tag(call: Call, tagName: string): Promise<void> {
 
 /** Each key is printed when its page arrives, so a large cache needs no memory here. */
 export function keys(call: Call, cacheName: string): Promise<void> {
+  const range = rangeOf(call)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
-    for await (const key of cache.keys(rangeOf(call))) {
+    for await (const key of cache.keys(range)) {
       if (!(await call.isRead())) return
       call.show({ lines: textLines([keyText(key)]), json: key })
     }
   })
 }
 
-function rangeOf({ options: { prefix }, timeoutMs }: Call): { prefix?: string; timeout: number } {
-  return prefix === undefined ? { timeout: timeoutMs } : { prefix, timeout: timeoutMs }
+function rangeOf({ options: { prefix }, timeoutMs }: Call): PrefixOptions {
+  return prefix === undefined ? { timeout: timeoutMs } : { prefix: parseKey(prefix), timeout: timeoutMs }
 }
 
 function noValue(cacheName: string, keyArgument: string): Refused {

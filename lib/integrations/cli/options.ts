@@ -36,7 +36,7 @@ export const OPTIONS = {
     value: '<time>',
     help: "How long the value is fresh: 30s, 10m, 12h, 7d or 'forever'. Required."
   },
-  prefix: { type: 'string', value: '<text>', help: 'Only text keys that begin like this. Default: all keys.' },
+  prefix: { type: 'string', value: '<key>', help: 'Only keys that begin with this text or list. Default: all keys.' },
   once: { type: 'boolean', help: 'Measure for one second, print one table, and end.' },
   listen: {
     type: 'string',

@@ -1,8 +1,8 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { createMesh } from '../../../../lib/index.ts'
+import { createMesh, type Key } from '../../../../lib/index.ts'
 import type { Call } from '../../../../lib/integrations/cli/call.ts'
 import * as connect from '../../../../lib/integrations/cli/connect.ts'
-import { keys } from '../../../../lib/integrations/cli/entries.ts'
+import { clear, keys } from '../../../../lib/integrations/cli/entries.ts'
 import * as reports from '../../../../lib/integrations/cli/reports.ts'
 
 it('keys waits for its reader before each line', async () => {
@@ -16,4 +16,16 @@ it('keys waits for its reader before each line', async () => {
   const isRead = async () => show.mock.calls.length < 2
   await keys({ options: {}, timeoutMs: 60_000, env: {}, show, isRead } satisfies Call, 'products')
   expect(show).toHaveBeenCalledTimes(2)
+})
+
+it('clear takes the first parts of a list key as its prefix', async () => {
+  await using mesh = await createMesh({ name: 'cli-clear', listen: false })
+  const cache = mesh.cache<number, Key>('products', { ttl: '1h' })
+  const all = [['user', 42], ['team', 42], 'user']
+  for (const key of all) await cache.set(key, 1)
+  vi.spyOn(connect, 'withMesh').mockImplementation((_, work) => work(mesh))
+  vi.spyOn(reports, 'cacheOf').mockResolvedValue(cache)
+  const options = { prefix: '["user"]' }
+  await clear({ options, timeoutMs: 60_000, env: {}, show: vi.fn(), isRead: async () => true }, 'products')
+  expect(await cache.hasMany(all)).toEqual([false, true, true])
 })
