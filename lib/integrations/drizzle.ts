@@ -20,6 +20,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomUUID } from 'node:crypto'
 import type { Cache as DrizzleCache, MutationOption } from 'drizzle-orm/cache/core'
 import type { CacheOptions, Duration, LoadContext, Mesh } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { shortKey } from './short-key.ts'
 
@@ -54,6 +55,7 @@ const queries = new AsyncLocalStorage<{ readonly resultKey: string; readonly mar
 
 /** Returns the `cache` option of Drizzle. Pass `db.$cache.invalidate` the tables that other programs have changed. */
 export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache {
+  checkMesh(mesh)
   const { name = 'drizzle', strategy = 'explicit', commitWithin = '1s', onError = warn, ...cacheOptions } = options
   if (strategy !== 'explicit' && strategy !== 'all')
     throw new TypeError(

@@ -8,6 +8,7 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Health, Mesh } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 
 export interface HealthOptions {
   /** Default '/livez'. */
@@ -18,6 +19,7 @@ export interface HealthOptions {
 
 /** Returns a handler for `node:http`, Express and others. It returns false for all other paths, and calls `next`. */
 export function healthHandler(mesh: Mesh, { livePath = '/livez', readyPath = '/readyz' }: HealthOptions = {}) {
+  checkMesh(mesh)
   const verdictOf: ReadonlyMap<string, keyof Health> = new Map([
     [livePath, 'live'],
     [readyPath, 'ready']

@@ -11,6 +11,7 @@
  */
 import { EventEmitter } from 'node:events'
 import { type Cache, type CacheOptions, type Mesh, PartialError, type SetOptions } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { shortKey } from './short-key.ts'
 
@@ -28,11 +29,7 @@ export interface KeyvStoreOptions extends Omit<CacheOptions<unknown, StoreKey>, 
 
 /** Makes the store of one `Keyv`. Each needs its own, because Keyv writes its namespace into the store. */
 export function keyvStore(mesh: Mesh, options: KeyvStoreOptions = {}): KeyvStore {
-  if (typeof mesh?.cache !== 'function') {
-    throw new TypeError(
-      `Expected keyvStore to get a mesh, got ${mesh}. Write keyvStore(await createMesh({ name: 'shop' })).`
-    )
-  }
+  checkMesh(mesh)
   const { name = 'keyv', ttl = 'forever', ...rest } = options
   return new KeyvStore(mesh.cache<unknown, StoreKey>(name, { ...rest, ttl }))
 }

@@ -9,6 +9,7 @@
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
 import type { Duration, Mesh } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { inTurn } from './in-turn.ts'
 import { unlessWritten } from './unless-written.ts'
@@ -51,6 +52,7 @@ export function sessionStore<Base extends EventEmitter>(
   Store: abstract new () => Base,
   { name = 'sessions', ttl = '1d' }: SessionOptions = {}
 ): Base & SessionStore {
+  checkMesh(mesh)
   if (typeof Store?.prototype?.on !== 'function') throw notStore(Store)
   // A near copy would keep a session alive for a moment after the user has logged out.
   const sessions = mesh.cache<string>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })

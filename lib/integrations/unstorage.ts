@@ -124,7 +124,8 @@ async function openedFrom({ mesh: given, name, ttl, watch: _, driver: __, ...res
 }
 
 function checkOptions({ mesh, name, ttl }: Partial<MeshDriverOptions> = {}): void {
-  if (typeof mesh !== 'object' || mesh === null) refuse('mesh', 'a mesh or the options of one', mesh)
+  if (typeof mesh !== 'object' || mesh === null || mesh instanceof Promise)
+    refuse('mesh', 'a mesh or the options of one', mesh)
   if (typeof name !== 'string') refuse('name', 'the name of a cache', name)
   if (ttl !== undefined && !(typeof ttl === 'number' && ttl > 0)) refuse('ttl', 'seconds above 0', ttl)
 }

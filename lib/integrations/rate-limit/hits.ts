@@ -3,6 +3,7 @@
  * its keys. So two limiters can count the same address.
  */
 import type { Count, Counter, Duration, Mesh } from '../../index.ts'
+import { checkMesh } from '../check-mesh.ts'
 import { shortKey } from '../short-key.ts'
 
 export class Hits {
@@ -10,6 +11,7 @@ export class Hits {
   readonly #limiter: string
 
   constructor(mesh: Mesh, limiter: string) {
+    checkMesh(mesh)
     if (typeof limiter !== 'string' || limiter === '') {
       throw new TypeError(
         `Expected the name of a rate limiter to be a text, got ${JSON.stringify(limiter)}. Write expressStore(mesh, 'api'), for example. Limiters with the same name share their counts.`

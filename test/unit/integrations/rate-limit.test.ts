@@ -89,7 +89,8 @@ describe('a store for express-rate-limit', () => {
     }
   })
 
-  it('needs a name', () => {
+  it('needs a mesh and a name', () => {
+    expect(() => expressStore(Promise.resolve(mesh) as never, 'api')).toThrow('Expected a mesh, got a promise')
     expect(() => expressStore(mesh, undefined as never)).toThrow("Write expressStore(mesh, 'api')")
   })
 

@@ -193,5 +193,6 @@ describe('sessionStore', () => {
     expect(sessionStore(mesh, session.Store)).toBeInstanceOf(session.Store)
     expect(() => sessionStore(mesh, session as never)).toThrow("got the function 'session'. Write sessionStore(mesh, ")
     expect(() => sessionStore(mesh, undefined as never)).toThrow('got undefined.')
+    expect(() => sessionStore(Promise.resolve(mesh) as never, EventEmitter)).toThrow('Expected a mesh, got a promise')
   })
 })

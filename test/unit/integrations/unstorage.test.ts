@@ -146,6 +146,7 @@ it('tries again after a mesh could not start, and never leaves the mesh of the a
 it('says which option is wrong', () => {
   const driverOf = (options?: object) => () => meshDriver(options as never)
   expect(driverOf()).toThrow('Expected mesh of the unstorage driver to be a mesh or the options of one, got undefined')
+  expect(driverOf({ mesh: Promise.resolve(mesh), name: 'a' })).toThrow('got [object Promise]')
   expect(driverOf({ mesh })).toThrow('Expected name of')
   expect(driverOf({ mesh, name: 'a', ttl: '1h' })).toThrow('to be seconds above 0, got 1h')
 })
