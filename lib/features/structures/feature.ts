@@ -20,10 +20,10 @@ export function structures({ clock, meshClock, random, timeoutMs, primary, write
   const caller = { clock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)
-    definition.counters.writes++
     const work = runWrite(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))
-    const { refusal, reply } = await near.changing(definition, request.key, work)
+    const { refusal, reply, effect } = await near.changing(definition, request.key, work)
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
+    if (effect !== 'none') definition.counters.writes++
     return defaultCodec.decode(reply)
   }
   return {

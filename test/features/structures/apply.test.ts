@@ -172,6 +172,16 @@ describe('apply', () => {
     expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/has the option store.*set or update/)
   })
 
+  it('counts as a write only if it has changed the value, as a comparison does', async () => {
+    const t = await formed(1, { seed: 1409 })
+    const cache = mesh(t, 0).cache<unknown>('counted', { ttl: '1h' })
+    await t.until(cache.apply('k', 'INCR'))
+    await t.until(Promise.all([cache.apply('k', 'TTL'), cache.apply('k', 'GET'), cache.compareAndSet('k', null, 1)]))
+    expect(cache.stats().writes).toBe(1)
+    await t.until(cache.update('k', () => 2))
+    expect(cache.stats().writes).toBe(2)
+  })
+
   it('tells the type and the time left in such a cache too', async () => {
     const t = await formed(1, { seed: 1408 })
     const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
