@@ -10,7 +10,7 @@ import { directly } from '../ports/tracing.ts'
 import { type CacheDefinition, checkRedefinition, type LoadMany, type May } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import type { LoadingCache } from './cache.ts'
-import { CacheHandle, type CacheHandleDeps, invalidateTags } from './cache-handle.ts'
+import { CacheHandle, type CacheHandleDeps } from './cache-handle.ts'
 import {
   bareDefinition,
   type CacheOptions,
@@ -19,6 +19,7 @@ import {
   counterDefinition
 } from './cache-options.ts'
 import type { DeleteOptions } from './call-options.ts'
+import { invalidateTags } from './clears.ts'
 import { CounterHandle } from './counter.ts'
 
 /** A bare number below 1,000 is suspicious in these options. In a timeout it is not. */

@@ -6,6 +6,7 @@ import { unlessAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
 import { encodeKey, encodePrefix, type Key, type KeyPart } from '../codec/keys.ts'
+import type { Clock } from '../ports/runtime.ts'
 import type { LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
 import { type CacheDefinition, keepTermsOf, tagsOf } from '../topology/cache-definition.ts'
@@ -253,7 +254,10 @@ export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: K
 const ELAPSED_MS = 0.001
 
 /** The same options with the TTL that remains until `expiresAt`. */
-export function withRemainingTtl<O extends KeepOptions>(options: O | undefined, wallMs: number): O | undefined {
+export function withRemainingTtl<O extends KeepOptions>(
+  options: O | undefined,
+  clock: Pick<Clock, 'wall'>
+): O | undefined {
   if (options?.expiresAt === undefined) return options
   const { expiresAt, ttl, ...rest } = options
   if (ttl !== undefined || typeof expiresAt !== 'number' || Number.isNaN(expiresAt)) {
@@ -263,7 +267,7 @@ export function withRemainingTtl<O extends KeepOptions>(options: O | undefined, 
       `Expected expiresAt to be milliseconds since 1970 and without a ttl, got ${given}. Write { expiresAt: date.getTime() } or { ttl: '1m' }.`
     )
   }
-  const remaining = expiresAt === Number.POSITIVE_INFINITY ? 'forever' : Math.max(ELAPSED_MS, expiresAt - wallMs)
+  const remaining = expiresAt === Number.POSITIVE_INFINITY ? 'forever' : Math.max(ELAPSED_MS, expiresAt - clock.wall())
   return { ...rest, ttl: remaining } as unknown as O
 }
 

@@ -7,22 +7,20 @@ import type { Duration } from '../base/units.ts'
 import { STORED } from '../client/read-request.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { decodeCount } from '../codec/numbers.ts'
-import { ACKS_ALL } from '../rpc/fields.ts'
-import { CACHE_ONLY, OUTRIGHT } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
-import { type CacheHandleDeps, Invalidations, type InvalidationsDeps } from './cache-handle.ts'
+import type { CacheHandleDeps } from './cache-handle.ts'
 import {
   type AckOptions,
   backupTermsOf,
   type CallName,
   type CallOptions,
-  callTimeoutMs,
   checkCall,
   type PrefixOptions,
   runWrite,
   ttlMsOf
 } from './call-options.ts'
-import { flushAcksOf } from './requests.ts'
+import { clearKeys } from './clears.ts'
+import { flushAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
 export interface Count {
   readonly value: number
@@ -82,14 +80,12 @@ export interface AddOptions extends AckOptions {
   ttl?: Duration | 'forever' | undefined
 }
 
-type CounterDeps = Pick<CacheHandleDeps, keyof InvalidationsDeps | 'reads' | 'flushTracker' | 'meshClock' | 'topology'>
-
 export class CounterHandle implements Counter<Key> {
   readonly name: string
   readonly definition: CacheDefinition
-  readonly #deps: CounterDeps
+  readonly #deps: CacheHandleDeps
 
-  constructor(definition: CacheDefinition, deps: CounterDeps) {
+  constructor(definition: CacheDefinition, deps: CacheHandleDeps) {
     this.name = definition.name
     this.definition = definition
     this.#deps = deps
@@ -124,15 +120,14 @@ export class CounterHandle implements Counter<Key> {
 
   async clear(options?: PrefixOptions): Promise<void> {
     this.#beginCall('clear', options)
-    await new Invalidations(this.#deps).clear(this.definition, options)
+    await clearKeys(this.#deps, this.definition, options)
   }
 
   async #read(call: CallName, key: Key, options: CallOptions | undefined): Promise<Count | undefined> {
     this.#beginCall(call, options)
     const { reads, timeoutMs } = this.#deps
     const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name), timeoutMs } as const
-    const limits = { signal: options?.signal, timeoutMs: callTimeoutMs(options) }
-    const answer = await reads.read({ ...request, ...STORED, isExact: true }, limits)
+    const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options))
     if (answer === undefined) return undefined
     return {
       value: decodeCount(answer.bytes),
@@ -142,9 +137,7 @@ export class CounterHandle implements Counter<Key> {
 
   async reset(key: Key, options?: CallOptions): Promise<void> {
     this.#beginCall('reset', options)
-    const { namespace, backups } = this.definition
-    const target = { type: 'remove', namespace, key: encodeKey(key, this.name) } as const
-    const remove = { ...target, ...OUTRIGHT, backups, backupAcks: ACKS_ALL, ...CACHE_ONLY }
+    const remove = removeOf(this.definition, key, undefined)
     this.definition.counters.deletes++
     await this.#runWrite(options, ms => this.#deps.writeClient.run(this.definition, remove, ms))
   }

@@ -157,7 +157,7 @@ export function getOrSetOptionsOf(
 ): ReadOptions {
   const freshness = freshnessOf(options)
   if (options?.load === false) return { ...STORED, freshness }
-  const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock.wall()))
+  const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock))
   const expiresAt = options?.expiresAt
   return {
     mode: 'lease',
@@ -180,7 +180,7 @@ export function checkHasLoader({ name, load }: CacheDefinition, call: 'refresh' 
 }
 
 /** The limits of a call without a timeout and without a signal. */
-export const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined }
+const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined }
 
 export function waitLimitsOf(options: CallOptions | undefined): WaitLimits {
   return options === undefined ? NO_LIMITS : { signal: options.signal, timeoutMs: callTimeoutMs(options) }

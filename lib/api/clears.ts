@@ -1,0 +1,62 @@
+/** The calls that drop values in all members: `clear` and `invalidateTag`. */
+import { MeshError } from '../base/errors.ts'
+import type { Broadcast } from '../client/broadcast.ts'
+import { decodeTags, encodeTags } from '../codec/tags.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
+import { traced } from '../ports/tracing.ts'
+import { ALL_CACHES } from '../store/range-tombstones.ts'
+import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
+import type { Context } from '../topology/context.ts'
+import { type ClearOptions, checkCall, type DeleteOptions, prefixOf, runWrite } from './call-options.ts'
+
+interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
+  readonly broadcast: Broadcast
+  readonly near: NearCaches
+}
+
+/** Drops all values of a cache or counter, or those under a prefix. */
+export async function clearKeys(
+  { broadcast, near, timeoutMs }: ClearDeps,
+  definition: CacheDefinition,
+  options: ClearOptions | undefined
+): Promise<void> {
+  const soft = options?.soft === true && mayBeStale(definition)
+  const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
+  const work = runWrite(timeoutMs, options, ms => broadcast.clear(definition, cleared, ms))
+  await near.changing(definition, undefined, work)
+}
+
+/** All caches, even those that only other processes have declared. */
+const EVERY_CACHE = { name: '', namespace: ALL_CACHES } as const
+
+/** Drops all values with one of these tags from a cache, or without a definition, from all caches. */
+export async function invalidateTags(
+  { broadcast, near, tracing, timeoutMs }: ClearDeps,
+  definition: CacheDefinition | undefined,
+  tags: string | readonly string[],
+  options: DeleteOptions | undefined
+): Promise<void> {
+  const target = definition ?? EVERY_CACHE
+  checkCall(options, 'invalidateTag', definition === undefined ? 'mesh' : 'cache', target.name)
+  if (tags === undefined) throw noTags(definition)
+  const texts = decodeTags(encodeTags(typeof tags === 'string' ? [tags] : tags, tagsText(definition)))
+  if (texts.length === 0) return
+  const soft = options?.soft === true && (definition === undefined || mayBeStale(definition))
+  const work = traced(
+    tracing.invalidateTag,
+    () => ({ cache: definition?.name, key: texts.join(' ') }),
+    () => runWrite(timeoutMs, options, ms => broadcast.clear(target, { kind: 'tag', texts, soft }, ms))
+  )
+  // Only a plain call leaves a tombstone, which ends the near entries here.
+  if (!soft) await work
+  else await (definition === undefined ? near.changingAll(work) : near.changing(definition, undefined, work))
+}
+
+function tagsText(definition: CacheDefinition | undefined): string {
+  return definition === undefined ? 'the tags to invalidate' : `the tags to invalidate in cache '${definition.name}'`
+}
+
+function noTags(definition: CacheDefinition | undefined): MeshError {
+  const text = `Expected ${tagsText(definition)} to be a text or a list of texts, got undefined. Write invalidateTag('user:42').`
+  return new MeshError('ERR_MESH_OPTION', text, definition && { cache: definition.name })
+}
