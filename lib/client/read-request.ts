@@ -1,5 +1,5 @@
 /** The request and the answer of a read. All files of this folder that answer reads share them. */
-import type { Key } from '../codec/keys.ts'
+import { decodeKey, type Key } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LoadTtl } from '../loading/run-loader.ts'
 import { PARTITIONS } from '../placement/hash.ts'
@@ -13,6 +13,7 @@ import type { CacheDefinition, LoadContext, LoadMany, May } from '../topology/ca
 
 export interface ReadRequest {
   readonly definition: CacheDefinition
+  /** The caller may change its array meanwhile. So a load decodes `encodedKey` instead. */
   readonly key: Key
   readonly encodedKey: string
   readonly mode: 'stored' | 'load' | 'lease'
@@ -90,10 +91,10 @@ export interface OpenRead {
 }
 
 /** The loader that this process may run for a request: the caller's own, or else the registered one. */
-export function loaderOf({ load, mode, key, definition }: ReadRequest): ReadRequest['load'] {
+export function loaderOf({ load, mode, encodedKey, definition }: ReadRequest): ReadRequest['load'] {
   if (load !== undefined || mode !== 'load') return load
   const { load: registeredLoad } = definition
-  return registeredLoad && ((context, within) => registeredLoad(key, context, within))
+  return registeredLoad && ((context, within) => registeredLoad(decodeKey(encodedKey), context, within))
 }
 
 /** Whether backups may answer a read in place of the primary. */

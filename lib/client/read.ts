@@ -20,6 +20,7 @@
  */
 import { inThisContext, pause } from '../base/async.ts'
 import type { MeshError } from '../base/errors.ts'
+import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
 import { errorOf, type LoadResult } from '../loading/run-loader.ts'
@@ -379,9 +380,9 @@ export class Read implements OpenRead {
     { lease, instanceId, reason, previous }: Omit<MessageOf<'lease'>, 'type'>,
     urgency: 'user' | 'refresh'
   ): Promise<LoadResult> {
-    const { definition, key, encodedKey, loadTtlMs: ttlMs, loadTags: tags, loadMany } = this.request
+    const { definition, encodedKey, loadTtlMs: ttlMs, loadTags: tags, loadMany } = this.request
     const call = loaderOf(this.request) ?? noLoader(definition)
-    const run = { definition, key, ttlMs, tags, loadMany, call, reason, previous, urgency }
+    const run = { definition, key: decodeKey(encodedKey), ttlMs, tags, loadMany, call, reason, previous, urgency }
     return this.#deps.leasedLoads.begin({ primary, lease, instanceId }, encodedKey, run)
   }
 

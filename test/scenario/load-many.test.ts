@@ -284,6 +284,16 @@ it('update changes the right value if the caller changes its key meanwhile', asy
   expect(await t.until(cache.getMany([['a'], ['b']]))).toEqual(['new', undefined])
 })
 
+it('a load under a lease gets the right key if the caller changes its key meanwhile', async () => {
+  const t = await formed(3, { seed: 1145 })
+  // Only this member has the loader, so the other primaries lease their loads to it.
+  const rows = mesh(t, 0).cache('rows', { ttl: '1h', load: ([id]: number[]) => `row ${id}` })
+  const ids = [1, 2, 3, 4, 5, 6]
+  const key = [0]
+  const reads = ids.map(id => rows.get(key.fill(id)))
+  expect(await t.until(Promise.all(reads))).toEqual(ids.map(id => `row ${id}`))
+})
+
 it('the error of a batch tells why its first key failed', async () => {
   const { t, cache } = await meshWithLoadMany(1144, keys => keys.map(() => new Error('the database is down')))
   expect((await errorOf(t, cache(0).getMany(KEYS))).message).toContain('the database is down')
