@@ -8,11 +8,12 @@ import { type ReadOptions, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
+import type { Loader } from '../loading/run-loader.ts'
 import type { Clock } from '../ports/runtime.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
 import { PLAIN_TERMS } from '../store/lifetime.ts'
-import type { CacheDefinition, LoadContext, LoadMany, May, Version } from '../topology/cache-definition.ts'
+import type { CacheDefinition, Version } from '../topology/cache-definition.ts'
 import {
   type AckOptions,
   backupTermsOf,
@@ -141,17 +142,15 @@ function bytesOf({ name, codec, valueBytesMax }: CacheDefinition, key: Key, valu
 
 /** For reads that use the registered loader, if the cache has one and `load` is not false. */
 export function readOptionsOf(definition: CacheDefinition, options?: GetOptions | undefined): ReadOptions {
-  const { load, loadMany, ttlMs: loadTtlMs } = definition
   const freshness = freshnessOf(options)
-  if (load === undefined || options?.load === false) return freshness === 'usual' ? STORED : { ...STORED, freshness }
-  return { mode: 'load', freshness, load: undefined, loadTtlMs, loadTags: undefined, loadMany }
+  if (definition.load !== undefined && options?.load !== false) return { mode: 'load', freshness, loader: definition }
+  return freshness === 'usual' ? STORED : { ...STORED, freshness }
 }
 
 /** For `getOrSet` and `getOrSetMany`. Their loader runs in this process, in the async context of the caller. */
 export function getOrSetOptionsOf(
   definition: CacheDefinition,
-  load: ((context: LoadContext<never>) => May<unknown>) | undefined,
-  loadMany: LoadMany | undefined,
+  { load, loadMany }: Pick<Loader, 'load' | 'loadMany'>,
   options: (KeepOptions & GetOptions) | undefined,
   clock: Pick<Clock, 'wall'>
 ): ReadOptions {
@@ -159,14 +158,8 @@ export function getOrSetOptionsOf(
   if (options?.load === false) return { ...STORED, freshness }
   const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock))
   const expiresAt = options?.expiresAt
-  return {
-    mode: 'lease',
-    freshness,
-    load: load as ReadOptions['load'],
-    loadTtlMs: expiresAt === undefined ? ttlMsNow : () => expiresAt - clock.wall(),
-    loadTags: options?.tags,
-    loadMany
-  }
+  const ttlMs = expiresAt === undefined ? ttlMsNow : () => expiresAt - clock.wall()
+  return { mode: 'lease', freshness, loader: { load, loadMany, ttlMs, tags: options?.tags } }
 }
 
 /** Throws for a call that needs a loader if the cache has none. */

@@ -20,7 +20,7 @@ import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
 import type { Context } from '../topology/context.ts'
 import { isNoAnswer } from './call-errors.ts'
-import { type Answer, type FailedLoad, loaderOf, type OpenRead, type SessionVersions } from './read-request.ts'
+import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
 
 /**
  * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
@@ -59,7 +59,7 @@ export class LocalLoad extends Wait {
 
   /** The mesh is asked now. Undefined if no loader may replace its answer. */
   static for(read: OpenRead, deps: LocalLoadDeps): LocalLoad | undefined {
-    if (read.request.isExact === true || loaderOf(read.request) === undefined) return undefined
+    if (read.request.isExact === true || read.request.loader === undefined) return undefined
     const localLoad = new LocalLoad(read, deps)
     localLoad.#wait()
     return localLoad
@@ -119,12 +119,12 @@ export class LocalLoad extends Wait {
 
   #loadHere(): void {
     const { request, partition, isOver } = this.#read
-    const { definition, encodedKey, loadMany, loadTtlMs: ttlMs, loadTags: tags } = request
-    const load = loaderOf(request)
-    if (isOver || load === undefined) return
+    const { definition, encodedKey: key, loader } = request
+    if (isOver || loader === undefined) return
     const { primary, sessionVersions, topology } = this.#deps
     const seenStamp = sessionVersions.seenStamp(partition)
-    const localRequest = { definition, encodedKey, load, loadMany, ttlMs, tags, seenStamp }
+    // Only a backup may have a stale value.
+    const localRequest = { definition, key, loader, freshness: 'fresh', seenStamp } as const
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))
     )

@@ -11,6 +11,7 @@
 import { pause, unlessAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import { Undecodable } from '../codec/values.ts'
+import type { Loader } from '../loading/run-loader.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Primary } from '../primary/primary.ts'
@@ -81,10 +82,8 @@ type Finding = Found | 'absent' | 'alone'
 export interface ManyRequest {
   readonly definition: CacheDefinition
   readonly encodedKeys: readonly string[]
-  /** Whether absent keys are loaded. */
-  readonly loads: boolean
-  /** Whether one call of the loader takes many keys. */
-  readonly isBatched: boolean
+  /** Undefined if absent keys are not loaded. */
+  readonly loader: Loader | undefined
   /** The near entry of a key, by its index. */
   readonly near: (index: number) => NearEntry | undefined
   /** The single read of a key, by its index. */
@@ -105,7 +104,9 @@ export class ReadMany {
 
   /** Returns the results in the order of the keys. It rejects with the reason of the signal, or if there is no room. */
   async read(request: ManyRequest, limits: WaitLimits): Promise<Found[]> {
-    if (!request.loads || request.isBatched) return this.#read(request, limits, () => request.room.readsMax)
+    const { loader } = request
+    if (loader === undefined || loader.loadMany !== undefined)
+      return this.#read(request, limits, () => request.room.readsMax)
     const { namespace } = request.definition
     const calls = (): number => this.#singleLoadCalls.get(namespace) ?? 0
     this.#singleLoadCalls.set(namespace, calls() + 1)
@@ -138,10 +139,11 @@ export class ReadMany {
       const result = await read.catch((error: unknown) => ({ error }))
       found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
-    const isOpen = (index: number) => found[index] === 'alone' || (request.loads && found[index] === 'absent')
+    const loads = request.loader !== undefined
+    const isOpen = (index: number) => found[index] === 'alone' || (loads && found[index] === 'absent')
     await readEach([...found.keys()].filter(isOpen), readsMax, readAlone)
     const isUndecodable = (index: number) => undecodableIn(found[index]) !== undefined
-    if (request.loads) await readEach([...found.keys()].filter(isUndecodable), readsMax, readAlone)
+    if (loads) await readEach([...found.keys()].filter(isUndecodable), readsMax, readAlone)
     signal?.throwIfAborted()
     request.room.check(request.definition.name)
     return found.map(finding => {
@@ -198,7 +200,7 @@ export class ReadMany {
   ): Promise<void> {
     const { client, clock } = this.#deps
     const untilMs = clock.monotonic() + timeoutMs
-    const { definition, encodedKeys, loads, room } = request
+    const { definition, encodedKeys, loader, room } = request
     const { namespace, counters, backups } = definition
     let next = 0
     const takePart = ({ states, ends, bytes: all }: MessageOf<'found'>): void => {
@@ -216,7 +218,7 @@ export class ReadMany {
       }
     }
     // A backup may have the value, or this process may load it.
-    const isPrimaryNeeded = backups === 0 && !loads
+    const isPrimaryNeeded = backups === 0 && loader === undefined
     const keys = indexes.map(index => encodedKeys[index] as string)
     const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs - clock.monotonic())
     return new Promise(resolve => {

@@ -1,15 +1,14 @@
 /** The request and the answer of a read. All files of this folder that answer reads share them. */
-import { decodeKey, type Key } from '../codec/keys.ts'
+import type { Key } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
-import type { LoadTtl } from '../loading/run-loader.ts'
+import type { Loader } from '../loading/run-loader.ts'
 import { PARTITIONS } from '../placement/hash.ts'
-import type { Within } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { OpenCall } from '../rpc/client.ts'
 import type { LoadOutcome, MessageOf, Reply } from '../rpc/messages.ts'
 import type { Departure } from '../rpc/outbox.ts'
 import type { MeshClock } from '../store/version.ts'
-import type { CacheDefinition, LoadContext, LoadMany, May } from '../topology/cache-definition.ts'
+import type { CacheDefinition } from '../topology/cache-definition.ts'
 
 export interface ReadRequest {
   readonly definition: CacheDefinition
@@ -18,12 +17,11 @@ export interface ReadRequest {
   readonly encodedKey: string
   readonly mode: 'stored' | 'load' | 'lease'
   readonly freshness: MessageOf<'read'>['freshness']
-  /** The caller's own loader. It runs in this process and in the async context of the caller. */
-  readonly load: ((context: LoadContext, within?: Within) => May<unknown>) | undefined
-  readonly loadTtlMs: LoadTtl
-  readonly loadTags: readonly string[] | undefined
-  /** A loader for many keys. It loads this key together with others that are missing. */
-  readonly loadMany: LoadMany | undefined
+  /**
+   * With `load`, it is the registered one. With `lease`, it is the caller's own, which runs in this process and in the
+   * async context of the caller. With `stored`, there is none.
+   */
+  readonly loader: Loader | undefined
   /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
   readonly isExact?: true
   /** The mesh is not asked, because its value cannot be decoded here. */
@@ -34,17 +32,10 @@ export interface ReadRequest {
 }
 
 /** The part of a request that does not depend on the key. */
-export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'load' | 'loadTtlMs' | 'loadTags' | 'loadMany'>
+export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'loader'>
 
 /** Answers with the stored value and loads nothing. */
-export const STORED: ReadOptions = {
-  mode: 'stored',
-  freshness: 'usual',
-  load: undefined,
-  loadTtlMs: 0,
-  loadTags: undefined,
-  loadMany: undefined
-}
+export const STORED: ReadOptions = { mode: 'stored', freshness: 'usual', loader: undefined }
 
 /** The part of an answer that is needed to decode the value. */
 export interface Stored {
@@ -88,13 +79,6 @@ export interface OpenRead {
   /** The answer in a reply of this member. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
   answered(answer: Answer | FailedLoad | undefined): void
-}
-
-/** The loader that this process may run for a request: the caller's own, or else the registered one. */
-export function loaderOf({ load, mode, encodedKey, definition }: ReadRequest): ReadRequest['load'] {
-  if (load !== undefined || mode !== 'load') return load
-  const { load: registeredLoad } = definition
-  return registeredLoad && ((context, within) => registeredLoad(decodeKey(encodedKey), context, within))
 }
 
 /** Whether backups may answer a read in place of the primary. */

@@ -23,7 +23,7 @@ import type { MeshError } from '../base/errors.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
-import { errorOf, type LoadResult } from '../loading/run-loader.ts'
+import { errorOf, type Loader, type LoadResult } from '../loading/run-loader.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { ReadSource } from '../observe/cache-counters.ts'
 import type { Cancel } from '../ports/runtime.ts'
@@ -50,7 +50,6 @@ import {
   type Answer,
   answerOf,
   type FailedLoad,
-  loaderOf,
   mayAskBackups,
   type OpenRead,
   type ReadRequest,
@@ -380,10 +379,9 @@ export class Read implements OpenRead {
     { lease, instanceId, reason, previous }: Omit<MessageOf<'lease'>, 'type'>,
     urgency: 'user' | 'refresh'
   ): Promise<LoadResult> {
-    const { definition, encodedKey, loadTtlMs: ttlMs, loadTags: tags, loadMany } = this.request
-    const call = loaderOf(this.request) ?? noLoader(definition)
-    const run = { definition, key: decodeKey(encodedKey), ttlMs, tags, loadMany, call, reason, previous, urgency }
-    return this.#deps.leasedLoads.begin({ primary, lease, instanceId }, encodedKey, run)
+    const { definition, encodedKey, loader = noLoader(definition) } = this.request
+    const run = { definition, loader, encodedKey, key: decodeKey(encodedKey), reason, previous, urgency }
+    return this.#deps.leasedLoads.begin({ primary, lease, instanceId }, run)
   }
 
   /** Loads the value here for the primary. The primary gets the result too, but the callers do not wait for that. */
@@ -495,8 +493,6 @@ function sourceOf(answer: Answer | FailedLoad | undefined): ReadSource {
 /** No backup is asked. But only a call with `onSlow` shows whether the peer is silent. */
 function notHedged(): void {}
 
-function noLoader(definition: CacheDefinition): () => never {
-  return () => {
-    throw unavailable(definition)
-  }
+function noLoader(definition: CacheDefinition): Loader {
+  return { load: () => Promise.reject(unavailable(definition)), loadMany: undefined, ttlMs: 0 }
 }

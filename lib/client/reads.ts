@@ -20,7 +20,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
-import { type Answer, loaderOf, type ReadRequest, type Stored } from './read-request.ts'
+import type { Answer, ReadRequest, Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
 const CALLERS_MAX = 262_144
@@ -73,7 +73,7 @@ export class Reads {
    * not stored: two releases with different codecs would replace each other's value at each read (PROTOCOL Q4).
    */
   loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
-    if (!(error instanceof Undecodable) || loaderOf(request) === undefined) return Promise.reject(error)
+    if (!(error instanceof Undecodable) || request.loader === undefined) return Promise.reject(error)
     warnUndecodable(this.#deps.throttledLog, error)
     return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
   }

@@ -41,13 +41,13 @@ export class LeasedLoads {
     return this.#running
   }
 
-  begin({ primary, lease, instanceId }: Lease, encodedKey: string, run: OriginRun): Promise<LoadResult> {
+  begin({ primary, lease, instanceId }: Lease, run: OriginRun): Promise<LoadResult> {
     const { done } = this.#deps.origin.begin(run)
     this.#running++
     void done.then(async result => {
       this.#running--
       const { code, bytes, failure, ttlMs, negative, keep, backups } = result
-      const target = { namespace: run.definition.namespace, key: encodedKey, lease, instanceId }
+      const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
       const kept = { ttlMs, negative, keep, backups }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
       if (await this.#sendResult(primary, message)) emitFill(this.#deps.cacheEvents, target, result)

@@ -14,14 +14,14 @@
  */
 import { decodeKey } from '../codec/keys.ts'
 import type { Cancel } from '../ports/runtime.ts'
-import type { Within } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
-import type { CacheDefinition, LoadContext, May } from '../topology/cache-definition.ts'
+import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
-import type { LocalLoadRequest, PendingLoad, Waiter } from './single-flight.ts'
+import type { Loader } from './run-loader.ts'
+import type { PendingLoad, Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
@@ -30,6 +30,16 @@ type Respond = (reply: Reply) => void
 export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads'>
 /** The reason for a load, by the freshness that the read asks for. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
+
+/** Asks for a load without the primary. The caller brings the loader. */
+interface LocalLoadRequest {
+  readonly definition: CacheDefinition
+  readonly key: string
+  readonly loader: Loader
+  readonly freshness: LoadRequest['freshness']
+  /** The highest stamp that the caller has seen in the partition. Older results do not count. */
+  readonly seenStamp: number
+}
 
 export interface LoadsDeps
   extends LoadResultsDeps,
@@ -88,18 +98,16 @@ export class Loads {
     { namespace, key, mode }: LoadRequest,
     reason: LoadReason
   ): MessageOf<'lease'> | undefined {
-    const { singleFlight, loadBackoffs, clock, topology } = this.#deps
+    const { singleFlight, loadBackoffs, catalog, clock, topology } = this.#deps
     if (singleFlight.openLoad(namespace, key) !== undefined || loadBackoffs.of(namespace, key) !== undefined)
       return undefined
     if (mode === 'stored') return undefined
-    const loader = this.#deps.catalog.definition(namespace)?.load
+    const definition = catalog.definition(namespace)
     const load = singleFlight.begin(namespace, key, topology.partitionOf(namespace, key), reason, clock.monotonic())
     load.background = true
-    if (mode === 'load' && loader !== undefined) {
-      this.#loadHere(load, this.#deps.catalog.definition(namespace) as CacheDefinition, loader)
-      return undefined
-    }
-    return this.#grant(load, peer)
+    if (mode === 'lease' || definition?.load === undefined) return this.#grant(load, peer)
+    this.#loadHere(load, definition)
+    return undefined
   }
 
   /**
@@ -108,24 +116,23 @@ export class Loads {
    */
   loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock, stats, meshClock } = this.#deps
-    const { definition, encodedKey, load: loader, loadMany, ttlMs, tags, freshness = 'fresh' } = request
+    const { definition, key, loader, freshness, seenStamp } = request
     const { namespace } = definition
-    const localResult = this.localResult(namespace, encodedKey, request.seenStamp)
+    const localResult = this.localResult(namespace, key, seenStamp)
     if (localResult !== undefined && freshness !== 'refresh') {
       respond(localResult)
       return undefined
     }
-    const latest = singleFlight.localLoad(namespace, encodedKey)
-    const isShared = latest && this.#results.isShared(namespace, encodedKey, latest.stamp, request.seenStamp)
+    const latest = singleFlight.localLoad(namespace, key)
+    const isShared = latest && this.#results.isShared(namespace, key, latest.stamp, seenStamp)
     const running = isShared ? latest : undefined
-    const read = { type: 'read', namespace, key: encodedKey, mode: 'load', freshness } as const
-    if (running === undefined && this.#results.answerInPause(read, respond)) return undefined
-    const load = running ?? singleFlight.beginLocal(namespace, encodedKey, clock.monotonic())
+    if (running === undefined && this.#results.answerInPause({ namespace, key, freshness }, respond)) return undefined
+    const load = running ?? singleFlight.beginLocal(namespace, key, clock.monotonic())
     const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond })
     if (running === undefined) {
       stats.loadsUnstoredTotal++
       singleFlight.lease(load, meshClock.passingStamp(), undefined)
-      this.#runLoader(load, definition, { call: loader, ttlMs, tags, loadMany })
+      this.#runLoader(load, definition, loader)
     }
     return () => waiter.withdraw()
   }
@@ -190,10 +197,9 @@ export class Loads {
     const mayUseLocal = definition?.writeBehind === undefined
     if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
     if (this.#askOutside(load)) return
-    const loader = definition?.load
     const [waiter] = load.waiters
     if (waiter === undefined) this.#deps.singleFlight.end(load)
-    else if (waiter.mode === 'load' && loader !== undefined) this.#loadHere(load, definition as CacheDefinition, loader)
+    else if (waiter.mode === 'load' && definition?.load !== undefined) this.#loadHere(load, definition)
     else this.#leaseTo(load, waiter)
   }
 
@@ -233,22 +239,18 @@ export class Loads {
     return true
   }
 
-  #loadHere(load: PendingLoad, definition: CacheDefinition, loader: NonNullable<CacheDefinition['load']>): void {
+  #loadHere(load: PendingLoad, definition: CacheDefinition): void {
     this.#deps.singleFlight.lease(load, this.#deps.meshClock.stamp(), undefined)
-    const call = (context: LoadContext, within: Within): May<unknown> => loader(decodeKey(load.key), context, within)
-    this.#runLoader(load, definition, { call, ttlMs: definition.ttlMs, tags: undefined, loadMany: definition.loadMany })
+    this.#runLoader(load, definition, definition)
   }
 
-  #runLoader(
-    load: PendingLoad,
-    definition: CacheDefinition,
-    options: Pick<Parameters<Origin['begin']>[0], 'call' | 'ttlMs' | 'tags' | 'loadMany'>
-  ): void {
+  #runLoader(load: PendingLoad, definition: CacheDefinition, loader: Loader): void {
     const { namespace, key: encodedKey, reason, waiters } = load
     this.#note(load, `load begun here, ${reason}`)
     const running = this.#deps.origin.begin({
-      ...options,
       definition,
+      loader,
+      encodedKey,
       key: decodeKey(encodedKey),
       reason,
       previous: this.#results.previous(namespace, encodedKey),

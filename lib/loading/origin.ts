@@ -9,9 +9,10 @@
  * waits that long too.
  */
 
+import { assert } from '../base/assert.ts'
 import { inThisContext } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { encodeKey, type Key } from '../codec/keys.ts'
+import { decodeKey, encodeKey, type Key } from '../codec/keys.ts'
 import type { LoadResultName } from '../observe/cache-counters.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
 import type { GatedCall, GateRefusal, OriginCall, OriginGates, Urgency } from '../origin-limit/gate.ts'
@@ -40,8 +41,6 @@ const KEYS_MAX = 1_000
 
 export interface OriginRun extends LoadRun {
   readonly urgency: Urgency
-  /** Loads the key together with others that are missing at the same time. */
-  readonly loadMany?: LoadMany | undefined
 }
 
 /** A load that waits at the gate or runs. */
@@ -72,7 +71,7 @@ export class Origin {
     const call = this.#openCalls.find(open => open.accepts(run)) ?? this.#open(run)
     const load = call.add(run)
     // A process that stood still reads many requests at once, and then finds that their callers have gone.
-    if (run.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
+    if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
     else if (call.isFull) this.#close(call)
     void load.done.then(result => this.#ended(run, result))
     return { done: load.done, promote: () => call.promote(load), abort: () => call.abort(load) }
@@ -80,7 +79,7 @@ export class Origin {
 
   #open(run: OriginRun): LoaderCall {
     const call = new LoaderCall(this.#deps, run)
-    if (run.loadMany === undefined) return call
+    if (run.loader.loadMany === undefined) return call
     this.#openCalls.push(call)
     call.disarm = this.#deps.clock.after(WINDOW_MS, () => this.#close(call))
     return call
@@ -93,14 +92,14 @@ export class Origin {
   }
 
   /** A failure is also told here, because callers may get old values and see no error. */
-  #ended({ definition, key, reason }: OriginRun, result: LoadResult): void {
+  #ended({ definition, key, encodedKey, reason }: OriginRun, result: LoadResult): void {
     const { cacheEvents, throttledLog } = this.#deps
     const { name: cache, namespace, counters } = definition
     const name = nameOf(result)
     counters.loadEnded(reason, name, result.loadMs)
     if (name !== 'failed' && name !== 'timeout') return
     const error = errorOf(result, definition, key)
-    cacheEvents.tell('loadError', namespace, { key: encodeKey(key, cache), error })
+    cacheEvents.tell('loadError', namespace, { key: encodedKey, error })
     throttledLog.warn({ err: error, type: `loads of ${cache}`, code: 'CACHEMESH_LOADS_FAILED' }, error.message)
   }
 }
@@ -140,18 +139,18 @@ class LoaderCall {
   #call: GatedCall | undefined
   disarm: Cancel = () => {}
 
-  constructor(deps: OriginDeps, { definition, loadMany }: OriginRun) {
+  constructor(deps: OriginDeps, { definition, loader }: OriginRun) {
     this.#deps = deps
     this.#definition = definition
-    this.#loadMany = loadMany
+    this.#loadMany = loader.loadMany
   }
 
   get isFull(): boolean {
     return this.#loads.length === KEYS_MAX
   }
 
-  accepts({ definition, loadMany }: OriginRun): boolean {
-    return this.#loadMany === loadMany && this.#definition === definition
+  accepts({ definition, loader }: OriginRun): boolean {
+    return this.#loadMany === loader.loadMany && this.#definition === definition
   }
 
   add(run: OriginRun): KeyLoad {
@@ -214,9 +213,14 @@ class LoaderCall {
 
   async #callLoader(within: Within): Promise<readonly unknown[]> {
     const { name: cache } = this.#definition
-    const [first] = this.#loads as [KeyLoad]
-    if (this.#loadMany === undefined) return [await first.run.call(this.#contextOf(first), within)]
-    const contexts = new Map(this.#loads.map(load => [encodeKey(load.run.key, cache), this.#contextOf(load)]))
+    const keys = this.#loads.map(({ run }) => decodeKey(run.encodedKey))
+    if (this.#loadMany === undefined) {
+      const [only] = this.#loads as [KeyLoad]
+      const { load } = only.run.loader
+      assert(load !== undefined, 'a loader without loadMany has load')
+      return [await load(keys[0] as Key, this.#contextOf(only), within)]
+    }
+    const contexts = new Map(this.#loads.map(load => [load.run.encodedKey, this.#contextOf(load)]))
     const contextOf = (key: Key): LoadContext => {
       const context = contexts.get(encodeKey(key, cache))
       if (context !== undefined) return context
@@ -232,7 +236,6 @@ class LoaderCall {
       previous: (key: Key) => contextOf(key).previous,
       store: (key: Key, choice: Parameters<LoadContext['store']>[0]) => contextOf(key).store(choice)
     }
-    const keys = this.#loads.map(({ run }) => run.key)
     return this.#loadMany(keys, context, within)
   }
 
@@ -286,18 +289,4 @@ function wrongResults(results: unknown, count: number): Error {
   return new Error(
     `expected loadMany to return an array of ${count} results, in the order of the keys, got ${got(results)}. Return an Error for a key that failed.`
   )
-}
-
-/** Makes a loader for one key out of `loadMany`. */
-export function singleKeyLoader(loadMany: LoadMany, key: Key): (context: LoadContext) => Promise<unknown> {
-  return async context => {
-    const [result] = await loadMany([key], {
-      signal: context.signal,
-      reason: () => context.reason,
-      previous: () => context.previous as never,
-      store: (_key, choice) => context.store(choice)
-    })
-    if (result instanceof Error) throw result
-    return result
-  }
 }

@@ -13,22 +13,18 @@ import { decodeTags } from '../codec/tags.ts'
 import { cutText } from '../codec/text.ts'
 import { Undecodable } from '../codec/values.ts'
 import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Clock, Logger, Random } from '../ports/runtime.ts'
-import type { Tracing, Within } from '../ports/tracing.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../rpc/messages.ts'
 import type { LifetimeTerms } from '../store/lifetime.ts'
-import { type MeshClock, versionText } from '../store/version.ts'
+import { versionText } from '../store/version.ts'
 import {
   type CacheDefinition,
   type Entry,
   keepTermsOf,
-  type LoadContext,
-  type May,
   type StoreChoice,
   tagsOf,
   type Version
 } from '../topology/cache-definition.ts'
+import type { Runtime } from '../topology/runtime.ts'
 
 /**
  * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, a negative result still ends the
@@ -47,28 +43,28 @@ export interface LoadResult extends LoadOutcome {
   readonly isForeign?: true
 }
 
-export interface LoadDeps {
-  readonly clock: Clock
-  readonly meshClock: MeshClock
-  readonly random: Random
-  readonly stats: Stats
-  readonly log: Logger
-  readonly throttledLog: ThrottledLog
-  readonly tracing: Pick<Tracing, 'load'>
-}
+export type LoadDeps = Pick<Runtime, 'clock' | 'meshClock' | 'random' | 'stats' | 'log' | 'throttledLog' | 'tracing'>
 
-/** A function tells the time that is left when the load ends, for a value with a fixed end. */
-export type LoadTtl = number | (() => number)
+/** How a key is loaded, and how its value is stored. The definition of a cache with `load` is one too. */
+export interface Loader {
+  /** Undefined only with `loadMany`. */
+  readonly load: CacheDefinition['load']
+  /** It replaces `load`, and loads the key together with others that are missing at the same time. */
+  readonly loadMany: CacheDefinition['loadMany']
+  /** A function tells the time that is left when the load ends, for a value with a fixed end. */
+  readonly ttlMs: number | (() => number)
+  /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
+  readonly tags?: readonly string[] | undefined
+}
 
 export interface LoadRun {
   readonly definition: CacheDefinition
+  readonly loader: Loader
+  readonly encodedKey: string
+  /** A loader gets a key of its own instead, because it may change its array. */
   readonly key: Key
-  readonly ttlMs: LoadTtl
-  /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
-  readonly tags?: readonly string[] | undefined
   readonly reason: LoadReason
   readonly previous: PreviousValue | undefined
-  readonly call: (context: LoadContext, within: Within) => May<unknown>
 }
 
 /**
@@ -128,7 +124,7 @@ export function warnUndecodable(throttledLog: ThrottledLog, error: Undecodable):
 
 export function previousEntry(
   { meshClock, throttledLog }: LoadDeps,
-  { definition, key, previous }: Pick<LoadRun, 'definition' | 'key' | 'previous'>
+  { definition, key, previous }: LoadRun
 ): Entry<unknown> | undefined {
   if (previous === undefined) return undefined
   let value: unknown
@@ -168,7 +164,7 @@ export function settleInTime(
 }
 
 export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chosen, loadMs: number): LoadResult {
-  const { definition } = run
+  const { definition, loader } = run
   const negative = value === null || value === undefined
   try {
     const bytes = definition.codec.encode(value, { cache: definition.name, key: String(run.key), allowUndefined: true })
@@ -180,9 +176,9 @@ export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chose
     }
     const keepMs = negative
       ? Math.min(chosen.ttlMs ?? definition.negativeTtlMs, definition.negativeTtlMs)
-      : (chosen.ttlMs ?? (typeof run.ttlMs === 'number' ? run.ttlMs : run.ttlMs()))
+      : (chosen.ttlMs ?? (typeof loader.ttlMs === 'number' ? loader.ttlMs : loader.ttlMs()))
     // The function `tags` of the cache expects a value. A negative result is never answered stale.
-    const tags = tagsOf(definition, run.key, value, chosen.tags ?? run.tags ?? (negative ? [] : undefined))
+    const tags = tagsOf(definition, run.key, value, chosen.tags ?? loader.tags ?? (negative ? [] : undefined))
     return {
       code: 'value',
       bytes,

@@ -17,8 +17,6 @@
 import { recordName } from '../base/bytes.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
-import type { CacheDefinition, LoadContext, LoadMany, May } from '../topology/cache-definition.ts'
-import type { LoadTtl } from './run-loader.ts'
 
 export interface Waiter {
   readonly peer: PeerId
@@ -30,20 +28,6 @@ export interface Waiter {
   readonly respond: (reply: Reply) => void
   /** Removes the waiter from its present load. */
   withdraw: () => void
-}
-
-/** Asks for a load without the primary. The caller brings the loader. */
-export interface LocalLoadRequest {
-  readonly definition: CacheDefinition
-  readonly encodedKey: string
-  readonly load: (context: LoadContext) => May<unknown>
-  readonly loadMany?: LoadMany | undefined
-  readonly ttlMs: LoadTtl
-  readonly tags: readonly string[] | undefined
-  /** The default is `fresh`, because only a backup may have a stale value. */
-  readonly freshness?: MessageOf<'read'>['freshness']
-  /** The highest stamp that the caller has seen in the partition. Older results do not count. */
-  readonly seenStamp: number
 }
 
 const NO_PARTITION = -1

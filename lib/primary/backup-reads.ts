@@ -14,7 +14,6 @@ import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import { freshUntil } from '../store/lifetime.ts'
 import type { Store } from '../store/store.ts'
-import type { LoadContext, May } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import type { Primary } from './primary.ts'
 
@@ -22,7 +21,7 @@ export interface BackupReadsDeps
   extends Pick<Context, 'meshClock' | 'client' | 'server' | 'topology' | 'catalog' | 'versions'> {
   readonly store: Store
   readonly primary: Primary
-  readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable' | 'whenReady'>
+  readonly partitions: Pick<Partitions, 'copiedUpTo' | 'isCopyUsable'>
 }
 
 type BackupRead = MessageOf<'readBackup'>
@@ -52,24 +51,23 @@ export class BackupReads {
   }
 
   read(peer: PeerId, request: BackupRead, respond: (reply: Reply) => void): Cancel | undefined {
+    const { catalog, versions, topology, primary } = this.#deps
     const found = this.hitFor(request)
-    const loadRequest = found === undefined && request.mayLoad ? this.#loadRequestFor(request) : undefined
-    if (loadRequest !== undefined) {
-      respond({ type: 'waiting' })
-      return this.#deps.primary.loads.loadLocally(peer, loadRequest, respond)
+    if (found === undefined && request.mayLoad && request.mode === 'load') {
+      const definition = catalog.definition(request.namespace)
+      if (definition?.load !== undefined) {
+        // An invalid key throws here, before anything has changed.
+        decodeKey(request.key)
+        respond({ type: 'waiting' })
+        return primary.loads.loadLocally(peer, { ...request, definition, loader: definition }, respond)
+      }
+      // A member that has not declared the cache leaves the load to one with a loader.
+      const loaders = definition === undefined ? versions.loadersOf(request.namespace) : []
+      const loader = loaders.find(id => topology.isHealthy(id))
+      if (loader !== undefined) return this.#loadAt(loader, request, respond)
     }
-    const loader =
-      found === undefined && request.mayLoad && request.mode === 'load' ? this.#loaderFor(request) : undefined
-    if (loader !== undefined) return this.#loadAt(loader, request, respond)
     respond(found ?? { type: 'absent' })
     return undefined
-  }
-
-  /** A member that has not declared the cache leaves the load to one with a loader. */
-  #loaderFor({ namespace }: BackupRead): PeerId | undefined {
-    const { catalog, versions, topology } = this.#deps
-    if (catalog.definition(namespace) !== undefined) return undefined
-    return versions.loadersOf(namespace).find(peer => topology.isHealthy(peer))
   }
 
   /** That member loads for all callers. If it does not answer, each caller loads. */
@@ -81,22 +79,6 @@ export class BackupReads {
       respond(reply instanceof CallFailed ? { type: 'absent' } : reply)
     )
     return () => client.cancel(call)
-  }
-
-  #loadRequestFor({
-    namespace,
-    key,
-    mode,
-    freshness,
-    seenStamp
-  }: BackupRead): Parameters<Primary['loads']['loadLocally']>[1] | undefined {
-    const definition = mode === 'load' ? this.#deps.catalog.definition(namespace) : undefined
-    const loader = definition?.load
-    if (definition === undefined || loader === undefined) return undefined
-    const decodedKey = decodeKey(key)
-    const call = (context: LoadContext): May<unknown> => loader(decodedKey, context)
-    const { loadMany, ttlMs } = definition
-    return { definition, encodedKey: key, load: call, loadMany, ttlMs, tags: undefined, freshness, seenStamp }
   }
 
   /**
