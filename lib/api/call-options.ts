@@ -5,6 +5,7 @@
 import { unlessAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
+import { TIMEOUT_FACTOR } from '../client/read.ts'
 import { encodeKey, encodePrefix, type Key, type KeyPart } from '../codec/keys.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { LifetimeTerms } from '../store/lifetime.ts'
@@ -293,7 +294,7 @@ export function prefixOf(options: PrefixOptions | undefined, cache: string): str
  * write-through asks the primary twice, and calls `store` in between.
  */
 export function writeTimeoutMs(timeoutMs: number, storing?: CacheDefinition): number {
-  const writeMs = timeoutMs * 2.5
+  const writeMs = timeoutMs * TIMEOUT_FACTOR
   if (storing?.store === undefined || storing.writeBehind !== undefined) return writeMs
   return 2 * writeMs + storing.storeTimeoutMs
 }

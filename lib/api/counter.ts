@@ -125,14 +125,11 @@ export class CounterHandle implements Counter<Key> {
 
   async #read(call: CallName, key: Key, options: CallOptions | undefined): Promise<Count | undefined> {
     this.#beginCall(call, options)
-    const { reads, timeoutMs } = this.#deps
-    const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name), timeoutMs } as const
+    const { reads, meshClock } = this.#deps
+    const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name) }
     const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options))
     if (answer === undefined) return undefined
-    return {
-      value: decodeCount(answer.bytes),
-      expiresAt: Math.round(this.#deps.meshClock.wallOf(answer.expiresAtMs))
-    }
+    return { value: decodeCount(answer.bytes), expiresAt: Math.round(meshClock.wallOf(answer.expiresAtMs)) }
   }
 
   async reset(key: Key, options?: CallOptions): Promise<void> {

@@ -26,7 +26,6 @@ export interface ReadRequest {
   readonly isExact?: true
   /** The mesh is not asked, because its value cannot be decoded here. */
   readonly isLocal?: true
-  readonly timeoutMs: number
   /** Given if the answer may be kept near (`messages.ts`). */
   readonly nearReads?: number
 }

@@ -59,14 +59,14 @@ import {
 } from './read-request.ts'
 
 /** No attempt of a read lasts longer than this many times `timeout`. A write has the same limit. */
-const TIMEOUT_FACTOR = 2.5
+export const TIMEOUT_FACTOR = 2.5
 /** A read waits no longer than this for two views to become equal. */
 const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
 
 export interface ReadDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog'> {
+  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs'> {
   readonly primary: Primary
   readonly leasedLoads: LeasedLoads
   readonly backups: Backups
@@ -126,9 +126,9 @@ export class Read implements OpenRead {
   }
 
   begin(): void {
-    const { definition, mode, timeoutMs } = this.request
+    const { definition, mode } = this.request
     this.#beganMs = this.#deps.clock.monotonic()
-    this.#untilMs = this.#beganMs + timeoutMs * TIMEOUT_FACTOR
+    this.#untilMs = this.#beganMs + this.#deps.timeoutMs * TIMEOUT_FACTOR
     if (definition.backups > 0) this.#deps.budget.reads++
     if (mode !== 'stored') {
       this.#localLoad = LocalLoad.for(this, this.#deps)
@@ -144,7 +144,7 @@ export class Read implements OpenRead {
   }
 
   get attemptMs(): number {
-    return Math.min(this.request.timeoutMs, Math.max(0, this.#untilMs - this.#deps.clock.monotonic()))
+    return Math.min(this.#deps.timeoutMs, Math.max(0, this.#untilMs - this.#deps.clock.monotonic()))
   }
 
   isServed(): boolean {
@@ -430,7 +430,7 @@ export class Read implements OpenRead {
     const request = requestOf({ ...this.request, mode: 'stored' })
     const reply = await new Promise<Reply | CallFailed>(resolve => {
       if (primary === topology.self) this.#deps.primary.read(primary, request, resolve)
-      else client.begin(primary, request, { timeoutMs: this.request.timeoutMs }, resolve)
+      else client.begin(primary, request, { timeoutMs: this.#deps.timeoutMs }, resolve)
     })
     // Without a stored value, the callers get the result of the load, even if it is a failure.
     return !(reply instanceof CallFailed) && reply.type === 'hit' ? this.#storedIn(reply, primary) : undefined

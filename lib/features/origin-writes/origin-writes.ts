@@ -36,8 +36,7 @@ const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
-export interface OriginWritesDeps
-  extends Pick<Context, 'clock' | 'random' | 'stats' | 'timeoutMs' | 'topology' | 'tracing'> {
+export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
   readonly reads: Pick<Reads, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
@@ -107,7 +106,7 @@ export class OriginWrites {
   /** A key without a value has no version. Since the caller's read, another writer may have made the row and left it empty. */
   async #hasUnexpectedRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
     if (write.type !== 'compareAndSet' || write.expectedStamp !== 0 || definition.load === undefined) return false
-    const target = { definition, key: decodeKey(write.key), encodedKey: write.key, timeoutMs: this.#deps.timeoutMs }
+    const target = { definition, key: decodeKey(write.key), encodedKey: write.key }
     const request = { ...target, ...readOptionsOf(definition, { allowStale: false }), isExact: true } as const
     return (await this.#deps.reads.read(request, { signal: undefined, timeoutMs }))?.negative === false
   }
