@@ -4,7 +4,17 @@
  *
  * Features are built last, and fill the extension points of the core (`feature.ts`).
  */
+
+import { CacheRegistry } from '../api/cache-registry.ts'
 import type { MeshSettings } from '../api/mesh-options.ts'
+import { Broadcast } from '../client/broadcast.ts'
+import { Explainer } from '../client/explain.ts'
+import { Backups, HedgeBudget } from '../client/failover.ts'
+import { FlushTracker } from '../client/flush.ts'
+import { ReadMany } from '../client/read-many.ts'
+import { SessionVersions } from '../client/read-request.ts'
+import { Reads } from '../client/reads.ts'
+import { WriteClient } from '../client/write.ts'
 import { LoadBackoffs } from '../loading/back-off.ts'
 import { LeasedLoads } from '../loading/leased-loads.ts'
 import { Origin } from '../loading/origin.ts'
@@ -12,29 +22,38 @@ import { SingleFlight } from '../loading/single-flight.ts'
 import { changesBetween, type View } from '../membership/view.ts'
 import { NearCaches } from '../near-cache/near-caches.ts'
 import { KeyHistory } from '../observe/key-history.ts'
+import { ShortTtls } from '../observe/short-ttls.ts'
 import { OriginGates } from '../origin-limit/gate.ts'
 import { OriginPermits } from '../origin-limit/permits.ts'
 import { Partitions } from '../partition/partitions.ts'
 import { WriteLog } from '../partition/write-log.ts'
+import { BackupReads } from '../primary/backup-reads.ts'
+import { Clears } from '../primary/clears.ts'
+import { KeyPages } from '../primary/key-pages.ts'
 import { Primary } from '../primary/primary.ts'
+import { ReadHandler } from '../primary/read-handler.ts'
+import { WriteHandler } from '../primary/write-handler.ts'
 import { Store } from '../store/store.ts'
 import type { PartitionChange } from '../topology/partition-map.ts'
-import { buildApi } from './build-api.ts'
 import { buildContext, type Ports } from './build-context.ts'
 import { ExtensionPoints, type Feature } from './feature.ts'
 
-export type Modules = ReturnType<typeof buildCore>
+type Serving = ReturnType<typeof buildServing>
+export type Modules = Serving & ReturnType<typeof buildApi>
 export type MakeFeature = (modules: Modules) => Feature
 
 export function buildMember(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[]): Modules {
   const points = new ExtensionPoints()
-  const modules = buildCore(ports, settings, points)
+  const serving = buildServing(ports, settings, points)
+  const modules = { ...serving, ...buildApi(serving) }
   for (const make of features) points.plugIn(make(modules), modules.store)
   connect(modules)
   return modules
 }
 
-function buildCore(ports: Ports, settings: MeshSettings, { calls, changeRules, loadRules, lives }: ExtensionPoints) {
+/** All modules below the API. */
+function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoints) {
+  const { calls, changeRules, loadRules, lives } = points
   const { context, membership, partitionMap } = buildContext(ports, settings)
   const { clock, random } = context
 
@@ -63,11 +82,42 @@ function buildCore(ports: Ports, settings: MeshSettings, { calls, changeRules, l
   const primary = new Primary({ ...context, ...loading, store, partitions, near, origin, loadRules, changeRules })
   const leasedLoads = new LeasedLoads({ ...context, loads: primary.loads, origin })
 
-  const serving = {
+  return {
     ...{ ...context, ...loading, membership, partitionMap, store, writeLog, partitions, near, gates, permits },
-    ...{ primary, leasedLoads, calls, changeRules, loadRules }
+    ...{ primary, leasedLoads, calls, changeRules, loadRules, lives, settings, transport: ports.transport }
   }
-  return { ...serving, ...buildApi(serving), settings, transport: ports.transport, lives }
+}
+
+/** Everything that answers a request, and everything that the application of this member calls. */
+function buildApi(serving: Serving) {
+  const sessionVersions = new SessionVersions(serving.meshClock)
+  const budget = new HedgeBudget()
+  const shared = { ...serving, sessionVersions, budget }
+
+  // Requests of other members.
+  new ReadHandler(serving)
+  const writeHandler = new WriteHandler(serving)
+  const backupReads = new BackupReads(serving)
+  const clears = new Clears(serving)
+  new KeyPages(serving)
+
+  // Reads of this process.
+  const backups = new Backups({ ...shared, backupReads })
+  const reads = new Reads({ ...shared, backups })
+  const readMany = new ReadMany({ ...shared, reads })
+
+  // Writes of this process.
+  const flushTracker = new FlushTracker(serving)
+  const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker })
+
+  const caches = new CacheRegistry({
+    ...{ ...serving, reads, readMany, writeClient, flushTracker },
+    broadcast: new Broadcast(serving),
+    explainer: new Explainer(serving),
+    random: serving.random.fork('updates'),
+    shortTtls: new ShortTtls(serving.log)
+  })
+  return { caches, reads, writeClient, clears }
 }
 
 /** Connects each signal with the modules that must know of it. */
