@@ -13,18 +13,15 @@ import { decodeFailure } from '../codec/errors.ts'
 import { hasOneOf, NO_TAGS } from '../codec/tags.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
 import type { KeyHistory } from '../observe/key-history.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Clock } from '../ports/runtime.ts'
-import type { LoadOutcome, MessageOf, Reply } from '../rpc/messages.ts'
+import type { MessageOf, Reply } from '../rpc/messages.ts'
 import { expiryFrom, freshUntil } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import { type MeshClock, stampMs } from '../store/version.ts'
-import type { CacheVersions } from '../topology/cache-versions.ts'
-import type { Topology } from '../topology/topology.ts'
+import { stampMs } from '../store/version.ts'
+import type { Context } from '../topology/context.ts'
 import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
 import type { LoadRules } from './load-rules.ts'
-import type { LoadResult } from './run-loader.ts'
+import { type LoadResult, refused } from './run-loader.ts'
 import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
 
 const UNKNOWN_BACK_OFF_MS = 100
@@ -36,16 +33,11 @@ const LOCAL_RESULT_BYTES_MAX = 64 * 1024
 export const LOAD_MS_MAX = 10 * 60_000
 const NO_BYTES = new Uint8Array(0)
 
-export interface LoadResultsDeps {
-  readonly topology: Topology
-  readonly versions: CacheVersions
-  readonly clock: Clock
-  readonly meshClock: MeshClock
+export interface LoadResultsDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'stats' | 'cacheEvents' | 'topology' | 'versions'> {
   readonly singleFlight: SingleFlight
   readonly loadBackoffs: LoadBackoffs
-  readonly stats: Stats
   readonly keyHistory: KeyHistory
-  readonly cacheEvents: CacheEventBus
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver'>
   readonly partitions: { isTaken(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
@@ -77,14 +69,14 @@ export class LoadResults {
     { namespace, key, freshness }: Pick<MessageOf<'read'>, 'namespace' | 'key' | 'freshness'>,
     respond: (reply: Reply) => void
   ): boolean {
-    const backOff = this.#deps.loadBackoffs.of(namespace, key)
+    const { loadBackoffs, stats, keyHistory, meshClock } = this.#deps
+    const backOff = loadBackoffs.of(namespace, key)
     if (backOff === undefined) return false
-    this.#deps.stats.loadsBackedOffTotal++
-    this.#deps.keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backOff.leftMs)} ms left`)
+    stats.loadsBackedOffTotal++
+    keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backOff.leftMs)} ms left`)
     const stale = freshness === 'usual' ? this.#stored(namespace, key) : undefined
     if (stale !== undefined) respond(this.#stale(stale))
-    else
-      respond(this.#unstoredReply({ code: 'ERR_MESH_BACKOFF', bytes: NO_BYTES, failure: backOffText(backOff) }, false))
+    else respond(this.#loadedReply(refused('ERR_MESH_BACKOFF', backOffText(backOff)), meshClock.passingStamp()))
     return true
   }
 
@@ -172,8 +164,7 @@ export class LoadResults {
     if (known === undefined || !this.isShared(namespace, key, known.stamp, seenStamp)) return undefined
     const { result, stamp } = known
     if (this.#deps.store.tombstoneOver({ namespace, key, lifetime: result.keep }, stamp) !== undefined) return undefined
-    const { code, bytes, failure, negative, keep } = result
-    return { ...this.#unstoredReply({ code, bytes, failure }, negative), stamp, tags: keep?.tags ?? NO_TAGS }
+    return this.#loadedReply(result, stamp)
   }
 
   /**
@@ -242,20 +233,8 @@ export class LoadResults {
   }
 
   #answer(load: PendingLoad, result: LoadResult, stored: StoredRecord | undefined): void {
-    const { code, bytes, failure, negative, keep } = result
-    const stale = code === 'value' ? undefined : this.#stored(load.namespace, load.key)
-    const outcome = { code, bytes, failure }
-    const reply: Reply =
-      stored === undefined
-        ? { ...this.#unstoredReply(outcome, negative), stamp: load.stamp, tags: keep?.tags ?? NO_TAGS }
-        : {
-            type: 'loaded',
-            ...outcome,
-            negative,
-            stamp: stored.stamp,
-            expiresAtMs: freshUntil(stored),
-            tags: keep?.tags ?? NO_TAGS
-          }
+    const stale = result.code === 'value' ? undefined : this.#stored(load.namespace, load.key)
+    const reply = this.#loadedReply(result, load.stamp, stored)
     for (const { freshness, respond } of load.waiters)
       respond(stale !== undefined && freshness === 'usual' ? this.#stale(stale) : reply)
   }
@@ -264,11 +243,11 @@ export class LoadResults {
     return storedReply(record, freshUntil(record) <= this.#deps.meshClock.now())
   }
 
-  /** The reply for a result that is not stored. It has expired already, and no record has its version. */
-  #unstoredReply(outcome: LoadOutcome, negative: boolean): MessageOf<'loaded'> {
-    const { meshClock } = this.#deps
-    const stamp = meshClock.passingStamp()
-    return { type: 'loaded', ...outcome, negative, stamp, expiresAtMs: meshClock.now(), tags: NO_TAGS }
+  /** A result that is not stored has expired already, and no record has its version. */
+  #loadedReply(result: LoadResult, stamp: number, stored?: StoredRecord | undefined): MessageOf<'loaded'> {
+    const { code, bytes, failure, negative, keep } = result
+    const expiresAtMs = stored === undefined ? this.#deps.meshClock.now() : freshUntil(stored)
+    return { type: 'loaded', code, bytes, failure, negative, stamp, expiresAtMs, tags: keep?.tags ?? NO_TAGS }
   }
 
   previous(namespace: string, key: string): MessageOf<'lease'>['previous'] {

@@ -43,7 +43,7 @@ interface LocalLoadRequest {
 
 export interface LoadsDeps
   extends LoadResultsDeps,
-    Pick<Context, 'self' | 'instanceId' | 'clock' | 'server' | 'links' | 'catalog'> {
+    Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'catalog'> {
   readonly origin: Origin
 }
 
