@@ -14,12 +14,13 @@ import { pause } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
+import type { Version } from '../topology/cache-definition.ts'
 import type { CallOptions } from './call-options.ts'
 
 const TRIES_MAX = 32
 const PAUSE_MS_MAX = 100
 
-export interface UpdateTerms<Version> {
+export interface UpdateTerms {
   readonly cache: string
   readonly key: Key
   readonly fn: (now: unknown) => unknown
@@ -32,30 +33,28 @@ export interface UpdateTerms<Version> {
   readonly signal: AbortSignal | undefined
 }
 
-export function updateInTries<Version>(
+export async function updateInTries(
   { clock, random }: { clock: Clock; random: Random },
-  { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms<Version>
-): () => Promise<unknown> {
-  return async () => {
-    const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
-    const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
-    let isAlwaysLoaded = true
-    for (let tries = 0; tries < TRIES_MAX; tries++) {
-      // The second try comes without a pause, because one conflict is seldom followed by another.
-      if (tries > 1) await pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX))
-      const entry = await steps.read(limits())
-      isAlwaysLoaded &&= entry?.from === 'load'
-      const next = await fn(entry?.value)
-      signal?.throwIfAborted()
-      if (next === undefined) return entry?.value
-      const version = await steps.compareAndSet(entry?.version ?? null, next, limits())
-      if (version !== false) return next
-    }
-    const message = isAlwaysLoaded
-      ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
-      : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`
-    throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
+  { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms
+): Promise<unknown> {
+  const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
+  const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
+  let isAlwaysLoaded = true
+  for (let tries = 0; tries < TRIES_MAX; tries++) {
+    // The second try comes without a pause, because one conflict is seldom followed by another.
+    if (tries > 1) await pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX))
+    const entry = await steps.read(limits())
+    isAlwaysLoaded &&= entry?.from === 'load'
+    const next = await fn(entry?.value)
+    signal?.throwIfAborted()
+    if (next === undefined) return entry?.value
+    const version = await steps.compareAndSet(entry?.version ?? null, next, limits())
+    if (version !== false) return next
   }
+  const message = isAlwaysLoaded
+    ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
+    : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`
+  throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
 }
 
 function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): number | undefined {

@@ -19,6 +19,7 @@
  * `keys` is weakly consistent: each partition is listed as it was when its page was made. A key that exists the whole
  * time is listed once, also while members join and leave. A key that comes or goes meanwhile may be listed or not.
  */
+import { unlessAborted } from '../base/async.ts'
 import { MeshError, PartialError } from '../base/errors.ts'
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
@@ -112,14 +113,17 @@ export class Broadcast {
     if (answer.reply.viewHash !== topology.viewHash()) await topology.syncViewWith(member.id)
   }
 
-  /** Yields pages of encoded keys. `call` runs the request for each page and limits its time. */
+  /** Yields pages of encoded keys. Each page has `timeoutMs`. */
   async *pages(
     definition: Definition,
     prefix: string,
-    call: (work: (timeoutMs: number) => Promise<readonly string[]>) => Promise<readonly string[]>
+    timeoutMs: number,
+    signal: AbortSignal | undefined
   ): AsyncGenerator<readonly string[], void, void> {
-    const scan = new KeyScan()
-    while (!scan.isDone) yield await call(timeoutMs => this.#round(scan, definition, prefix, timeoutMs))
+    for (const scan = new KeyScan(); !scan.isDone; ) {
+      this.#deps.topology.checkServing()
+      yield await unlessAborted(signal, () => this.#round(scan, definition, prefix, timeoutMs))
+    }
   }
 
   /**

@@ -51,38 +51,25 @@ export class KeyPages {
     const { store, stats, meshClock, topology, partitions } = this.#deps
     // The view determines which partitions a page covers, so both members need the same view.
     if (request.viewHash !== topology.viewHash()) return notPrimary(stats)
-    const isListed = (partition: number): boolean => partition === anyway || !partitions.isSyncing(partition)
-    return pageOf(
-      store,
-      meshClock.now(),
-      { isPrimaryOf: partition => topology.isPrimaryOf(partition), isListed },
-      request
-    )
-  }
-}
-
-function pageOf(
-  store: Store,
-  atMs: number,
-  { isPrimaryOf, isListed }: Record<'isPrimaryOf' | 'isListed', (partition: number) => boolean>,
-  { namespace, prefix, partition: from }: MessageOf<'keys'>
-): MessageOf<'page'> {
-  const range = rangeOf(prefix)
-  // All keys of the range begin with this text.
-  const commonPrefix = range.exact === undefined ? range.under : range.exact.slice(0, -1)
-  const keys: string[] = []
-  let characters = 0
-  let partitionsSeen = 0
-  for (let partition = from; partition < PARTITIONS; partition++) {
-    if (!isPrimaryOf(partition)) continue
-    const isFull = keys.length >= KEYS_PER_PAGE || characters >= CHARACTERS_PER_PAGE
-    if (isFull || ++partitionsSeen > PARTITIONS_PER_PAGE_MAX || !isListed(partition))
-      return { type: 'page', keys, partition }
-    for (const key of store.keysIn(namespace, partition, commonPrefix, atMs)) {
-      if (!isInRange(key, range)) continue
-      keys.push(key)
-      characters += key.length
+    const { namespace, prefix } = request
+    const range = rangeOf(prefix)
+    // All keys of the range begin with this text.
+    const commonPrefix = range.exact === undefined ? range.under : range.exact.slice(0, -1)
+    const nowMs = meshClock.now()
+    const keys: string[] = []
+    let characters = 0
+    let partitionsSeen = 0
+    for (let partition = request.partition; partition < PARTITIONS; partition++) {
+      if (!topology.isPrimaryOf(partition)) continue
+      const isFull = keys.length >= KEYS_PER_PAGE || characters >= CHARACTERS_PER_PAGE
+      const mustWait = partition !== anyway && partitions.isSyncing(partition)
+      if (isFull || ++partitionsSeen > PARTITIONS_PER_PAGE_MAX || mustWait) return { type: 'page', keys, partition }
+      for (const key of store.keysIn(namespace, partition, commonPrefix, nowMs)) {
+        if (!isInRange(key, range)) continue
+        keys.push(key)
+        characters += key.length
+      }
     }
+    return { type: 'page', keys, partition: PARTITIONS }
   }
-  return { type: 'page', keys, partition: PARTITIONS }
 }

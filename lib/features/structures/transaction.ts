@@ -49,7 +49,7 @@ export async function transact<R>(
     if (held === undefined) return { value: null, expiresAt: 0 }
     return held.expiresAt === before?.expiresAt ? { value: held.value, tags: held.tags } : held
   }
-  await updateInTries(deps, { cache: definition.name, key, fn, steps, timeoutMs: undefined, signal: undefined })()
+  await updateInTries(deps, { cache: definition.name, key, fn, steps, timeoutMs: undefined, signal: undefined })
   return (done as { result: R }).result
 }
 
