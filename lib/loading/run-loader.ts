@@ -43,7 +43,7 @@ export interface LoadResult extends LoadOutcome {
   readonly isForeign?: true
 }
 
-export type LoadDeps = Pick<Runtime, 'clock' | 'meshClock' | 'random' | 'stats' | 'log' | 'throttledLog' | 'tracing'>
+export type LoadDeps = Pick<Runtime, 'clock' | 'meshClock' | 'random' | 'stats' | 'throttledLog' | 'tracing'>
 
 /** How a key is loaded, and how its value is stored. The definition of a cache with `load` is one too. */
 export interface Loader {
@@ -201,8 +201,9 @@ export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chose
 function fits(deps: LoadDeps, definition: CacheDefinition, bytes: Uint8Array): boolean {
   if (bytes.length <= definition.valueBytesMax) return true
   deps.stats.valuesTooLargeTotal++
-  deps.log.warn(
-    { cache: definition.name, bytes: bytes.length, code: 'CACHEMESH_VALUE_TOO_LARGE' },
+  // Each read loads such a value again.
+  deps.throttledLog.warn(
+    { err: 'too large', type: `values of ${definition.name}`, code: 'CACHEMESH_VALUE_TOO_LARGE' },
     `a loaded value of cache '${definition.name}' has ${bytes.length} bytes, more than maxValueBytes (${definition.valueBytesMax}): its callers get it, and it is not stored`
   )
   return false

@@ -62,6 +62,15 @@ describe('values', () => {
     expect(mesh(t, 0).stats()).toMatchObject({ valuesTooLargeTotal: 2, records: 0, memoryBytes: 0 })
   })
 
+  it('over maxValueBytes cause one warning a minute, however often they are loaded', async () => {
+    const t = await formed(1, { seed: 406 })
+    const pages = mesh(t, 0).cache('pages', { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) })
+    for (let i = 0; i < 5; i++) await t.until(pages.get('home'))
+    const { warnings, stats } = mesh(t, 0).memberStats()
+    expect(warnings.map(({ code }) => code)).toEqual(['CACHEMESH_VALUE_TOO_LARGE'])
+    expect(stats.valuesTooLargeTotal).toBe(5)
+  })
+
   it.each([15.5, 17])('with %f MiB from a loader fail the read, but close no link', async mebibytes => {
     const bytes = new Uint8Array(mebibytes * 1024 ** 2)
     const codec = { encode: () => bytes, decode: () => 'large' }

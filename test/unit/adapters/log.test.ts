@@ -8,9 +8,9 @@ it('a logger that throws fails no call, and the process gets its warnings and on
   }
   const log = { debug: fail, info: fail, warn: fail, error: fail }
   await using mesh = await createMesh({ name: 'broken-logger', listen: false, log })
-  const pages = mesh.cache('pages', { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) })
-  expect(await pages.get('home')).toHaveLength(200)
-  expect(await pages.get('shop')).toHaveLength(200)
+  const options = { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) } as const
+  expect(await mesh.cache('pages', options).get('home')).toHaveLength(200)
+  expect(await mesh.cache('feeds', options).get('shop')).toHaveLength(200)
   expect(emitWarning.mock.calls).toMatchObject([
     [expect.stringContaining('the worker has exited'), { code: 'CACHEMESH_LOGGER' }],
     [expect.any(String), { code: 'CACHEMESH_VALUE_TOO_LARGE' }],
