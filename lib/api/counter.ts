@@ -107,6 +107,7 @@ export class CounterHandle implements Counter<Key> {
     const { writeClient, meshClock } = this.#deps
     const { done, value, expiresAtMs } = await this.#runWrite(options, ms => writeClient.run(this.definition, add, ms))
     if (!done) throw this.#beyondExact(key, by, value)
+    this.definition.counters.writes++
     return { value, expiresAt: Math.round(meshClock.wallOf(expiresAtMs)) }
   }
 

@@ -64,6 +64,16 @@ it('counters never fall', async () => {
   }
 })
 
+it('update, compareAndSet and add count as writes if they have written a value', async () => {
+  const t = await withProducts(2, 907)
+  const cache = products<string>(t, 0)
+  await t.until(cache.update('a', () => 'new'))
+  await t.until(cache.compareAndSet('b', null, 'first'))
+  await t.until(cache.compareAndSet('b', null, 'refused'))
+  await t.until(mesh(t, 0).counter('hits', { ttl: '1m' }).add('ip'))
+  expect([cache.stats().writes, mesh(t, 0).stats().writesTotal]).toEqual([2, 3])
+})
+
 it('an integration adds how far the mesh is behind its database, and its warnings', async () => {
   const t = await formed(2, { seed: 905 })
   const warnings: string[] = []
