@@ -317,12 +317,12 @@ export function entriesOf(
 ): (readonly [Key, unknown, SetOptions?])[] {
   const given: unknown = entries
   const isIterable = typeof given === 'object' && given !== null && Symbol.iterator in given
-  const list = isIterable ? [...entries] : undefined
-  const wrong = list?.find(entry => !Array.isArray(entry) || entry.length < 2 || entry.length > 3)
-  if (list !== undefined && wrong === undefined) return list
+  const list = isIterable ? [...entries] : []
+  const wrongAt = list.findIndex(entry => !Array.isArray(entry) || entry.length < 2 || entry.length > 3)
+  if (isIterable && wrongAt === -1) return list
   throw new MeshError(
     'ERR_MESH_OPTION',
-    `Expected the entries of setMany of cache '${cache}' to be [key, value] or [key, value, { ttl }] each, got ${got(wrong ?? entries)}. Write cache.setMany([['a', 1], ['b', 2]]).`,
+    `Expected the entries of setMany of cache '${cache}' to be [key, value] or [key, value, { ttl }] each, got ${got(isIterable ? list[wrongAt] : entries)}. Write cache.setMany([['a', 1], ['b', 2]]).`,
     { cache }
   )
 }

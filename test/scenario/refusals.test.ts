@@ -62,6 +62,7 @@ describe('a wrong call', () => {
     ['ERR_MESH_KEY', 'to be an array', 'deleteMany', 'k'],
     ['ERR_MESH_KEY', "write '7' or [7]", 'deleteMany', ['a', 7]],
     ['ERR_MESH_OPTION', "cache.setMany([['a', 1], ['b', 2]])", 'setMany', { a: 1 }],
+    ['ERR_MESH_OPTION', 'each, got undefined', 'setMany', [VALID_ENTRY, undefined]],
     ['ERR_MESH_OPTION', 'got an array of 1', 'setMany', [['a', 1], ['b']]],
     ['ERR_MESH_OPTION', 'cache.set(key, value, { ttl: 5 })', 'setMany', [['a', 1, 5]]],
     ['ERR_MESH_VALUE', 'store null', 'setMany', [VALID_ENTRY, ['b', undefined]]],
