@@ -14,9 +14,7 @@ export interface HistoryLine {
 
 export class KeyHistory {
   readonly #now: () => number
-  readonly #atMs: number[] = []
-  readonly #names: string[] = []
-  readonly #lines: string[] = []
+  readonly #lines: (HistoryLine & { readonly name: string })[] = []
   #next = 0
 
   constructor(now: () => number) {
@@ -24,21 +22,15 @@ export class KeyHistory {
   }
 
   note(namespace: string, key: string, what: string): void {
-    this.#atMs[this.#next] = this.#now()
-    this.#names[this.#next] = recordName(namespace, key)
-    this.#lines[this.#next] = what.length > LINE_UNITS_MAX ? `${what.slice(0, LINE_UNITS_MAX - 1)}…` : what
+    const short = what.length > LINE_UNITS_MAX ? `${what.slice(0, LINE_UNITS_MAX - 1)}…` : what
+    this.#lines[this.#next] = { name: recordName(namespace, key), atMs: this.#now(), what: short }
     this.#next = (this.#next + 1) % LINES_MAX
   }
 
   /** The last lines of a key, oldest first. */
   of(namespace: string, key: string, linesMax: number): HistoryLine[] {
     const name = recordName(namespace, key)
-    const found: HistoryLine[] = []
-    for (let age = 1; age <= this.#names.length && found.length < linesMax; age++) {
-      const index = (this.#next - age + LINES_MAX) % LINES_MAX
-      if (this.#names[index] !== name) continue
-      found.unshift({ atMs: this.#atMs[index] as number, what: this.#lines[index] as string })
-    }
-    return found
+    const oldestFirst = [...this.#lines.slice(this.#next), ...this.#lines.slice(0, this.#next)]
+    return oldestFirst.filter(line => line.name === name).slice(-linesMax)
   }
 }
