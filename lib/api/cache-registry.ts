@@ -18,7 +18,7 @@ import {
   cacheDefinition,
   counterDefinition
 } from './cache-options.ts'
-import type { DeleteOptions } from './call-options.ts'
+import { checkCall, type DeleteOptions } from './call-options.ts'
 import { invalidateTags } from './clears.ts'
 import { CounterHandle } from './counter.ts'
 
@@ -107,6 +107,7 @@ export class CacheRegistry {
   /** In all caches, even those that only other processes have declared. */
   invalidateTag(tag: string | readonly string[], options: DeleteOptions | undefined): Promise<void> {
     this.#deps.topology.checkServing()
+    checkCall(options, 'invalidateTag', 'mesh', '')
     return invalidateTags(this.#deps, undefined, tag, options)
   }
 

@@ -7,7 +7,7 @@ import { traced } from '../ports/tracing.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { type ClearOptions, checkCall, type DeleteOptions, prefixOf, runWrite } from './call-options.ts'
+import { type ClearOptions, type DeleteOptions, prefixOf, runWrite } from './call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
   readonly broadcast: Broadcast
@@ -37,7 +37,6 @@ export async function invalidateTags(
   options: DeleteOptions | undefined
 ): Promise<void> {
   const target = definition ?? EVERY_CACHE
-  checkCall(options, 'invalidateTag', definition === undefined ? 'mesh' : 'cache', target.name)
   if (tags === undefined) throw noTags(definition)
   const texts = decodeTags(encodeTags(typeof tags === 'string' ? [tags] : tags, tagsText(definition)))
   if (texts.length === 0) return

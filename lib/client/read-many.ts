@@ -124,7 +124,7 @@ export class ReadMany {
     const untilMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
     const found = new Array<Finding>(request.encodedKeys.length).fill('alone')
     const askMs = Math.min(timeoutMs ?? Infinity, this.#deps.timeoutMs)
-    await unlessAborted(signal, () => Promise.all(this.#find(request, found, askMs)))
+    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askMs)))
     const readAlone = async (index: number): Promise<void> => {
       const leftMs = untilMs === undefined ? undefined : untilMs - clock.monotonic()
       const single = request.alone(index)
@@ -154,7 +154,7 @@ export class ReadMany {
   }
 
   /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
-  #find(request: ManyRequest, found: Finding[], timeoutMs: number): Promise<void>[] {
+  #askPrimaries(request: ManyRequest, found: Finding[], timeoutMs: number): Promise<void>[] {
     const { definition, encodedKeys } = request
     const { topology } = this.#deps
     const byPrimary = new Map<PeerId | undefined, number[]>()

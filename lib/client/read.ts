@@ -19,11 +19,10 @@
  * longer and must not be made twice.
  */
 import { inThisContext, pause } from '../base/async.ts'
-import type { MeshError } from '../base/errors.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
-import { errorOf, type Loader, type LoadResult } from '../loading/run-loader.ts'
+import { type Loader, type LoadResult, loadErrorOf } from '../loading/run-loader.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { ReadSource } from '../observe/cache-counters.ts'
 import type { Cancel } from '../ports/runtime.ts'
@@ -188,9 +187,9 @@ export class Read implements OpenRead {
   }
 
   /** 0 if the time of the read is over. Then the read has failed. */
-  #leftMs(errorOf = () => unavailable(this.request.definition)): number {
+  #leftMs(lateError = () => unavailable(this.request.definition)): number {
     const leftMs = Math.max(0, this.#untilMs - this.#deps.clock.monotonic())
-    if (leftMs === 0) this.#meshFailed(errorOf())
+    if (leftMs === 0) this.#meshFailed(lateError())
     return leftMs
   }
 
@@ -304,9 +303,10 @@ export class Read implements OpenRead {
   }
 
   #callFailed(primary: PeerId, failure: CallFailed): void {
-    const errorOf = (): MeshError => callError(failure, this.request.definition, primary)
-    if (failure.end === 'timeout') this.#timedOutAt = primary
-    if (this.#leftMs(failure.end === 'timeout' ? errorOf : undefined) > 0) this.#next()
+    const isTimeout = failure.end === 'timeout'
+    if (isTimeout) this.#timedOutAt = primary
+    const lateError = isTimeout ? () => callError(failure, this.request.definition, primary) : undefined
+    if (this.#leftMs(lateError) > 0) this.#next()
   }
 
   /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
@@ -443,7 +443,7 @@ export class Read implements OpenRead {
     this.#count(sourceOf(answer))
     if (answer !== undefined && 'failed' in answer) {
       // Each caller gets its own error, so that none shares a stack or a field.
-      this.#end(caller => caller.reject(errorOf(answer.failed, definition, key)))
+      this.#end(caller => caller.reject(loadErrorOf(answer.failed, definition, key)))
     } else this.#end(caller => caller.resolve(answer))
   }
 

@@ -299,7 +299,7 @@ export function backOffText({ failures, leftMs, last }: LoadBackoff): string {
     .replaceAll('\n', ' ')
     .slice(0, 500)
   const message = `${loads} failed (${why}), so no member loads it for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
-  // `errorOf` makes the second line the `cause` again.
+  // `loadErrorOf` makes the second line the `cause` again.
   return last.code === 'ERR_MESH_LOAD' ? `${message}\n${last.failure}` : message
 }
 

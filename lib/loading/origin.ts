@@ -23,12 +23,12 @@ import {
   ABORTED,
   type Chosen,
   chosenOf,
-  errorOf,
   failed,
-  keep,
   type LoadDeps,
   type LoadResult,
   type LoadRun,
+  loadErrorOf,
+  loaded,
   NESTED_LOADS,
   previousEntry,
   refused,
@@ -98,7 +98,7 @@ export class Origin {
     const name = nameOf(result)
     counters.loadEnded(reason, name, result.loadMs)
     if (name !== 'failed' && name !== 'timeout') return
-    const error = errorOf(result, definition, key)
+    const error = loadErrorOf(result, definition, key)
     cacheEvents.tell('loadError', namespace, { key: encodedKey, error })
     throttledLog.warn({ err: error, type: `loads of ${cache}`, code: 'CACHEMESH_LOADS_FAILED' }, error.message)
   }
@@ -195,7 +195,7 @@ class LoaderCall {
         const loadMs = clock.monotonic() - beganMs
         this.#settle(({ run, chosen }, index) => {
           const value: unknown = results[index]
-          return value instanceof Error ? failed(value) : keep(this.#deps, run, value, chosen, loadMs)
+          return value instanceof Error ? failed(value) : loaded(this.#deps, run, value, chosen, loadMs)
         })
         return 'ok' as const
       },

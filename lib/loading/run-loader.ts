@@ -163,7 +163,8 @@ export function settleInTime(
   })
 }
 
-export function keep(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chosen, loadMs: number): LoadResult {
+/** The result for the value that a loader has returned. */
+export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chosen, loadMs: number): LoadResult {
   const { definition, loader } = run
   const negative = value === null || value === undefined
   try {
@@ -227,7 +228,7 @@ export function refused(code: LoadOutcome['code'], failure: string): LoadResult 
 /**
  * The error that a caller gets for a failed load. Each caller gets a new one, so that none shares a stack or a field.
  */
-export function errorOf(outcome: LoadOutcome, definition: CacheDefinition, key: Key): MeshError {
+export function loadErrorOf(outcome: LoadOutcome, definition: CacheDefinition, key: Key): MeshError {
   const detail = { cache: definition.name, key: String(key) }
   switch (outcome.code) {
     case 'ERR_MESH_LOAD': {

@@ -220,7 +220,7 @@ export class LocalMember implements Mesh {
       records: this.modules.store.size,
       nearEntries: this.modules.near.size,
       nearBytes: this.modules.near.bytes,
-      hotKeys: this.modules.near.hotKeys.hotKeys,
+      hotKeys: this.modules.near.hotKeys.size,
       loadsInProgress: this.modules.singleFlight.size,
       loadsQueued: this.modules.gates.queued,
       breakersOpen: this.modules.gates.breakersOpen,

@@ -69,7 +69,7 @@ export class HeavyHitters {
   #perSecond = 0
   #hotPerSecond = HOT_PER_SECOND
 
-  constructor(onHot: (key: Pick<Counter, 'namespace' | 'key' | 'perSecond'>) => void = () => {}) {
+  constructor(onHot: (key: Pick<Counter, 'namespace' | 'key' | 'perSecond'>) => void) {
     this.#onHot = onHot
   }
 
@@ -224,7 +224,7 @@ export class HotKeys {
     return this.#heavyHitters.count(partition, namespace, key, bytes, reads) && bytes <= GRANT_BYTES_MAX
   }
 
-  get hotKeys(): number {
+  get size(): number {
     return this.#heavyHitters.hot
   }
 

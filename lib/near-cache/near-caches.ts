@@ -197,7 +197,7 @@ export class NearCaches {
     return work.finally(() => {
       this.#noteChange(namespace, encodedKey)
       if (encodedKey === undefined) near.clear()
-      else if (near.drop(encodedKey) && isRemoval) this.removedHere(namespace, encodedKey)
+      else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
     })
   }
 
@@ -220,11 +220,9 @@ export class NearCaches {
   }
 
   /** Tells listeners that the near entry of a deleted key was dropped. A primary in this process tells them itself. */
-  removedHere(namespace: string, key: string): void {
-    const { topology } = this.#deps
-    const primary = topology.primaryOfKey(namespace, key)
-    if (primary === topology.self) return
-    this.#deps.cacheEvents.tell('invalidate', namespace, { key })
+  #tellRemoved(namespace: string, key: string): void {
+    const { topology, cacheEvents } = this.#deps
+    if (topology.primaryOfKey(namespace, key) !== topology.self) cacheEvents.tell('invalidate', namespace, { key })
   }
 
   /** A tombstone goes into the store. If it is new there, `cleared` runs. */
@@ -236,6 +234,6 @@ export class NearCaches {
     }
     this.#noteChange(namespace, key)
     const wasHere = this.#caches.get(namespace)?.changed(change) === true
-    if (wasHere && expiresAtMs === DELETED) this.removedHere(namespace, key)
+    if (wasHere && expiresAtMs === DELETED) this.#tellRemoved(namespace, key)
   }
 }

@@ -31,7 +31,7 @@ export class ReadHandler {
   constructor(deps: ReadHandlerDeps) {
     this.#deps = deps
     deps.server.handle('read', (peer, request, respond) => this.#read(peer, request, respond))
-    deps.server.handle('readMany', (_, request, respond) => this.#findMany(request, respond))
+    deps.server.handle('readMany', (_, request, respond) => this.#readMany(request, respond))
   }
 
   #read(peer: PeerId, request: MessageOf<'read'>, respond: Respond): Cancel | undefined {
@@ -58,7 +58,7 @@ export class ReadHandler {
    * Answers in parts, and each part fills a frame. One part travels while the next is made, and a large value never
    * waits behind many small ones. `respond` writes a part out before it returns, so all parts share one buffer.
    */
-  #findMany({ namespace, keys }: MessageOf<'readMany'>, respond: Respond): undefined {
+  #readMany({ namespace, keys }: MessageOf<'readMany'>, respond: Respond): undefined {
     let states: FoundState[] = []
     let ends: number[] = []
     let used = 0

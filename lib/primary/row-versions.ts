@@ -19,15 +19,11 @@ import { recordName } from '../base/bytes.ts'
 import { isHigherRow } from '../codec/numbers.ts'
 import type { ChangeOf } from '../rpc/messages.ts'
 import type { Store } from '../store/store.ts'
-import type { MeshClock } from '../store/version.ts'
-import type { Topology } from '../topology/topology.ts'
+import type { Context } from '../topology/context.ts'
 
 const ROWS_MAX = 16_384
 
-export interface RowVersionsDeps {
-  readonly topology: Topology
-  readonly meshClock: MeshClock
-  readonly tombstoneTtlMs: number
+export interface RowVersionsDeps extends Pick<Context, 'topology' | 'meshClock' | 'tombstoneTtlMs'> {
   readonly store: Pick<Store, 'tombstoneOver'>
 }
 
