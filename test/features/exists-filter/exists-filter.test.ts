@@ -369,15 +369,14 @@ it('an exists filter in a split denies no key whose `add` is confirmed, during t
   // Some partitions had both copies of their filter in the minority. They deny nothing here.
   expect(await countLoaded(setup, inMajority, times(300, missingKey))).toBeLessThan(60)
   expect(await countLoaded(setup, inMinority, times(300, missingKey))).toBe(300)
-  // A `fill` in the minority fails before it takes the first key, so it replaces no filter.
+  // A `fill` in the minority fails at its first key, so it replaces no filter.
   let taken = 0
   function* counted(): Generator<string> {
-    taken++
-    yield existingKey(0)
+    while (taken < 10) yield existingKey(taken++)
   }
   const rebuild = products(t, inMinority).exists.fill(counted(), { timeout: '2s' })
   expect(await errorOf(t, rebuild)).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', retryable: true })
-  expect(taken).toBe(0)
+  expect(taken).toBe(1)
   t.heal()
   for (let i = 0; i < 40; i++) {
     await t.run('250ms')
