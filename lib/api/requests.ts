@@ -159,7 +159,9 @@ export function getOrSetOptionsOf(
   const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock))
   const expiresAt = options?.expiresAt
   const ttlMs = expiresAt === undefined ? ttlMsNow : () => expiresAt - clock.wall()
-  return { mode: 'lease', freshness, loader: { load, loadMany, ttlMs, tags: options?.tags } }
+  // The caller may change its array before the load ends.
+  const tags = Array.isArray(options?.tags) ? [...options.tags] : options?.tags
+  return { mode: 'lease', freshness, loader: { load, loadMany, ttlMs, tags } }
 }
 
 /** Throws for a call that needs a loader if the cache has none. */

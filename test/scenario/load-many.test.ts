@@ -294,6 +294,15 @@ it('a load under a lease gets the right key if the caller changes its key meanwh
   expect(await t.until(Promise.all(reads))).toEqual(ids.map(id => `row ${id}`))
 })
 
+it('getOrSet stores the right tags if the caller changes them meanwhile', async () => {
+  const t = await formed(2, { seed: 1146 })
+  const rows = mesh(t, 0).cache<string>('rows', { ttl: '1h' })
+  const tags = ['']
+  await t.until(Promise.all(['a', 'b'].map(key => rows.getOrSet(key, () => key, { tags: tags.fill(key) }))))
+  await t.until(rows.invalidateTag('a'))
+  expect(await t.until(rows.getMany(['a', 'b']))).toEqual([undefined, 'b'])
+})
+
 it('the error of a batch tells why its first key failed', async () => {
   const { t, cache } = await meshWithLoadMany(1144, keys => keys.map(() => new Error('the database is down')))
   expect((await errorOf(t, cache(0).getMany(KEYS))).message).toContain('the database is down')
