@@ -6,7 +6,7 @@
  *              └─ the version differs ─▶ false, nothing was stored
  *   behind:  cached at the primary ─▶ answer; the primary stores it later
  *              ├─ busy: another writer has a token ─▶ again
- *              └─ the primary has no `store` ─▶ through
+ *              └─ the primary has no `store`, or a comparison expects no row ─▶ through
  *
  * If this process has not declared a `store`, the write goes to the cache alone.
  *
@@ -55,7 +55,8 @@ export class OriginWrites {
     const { clock, writeClient } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
-    if (definition.writeBehind === undefined) return this.#through(definition, write, leftMs)
+    if (definition.writeBehind === undefined || expectsNoRow(definition, write))
+      return this.#through(definition, write, leftMs)
     const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
     const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
       const reply = await writeClient.run(definition, queued, leftMs())
@@ -87,7 +88,7 @@ export class OriginWrites {
   ): Promise<ReplyTo<W>> {
     let isStored = false
     try {
-      if (await this.#hasUnexpectedRow(definition, write, leftMs())) return DIFFERS as never
+      if (expectsNoRow(definition, write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
       const stored = { key: write.key, bytes: bytesOf(write), stamp }
       const storeError = await startStore(this.#deps, definition, stored, Math.min(definition.storeTimeoutMs, leftMs()))
         .failed
@@ -103,9 +104,7 @@ export class OriginWrites {
     }
   }
 
-  /** A key without a value has no version. Since the caller's read, another writer may have made the row and left it empty. */
-  async #hasUnexpectedRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
-    if (write.type !== 'compareAndSet' || write.expectedStamp !== 0 || definition.load === undefined) return false
+  async #hasRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
     const target = { definition, key: decodeKey(write.key), encodedKey: write.key }
     const request = { ...target, ...readOptionsOf(definition, { allowStale: false }), isExact: true } as const
     return (await this.#deps.reads.read(request, { signal: undefined, timeoutMs }))?.negative === false
@@ -153,6 +152,11 @@ export class OriginWrites {
 /** Undefined for a delete. */
 export function bytesOf(write: Write): Uint8Array | undefined {
   return write.type === 'remove' ? undefined : write.bytes
+}
+
+/** A key without a value has no version. So only a load under the token shows whether another writer has made the row. */
+function expectsNoRow({ load }: CacheDefinition, write: Write): boolean {
+  return write.type === 'compareAndSet' && write.expectedStamp === 0 && load !== undefined
 }
 
 function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {

@@ -242,6 +242,25 @@ describe('write-behind', () => {
   })
 })
 
+describe('a comparison that expects no value', () => {
+  it('spares a row that only the origin has', async () => {
+    const { t, origin } = await startMesh(2180)
+    origin.rows.set('k', 1)
+    expect(await t.until(products(t, 1).compareAndSet('k', null, 2))).toBe(false)
+  })
+
+  it('loses no update whose value has left the cache', async () => {
+    const { t, origin } = await startMesh(2181)
+    const addOne = (now: unknown): number => ((now as number | undefined) ?? 0) + 1
+    const slow = products(t, 1).update('k', now => t.sleep('100ms').then(() => addOne(now)))
+    await t.until(products(t, 2).update('k', addOne))
+    await t.until(products(t, 2).invalidate('k'))
+    await t.until(slow)
+    await t.run('1s')
+    expect(origin.valuesOf('k')).toEqual([1, 2])
+  })
+})
+
 describe('a read of a pending write', () => {
   it('does not return the old row if the new value was evicted', async () => {
     const { t, origin } = await startMesh(3010, { members: 1, maxBytes: 4_000, writeBehind: { delay: '5s' } })
