@@ -40,7 +40,10 @@ export function originWrites(modules: Modules): Feature {
       // A newcomer has no link to a member that has left, and would not hear of its writes.
       allowsWeight: weight => weight === 0 || !moved.hasLeaver,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
-      isBusy: () => behind.size > 0 || !tokens.isEmpty,
+      resigned: async () => {
+        writes.isClosing = true
+      },
+      isBusy: () => behind.size > 0 || !tokens.isEmpty || writes.running > 0,
       stop: () => {
         behind.stop()
         tokens.stop()

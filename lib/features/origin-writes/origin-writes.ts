@@ -45,6 +45,10 @@ export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'st
 type IssuedToken = MessageOf<'tokenIssued'>
 
 export class OriginWrites {
+  /** Write-throughs under way. If this member left them behind, their tokens would block their keys until they expire. */
+  running = 0
+  /** This member only waits for the running ones, and then closes. */
+  isClosing = false
   readonly #deps: OriginWritesDeps
 
   constructor(deps: OriginWritesDeps) {
@@ -66,17 +70,22 @@ export class OriginWrites {
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {
+    if (this.isClosing) throw memberIsClosing(definition)
     const { topology, tokens } = this.#deps
     const viewHash = topology.viewHash()
-    const issued = await this.#takeToken(definition, write, leftMs)
-    // Only a comparison can get no token.
-    if (issued === undefined) return DIFFERS as never
-    const { issuer, fencingToken, stamp } = issued
+    let issued: IssuedToken | undefined
+    this.running++
     try {
+      issued = await this.#takeToken(definition, write, leftMs)
+      // Only a comparison can get no token.
+      if (issued === undefined) return DIFFERS as never
+      const { fencingToken, stamp } = issued
       return await this.#withToken(definition, { ...write, origin: 'through', fencingToken }, stamp, leftMs)
     } finally {
+      this.running--
       const { namespace, key } = write
-      if (topology.viewHash() !== viewHash) tokens.end(issuer, { type: 'tokenOver', namespace, key, fencingToken })
+      if (issued !== undefined && topology.viewHash() !== viewHash)
+        tokens.end(issued.issuer, { type: 'tokenOver', namespace, key, fencingToken: issued.fencingToken })
     }
   }
 
@@ -171,6 +180,14 @@ function keyIsBusy({ name }: CacheDefinition, key: string): MeshError {
     'ERR_MESH_CONFLICT',
     `Other writers were storing this key until the write to cache '${name}' timed out. Nothing was changed. Try again, or raise timeout.`,
     { cache: name, key: String(decodeKey(key)) }
+  )
+}
+
+function memberIsClosing({ name }: CacheDefinition): MeshError {
+  return new MeshError(
+    'ERR_MESH_LEFT',
+    `This member is leaving the mesh, and begins no more calls of the store of cache '${name}'. Nothing was changed. Call leave() after the last write.`,
+    { cache: name }
   )
 }
 

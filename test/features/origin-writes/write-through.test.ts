@@ -512,6 +512,21 @@ describe('a key that moves during a write-through', () => {
   })
 })
 
+describe('a member that leaves during a write-through', () => {
+  it('finishes its own write, and begins no other', async () => {
+    const { t, origin } = await startMesh(2056)
+    const [key, cache] = [keyOf(t, 0), products(t, 1)]
+    origin.beforeMs = () => 1_000
+    const writing = cache.set(key, 1)
+    await t.run('50ms')
+    const leaving = mesh(t, 1).leave()
+    await t.run('500ms')
+    expect(await errorOf(t, cache.set(key, 2))).toMatchObject({ code: 'ERR_MESH_LEFT', outcome: undefined })
+    await t.until(Promise.all([writing, leaving]))
+    expect(await t.until(products(t, 2).update(key, now => (now as number) + 10, { timeout: '2s' }))).toBe(11)
+  })
+})
+
 /** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
 async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
   const { t, origin } = await startMesh(seed, { members: 4, storeTimeout: '1s' })
