@@ -62,7 +62,7 @@ function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | unde
 
 /**
  * Tells the primary of a value that was stored, because the old row may have been loaded meanwhile.
- * Undefined if this member is still primary, and no other region may have loaded it.
+ * Undefined if no other member is primary, and no other region may have loaded it.
  */
 function tellStored(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, log }: Modules,
@@ -70,7 +70,8 @@ function tellStored(
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
   const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
-  if (topology.primaryOf(partition) === topology.self && !(isLate && isLoadedElsewhere)) return undefined
+  const primary = topology.primaryOf(partition) ?? topology.self
+  if (primary === topology.self && !(isLate && isLoadedElsewhere)) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},

@@ -367,7 +367,7 @@ describe('a member with pending writes', () => {
   })
 
   it('stores them even if it is the only member, and refuses new writes', async () => {
-    const { t, origin } = await startMesh(3031, { members: 1, writeBehind: { delay: '60s' } })
+    const { t, origin, warnings } = await startMesh(3031, { members: 1, writeBehind: { delay: '60s' } })
     const cache = products(t, 0)
     await t.until(cache.set('k', 1))
     origin.beforeMs = () => 500
@@ -375,6 +375,7 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('late', 2, { timeout: '100ms' }))).code).toBe('ERR_MESH_UNAVAILABLE')
     await t.until(leaving)
     expect(Object.fromEntries(origin.rows)).toEqual({ k: 1 })
+    expect(warnings).not.toContain('0 CACHEMESH_STORED_UNTOLD')
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
