@@ -17,7 +17,7 @@ import { WriteBehind } from './write-behind.ts'
 const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
-  const { random } = modules
+  const { random, topology } = modules
   const moved = new MovedWrites(modules)
   const onStored = (write: OpenWrite) => tellStored(modules, write)
   const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
@@ -40,6 +40,7 @@ export function originWrites(modules: Modules): Feature {
       // A newcomer has no link to a member that has left, and would not hear of its writes.
       allowsWeight: weight => weight === 0 || !moved.hasLeaver,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
+      needsPrimary: () => !tokens.isEmpty && topology.members().every(({ nextWeight }) => nextWeight === 0),
       resigned: async () => {
         writes.isClosing = true
       },

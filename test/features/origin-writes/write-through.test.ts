@@ -525,6 +525,15 @@ describe('a member that leaves during a write-through', () => {
     await t.until(Promise.all([writing, leaving]))
     expect(await t.until(products(t, 2).update(key, now => (now as number) + 10, { timeout: '2s' }))).toBe(11)
   })
+
+  it.each([1, 3])('lets the write end if all %i members leave', async members => {
+    const { t, origin } = await startMesh(2057, { members })
+    origin.beforeMs = () => 1_000
+    const writing = watch(t, products(t, members - 1).set(keyOf(t, 0), 1))
+    await t.run('50ms')
+    await t.until(Promise.all(t.meshes.map(member => member.leave())))
+    expect(writing.state).toBe('fulfilled')
+  })
 })
 
 /** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
