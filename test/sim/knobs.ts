@@ -82,6 +82,8 @@ export interface Knobs {
   readonly wrongClocks: boolean
   /** A restarted process has a new id, as a real one has. */
   readonly newIds: boolean
+  /** Clients update caches with a `store` (`ledger.ts`), if members only join and leave. */
+  readonly stores: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -137,7 +139,8 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     stoppedClocks: half(),
     lostMinute: random.float() < 0.1,
     wrongClocks: quarter(),
-    newIds: half()
+    newIds: half(),
+    stores: half()
   }
 }
 

@@ -42,11 +42,13 @@ import { replicasConverge } from './checkers/replicas-converge.ts'
 import { backupsGoForward, readsGoForward } from './checkers/sessions.ts'
 import { shopKeepsAll } from './checkers/shop.ts'
 import { oneOriginCall } from './checkers/single-load.ts'
+import { updatesAreStored } from './checkers/stored-updates.ts'
 import { type EvictionState, versionsRise } from './checkers/versions.ts'
 import { viewsConverge } from './checkers/views.ts'
 import { Clients } from './clients.ts'
 import { holdersOf, storedKeysOf, transferCountOf } from './inspect.ts'
 import { chooseKnobs, isPeaceful, type Knobs } from './knobs.ts'
+import { Ledger } from './ledger.ts'
 import { Losses } from './losses.ts'
 import { Origin } from './origin.ts'
 import { Paths } from './paths.ts'
@@ -126,6 +128,7 @@ class Simulation {
   readonly #calls: Calls
   readonly #clients: Clients
   readonly #shop: Shop
+  readonly #ledger: Ledger | undefined
   readonly #paths = new Paths(() => this.#cluster)
   readonly #trouble: Trouble
   /** The memory limit of each member. */
@@ -141,6 +144,8 @@ class Simulation {
     this.#knobs = { ...chooseKnobs(random), ...knobs }
     const callerRandom = random.fork('moods')
     this.#random = random.fork('workload')
+    if (this.#knobs.stores && isPeaceful(this.#knobs))
+      this.#ledger = new Ledger(random.fork('ledger'), ms => this.#cluster.sleep(ms))
     this.#versions = versionsRise(this.#history, store => this.#evictionStateOf(store))
     this.#checkers = this.#allCheckers()
     this.#origin = new Origin(this.#knobs, random.fork('origin'), {
@@ -209,6 +214,7 @@ class Simulation {
       if (this.#random.float() < 0.04) this.#trouble.makeFault()
       else this.#clients.callSomething()
       this.#shop.callSomething()
+      this.#ledger?.callSomething(this.#cluster, this.#calls)
       await this.#advance(this.#random.float() * 120)
     }
     this.#isChaos = false
@@ -286,6 +292,7 @@ class Simulation {
       copyingEnds(knobs),
       readsGoForward(history, knobs),
       ...(isPeaceful(knobs) ? [joinsAndLeavesLoseNothing(history, knobs), movedKeysAreNotLoaded(history, knobs)] : []),
+      ...(this.#ledger === undefined ? [] : [updatesAreStored(this.#ledger.rows)]),
       backupsGoForward(this.#losses),
       loadersAreEnough(this.#paths, knobs),
       reachableValuesAreRead(this.#paths, this.#losses, call => holdersOf(this.#cluster, call)),
@@ -300,6 +307,7 @@ class Simulation {
       return isDead ? new Promise(() => {}) : this.#origin.load(key, index, signal)
     })
     if (this.#knobs.shop) declareShop(mesh, this.#knobs, ms => this.#cluster.sleep(ms))
+    this.#ledger?.declare(mesh, this.#knobs.backups)
     // A process may take the place of another one with the same id within one view.
     mesh.on('join', () => this.#disturb())
     const { id } = mesh

@@ -3,6 +3,8 @@
  * that they must find.
  */
 import { describe, expect, it } from 'vitest'
+import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
+import { WriteBehind } from '../../lib/features/origin-writes/write-behind.ts'
 import { SingleFlight } from '../../lib/loading/single-flight.ts'
 import { MemberTable } from '../../lib/membership/member-table.ts'
 import { Membership } from '../../lib/membership/membership.ts'
@@ -29,8 +31,8 @@ describe('the simulator', () => {
     expect((await runSeed(seed)).violation, `replay: npm run sim -- --seed ${seed}`).toBeUndefined()
   })
 
-  withSeeds('loses no count while members join and leave', { from: 1, count: 5 }, async seed => {
-    const knobs = { ...ONLY_JOINS_AND_LEAVES, counts: true, commands: true, leave: true, rolling: true }
+  withSeeds('loses no count and no stored update while members join and leave', { from: 1, count: 5 }, async seed => {
+    const knobs = { ...ONLY_JOINS_AND_LEAVES, counts: true, commands: true, stores: true, leave: true, rolling: true }
     expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
   })
 
@@ -138,6 +140,16 @@ describe('the checkers find', { tags: ['long'] }, () => {
       return perform.call(this, lost ? { ...change, command: 'INCRBY', arguments: [Buffer.from('0')] } : change)
     })
     await expectFound(/^no add lost/, { counts: true, commands: true, leave: true, rolling: true })
+  })
+
+  it('a new primary that ignores the tokens of the previous one', async () => {
+    plant(MovedWrites.prototype, 'stampsOf', () => [])
+    await expectFound(/^no stored update is lost/, { stores: true, leave: true, rolling: true })
+  })
+
+  it('a load that does not wait for a queued write', async () => {
+    plant(WriteBehind.prototype, 'whenStored', () => undefined)
+    await expectFound(/^no stored update is lost/, { stores: true })
   })
 
   it('a `compareAndSet` that succeeds for every caller', async () => {

@@ -19,7 +19,19 @@ export interface Span {
 /**
  * Changes of `safe` wait for backups, and those of `copied` do not. `bulk` only takes up memory, and nobody reads it.
  */
-export type CacheName = 'loaded' | 'plain' | 'guarded' | 'hits' | 'safe' | 'copied' | 'near' | 'bulk' | ShopCache
+export type CacheName =
+  | 'loaded'
+  | 'plain'
+  | 'guarded'
+  | 'hits'
+  | 'safe'
+  | 'copied'
+  | 'near'
+  | 'bulk'
+  | ShopCache
+  | LedgerCache
+
+type LedgerCache = 'orders' | 'drafts'
 
 export type ShopCache = 'pages' | 'carts' | 'wishes' | 'sessions' | 'visits'
 
