@@ -84,7 +84,9 @@ export class OriginWrites {
     } finally {
       this.running--
       const { namespace, key } = write
-      if (issued !== undefined && topology.viewHash() !== viewHash)
+      // The view is the same again if the issuer has joined and left meanwhile.
+      const hasStayed = topology.viewHash() === viewHash && topology.primaryOfKey(namespace, key) === issued?.issuer
+      if (issued !== undefined && !hasStayed)
         tokens.end(issued.issuer, { type: 'tokenOver', namespace, key, fencingToken: issued.fencingToken })
     }
   }

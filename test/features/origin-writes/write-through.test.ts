@@ -493,6 +493,20 @@ describe('a key that moves during a write-through', () => {
     expect(origin.valuesOf(key)).toEqual([2, 10])
   })
 
+  it('leaves no token at a member that joins and leaves meanwhile', async () => {
+    const { t, origin, key, other } = await startMoving(2058)
+    origin.beforeMs = () => (origin.calls <= 2 ? 3_000 : 0)
+    const first = products(t, other).update(key, addOne)
+    await t.run('50ms')
+    const second = products(t, other).set(key, 10)
+    await join(t, key)
+    await t.until(first)
+    await t.run('500ms')
+    watch(t, mesh(t, 3).leave())
+    await t.until(second)
+    expect(await t.until(products(t, other).update(key, addOne, { timeout: '1s' }))).toBe(11)
+  })
+
   it('lets an update wait for a set', async () => {
     const { t, origin, key, other } = await startMoving(2053)
     const first = products(t, other).set(key, 10)
