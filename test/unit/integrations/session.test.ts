@@ -1,8 +1,11 @@
 import { EventEmitter, once } from 'node:events'
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
+import fastifyCookie from '@fastify/cookie'
+import fastifySession from '@fastify/session'
 import express from 'express'
 import session from 'express-session'
+import fastify from 'fastify'
 import { describe, expect, it } from 'vitest'
 import { createMesh, type Mesh } from '../../../lib/index.ts'
 import { type SessionStore, sessionStore } from '../../../lib/integrations/session.ts'
@@ -10,6 +13,12 @@ import { type Cluster, cluster } from '../../../lib/testing.ts'
 
 declare module 'express-session' {
   interface SessionData {
+    user: string
+  }
+}
+
+declare module 'fastify' {
+  interface Session {
     user: string
   }
 }
@@ -195,4 +204,22 @@ describe('sessionStore', () => {
     expect(() => sessionStore(mesh, undefined as never)).toThrow('got undefined.')
     expect(() => sessionStore(Promise.resolve(mesh) as never, EventEmitter)).toThrow('Expected a mesh, got a promise')
   })
+})
+
+it('@fastify/session logs a user in and out with the store', async () => {
+  await using mesh = await createMesh({ name: 'fastify-session', listen: false })
+  const app = fastify()
+  const store = sessionStore(mesh, EventEmitter)
+  await app.register(fastifyCookie)
+  await app.register(fastifySession, { store, secret: 'tea'.repeat(11), cookie: { secure: false } })
+  app.get('/', async ({ session }) => session.get('user') ?? 'nobody')
+  app.get('/login', async ({ session }) => session.set('user', 'Ann'))
+  app.get('/logout', ({ session }) => session.destroy())
+
+  const cookies = { sessionId: (await app.inject('/')).cookies[0]?.value as string }
+  const get = async (url: string): Promise<string> => (await app.inject({ url, cookies })).body
+  await get('/login')
+  expect(await get('/')).toBe('Ann')
+  await get('/logout')
+  expect(await get('/')).toBe('nobody')
 })
