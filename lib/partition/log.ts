@@ -150,7 +150,7 @@ export class StoreLog implements Log {
     }
     if (verdict === 'both' && record !== undefined) {
       // A side that began without the value has not changed it, but written another one.
-      const isOlder = record.stamp < terms.sinceStamp
+      const isOlder = record.stamp < terms.sinceStamp || other.record.stamp < terms.ownSinceStamp
       const merged = isOlder ? undefined : this.mergeValues(record, other)
       if (merged !== undefined) return merged
       const isLater = record.stamp > other.record.stamp
