@@ -48,6 +48,8 @@ class Client {
 
 function randomLine(dice: Dice): string {
   const key = dice.pick(KEYS)
+  // Memcached runs the value behind a key that is too long as commands. The door skips it.
+  const writtenKey = key.slice(0, 250)
   const name = dice.pick(['get', 'gets', 'set', 'add', 'replace', 'cas', 'incr', 'decr', 'touch', 'delete', 'version'])
   const quiet = dice.chance(0.1) ? ' noreply' : ''
   const value = dice.pick(VALUES)
@@ -58,7 +60,7 @@ function randomLine(dice: Dice): string {
     case 'gets':
       return [name, ...Array.from({ length: dice.below(4) }, () => dice.pick(KEYS))].join(' ')
     case 'cas':
-      return `cas ${key} ${item} #${quiet}\r\n${value}`
+      return `cas ${writtenKey} ${item} #${quiet}\r\n${value}`
     case 'incr':
     case 'decr':
       return `${name} ${key} ${dice.pick(['1', '7', '18446744073709551615', '-1', 'x'])}${quiet}`
@@ -69,7 +71,7 @@ function randomLine(dice: Dice): string {
     case 'version':
       return dice.pick(['flush_all', 'flush_all 0', 'nosuch', 'version', 'set a', ''])
     default:
-      return `${name} ${key} ${item}${quiet}\r\n${value}`
+      return `${name} ${writtenKey} ${item}${quiet}\r\n${value}`
   }
 }
 
