@@ -8,11 +8,14 @@
  */
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
-import type { Duration, Mesh } from '../index.ts'
+import { type Duration, type Mesh, MeshError } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { inTurn } from './in-turn.ts'
 import { unlessWritten } from './unless-written.ts'
+
+/** A save waits this long for earlier saves of its session. Each of them may take the whole timeout of a write. */
+const TURN_MS_MAX = 10_000
 
 export interface SessionOptions {
   /** The name of the cache in the mesh. Default 'sessions'. */
@@ -78,7 +81,11 @@ export function sessionStore<Base extends EventEmitter>(
         }
         const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
         // Fastify saves in each request, and a page may send a hundred at once.
-        await inTurn(`${name} ${id}`, () => sessions.update(id, replace, options)).catch(unlessWritten)
+        const untilMs = performance.now() + TURN_MS_MAX
+        await inTurn(`${name} ${id}`, async () => {
+          if (performance.now() > untilMs) throw tooManySaves(name)
+          await sessions.update(id, replace, options).catch(unlessWritten)
+        })
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
     touch: (id, session, callback) =>
@@ -110,6 +117,11 @@ function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration | 'forev
   if (Number.isNaN(expiresAt)) return ttl
   const leftMs = expiresAt - Date.now()
   return leftMs > 0 ? exactTtl(leftMs) : 0
+}
+
+function tooManySaves(cache: string): MeshError {
+  const text = `A session was not saved, because its earlier saves took over ${TURN_MS_MAX} ms. Check the health of the mesh, and try again.`
+  return new MeshError('ERR_MESH_OVERLOADED', text, { cache })
 }
 
 function generationOf(id: string, session: StoredSession): string {

@@ -6,7 +6,7 @@ import fastifySession from '@fastify/session'
 import express from 'express'
 import session from 'express-session'
 import fastify from 'fastify'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh, type Mesh } from '../../../lib/index.ts'
 import { type SessionStore, sessionStore } from '../../../lib/integrations/session.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
@@ -176,6 +176,18 @@ describe('sessionStore', () => {
     expect(errors.filter(Boolean)).toEqual([])
     const { local, primary } = (t.meshes[0] as Mesh).cache('sessions').stats().reads
     expect(local + primary).toBe(50)
+  })
+
+  it('refuses a save that has waited too long for earlier ones', async () => {
+    const { t, stores } = await startStores(38)
+    const [first] = stores as Two
+    await call(t, done => first.set('a', {}, done))
+    const now = vi.spyOn(performance, 'now').mockReturnValue(0)
+    onTestFinished(() => now.mockRestore())
+    const saves = [1, 2].map(page => new Promise(done => first.compareAndSet('a', 'a', { page }, done)))
+    now.mockReturnValue(11_000)
+    expect(await t.until(Promise.all(saves))).toMatchObject([null, { code: 'ERR_MESH_OVERLOADED' }])
+    expect(await call(t, done => first.get('a', done))).toEqual({ page: 1 })
   })
 
   it('knows the logins and logouts of another region', async () => {
