@@ -238,7 +238,10 @@ export class Partition {
       this.#decide()
   }
 
-  /** Begins with the log that shares most with the others. Next count the least lack, the length and the latest epoch. */
+  /**
+   * Begins with the log that shares most with the others. In a tie, it prefers the log that lacks least, then the longest
+   * one, then the one with the latest epoch. With an older epoch, `#begin` would drop the records without backups.
+   */
   #decide(): void {
     const heard = this.followers.all.filter(({ phase }) => phase === 'heard')
     // At the start of a mesh this is so for thousands of partitions at once.

@@ -243,7 +243,7 @@ describe('write-behind', () => {
 })
 
 describe('a comparison that expects no value', () => {
-  it('spares a row that only the origin has', async () => {
+  it('does not overwrite a row that only the origin has', async () => {
     const { t, origin } = await startMesh(2180)
     origin.rows.set('k', 1)
     expect(await t.until(products(t, 1).compareAndSet('k', null, 2))).toBe(false)

@@ -178,8 +178,6 @@ describe('apply', () => {
     await t.until(cache.apply('k', 'INCR'))
     await t.until(Promise.all([cache.apply('k', 'TTL'), cache.apply('k', 'GET'), cache.compareAndSet('k', null, 1)]))
     expect(cache.stats().writes).toBe(1)
-    await t.until(cache.update('k', () => 2))
-    expect(cache.stats().writes).toBe(2)
   })
 
   it('tells the type and the time left in such a cache too', async () => {

@@ -1,4 +1,4 @@
-/** Writes that wait for followers. The scenarios have the usual cases, and this file has a race of a few milliseconds. */
+/** Writes that wait for followers. The scenarios test the usual cases. This race is too short for a scenario. */
 import { expect, it, vi } from 'vitest'
 import type { Partition } from '../../../lib/partition/partition.ts'
 import { WriteAcks, type WriteAcksDeps } from '../../../lib/partition/write-acks.ts'
