@@ -136,7 +136,7 @@ async function start(given: MeshSettings): Promise<LocalMember> {
   const sources = given.sources.map(source => (source.remake === undefined ? source : madeAgain(source.remake)))
   const settings = { ...given, sources }
   try {
-    return await (settings.thread ? awaited(startWithThread(settings)) : startMember(settings))
+    return await (settings.thread ? awaited(startWithThread(settings)) : makeMember(settings).then(startMember))
   } catch (cause) {
     if (!lacksDescriptors(cause)) throw cause
     throw new MeshError(
@@ -157,8 +157,11 @@ function lacksDescriptors(error: unknown): boolean {
   )
 }
 
-export async function startMember(settings: MeshSettings): Promise<LocalMember> {
-  const member = new LocalMember(await portsOf(settings), settings, await featuresOf(settings))
+export async function makeMember(settings: MeshSettings): Promise<LocalMember> {
+  return new LocalMember(await portsOf(settings), settings, await featuresOf(settings))
+}
+
+export async function startMember(member: LocalMember): Promise<LocalMember> {
   try {
     await member.start()
     return member

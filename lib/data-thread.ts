@@ -2,7 +2,7 @@
 // It is loaded now, while the member of the application joins.
 import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
-import { madeAgain, startMember } from './create.ts'
+import { madeAgain, makeMember, startMember } from './create.ts'
 import type { ThreadAnswers, ThreadNews } from './features/thread/threaded-member.ts'
 import type { LocalMember } from './member/local-member.ts'
 import { noLog } from './ports/runtime.ts'
@@ -12,14 +12,18 @@ const HEALTH_EVERY_MS = 500
 let member: LocalMember
 
 answer({
-  join: async ({ settings, sources, regions, application }) => {
+  make: async ({ settings, sources, regions, application }) => {
     const remade = sources.map(madeAgain)
     const ofRegions = new Map(regions.map(([region, its]) => [region, its.map(madeAgain)]))
     const ofApplication = { name: 'application', find: () => application }
     const log = { ...noLog, warn: tellLine('warn'), error: tellLine('error') }
-    member = await startMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
+    member = await makeMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
+    return member.id
+  },
+  join: async () => {
+    await startMember(member)
     tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health() }))
-    return { id: member.id, health: member.health() }
+    return member.health()
   },
   ready: options => member.ready(options),
   leave: options => member.leave(options)

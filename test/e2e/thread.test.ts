@@ -73,7 +73,7 @@ describe('an application whose keys have a thread', () => {
     expect((await run('announce')).output).toMatch(/^\d at 127\.0\.0\.2:\d+, \d at 127\.0\.0\.2:\d+\n$/)
   })
 
-  it('learns that it is alone, although it has two members', async () => {
+  it('learns that it is alone, although it has two members and its thread starts slowly', async () => {
     expect((await run('alone')).output).toContain('CACHEMESH_ALONE')
   })
 

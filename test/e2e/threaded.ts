@@ -1,8 +1,8 @@
 /** A program with `thread: true` that ends in the way of its argument. It prints what its calls have returned. */
-import { once } from 'node:events'
+import { EventEmitter, once } from 'node:events'
 import { createServer } from 'node:net'
-import type { Worker } from 'node:worker_threads'
-import { createMesh, dns, type Mesh, seeds } from '../../lib/index.ts'
+import { MessageChannel, type MessagePort, type Worker } from 'node:worker_threads'
+import { createMesh, dns, type Mesh } from '../../lib/index.ts'
 
 let worker: Worker | undefined
 process.on('worker', started => {
@@ -18,6 +18,20 @@ async function start(): Promise<Mesh> {
   await products(mesh).get('a')
   console.log('value')
   return mesh
+}
+
+/** The application hears that its thread has joined only when `mayHear` has resolved. */
+function delayJoin(thread: Worker, mayHear: () => Promise<unknown>): void {
+  const post = thread.postMessage.bind(thread)
+  thread.postMessage = (question: { name: string; port: MessagePort }) => {
+    if (question.name !== 'join') return post(question, [question.port])
+    const { port1, port2 } = new MessageChannel()
+    void once(port1, 'message').then(async ([answer]) => {
+      await mayHear()
+      question.port.postMessage(answer)
+    })
+    post({ ...question, port: port2 }, [port2])
+  }
 }
 
 const cases: Record<string, () => Promise<unknown>> = {
@@ -63,15 +77,23 @@ const cases: Record<string, () => Promise<unknown>> = {
     )
     await mesh.leave()
   },
+  /** A whole discovery round sees the member of the thread before the start is over. Then an address stops answering. */
   alone: async () => {
-    // The warning may come before the mesh is there.
-    const warned = once(process, 'warning')
-    const mesh = await createMesh({
-      name: 'shop',
-      thread: true,
-      discovery: [seeds(['127.0.0.1:1']), dns('localhost', { port: 1 })]
-    })
-    await warned
+    const rounds = new EventEmitter()
+    const addresses: string[] = []
+    const find = (): string[] => {
+      rounds.emit('round')
+      return addresses
+    }
+    process.once('worker', thread => delayJoin(thread, () => once(rounds, 'round').then(() => once(rounds, 'round'))))
+    // The thread makes the last source again. Its answer depends on the machine, and is not needed.
+    const discovery = [{ name: 'late', find }, dns('localhost', { port: 1 })]
+    const mesh = await createMesh({ name: 'shop', thread: true, discovery, log: false })
+    const codes: string[] = []
+    mesh.on('warning', ({ code }) => codes.push(code))
+    addresses.push('127.0.0.1:1')
+    for (let i = 0; i < 5 && !codes.includes('CACHEMESH_ALONE'); i++) await once(rounds, 'round')
+    console.log(codes.join())
     await mesh.leave()
   },
   /** The second process in the same folder finds what the first one has written. */

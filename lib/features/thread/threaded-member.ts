@@ -29,12 +29,13 @@ const FINE: Verdict = { ok: true, reasons: [] }
 /** The questions of the application, which the thread answers. */
 export type ThreadAnswers = {
   /** `application` has the addresses of its member. `sources` of this package are made again in the thread. */
-  join(init: {
+  make(init: {
     readonly settings: Omit<MeshSettings, 'log' | 'sources' | 'regions'>
     readonly sources: readonly Remake[]
     readonly regions: readonly (readonly [string, readonly Remake[]])[]
     readonly application: readonly Address[]
-  }): Promise<{ readonly id: PeerId; readonly health: Health }>
+  }): Promise<PeerId>
+  join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
   leave(options: { readonly deadline: number }): Promise<Remaining>
 }
@@ -66,10 +67,11 @@ export class ThreadedMember extends LocalMember {
     const remakesOf = (sources: readonly DiscoverySource[]): Remake[] => sources.flatMap(({ remake }) => remake ?? [])
     const sources = remakesOf(all)
     const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
-    const application = this.modules.membership.self.addresses
-    const { id, health } = await this.#thread.ask('join', { settings, sources, regions, application })
-    this.modules.membership.companion = id
-    this.#threadHealth = health
+    const { membership } = this.modules
+    const application = membership.self.addresses
+    // The id must be known before the first link. Otherwise the thread would count as another process.
+    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application })
+    this.#threadHealth = await this.#thread.ask('join', undefined)
   }
 
   hear({ health = this.#threadHealth, line }: ThreadNews): void {
