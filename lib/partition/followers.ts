@@ -14,6 +14,7 @@ import type { Store } from '../store/store.ts'
 import {
   EMPTY_LOG,
   type Entry,
+  type Gone,
   type Lack,
   type Log,
   type LogState,
@@ -80,6 +81,8 @@ export class Other {
   lack = NO_LACK
   /** The entries of the log with which this primary begins, until all of them are here. */
   copied: readonly Entry[] = NONE
+  /** Until its log is merged: the records and the losses with which this primary began, if it has dropped some records. */
+  beforeDrop: { readonly held: ReadonlySet<number>; readonly gone: Gone } | undefined
   start: Start | undefined
   sent = 0
   /** The losses that it was told last. */
@@ -152,6 +155,7 @@ export class Followers<P extends OwnLog> {
 
   giveRole(other: Other): void {
     const state = other.state as LogState
+    other.beforeDrop = undefined
     const rank = this.has(0) ? this.#rankOf(other.id) : -1
     const isReplica = rank >= 0 && this.has(rank)
     if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)

@@ -22,7 +22,6 @@ import {
   type Lack,
   type Log,
   type MergeTerms,
-  NOTHING_GONE,
   type OtherRecords,
   type PageOptions
 } from './entries.ts'
@@ -136,8 +135,7 @@ export class StoreLog implements Log {
     const { namespace, key } = other.record
     const record = store.record(namespace, key)
     const own = record && { record, position: store.positionOf(namespace, key) }
-    const isHeld = terms.held?.has(printOf(other.record))
-    const verdict = verdictOf(own, other, isHeld ? { ...terms, gone: NOTHING_GONE } : terms)
+    const verdict = verdictOf(own, other, terms, terms.held?.has(printOf(other.record)))
     if (verdict === 'keep') {
       if (own !== undefined) return this.#keepOver(own.record, other)
       stats.recordsOutdatedTotal++

@@ -319,12 +319,7 @@ export class Partition {
     this.#lacksBelow = Math.max(this.#depth, this.#lacksBelow)
     const course = { history: this.#history, upTo: this.#upTo }
     this.#epochBefore = hasFollowed(course, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(course))
-    if (isBefore(this.#epochBefore, this.#lastForeign)) {
-      // Another member was primary after this log ended. Only that one has its changes of records without backups.
-      this.#deps.log.dropBelow(this.number, 1)
-      this.#lacksBelow = Math.max(1, this.#lacksBelow)
-      this.#epochBefore = this.#lastForeign
-    }
+    const held = isBefore(this.#epochBefore, this.#lastForeign) ? this.#dropWithoutBackups() : undefined
     this.#depth = 0
     this.#history = withEpoch(course, this.epoch)
     this.role = 'primary'
@@ -334,11 +329,25 @@ export class Partition {
     const gone = joined(goneHere, this.gone.takeCleared())
     if (this.#lacksBelow > 1 || gone.caches.length > 0 || gone.stamp > 0) this.#noteGone(gone)
     this.gone.listFrom(this.#last)
+    if (held !== undefined) for (const other of this.followers.all) other.beforeDrop = { held, gone: this.gone.last }
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
     if (!this.followers.has(1)) this.followers.remove(({ state }) => state === EMPTY_LOG)
     for (const other of this.followers.all) if (other.phase === 'heard') this.#bringIn(other)
     this.followers.callReplicas()
     this.followers.progressed()
+  }
+
+  /**
+   * Another member was primary after this log ended. Only that one has its changes of records without backups. Returns the
+   * prints from before: the dropped records may come back from there, so a merge must not take them for gone.
+   */
+  #dropWithoutBackups(): ReadonlySet<number> {
+    const { log } = this.#deps
+    const prints = new Set(log.printsIn(this.number, 0))
+    log.dropBelow(this.number, 1)
+    this.#lacksBelow = Math.max(1, this.#lacksBelow)
+    this.#epochBefore = this.#lastForeign
+    return prints
   }
 
   /** Merges what the other log has and this one lacks. */
@@ -355,8 +364,10 @@ export class Partition {
     this.#deps.fetch(this, other.id, { after: other.known, below })
   }
 
-  #merge({ known: since, state }: Other, entries: readonly Entry[]): void {
-    this.#mergeAll(entries, { since, ...apart(this.state(), state as LogState) })
+  #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
+    // A later loss may be one of these keys.
+    const held = beforeDrop?.gone === this.gone.last ? beforeDrop.held : undefined
+    this.#mergeAll(entries, { since, held, ...apart(this.state(), state as LogState) })
   }
 
   #mergeAll(entries: readonly Entry[], fork: Omit<MergeTerms, 'gone'>): void {

@@ -13,10 +13,16 @@ import { mayBeGone } from './gone-records.ts'
  */
 export type Verdict = 'take' | 'keep' | 'renew' | 'both'
 
-export function verdictOf(own: Omit<Entry, 'writes'> | undefined, other: Entry, terms: MergeTerms): Verdict {
+/** `isHeld`: the key is among `terms.held`. */
+export function verdictOf(
+  own: Omit<Entry, 'writes'> | undefined,
+  other: Entry,
+  terms: MergeTerms,
+  isHeld = false
+): Verdict {
   const { since, gone } = terms
   const { stamp, expiresAtMs } = other.record
-  if (own === undefined) return mayBeGone(gone, other.record) ? 'keep' : 'take'
+  if (own === undefined) return !isHeld && mayBeGone(gone, other.record) ? 'keep' : 'take'
   if (stamp === own.record.stamp) {
     if (expiresAtMs > own.record.expiresAtMs) return 'take'
     return own.position > since ? 'keep' : 'renew'

@@ -160,7 +160,7 @@ export class ModelLog implements Log {
   merge(_: number, other: Entry, terms: MergeTerms): StoredRecord | undefined {
     const { key } = other.record
     const own = this.records.get(key)
-    const verdict = verdictOf(own, other, terms)
+    const verdict = verdictOf(own, other, terms, terms.held?.has(printOf(other)))
     if (verdict === 'keep') return undefined
     if (verdict === 'renew' && own !== undefined) return this.put(own.record, own.writes)
     if (verdict === 'take' || own === undefined) {

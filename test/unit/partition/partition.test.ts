@@ -133,3 +133,25 @@ test('files that end without a partition leave no loss that would end the record
   partition.take(EPOCH, [])
   expect(partition.state().gone).toEqual(NOTHING_GONE)
 })
+
+test.each([
+  ['gets them back from the primary in between, although a later record is gone', false, ['kept']],
+  ['does not get them back after another loss, which may be of the same key', true, []]
+])('a primary that drops its records without backups %s', (_, hasLostMore, keys) => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const kept = log.put({ ...log.recordOf('kept', ['w']), backups: 0 }, [])
+  const evicted = log.recordOf('evicted', ['w'])
+  partition.evicted(evicted)
+  const between = { stamp: 5, member: 'b', apartFrom: 0 }
+  partition.promise(between)
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  partition.late()
+  expect(log.records.size).toBe(0)
+  if (hasLostMore) partition.evicted(log.recordOf('kept', ['later']))
+
+  partition.answered('b', { ...EMPTY_LOG, history: [{ ...between, from: 0 }], upTo: 2, last: 2 })
+  const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
+  partition.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect([...log.records.keys()]).toEqual(keys)
+})
