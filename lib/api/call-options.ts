@@ -158,6 +158,14 @@ const SHAPES = {
   'exists.clear': { before: [], options: CALL }
 } as const satisfies Record<string, { before: readonly string[]; options: ReadonlySet<string> }>
 
+/** A counter has no loader, no stale values and no other regions. So these calls have fewer options there. */
+const OF_COUNTER: Partial<Record<CallName, ReadonlySet<string>>> = {
+  get: CALL,
+  getEntry: CALL,
+  clear: PREFIX,
+  flush: ACK
+}
+
 const ORDINALS = ['first', 'second', 'third', 'fourth'] as const
 
 export type CallName = keyof typeof SHAPES
@@ -171,7 +179,7 @@ export function checkCall(given: unknown, call: CallName, kind: CallKind, name: 
   if (!isOptions(given)) throw notOptions(given, call, kind, name)
   const where = kind === 'mesh' ? `${call} of the mesh` : `${call} of ${kind} '${name}'`
   if (LOADING_CALLS.has(call) && 'backupAcks' in given) throw onlyForWrites(where, name)
-  checkNames(given, SHAPES[call].options, where)
+  checkNames(given, (kind === 'counter' && OF_COUNTER[call]) || SHAPES[call].options, where)
   const options = given as AnyOptions
   checkSignal(options.signal, where)
   // A call that this process answers alone has no other use for it.

@@ -159,3 +159,15 @@ describe('a cached function', () => {
     expect(declare('f', () => 1, { ttl: 1, load: () => 1 })).toThrow('it takes no load')
   })
 })
+
+it('a counter refuses the options that only a cache has', async () => {
+  const t = await formed(1, { seed: 1310 })
+  const counter = hits(t, 0)
+  const calls: (() => Promise<unknown>)[] = [
+    () => counter.flush({ regions: true } as never),
+    () => counter.clear({ soft: true } as never),
+    () => counter.get('k', { load: false } as never),
+    () => counter.getEntry('k', { from: 'near' } as never)
+  ]
+  for (const call of calls) expect(await errorOf(t, call())).toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
