@@ -58,7 +58,7 @@ export class LocalMember implements Mesh {
   readonly closed = new Signal<void>()
   readonly #reports: MemberReports<MemberStats>
   readonly #splitWarning: SplitWarning
-  readonly #originLags = new Map<string, () => number>()
+  readonly #originLags = new Set<{ readonly name: string; readonly lagMs: () => number }>()
   #warnings: readonly Warning[] = []
   #leaving: Promise<Remaining> | undefined
   #stopSweep = (): void => {}
@@ -240,13 +240,14 @@ export class LocalMember implements Mesh {
   }
 
   #origins(): MemberStats['origins'] {
-    const lags = [...this.#originLags].map(([name, lagMs]) => [name, { lagMs: Math.round(lagMs()) }])
+    const lags = [...this.#originLags].map(({ name, lagMs }) => [name, { lagMs: Math.round(lagMs()) }])
     return Object.fromEntries(lags)
   }
 
   trackOrigin(name: string, lagMs: () => number): () => void {
-    this.#originLags.set(name, lagMs)
-    return () => this.#originLags.delete(name)
+    const tracker = { name, lagMs }
+    this.#originLags.add(tracker)
+    return () => this.#originLags.delete(tracker)
   }
 
   warn(code: string, message: string): void {

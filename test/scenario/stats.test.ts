@@ -96,3 +96,11 @@ it('a member with thousands of caches gives its report to the others', async () 
   const reports = await t.until(mesh(t, 0).statsOfAll())
   expect(reports.map(({ caches }) => Object.keys(caches).length)).toEqual([0, 4_000])
 })
+
+it('the end of a tracker leaves a later one of the same origin', async () => {
+  const t = await formed(1, { seed: 907 })
+  const forget = mesh(t, 0).trackOrigin('orders', () => 10)
+  mesh(t, 0).trackOrigin('orders', () => 20)
+  forget()
+  expect(mesh(t, 0).stats().originLagMs).toBe(20)
+})
