@@ -2,6 +2,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
+import { WriteClient } from '../../../lib/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { loseLinksTo } from '../../scenario/copied.ts'
@@ -603,4 +604,13 @@ describe('a cache with write-through', () => {
     expect(wrong.length).toBeGreaterThan(0)
     spy.mockRestore()
   })
+})
+
+it('a call that does not reach `store` has the time of a plain write', async () => {
+  const { t } = await startMesh(2090)
+  const run = vi.spyOn(WriteClient.prototype, 'run')
+  await t.until(products(t, 0).invalidate('a'))
+  const timeouts = run.mock.calls.map(([, , timeoutMs]) => timeoutMs)
+  run.mockRestore()
+  expect(timeouts).toEqual([5_000])
 })
