@@ -21,6 +21,7 @@ type Command = (cache: Database, line: readonly string[], data: Buffer) => Promi
 
 const WRONG_FORMAT = 'CLIENT_ERROR bad command line format'
 const NOT_A_NUMBER = 'CLIENT_ERROR cannot increment or decrement non-numeric value'
+const TOO_LARGE = 'SERVER_ERROR object too large for cache'
 const NOTHING = Buffer.alloc(0)
 const KEYS_MAX = 2 ** 16
 const KEY_LENGTH_MAX = 250
@@ -73,6 +74,8 @@ async function replyTo(cache: Database, line: readonly string[], input: Input): 
   if (run === undefined || line.length <= least || line.length > most + 1) return 'ERROR'
   const data = run === write ? await valueBehind(line, input) : NOTHING
   if (line.some(word => word.length > KEY_LENGTH_MAX)) return WRONG_FORMAT
+  // As in Memcached, the old value must not outlive a `set` that was meant to replace it.
+  if (data === TOO_LARGE && line[0] === 'set') return cache.delete(keyIn(line[1])).then(() => data, refused)
   return typeof data === 'string' ? data : run(cache, line, data).catch(refused)
 }
 
@@ -86,7 +89,7 @@ async function valueBehind([, , flags, time, length]: readonly string[], input: 
   const size = Number(length)
   if (size > VALUE_BYTES_MAX) {
     await skipValue(size, input)
-    return 'SERVER_ERROR object too large for cache'
+    return TOO_LARGE
   }
   const block = await input.block(size + 2)
   return block.toString('latin1', size) === '\r\n' ? block.subarray(0, size) : 'CLIENT_ERROR bad data chunk'

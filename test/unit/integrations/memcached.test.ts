@@ -149,3 +149,10 @@ it('lines and blocks are the same, however the stream is divided', async () => {
     expect([await input.line(), await input.line(), await input.line()]).toEqual(['get a', '', undefined])
   }
 })
+
+it('a set that is too large removes the old value, and a replace does not', async () => {
+  const size = 15 * 1024 ** 2
+  const after = (name: string) => talk(`${name} grown 0 0 ${size} noreply\r\n${'x'.repeat(size)}\r\nget grown\r\n`)
+  await talk('set grown 0 0 3\r\nold\r\n')
+  expect([await after('replace'), await after('set')]).toEqual(['VALUE grown 0 3\r\nold\r\nEND\r\n', 'END\r\n'])
+})
