@@ -56,7 +56,13 @@ const queries = new AsyncLocalStorage<{ readonly resultKey: string; readonly mar
 /** Returns the `cache` option of Drizzle. Pass `db.$cache.invalidate` the tables that other programs have changed. */
 export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache {
   checkMesh(mesh)
-  const { name = 'drizzle', strategy = 'explicit', commitWithin = '1s', onError = warn, ...cacheOptions } = options
+  const {
+    name = 'drizzle',
+    strategy = 'explicit',
+    commitWithin = '1s',
+    onError = warn,
+    ...cacheOptions
+  } = options ?? {}
   if (strategy !== 'explicit' && strategy !== 'all')
     throw new TypeError(
       `Expected strategy to be 'explicit' or 'all', got ${String(strategy)}. Leave it out for 'explicit'.`

@@ -5,6 +5,7 @@
  */
 import type { Socket } from 'node:net'
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { answer } from './memcached/commands.ts'
 import { Input } from './memcached/input.ts'
 import { type Door, isCutOff, openDoor } from './redis/listen.ts'
@@ -27,7 +28,8 @@ export interface MemcachedDoorOptions extends Pick<CacheOptions<unknown, StoredK
 }
 
 export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): Promise<Door> {
-  const { path, port, host, insecure = false, name = 'memcached', ...cacheOptions } = options
+  checkMesh(mesh)
+  const { path, port, host, insecure = false, name = 'memcached', ...cacheOptions } = options ?? {}
   if ((path === undefined) === (port === undefined) || (port !== undefined && !insecure))
     throw new MeshError(
       'ERR_MESH_OPTION',

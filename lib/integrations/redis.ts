@@ -11,6 +11,7 @@
  */
 import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { Connection } from './redis/connection.ts'
 import { checkAddress, type Door, type DoorAddress, openDoor } from './redis/listen.ts'
@@ -27,7 +28,8 @@ export interface RedisDoorOptions extends DoorAddress, Pick<CacheOptions<unknown
 const DATABASES = 16
 
 export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<Door> {
-  const { path, port, host, password, tls, insecure, name = 'redis', ...cacheOptions } = options
+  checkMesh(mesh)
+  const { path, port, host, password, tls, insecure, name = 'redis', ...cacheOptions } = options ?? {}
   const address = { path, port, host, password, tls, insecure }
   checkAddress(address)
   const at = (number: number): Database =>

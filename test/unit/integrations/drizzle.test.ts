@@ -209,3 +209,9 @@ describe('drizzleCache', () => {
     )
   })
 })
+
+it('asks for a ttl if it gets no options', async () => {
+  const t = cluster(1, { seed: 90 })
+  await t.run('3s')
+  expect(() => drizzleCache(t.meshes[0] as Mesh, undefined as never)).toThrow(/ttl/)
+})

@@ -156,3 +156,10 @@ it('a set that is too large removes the old value, and a replace does not', asyn
   await talk('set grown 0 0 3\r\nold\r\n')
   expect([await after('replace'), await after('set')]).toEqual(['VALUE grown 0 3\r\nold\r\nEND\r\n', 'END\r\n'])
 })
+
+it.each([memcachedDoor, redisDoor])('a door says that its mesh or its options are missing', async open => {
+  await expect(open(Promise.resolve(mesh) as never, { path: join(folder, 'no.sock') })).rejects.toThrow(
+    'Expected a mesh, got a promise'
+  )
+  await expect(open(mesh, undefined as never)).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
