@@ -24,7 +24,7 @@ const products = mesh.cache('products', {
 })
 // This process takes no visitors before it has its values.
 await mesh.ready({ warm: 1 })
-// PostgreSQL tells the mesh of each changed row, whoever has changed it. An application uses the `Client` of `pg`.
+// PostgreSQL tells the mesh of each changed row, from any program. An application uses the `Client` of `pg`.
 if (await hasPostgres(databaseUrl)) {
   await followPostgres(mesh, { connect: () => new Client(databaseUrl), tables: { products } })
 }

@@ -6,7 +6,7 @@
  *                                          ├▶ A: fewer have it in time    ─▶ too few, and A stays noted
  *                                          └▶ A has departed or restarted ─▶ unknown, and reported once
  *
- * Each member waits for all its writes up to now, whoever sent them. One position in its order of copying is simpler to
+ * Each member waits for all its writes up to now, from all senders. One position in its order of copying is simpler to
  * wait for than single writes. A member that has lost a partition since still answers for its writes there.
  *
  * Not promised: anything about writes without a reply, or with an unknown outcome. Their callers were told so. A

@@ -1,5 +1,5 @@
 /**
- * `cachemesh/postgres`: PostgreSQL tells the mesh which rows have changed, whoever has changed them.
+ * `cachemesh/postgres`: PostgreSQL tells the mesh which rows have changed, also by other programs.
  *
  *   await followPostgres(mesh, { connect: () => new pg.Client(url), tables: { products } })
  *

@@ -724,7 +724,7 @@ describe('regions with copies', () => {
     expect(t.meshes.reduce((sum, member) => sum + member.stats().mergesTotal, 0)).toBe(both.length)
   })
 
-  it('lose no value to an earlier clear that they hear of late', async () => {
+  it('lose no value to an earlier clear whose news comes late', async () => {
     const t = await sessions(26)
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
     await t.run('1s')
