@@ -25,7 +25,7 @@ type OriginOption = 'load' | 'loadMany' | 'store' | 'storeTimeout' | 'writeBehin
 
 /** The options of the driver, and of the cache that keeps the items. */
 export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, OriginOption | 'ttl'> {
-  /** A mesh, which the driver never leaves. Or its options: then `dispose` leaves it, for all drivers that share it. */
+  /** A mesh, which the driver never leaves. Or its options: then the last driver that uses it leaves it in `dispose`. */
   mesh: Mesh | MeshOptions
   /** The name of the cache. Two mounts with the same name have the same items. */
   name: string
@@ -38,6 +38,9 @@ export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, O
 }
 
 type Change = readonly [event: WatchEvent, key: string]
+
+/** The drivers that use each mesh. */
+const users = new WeakMap<Mesh, Set<object>>()
 
 /** unstorage calls the methods without their object, so none of them uses `this`. */
 export default function meshDriver(options: MeshDriverOptions): Driver {
@@ -84,7 +87,10 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     },
     clear: async base => (await open()).items.clear(under(base)),
     dispose: async () => {
-      if (!('leave' in options.mesh)) await (await opening)?.mesh.leave()
+      const opened = await opening
+      if (opened === undefined || 'leave' in options.mesh) return
+      users.get(opened.mesh)?.delete(opened)
+      if (users.get(opened.mesh)?.size === 0) await opened.mesh.leave()
     }
   }
   // A driver with `watch` must report the changes of this process too, because unstorage then does not.
@@ -120,7 +126,9 @@ async function metaOf(items: Cache<unknown>, key: string) {
 async function openedFrom({ mesh: given, name, ttl, watch: _, driver: __, ...rest }: MeshDriverOptions) {
   const mesh = 'leave' in given ? given : await sharedMesh(given)
   const items = mesh.cache<unknown>(name, { ...rest, ttl: ttl === undefined ? 'forever' : exactTtl(ttl * 1_000) })
-  return { mesh, items, changes: mesh.topic<Change>(`unstorage ${name}`) }
+  const opened = { mesh, items, changes: mesh.topic<Change>(`unstorage ${name}`) }
+  if (mesh !== given) users.set(mesh, (users.get(mesh) ?? new Set()).add(opened))
+  return opened
 }
 
 function checkOptions({ mesh, name, ttl }: Partial<MeshDriverOptions> = {}): void {

@@ -126,6 +126,8 @@ it('starts a mesh from options with the first call, and leaves it with dispose',
   expect([await storage.getItem('key'), await storage.getItem('sessions:key')]).toEqual(['page', 'session'])
   expect((await storage.getMeta('key')).ttl).toBeGreaterThan(50)
   const shared = await sharedMesh(options)
+  await storage.unmount('sessions')
+  expect(await storage.getItem('key')).toBe('page')
   await storage.dispose()
   await storage.dispose()
   expect(shared.state).toBe('left')
