@@ -87,7 +87,7 @@ class NodeDisk implements Disk {
     await this.#file?.sync()
     await this.#file?.close()
     await this.#makeFolder()
-    await mkdir(this.#own, { recursive: true, mode: FOLDER_MODE })
+    await makeFolder(this.#own)
     const path = join(this.#own, `${String(++this.#number).padStart(8, '0')}.log`)
     this.#file = await FrameFile.create(path)
     await syncFolder(this.#own)
