@@ -259,8 +259,8 @@ export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: K
   )
 }
 
-/** Less than any reader can measure, so the value counts as deleted. */
-const ELAPSED_MS = 0.001
+/** A TTL must be above 0. This one adds nothing to a time, so the value has ended even if the clock stands still. */
+const ELAPSED_MS = Number.MIN_VALUE
 
 /** The same options with the TTL that remains until `expiresAt`. */
 export function withRemainingTtl<O extends KeepOptions>(

@@ -26,6 +26,12 @@ it('a read sees the writes that the same process has begun before it, even if no
   await t.until(written)
 })
 
+it('a value whose expiresAt has passed is gone at once, also at its primary', async () => {
+  const t = await withProducts(1, 998)
+  await t.until(products(t, 0).set('k', 1, { expiresAt: 0 }))
+  expect(products(t, 0).peek('k')).toBeUndefined()
+})
+
 describe('getEntry', () => {
   it('returns value, version and expiry, at the primary and at other members', async () => {
     const t = await withProducts(3, 1000)
