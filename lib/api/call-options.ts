@@ -318,6 +318,12 @@ export function runWrite<T>(
   return unlessAborted(options?.signal, () => work(timeoutMs))
 }
 
+/** The options of an entry of `setMany` over those of the call. `ttl` and `expiresAt` count as one option. */
+export function entryOptionsOf(ofCall: SetOptions | undefined, own: SetOptions): SetOptions {
+  const { ttl, expiresAt } = own.ttl === undefined && own.expiresAt === undefined ? (ofCall ?? own) : own
+  return { ...ofCall, ...own, ttl, expiresAt }
+}
+
 /** The entries of `setMany` as a list. It throws if one of them is malformed. */
 export function entriesOf(
   entries: Iterable<readonly [Key, unknown, SetOptions?]>,

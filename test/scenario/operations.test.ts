@@ -32,6 +32,16 @@ it('a value whose expiresAt has passed is gone at once, also at its primary', as
   expect(products(t, 0).peek('k')).toBeUndefined()
 })
 
+it('the ttl or expiresAt of an entry of setMany replaces both options of the call', async () => {
+  const t = await withProducts(1, 997)
+  const cache = products(t, 0)
+  await t.until(cache.setMany([['a', 1, { expiresAt: Number.POSITIVE_INFINITY }]], { ttl: '1s' }))
+  await t.until(cache.setMany([['b', 1, { ttl: '1h' }]], { expiresAt: 0 }))
+  await t.until(cache.setMany([['c', 1, { ttl: undefined }]], { ttl: '1s' }))
+  await t.run('2s')
+  expect(await t.until(cache.hasMany(['a', 'b', 'c']))).toEqual([true, true, false])
+})
+
 describe('getEntry', () => {
   it('returns value, version and expiry, at the primary and at other members', async () => {
     const t = await withProducts(3, 1000)
