@@ -74,6 +74,8 @@ export class RecentLosses {
     const { isDead, nowMs } = this.#deps
     // A member that joins tells this one what it has missed.
     if (after.ids.some(id => !before.has(id))) this.caughtUp()
+    // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
+    if (after.ids.length >= this.#before.members) this.#before.members = 0
     if (!before.ids.some(isDead)) return
     const [first = before, ...later] = nowMs() - this.#lastMs > TOGETHER_MS ? [] : this.#tables
     this.#tables = [...new Set([first, ...later.slice(2 - TABLES_MAX), before])]

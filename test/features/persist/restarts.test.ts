@@ -229,6 +229,16 @@ describe('after all processes were killed', () => {
     expect(new Set(outcomes)).toEqual(new Set([2, 'ERR_MESH_UNAVAILABLE']))
   })
 
+  it('members that were back and then leave are not waited for', async () => {
+    const t = await onDisks(4, 9487)
+    await write(t, 'value')
+    await t.run('1s')
+    killAll(t)
+    await startAll(t)
+    for (const index of [2, 3]) await t.until(mesh(t, index).leave())
+    expect(await t.until(mesh(t, 0).counter('hits', { ttl: '1h' }).add('new'))).toMatchObject({ value: 1 })
+  })
+
   it('a value is gone if its TTL has passed meanwhile', async () => {
     const t = await onDisks(2, 9404, { ttl: '10s' })
     await write(t, 'value')
