@@ -4,10 +4,17 @@
  */
 import { got, MeshError } from '../base/errors.ts'
 import type { KeyPart } from '../codec/keys.ts'
-import { type CacheStats, totalsOf } from '../observe/cache-counters.ts'
+import { CacheCounters, type CacheStats, totalsOf } from '../observe/cache-counters.ts'
 import type { CallTotals } from '../observe/stats.ts'
 import { directly } from '../ports/tracing.ts'
-import { type CacheDefinition, checkRedefinition, type LoadMany, type May } from '../topology/cache-definition.ts'
+import {
+  type CacheDefinition,
+  cacheNameOf,
+  checkRedefinition,
+  isCache,
+  type LoadMany,
+  type May
+} from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import type { LoadingCache } from './cache.ts'
 import { CacheHandle, type CacheHandleDeps } from './cache-handle.ts'
@@ -24,6 +31,8 @@ import { CounterHandle } from './counter.ts'
 
 /** A bare number below 1,000 is suspicious in these options. In a timeout it is not. */
 const LIFETIMES = ['ttl', 'negativeTtl', 'staleWhileRevalidate', 'staleIfError'] as const
+
+const NO_USAGE = { evictions: 0, records: 0, bytes: 0 }
 
 type SharedDeps = CacheHandleDeps & Pick<Context, 'catalog' | 'detach'>
 
@@ -77,9 +86,24 @@ export class CacheRegistry {
     return cache
   }
 
-  /** The numbers of all declared caches, by name. */
+  /** The numbers of all caches that are declared here or have records here, by name. A thread with keys declares none. */
   stats(): { [name: string]: CacheStats } {
-    return Object.fromEntries([...this.#byName].map(([name, cache]) => [name, cache.stats()]))
+    const { store } = this.#deps
+    const all = new Map([...this.#byName].map(([name, cache]) => [name, cache.stats()]))
+    for (const namespace of store.namespaces().filter(isCache)) {
+      const name = cacheNameOf(namespace)
+      const { evictions, records, bytes } = store.usageOf(namespace)
+      if (records === 0 || this.#byName.has(name)) continue
+      // In a deploy, the cache may have two versions.
+      const other = all.get(name) ?? NO_USAGE
+      const usage = {
+        evictions: other.evictions + evictions,
+        records: other.records + records,
+        bytes: other.bytes + bytes
+      }
+      all.set(name, new CacheCounters().stats({ hasLoader: false, ...usage }))
+    }
+    return Object.fromEntries(all)
   }
 
   /** The calls of all caches and counters together. */

@@ -51,7 +51,7 @@ export interface MemberStats {
   readonly member: string
   readonly state: Mesh['state']
   readonly stats: MeshStats
-  /** The caches that this process has declared, by name. */
+  /** The caches that this process has declared or has records of, by name. */
   readonly caches: { readonly [name: string]: CacheStats }
   /** How long other members took to answer this one, by type of request. Waits for loads are left out. */
   readonly calls: { readonly [request: string]: Durations }

@@ -62,7 +62,7 @@ export const METRICS: readonly Metric[] = [
     'Rises: your database is slow. With `staleWhileRevalidate`, callers do not wait for it.',
     ({ loadDurations }) => histogramOf(loadDurations)
   ),
-  // A member also evicts counts, and values of caches that only others have declared.
+  // A member also evicts counts.
   ofMember(
     'evictionsTotal',
     'Values evicted to make room.',
@@ -136,7 +136,7 @@ export const METRICS: readonly Metric[] = [
   ofCaches('deletes_total', 'Values deleted.', undefined, ({ deletes }) => deletes),
   ofCaches('cache_records', 'Records in this member, backups included.', undefined, ({ records }) => records),
   ofCaches('cache_bytes', 'Bytes of these records.', undefined, ({ bytes }) => bytes),
-  ofCaches('cache_evictions_total', 'Evicted values of a declared cache.', undefined, ({ evictions }) => evictions),
+  ofCaches('cache_evictions_total', 'Evicted values of a cache.', undefined, ({ evictions }) => evictions),
   ofMember('primaryPartitions', 'Partitions of this member, of 4,096.'),
   ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),

@@ -29,6 +29,10 @@ export class CacheUsages {
     return this.#byName.get(name)
   }
 
+  names(): string[] {
+    return [...this.#byName.keys()]
+  }
+
   at(id: number): CacheUsage {
     return this.#byId[id] as CacheUsage
   }

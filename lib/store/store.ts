@@ -146,6 +146,11 @@ export class Store {
     this.#finish()
   }
 
+  /** All that have records here, or limits of their own. */
+  namespaces(): readonly string[] {
+    return this.#usages.names()
+  }
+
   /** The records of a cache. Evictions are counted since its limits were set. */
   usageOf(namespace: string): { readonly evictions: number; readonly records: number; readonly bytes: number } {
     const { evictions = 0, records = 0, bytes = 0 } = this.#usages.get(namespace) ?? {}

@@ -181,6 +181,14 @@ export function cacheNameOf(namespace: string): string {
   return words[words.length - 2] as string
 }
 
+const WORD = String.raw`"(?:[^"\\\p{Cc}]|\\["\\])*"`
+const OF_CACHE = new RegExp(String.raw`^\[${WORD},${WORD}\]$`, 'u')
+
+/** False for the namespaces of counters and of features, and for any other text that a peer has sent. */
+export function isCache(namespace: string): boolean {
+  return OF_CACHE.test(namespace)
+}
+
 /** Differs from the namespace of every cache. So a counter and a cache may have the same name. */
 export function counterNamespaceOf(name: string): string {
   return JSON.stringify(['counter', name, ''])

@@ -69,7 +69,7 @@ export interface Sample {
   readonly remoteReads: { readonly p50Ms: number; readonly p99Ms: number } | null
   readonly memoryBytes: number
   readonly memoryLimitBytes: number
-  /** The names of all caches that a member has declared. */
+  /** The names of all caches that a member has declared or has records of. */
   readonly caches: readonly string[]
   /** The other regions, and how far they lag behind the changes here. */
   readonly regions: readonly Lag[]

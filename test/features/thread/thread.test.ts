@@ -112,6 +112,15 @@ describe('a thread with keys', () => {
     expect(mesh(t, THREAD).stats().evictionsTotal).toBeGreaterThan(0)
   })
 
+  it('reports the records of a cache that only applications have declared', async () => {
+    const { t } = await startMesh(8, { backups: 0, exists: { keys: 100 } })
+    await t.until(products(t, 1).exists.add('known'))
+    await t.until(mesh(t, APPLICATION).counter('hits', { ttl: '1h' }).add('a'))
+    await t.until(products(t, 1).setMany(keysOf(t, THREAD, 7).map(key => [key, 'value'] as const)))
+    const sizes = t.meshes.flatMap(member => Object.entries(member.memberStats().caches))
+    expect(sizes.filter(([, { records }]) => records > 0)).toMatchObject([['products', { records: 7 }]])
+  })
+
   it.each([
     [true, 'value'],
     [false, undefined]
