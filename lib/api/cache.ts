@@ -105,8 +105,8 @@ export interface Cache<V, K extends Key = string> {
    * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
    * the new one. If `fn` returns undefined, nothing is written.
    *
-   * The value keeps its running TTL and its tags, unless the call gives others. A missing or stale value is loaded
-   * only if the cache has a `store`.
+   * The value keeps its running TTL and its tags, unless the call gives others or the cache has a `tags` function. A
+   * missing or stale value is loaded only if the cache has a `store`.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
@@ -114,7 +114,7 @@ export interface Cache<V, K extends Key = string> {
   /**
    * Writes the value only if the stored one has the version `expected`, or for null, only if there is none. Returns the
    * new version, or false if nothing was written. The value keeps its running TTL and its tags, unless the call gives
-   * a `ttl`.
+   * a `ttl`. A `tags` function of the cache gives new tags.
    *
    * This is no lock. Two callers may both succeed on two sides of a split, or if the primary dies between their calls.
    *

@@ -8,6 +8,7 @@
  */
 import { type Duration, type Mesh, MeshError } from '../index.ts'
 import { msOf } from './amounts.ts'
+import { checkMesh } from './check-mesh.ts'
 import type { PostgresClient } from './postgres/connection.ts'
 import { Follower } from './postgres/follower.ts'
 import { type Followed, targetsOf } from './postgres/targets.ts'
@@ -52,6 +53,7 @@ export interface Following {
  * is missing. If the database does not answer, it goes on trying in the background.
  */
 export async function followPostgres(mesh: Mesh, options: PostgresOptions): Promise<Following> {
+  checkMesh(mesh)
   const { connect, tables, maxLag = Number.POSITIVE_INFINITY, name = 'PostgreSQL' } = options ?? {}
   if (typeof connect !== 'function') throw wrong('connect to be a function', connect)
   const followed = Object.entries(tables ?? {})

@@ -13,6 +13,7 @@
  */
 import { createRequire } from 'node:module'
 import type { Duration, Member, MemberStats, Mesh } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { METRICS, type Metric, type Sample, withLabels } from './metrics.ts'
 
 /** Prometheus itself gives up after 10 s by default. */
@@ -60,6 +61,7 @@ interface ScrapedMetric extends Omit<Metric, 'samples'> {
 
 /** Adds all metrics to a registry of `prom-client`. Returns a function that removes them. */
 export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: MetricsOptions = {}): () => void {
+  checkMesh(mesh)
   const scrape = oncePerTurn(async () => (options.all ? scrapeOfAll(mesh, options) : ownScrape(mesh)))
   const metrics = metricsOf(mesh).map(metric => {
     const get = async () => ({
@@ -81,6 +83,7 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
 export function metricsText(mesh: Mesh, options?: { readonly all?: false }): string
 export function metricsText(mesh: Mesh, options: MetricsOptions & { readonly all: true | 'host' }): Promise<string>
 export function metricsText(mesh: Mesh, options: MetricsOptions = {}): string | Promise<string> {
+  checkMesh(mesh)
   if (options.all) return scrapeOfAll(mesh, options).then(scrape => textOf(mesh, scrape))
   return textOf(mesh, ownScrape(mesh))
 }

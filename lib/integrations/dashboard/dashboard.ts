@@ -7,9 +7,11 @@
  *
  * The answers are web-standard responses. `node-server.ts` turns them into those of Node.
  */
+
 import { EventEmitter } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { isMeshError, type Key, type Mesh, MeshError } from '../../index.ts'
+import { checkMesh } from '../check-mesh.ts'
 import { type KeyStory, storyOf } from '../key-story.ts'
 import { type Authorize, isFromElsewhere, isSameOrigin, refusalOf } from './access.ts'
 import { type Action, Actions } from './actions.ts'
@@ -59,6 +61,7 @@ export interface Dashboard {
 const OPTIONS = ['path', 'authorize', 'actions']
 
 export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard {
+  checkMesh(mesh)
   const path = checkedPath(options)
   const lock = new Lock(mesh)
   const page = new LivePage(mesh, lock, options)

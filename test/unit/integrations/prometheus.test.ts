@@ -132,3 +132,9 @@ it('tells how far the disk and other regions lag behind, and takes the worst of 
   expect(samplesIn(text, 'cachemesh_region_lag_ms')).toEqual([`cachemesh_region_lag_ms ${lagMs}`])
   expect(samplesIn(text, 'cachemesh_disk_lag_ms')).toEqual(['cachemesh_disk_lag_ms 0'])
 })
+
+it('says that it got a promise instead of a mesh', () => {
+  const promise = Promise.resolve() as never
+  expect(() => metricsText(promise)).toThrow('Expected a mesh, got a promise')
+  expect(() => collectMetrics(promise, new Registry())).toThrow('Expected a mesh, got a promise')
+})
