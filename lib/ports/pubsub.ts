@@ -14,10 +14,12 @@ import type { Cancel } from './runtime.ts'
 export interface PubSub {
   publish(topic: string, message: Uint8Array): void
   subscribe(topic: string, onMessage: (message: Uint8Array) => void): Cancel
+  /** False while a message would miss a new peer. A peer without any subscription counts as new. */
+  reachesAll(): boolean
 }
 
 /** The largest message that may be published, in bytes. A larger one is dropped. */
 export const GOSSIP_BYTES_MAX = 256 * 1024
 
 /** The gossip of a member that is alone by choice. */
-export const noPubSub: PubSub = { publish: () => {}, subscribe: () => () => {} }
+export const noPubSub: PubSub = { publish: () => {}, subscribe: () => () => {}, reachesAll: () => true }

@@ -69,6 +69,16 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
       }
     })
 
+    test('the first message of a new member arrives once it reaches all', async () => {
+      const received: string[] = []
+      const members = await linked(3, pubsub => pubsub.subscribe(TOPIC, message => received.push(text(message))))
+      const newest = members.at(-1) as PubSub
+      await world.settle(() => newest.reachesAll(), 'it reaches all')
+      newest.publish(TOPIC, bytes('first'))
+      await world.settle(() => received.length === 2, 'both others receive it')
+      expect(received).toEqual(['first', 'first'])
+    })
+
     test('a message reaches a subscriber whose link runs through a relay', async () => {
       const received: string[] = []
       const [publisher, relay, listener] = [await make(), await make(), await make()]

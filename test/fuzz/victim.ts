@@ -83,6 +83,7 @@ export class Victim {
         },
         pubsub: {
           publish: () => {},
+          reachesAll: () => true,
           subscribe: (_topic, listener) => {
             this.#hearGossip = listener
             return () => {}

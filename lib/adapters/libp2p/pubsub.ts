@@ -35,6 +35,8 @@ export class Libp2pPubSub implements PubSub {
   readonly #log: Logger
   readonly #processId = randomBytes(GOSSIP_ID_BYTES - COUNTER_BYTES)
   readonly #listeners = new Map<string, Set<OnMessage>>()
+  /** The linked peers that have told their subscriptions. */
+  readonly #known = new Set<PeerId>()
   #publishedCount = 0n
   #isRunning = false
   #checkTimer: NodeJS.Timeout | undefined
@@ -76,12 +78,19 @@ export class Libp2pPubSub implements PubSub {
     }
   }
 
+  reachesAll(): boolean {
+    return [...this.#links.up()].every(({ id }) => this.#known.has(id) && !this.#lacksStream(id))
+  }
+
   /** The transport calls this when its node runs. Earlier subscriptions take effect now. */
   start(): void {
     this.#isRunning = true
     this.#gossip.addEventListener('message', event => this.#onMessage(event.detail.topic, event.detail.data))
-    const { libp2p, gossipTopology } = this.#node
-    libp2p.addEventListener('peer:disconnect', event => gossipTopology()?.onDisconnect?.(event.detail))
+    this.#gossip.addEventListener('subscription-change', ({ detail }) => {
+      // The last message of a leaving peer ends its subscriptions, and may be read after the end of its link.
+      if (detail.subscriptions.some(({ subscribe }) => subscribe)) this.#known.add(String(detail.peerId))
+    })
+    this.#node.libp2p.addEventListener('peer:disconnect', event => this.#forget(event.detail))
     for (const topic of this.#listeners.keys()) this.#gossip.subscribe(topic)
     this.#checkTimer = setInterval(() => this.#reopenStreams(), CHECK_EVERY_MS).unref()
   }
@@ -105,10 +114,13 @@ export class Libp2pPubSub implements PubSub {
     }
   }
 
+  #lacksStream(id: PeerId): boolean {
+    return (this.#gossip as { streamsOutbound?: ReadonlyMap<PeerId, unknown> }).streamsOutbound?.has(id) === false
+  }
+
   #reopenStreams(): void {
-    const { streamsOutbound } = this.#gossip as { streamsOutbound?: ReadonlyMap<PeerId, unknown> }
     for (const { id, connection } of this.#links.up()) {
-      if (streamsOutbound?.has(id) !== false) continue
+      if (!this.#lacksStream(id)) continue
       this.#log.debug({ peer: id }, 'gossip had no stream to a linked peer and opens one')
       this.offer(connection)
     }
@@ -125,6 +137,11 @@ export class Libp2pPubSub implements PubSub {
    */
   withdraw({ streams, remotePeer }: Connection): void {
     for (const stream of streams) if (stream.protocol === multicodec) void stream.closeRead()
-    this.#node.gossipTopology()?.onDisconnect?.(remotePeer)
+    this.#forget(remotePeer)
+  }
+
+  #forget(peer: Connection['remotePeer']): void {
+    this.#known.delete(String(peer))
+    this.#node.gossipTopology()?.onDisconnect?.(peer)
   }
 }

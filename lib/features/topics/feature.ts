@@ -2,6 +2,7 @@
 import { type Member, memberOf } from '../../api/member.ts'
 import type { Topic } from '../../api/topic.ts'
 import { checkText, refuse } from '../../api/validate.ts'
+import { waitUntil } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
@@ -10,9 +11,19 @@ import { TOPIC_MESSAGE_BYTES_MAX } from '../../rpc/gossip-messages.ts'
 import type { Topology } from '../../topology/topology.ts'
 import { Topics } from './topics.ts'
 
+const REACH_MS_MAX = 1_000
+
 export function topics(modules: Modules): Feature {
   const deps = { self: modules.self, topology: modules.topology, topics: new Topics(modules) }
-  return { calls: { topic: name => new TopicHandle(name, deps) }, life: { stop: () => deps.topics.stop() } }
+  const { clock, pubsub } = modules
+  return {
+    calls: { topic: name => new TopicHandle(name, deps) },
+    life: {
+      // A script publishes right after its start. It must know by then who listens.
+      serving: () => waitUntil(clock, clock.monotonic() + REACH_MS_MAX, () => pubsub.reachesAll()),
+      stop: () => deps.topics.stop()
+    }
+  }
 }
 
 interface TopicDeps {

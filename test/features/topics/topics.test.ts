@@ -3,11 +3,12 @@
  * A faulty listener or publisher does not harm the others.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Member } from '../../../lib/api/member.ts'
 import { ByteWriter } from '../../../lib/base/bytes.ts'
 import { defaultCodec } from '../../../lib/codec/values.ts'
 import { LISTENED_MAX, WAITING_MAX } from '../../../lib/features/topics/topics.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import { WIRE_VERSION_MIN } from '../../../lib/rpc/frame.ts'
 import { TOPIC_MESSAGE_BYTES_MAX, writePublished } from '../../../lib/rpc/gossip-messages.ts'
 import { Process } from '../../../lib/sim/world.ts'
@@ -316,6 +317,22 @@ function publishAs(t: Cluster, publisher: string, instanceId: number, number = 1
 function collectGossipSizes(t: Cluster, sizes: number[]): { stop: () => void } {
   return { stop: outsider(t).subscribe('cachemesh/sim/topic/prices', message => sizes.push(message.length)) }
 }
+
+it.each([
+  ['until its gossip reaches all others', true],
+  ['a second at most for a member that its gossip does not reach', false]
+])('the start of a member waits %s', async (_, reaches) => {
+  const t = await formed(2, { seed: 7090, options: index => ({ weight: index }) })
+  t.crash(0)
+  await t.run('5s')
+  t.restart(0)
+  const reachesAll = vi.spyOn((mesh(t, 0) as LocalMember).modules.pubsub, 'reachesAll').mockReturnValue(false)
+  await t.run(700)
+  expect(mesh(t, 0).state).toBe('joining')
+  reachesAll.mockReturnValue(reaches)
+  await t.run(reaches ? 20 : 700)
+  expect(mesh(t, 0).state).toBe('ready')
+})
 
 function outsider(t: Cluster) {
   return t.network.pubsub(new Process('outsider', 0), 'outsider')
