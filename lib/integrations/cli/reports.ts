@@ -1,4 +1,4 @@
-/** The other members of the mesh: who they are, their numbers, and the caches that they have declared. */
+/** The other members of the mesh: who they are, their numbers, and their caches. */
 import type { Cache, Key, Member, MemberStats, Mesh } from '../../index.ts'
 import { type Call, Refused } from './call.ts'
 
@@ -17,14 +17,14 @@ export async function reportsOf(mesh: Mesh, { timeoutMs }: Call): Promise<Readon
 }
 
 /**
- * A cache that other processes have declared. A misspelt name would otherwise look like an empty cache, and a write
- * would make a new one that nobody reads.
+ * A cache that other processes have declared or have records of. A misspelt name would otherwise look like an empty
+ * cache, and a write would make a new one that nobody reads.
  */
 export async function cacheOf(mesh: Mesh, name: string, call: Call): Promise<Cache<unknown, Key>> {
   const reports = await reportsOf(mesh, call)
-  const declared = new Set([...reports.values()].flatMap(({ caches }) => Object.keys(caches)))
+  const names = new Set([...reports.values()].flatMap(({ caches }) => Object.keys(caches)))
   const isSomebodySilent = othersIn(mesh).some(({ id }) => !reports.has(id))
-  if (declared.has(name) || isSomebodySilent) return mesh.cache<unknown, Key>(name)
-  const known = declared.size === 0 ? 'There is none yet.' : `There are: ${[...declared].sort().join(', ')}.`
-  throw new Refused(`No member of the mesh '${mesh.name}' has declared a cache '${name}'. ${known}`)
+  if (names.has(name) || isSomebodySilent) return mesh.cache<unknown, Key>(name)
+  const known = names.size === 0 ? 'There is none yet.' : `There are: ${[...names].sort().join(', ')}.`
+  throw new Refused(`No member of the mesh '${mesh.name}' has a cache '${name}'. ${known}`)
 }
