@@ -105,8 +105,8 @@ export interface Cache<V, K extends Key = string> {
    * Replaces the value with the result of `fn`, and returns it. If the value changes meanwhile, `fn` runs again with
    * the new one. If `fn` returns undefined, nothing is written.
    *
-   * The value keeps its running TTL and its tags, unless the call gives others or the cache has a `tags` function. A
-   * missing or stale value is loaded only if the cache has a `store`.
+   * The value keeps its running TTL and its tags, unless the call gives others. A `tags` function of the cache gives
+   * new tags. A missing or stale value is loaded only if the cache has a `store`.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */

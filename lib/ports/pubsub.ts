@@ -14,7 +14,7 @@ import type { Cancel } from './runtime.ts'
 export interface PubSub {
   publish(topic: string, message: Uint8Array): void
   subscribe(topic: string, onMessage: (message: Uint8Array) => void): Cancel
-  /** False while a message would miss a new peer. A peer without any subscription counts as new. */
+  /** True if each linked peer can get messages, and has told at least one subscription. */
   reachesAll(): boolean
 }
 

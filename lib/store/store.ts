@@ -146,7 +146,7 @@ export class Store {
     this.#finish()
   }
 
-  /** All that have records here, or limits of their own. */
+  /** The namespaces that have records here, or limits of their own. */
   namespaces(): readonly string[] {
     return this.#usages.names()
   }

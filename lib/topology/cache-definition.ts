@@ -181,6 +181,7 @@ export function cacheNameOf(namespace: string): string {
   return words[words.length - 2] as string
 }
 
+/** The form that `namespaceOf` makes. `JSON.parse` alone would throw for a malformed namespace from a peer. */
 const WORD = String.raw`"(?:[^"\\\p{Cc}]|\\["\\])*"`
 const OF_CACHE = new RegExp(String.raw`^\[${WORD},${WORD}\]$`, 'u')
 

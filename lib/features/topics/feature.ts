@@ -11,6 +11,7 @@ import { TOPIC_MESSAGE_BYTES_MAX } from '../../rpc/gossip-messages.ts'
 import type { Topology } from '../../topology/topology.ts'
 import { Topics } from './topics.ts'
 
+/** A start waits this long for peers that have not told their subscriptions. */
 const REACH_MS_MAX = 1_000
 
 export function topics(modules: Modules): Feature {
