@@ -93,11 +93,11 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
     set: (key, value) => cache.set(key, value),
     setMany: (keys, value) => cache.setMany(keys.map(key => [key, value])),
     verify() {
-      const { readsLocalTotal, readsMissTotal, readsLoadTotal } = mesh.stats()
-      if (readsLocalTotal + readsMissTotal + readsLoadTotal > 0)
+      const { readsLocalTotal, readsMissTotal, readsLoadTotal, readsNearTotal } = mesh.stats()
+      // By default, a process keeps hot keys near. No key is hot here, because all are read equally often.
+      if (readsLocalTotal + readsMissTotal + readsLoadTotal + (near === undefined ? readsNearTotal : 0) > 0)
         throw new Error('some reads were not answered by another process')
-      if (near !== undefined && mesh.stats().readsNearTotal === 0)
-        throw new Error('the near cache has answered no read')
+      if (near !== undefined && readsNearTotal === 0) throw new Error('the near cache has answered no read')
     },
     close: async () => {
       await mesh.leave()

@@ -17,5 +17,5 @@ export function discoveryOf(members: readonly string[], bySocketFile = false): D
 }
 
 export function cacheOptions(copying: Copying, near = false): CacheOptions<unknown, string> & { load?: undefined } {
-  return { ttl: '1h', maxValueBytes: '4mb', near: near && { maxEntries: 200_000 }, ...copying }
+  return { ttl: '1h', maxValueBytes: '4mb', ...(near && { near: { maxEntries: 200_000 } }), ...copying }
 }
