@@ -343,7 +343,7 @@ export function entriesOf(
 
 /** All keys are checked before the first request. So one bad key fails the whole call, and nothing is done. */
 export function encodeKeys(keys: unknown, call: CallName, cache: string): string[] {
-  if (Array.isArray(keys)) return Array.from(keys, key => encodeKey(key, cache))
+  if (Array.isArray(keys)) return [...keys].map(key => encodeKey(key, cache))
   throw new MeshError('ERR_MESH_KEY', `Expected the keys of ${call} to be an array, got ${got(keys)}.`, { cache })
 }
 

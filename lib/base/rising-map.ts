@@ -61,10 +61,12 @@ export class RisingMap<V> {
       if (value !== undefined) yield [this.#numbers[place] as number, value]
   }
 
-  /** The place of this number, or where it belongs. New numbers are nearly always the highest. */
+  /** The place of this number, or where it belongs. Nearly always, a new number is the highest and an old one the lowest. */
   #placeOf(number: number): number {
-    let [low, high] = [this.#from, this.#numbers.length]
+    let low = this.#from
+    let high = this.#numbers.length
     if (high === low || number > (this.#numbers[high - 1] as number)) return high
+    if (number === this.#numbers[low]) return low
     while (low < high) {
       const middle = (low + high) >>> 1
       if ((this.#numbers[middle] as number) < number) low = middle + 1

@@ -194,11 +194,14 @@ export class NearCaches {
   ): Promise<T> {
     const near = isNear === undefined ? undefined : this.#caches.get(namespace)
     if (near === undefined) return work
-    return work.finally(() => {
+    const drop = (): void => {
       this.#noteChange(namespace, encodedKey)
       if (encodedKey === undefined) near.clear()
       else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
-    })
+    }
+    // This runs before the caller goes on. `finally` would do the same with three promises.
+    work.then(drop, drop)
+    return work
   }
 
   /** The same for a write that may change values of all caches. */

@@ -336,6 +336,8 @@ function isStored(request: Message, reply: Reply | undefined): boolean {
  */
 
 const SLICE_MESSAGES = 64
+/** Fewer messages count for the next turn too. A callback at the end of each turn would slow down a single call. */
+const COUNTED_MESSAGES_MIN = SLICE_MESSAGES / 4
 const WAITING_MAX = 1_024
 
 export interface InboxDeps {
@@ -383,7 +385,7 @@ export class Inbox {
 
   #handle(maxMessages: number): void {
     for (let left = maxMessages; left > 0 && this.#waitingMessages > 0; left--) this.#handleNext()
-    this.#scheduleNextTurn()
+    if (this.#handledInTurn >= COUNTED_MESSAGES_MIN) this.#scheduleNextTurn()
   }
 
   #handleNext(): void {

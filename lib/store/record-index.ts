@@ -75,12 +75,17 @@ export class RecordIndex {
     return this.#partitions.ids(partition)
   }
 
-  /** The records behind this position, in their order. */
-  idsAfter(partition: number, position: number): number[] {
-    const ids: number[] = []
+  /** The first record behind this position, or `NO_RECORD`. The search begins at the end, where followers are. */
+  firstAfter(partition: number, position: number): number {
+    let first = NO_RECORD
     for (let id = this.#partitions.last(partition); this.#isAfter(id, position); id = this.#partitions.before(id))
-      ids.push(id)
-    return ids.reverse()
+      first = id
+    return first
+  }
+
+  /** The next record in the log of its partition, or `NO_RECORD`. */
+  after(id: number): number {
+    return this.#partitions.after(id)
   }
 
   /** The position of the last change in the partition. */

@@ -5,7 +5,7 @@
  */
 import { type Copy, entryBytes, type StoredRecord } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
-import { EXPIRES_AT, FLAG } from './rows.ts'
+import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
 
 export interface RecordKey {
   readonly namespace: string
@@ -60,8 +60,10 @@ export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: num
   const { records } = index
   const changes: PositionedRecord[] = []
   let bytes = 0
-  for (const id of index.idsAfter(partition, below > 0 ? from : Math.max(from, after))) {
-    const [backups, position] = [records.backupsOf(id), records.rows.positionOf(id)]
+  const first = index.firstAfter(partition, below > 0 ? from : Math.max(from, after))
+  for (let id = first; id !== NO_RECORD; id = index.after(id)) {
+    const backups = records.backupsOf(id)
+    const position = records.rows.positionOf(id)
     if (backups < rank || (position <= after && backups >= below)) continue
     const record = records.read(id, index.usageOf(id).name, records.key(id), copy)
     bytes += entryBytes(record) + record.namespace.length

@@ -239,7 +239,9 @@ export class Store {
   /** Whether a record with at least `rank` backups has changed behind this position. */
   hasChanges(partition: number, rank: number, position: number): boolean {
     if (position === 0) return this.#index.countOf(partition, rank) > 0
-    return this.#index.idsAfter(partition, position).some(id => this.#records.backupsOf(id) >= rank)
+    for (let id = this.#index.firstAfter(partition, position); id !== NO_RECORD; id = this.#index.after(id))
+      if (this.#records.backupsOf(id) >= rank) return true
+    return false
   }
 
   positionOf(namespace: string, key: string): number {
@@ -283,7 +285,7 @@ export class Store {
 
   /** Removes the records behind this position. Another log goes on from there. */
   cut(partition: number, position: number): void {
-    this.#dropIf(this.#index.idsAfter(partition, position), () => true)
+    this.#dropFrom(this.#index.firstAfter(partition, position), () => true)
     this.#index.lowerPosition(partition, position)
   }
 
@@ -337,7 +339,7 @@ export class Store {
   /** Removes the records of a partition that a member of this rank does not have. Returns their number. */
   dropExcess(partition: number, rank: number): number {
     if (this.countOf(partition, rank) === this.countOf(partition, 0)) return 0
-    return this.#dropIf(this.#index.idsIn(partition), id => this.#records.backupsOf(id) < rank)
+    return this.#dropFrom(this.#index.firstIn(partition), id => this.#records.backupsOf(id) < rank)
   }
 
   /** Deletes all records that the tombstone covers, now or later. From now on, the store refuses them. */
@@ -424,12 +426,17 @@ export class Store {
     return Math.min(this.#bytesMax, usage?.bytesMax ?? this.#bytesMax)
   }
 
-  #dropIf(ids: readonly number[], isDropped: (id: number) => boolean): number {
-    const dropped = ids.filter(isDropped)
-    if (dropped.length === 0) return 0
-    for (const id of dropped) this.#index.remove(this.#index.usageOf(id), id)
-    this.#finish()
-    return dropped.length
+  /** Looks at this record, and at all that follow it in its log. Returns the number of the dropped ones. */
+  #dropFrom(first: number, isDropped: (id: number) => boolean): number {
+    let dropped = 0
+    for (let id = first, next = NO_RECORD; id !== NO_RECORD; id = next) {
+      next = this.#index.after(id)
+      if (!isDropped(id)) continue
+      this.#index.remove(this.#index.usageOf(id), id)
+      dropped++
+    }
+    if (dropped > 0) this.#finish()
+    return dropped
   }
 
   /** Ends each call that has changed something. */

@@ -8,7 +8,7 @@ import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
 import type { Duration } from '../base/units.ts'
 import type { Key } from '../codec/keys.ts'
-import { encodeTags } from '../codec/tags.ts'
+import { encodeTags, NO_TAGS } from '../codec/tags.ts'
 import type { ValueCodec } from '../codec/values.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
 import type { Within } from '../ports/tracing.ts'
@@ -206,7 +206,7 @@ export function isCounter(namespace: string): boolean {
 /** The tags of a value: the given ones, or those that the cache derives from the value. */
 export function tagsOf(definition: CacheDefinition, key: Key, value: unknown, given: unknown): Uint8Array {
   const chosen = given ?? definition.tagsOf?.(value, key)
-  return encodeTags(chosen, `the tags of a value of cache '${definition.name}'`)
+  return chosen === undefined ? NO_TAGS : encodeTags(chosen, `the tags of a value of cache '${definition.name}'`)
 }
 
 /** The stale windows, the refresh time and the tags of a new value. An undeclared cache has only tags. */

@@ -26,15 +26,15 @@ export class ByteQueue {
   }
 
   push(part: Uint8Array): void {
-    this.#bytes += part.byteLength
-    if (part.byteLength > SMALL_BYTES_MAX) {
+    this.#bytes += part.length
+    if (part.length > SMALL_BYTES_MAX) {
       this.#finishBlock()
       this.#parts.push(part)
       return
     }
-    const block = this.#blockFor(part.byteLength)
+    const block = this.#blockFor(part.length)
     block.set(part, this.#blockBytes)
-    this.#blockBytes += part.byteLength
+    this.#blockBytes += part.length
   }
 
   /** Copies the rest of the part that was pushed last, so that its memory can be used again. */
@@ -52,11 +52,11 @@ export class ByteQueue {
     for (let left = bytes; left > 0; ) {
       if (this.#first === this.#parts.length) this.#finishBlock()
       const part = this.#parts[this.#first] as Uint8Array
-      const taken = Math.min(left, part.byteLength - this.#firstBytesTaken)
+      const taken = Math.min(left, part.length - this.#firstBytesTaken)
       to.set(part.subarray(this.#firstBytesTaken, this.#firstBytesTaken + taken), at + bytes - left)
       left -= taken
       this.#firstBytesTaken += taken
-      if (this.#firstBytesTaken === part.byteLength) this.#dropFirst()
+      if (this.#firstBytesTaken === part.length) this.#dropFirst()
     }
   }
 

@@ -37,6 +37,8 @@ const QUEUED_BYTES_MAX = 8 * 1024 * 1024
 const DRAIN_BYTES = QUEUED_BYTES_MAX / 2
 
 const HEADER_BYTES = 4
+/** A stream copies so few bytes at once, so all frames share this memory. */
+const HEADER = Buffer.alloc(HEADER_BYTES)
 
 /**
  * The buffer of a frame that comes in pieces starts with this size and grows by this factor. For a frame of a megabyte,
@@ -77,13 +79,12 @@ export class FrameStream {
   send(frame: Uint8Array): boolean {
     if (this.#events === undefined || this.#stream.writeStatus !== 'writable') return false
     const queuedBytes = this.#stream.queuedBytes
-    if (queuedBytes > 0 && queuedBytes + frame.byteLength > QUEUED_BYTES_MAX) {
+    if (queuedBytes > 0 && queuedBytes + frame.length > QUEUED_BYTES_MAX) {
       this.#hasRefused = true
       return false
     }
-    const header = Buffer.allocUnsafe(HEADER_BYTES)
-    header.writeUInt32BE(frame.byteLength)
-    this.#stream.write(header, frame)
+    HEADER.writeUInt32BE(frame.length)
+    this.#stream.write(HEADER, frame)
     return true
   }
 
@@ -118,7 +119,6 @@ export class FrameReader {
   /** A longer frame is refused as soon as its length is known, before any memory is allocated for it. */
   frameBytesMax: number
   readonly #onFrame: (frame: Uint8Array) => void
-  readonly #header = Buffer.alloc(HEADER_BYTES)
   #headerBytes = 0
   #body: Buffer | undefined
   #bodyBytes = 0
@@ -132,34 +132,34 @@ export class FrameReader {
   /** Returns false if a frame is over the limit. All later bytes are then useless. */
   push(piece: Uint8Array, isWanted: () => boolean = () => true): boolean {
     let at = 0
-    while (at < piece.byteLength && isWanted()) {
+    while (at < piece.length && isWanted()) {
       if (this.#body === undefined) {
-        at += this.#readHeader(piece, at)
+        at = this.#readHeader(piece, at)
         if (this.#headerBytes < HEADER_BYTES) return true
-        const frameBytes = this.#header.readUInt32BE()
-        if (frameBytes > this.frameBytesMax) return false
-        at += this.#begin(piece, at, frameBytes)
+        if (this.#frameBytes > this.frameBytesMax) return false
+        at += this.#begin(piece, at, this.#frameBytes)
       } else at += this.#readBody(piece, at, this.#body)
     }
     return true
   }
 
-  #readHeader(piece: Uint8Array, at: number): number {
-    const taken = Math.min(HEADER_BYTES - this.#headerBytes, piece.byteLength - at)
-    this.#header.set(piece.subarray(at, at + taken), this.#headerBytes)
-    this.#headerBytes += taken
-    return taken
+  /** Returns the place behind the bytes that it has read. */
+  #readHeader(piece: Uint8Array, from: number): number {
+    let at = from
+    if (this.#headerBytes === 0) this.#frameBytes = 0
+    for (; this.#headerBytes < HEADER_BYTES && at < piece.length; this.#headerBytes++)
+      this.#frameBytes = this.#frameBytes * 256 + (piece[at++] as number)
+    return at
   }
 
   #begin(piece: Uint8Array, at: number, frameBytes: number): number {
     this.#headerBytes = 0
-    if (piece.byteLength - at >= frameBytes) {
+    if (piece.length - at >= frameBytes) {
       this.#onFrame(piece.subarray(at, at + frameBytes))
       return frameBytes
     }
-    this.#frameBytes = frameBytes
     this.#bodyBytes = 0
-    this.#body = frameMemory.take(this.#bodyBytesFor(piece.byteLength - at))
+    this.#body = frameMemory.take(this.#bodyBytesFor(piece.length - at))
     return 0
   }
 
@@ -172,7 +172,7 @@ export class FrameReader {
   }
 
   #readBody(piece: Uint8Array, at: number, incomplete: Buffer): number {
-    const taken = Math.min(this.#frameBytes - this.#bodyBytes, piece.byteLength - at)
+    const taken = Math.min(this.#frameBytes - this.#bodyBytes, piece.length - at)
     const body = this.#enlarged(incomplete, this.#bodyBytes + taken)
     body.set(piece.subarray(at, at + taken), this.#bodyBytes)
     this.#bodyBytes += taken
@@ -183,7 +183,7 @@ export class FrameReader {
   }
 
   #enlarged(body: Buffer, bytes: number): Buffer {
-    if (bytes <= body.byteLength) return body
+    if (bytes <= body.length) return body
     const larger = frameMemory.take(this.#bodyBytesFor(bytes))
     larger.set(body.subarray(0, this.#bodyBytes))
     frameMemory.release(body)

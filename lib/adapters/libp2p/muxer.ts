@@ -213,11 +213,11 @@ export class MuxStream extends AbstractStream {
   /** Sends both parts as one: at once if nothing waits before them, or else when their turn comes. */
   write(head: Uint8Array, body: Uint8Array): void {
     if (this.writeStatus !== 'writable') throw new Error(`the stream is ${this.writeStatus}`)
-    const bytes = head.byteLength + body.byteLength
+    const bytes = head.length + body.length
     if (this.#maySendNow(bytes)) {
       const piece = this.#newPiece(bytes)
-      piece.set(head, piece.byteLength - bytes)
-      piece.set(body, piece.byteLength - body.byteLength)
+      piece.set(head, piece.length - bytes)
+      piece.set(body, piece.length - body.length)
       this.#muxer.wire.writePiece(piece)
       return
     }
@@ -226,7 +226,7 @@ export class MuxStream extends AbstractStream {
     this.#muxer.wire.atOnce(() => {
       while (this.#sendQueued());
     })
-    if (body.byteLength <= COPIED_FRAME_BYTES_MAX) this.#queue.letGoOf(body)
+    if (body.length <= COPIED_FRAME_BYTES_MAX) this.#queue.letGoOf(body)
     if (this.#sendCredit > 0) this.#muxer.requestTurn(this)
   }
 
@@ -240,7 +240,7 @@ export class MuxStream extends AbstractStream {
     const bytes = Math.min(PIECE_BYTES, this.#queue.byteLength, this.#sendCredit)
     if (bytes === 0 || this.#muxer.wire.isFull) return false
     const piece = this.#newPiece(bytes)
-    this.#queue.take(bytes, piece, piece.byteLength - bytes)
+    this.#queue.take(bytes, piece, piece.length - bytes)
     this.#muxer.wire.writePiece(piece)
     return true
   }
@@ -282,7 +282,7 @@ export class MuxStream extends AbstractStream {
     const credit = this.#takeCredit(WINDOW_BYTES / 8)
     const piece = pieceMemory.take((credit > 0 ? 2 : 1) * HEAD_BYTES + bytes)
     if (credit > 0) writeHead(piece, 'credit', this.number, credit)
-    writeHead(piece, 'data', this.number, bytes, piece.byteLength - bytes - HEAD_BYTES)
+    writeHead(piece, 'data', this.number, bytes, piece.length - bytes - HEAD_BYTES)
     this.#sendCredit -= bytes
     return piece
   }
@@ -389,11 +389,11 @@ export class MuxReader {
   /** Returns false if the peer breaks the rules. All later bytes are then useless. */
   push(chunk: Uint8Array): boolean {
     let at = 0
-    while (at < chunk.byteLength) {
+    while (at < chunk.length) {
       if (this.#bodyBytes > 0) {
-        const end = Math.min(at + this.#bodyBytes, chunk.byteLength)
+        const end = Math.min(at + this.#bodyBytes, chunk.length)
         this.#bodyBytes -= end - at
-        this.#events.onBytes(this.#stream, at === 0 && end === chunk.byteLength ? chunk : chunk.subarray(at, end))
+        this.#events.onBytes(this.#stream, at === 0 && end === chunk.length ? chunk : chunk.subarray(at, end))
         at = end
         continue
       }
@@ -404,7 +404,7 @@ export class MuxReader {
   }
 
   #collectHead(chunk: Uint8Array, at: number): number {
-    const taken = Math.min(HEAD_BYTES - this.#headBytes, chunk.byteLength - at)
+    const taken = Math.min(HEAD_BYTES - this.#headBytes, chunk.length - at)
     for (let i = 0; i < taken; i++) this.#head[this.#headBytes + i] = chunk[at + i] as number
     this.#headBytes += taken
     return taken
