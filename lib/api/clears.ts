@@ -23,7 +23,7 @@ export async function clearKeys(
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
   const work = runWrite(timeoutMs, options, ms => broadcast.clear(definition, cleared, ms))
-  await near.changing(definition, undefined, work)
+  await work.finally(() => near.written(definition.namespace))
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -48,7 +48,7 @@ export async function invalidateTags(
   )
   // Only a plain call leaves a tombstone, which ends the near entries here.
   if (!soft) await work
-  else await (definition === undefined ? near.changingAll(work) : near.changing(definition, undefined, work))
+  else await work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
 }
 
 function tagsText(definition: CacheDefinition | undefined): string {

@@ -73,7 +73,7 @@ export class NearCaches {
     this.hotKeys = new HotKeys(deps)
     deps.catalog.declared.on(definition => this.declare(definition))
     deps.store.tombstoneAdded.on(tombstone => this.cleared(tombstone))
-    deps.meshClock.wentBack.on(() => this.#dropAll())
+    deps.meshClock.wentBack.on(() => this.dropAll())
   }
 
   /** Creates the near cache of a declared cache. One for hot keys stays empty until a key is hot. */
@@ -183,33 +183,19 @@ export class NearCaches {
   }
 
   /**
-   * Wraps a write of this process. Even a write that fails may have been applied, so the old near entry goes in any
-   * case. Without a key, all near entries of the cache go.
+   * A write or a refresh of this process has ended. Even a failed one may have changed the key, so the near entry goes in
+   * any case. Without a key, all near entries of the cache go.
    */
-  changing<T>(
-    { near: isNear, namespace }: Pick<CacheDefinition, 'near' | 'namespace'>,
-    encodedKey: string | undefined,
-    work: Promise<T>,
-    isRemoval = false
-  ): Promise<T> {
-    const near = isNear === undefined ? undefined : this.#caches.get(namespace)
-    if (near === undefined) return work
-    const drop = (): void => {
-      this.#noteChange(namespace, encodedKey)
-      if (encodedKey === undefined) near.clear()
-      else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
-    }
-    // This runs before the caller goes on. `finally` would do the same with three promises.
-    work.then(drop, drop)
-    return work
+  written(namespace: string, encodedKey?: string, isRemoval = false): void {
+    const near = this.#caches.get(namespace)
+    if (near === undefined) return
+    this.#noteChange(namespace, encodedKey)
+    if (encodedKey === undefined) near.clear()
+    else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
   }
 
-  /** The same for a write that may change values of all caches. */
-  changingAll<T>(work: Promise<T>): Promise<T> {
-    return work.finally(() => this.#dropAll())
-  }
-
-  #dropAll(): void {
+  /** Values of all caches may have changed. */
+  dropAll(): void {
     this.#changedAtMs.fill(this.#deps.clock.monotonic())
     for (const near of this.#caches.values()) near.clear()
   }

@@ -17,7 +17,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a writer that keeps its own near entry', async () => {
-    plant(NearCaches.prototype, 'changing', (_cache, _key, work) => work)
+    plant(NearCaches.prototype, 'written', () => {})
     await expectFound(FOUND, { near: true })
   })
 })

@@ -15,13 +15,13 @@ import { CommandRunner } from './command-runner.ts'
 import { applyOf, refusedCommand } from './requests.ts'
 import { transact } from './transaction.ts'
 
-export function structures({ clock, meshClock, random, timeoutMs, primary, writeClient, near }: Modules): Feature {
+export function structures({ clock, meshClock, random, timeoutMs, primary, writeClient }: Modules): Feature {
   const runner = new CommandRunner({ meshClock, random: random.fork('commands'), changes: primary.changes })
   const caller = { clock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)
     const work = runWrite(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))
-    const { refusal, reply, effect } = await near.changing(definition, request.key, work)
+    const { refusal, reply, effect } = await work
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
     if (effect !== 'none') definition.counters.writes++
     return defaultCodec.decode(reply)

@@ -49,7 +49,7 @@ async function kept(over: Partial<FetchedValue> = {}, meanwhile: () => unknown =
   return find() !== undefined
 }
 
-const change = (key: string) => () => caches.changing({ near: {} as never, namespace: 'all' }, key, Promise.resolve())
+const change = (key: string) => () => caches.written('all', key)
 
 describe('the answer to a read', () => {
   it.each([
