@@ -88,7 +88,8 @@ const GOSSIP = {
     maxIdontwantMessageIDs: 512,
     maxPeerInfos: 16
   },
-  scoreParams: { behaviourPenaltyWeight: 0, retainScore: 0 }
+  // No score counts, so a process at rest need not wake up for them each second.
+  scoreParams: { behaviourPenaltyWeight: 0, retainScore: 0, decayInterval: 60_000 }
 } satisfies Parameters<typeof gossipsub>[0]
 
 /** Node accepts underscores instead of dashes in its options. */
