@@ -174,6 +174,16 @@ export function checkHasLoader({ name, load }: CacheDefinition, call: 'refresh' 
   )
 }
 
+/** Throws for a call that depends on the row of a key, if the cache can write rows and cannot read them. */
+export function checkSeesRows({ name, load, store }: CacheDefinition, call: string): void {
+  if (store === undefined || load !== undefined) return
+  throw new MeshError(
+    'ERR_MESH_OPTION',
+    `The cache '${name}' has a store and no loader in this process, so ${call} could replace a row that is not cached. Declare it with load, or write with set.`,
+    { cache: name }
+  )
+}
+
 /** The limits of a call without a timeout and without a signal. */
 const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined }
 

@@ -59,8 +59,7 @@ export class OriginWrites {
     const { clock, writeClient } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
-    if (definition.writeBehind === undefined || expectsNoRow(definition, write))
-      return this.#through(definition, write, leftMs)
+    if (definition.writeBehind === undefined || expectsNoRow(write)) return this.#through(definition, write, leftMs)
     const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
     const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
       const reply = await writeClient.run(definition, queued, leftMs())
@@ -99,7 +98,7 @@ export class OriginWrites {
   ): Promise<ReplyTo<W>> {
     let isStored = false
     try {
-      if (expectsNoRow(definition, write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
+      if (expectsNoRow(write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
       const stored = { key: write.key, bytes: bytesOf(write), stamp }
       const storeError = await startStore(this.#deps, definition, stored, Math.min(definition.storeTimeoutMs, leftMs()))
         .failed
@@ -166,8 +165,8 @@ export function bytesOf(write: Write): Uint8Array | undefined {
 }
 
 /** A key without a value has no version. So only a load under the token shows whether another writer has made the row. */
-function expectsNoRow({ load }: CacheDefinition, write: Write): boolean {
-  return write.type === 'compareAndSet' && write.expectedStamp === 0 && load !== undefined
+function expectsNoRow(write: Write): boolean {
+  return write.type === 'compareAndSet' && write.expectedStamp === 0
 }
 
 function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {

@@ -292,6 +292,25 @@ describe('compareAndSet or update', () => {
     expect(await t.until(products(t, 2).update('k', addSlowly(t), { timeout: '1s' }))).toBe(2)
   })
 
+  it.each([false, true])(
+    'is refused without load if it could replace a row, with writeBehind: %s',
+    async writeBehind => {
+      const { t, origin } = await startMesh(2036, { members: 1 })
+      const cache = mesh(t, 0).cache<number>('unloaded', { ttl: '1h', store: origin.store(0), writeBehind })
+      origin.rows.set('k', 100)
+      const refusal = { code: 'ERR_MESH_OPTION', message: expect.stringContaining('Declare it with load') }
+      const addOne = (now = 0): number => now + 1
+      expect(await errorOf(t, cache.update('k', addOne))).toMatchObject(refusal)
+      expect(await errorOf(t, cache.compareAndSet('k', null, 1))).toMatchObject(refusal)
+      await t.run('1s')
+      expect(origin.rows.get('k')).toBe(100)
+      // The mistake must show on the first day, and not only when the cache has dropped a key.
+      const version = await t.until(cache.set('k', 1))
+      expect(await errorOf(t, cache.update('k', addOne))).toMatchObject(refusal)
+      expect(await t.until(cache.compareAndSet('k', version, 2))).not.toBe(false)
+    }
+  )
+
   it('is stored before a set that comes later', async () => {
     const { t, origin } = await startMesh(2032)
     const key = keyOf(t, 0)
