@@ -4,7 +4,7 @@
  * Its values have flags, by which clients know a type. A value with flags 0 is bytes, as a Redis client stores it. Any
  * other is an object with its flags.
  */
-import type { Entry, Version } from '../../index.ts'
+import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { inTurn } from '../in-turn.ts'
 import { bytesOf, isStructure, keyOf, tooLarge, VALUES_BYTES_MAX, valuesOf } from '../redis/keys.ts'
 import { refusalOf } from '../redis/replies.ts'
@@ -74,12 +74,13 @@ async function replyTo(cache: Database, line: readonly string[], input: Input): 
   if (run === undefined || line.length <= least || line.length > most + 1) return 'ERROR'
   const data = run === write ? await valueBehind(line, input) : NOTHING
   if (line.some(word => word.length > KEY_LENGTH_MAX)) return WRONG_FORMAT
+  const reply = typeof data === 'string' ? data : await run(cache, line, data).catch(refused)
   // As in Memcached, the old value must not outlive a `set` that was meant to replace it.
-  if (data === TOO_LARGE && line[0] === 'set') return cache.delete(keyIn(line[1])).then(() => data, refused)
-  return typeof data === 'string' ? data : run(cache, line, data).catch(refused)
+  return reply === TOO_LARGE && line[0] === 'set' ? cache.delete(keyIn(line[1])).then(() => reply, refused) : reply
 }
 
 function refused(error: unknown): string {
+  if (isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) return TOO_LARGE
   return `SERVER_ERROR ${refusalOf(error).message}`
 }
 

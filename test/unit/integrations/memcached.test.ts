@@ -22,8 +22,8 @@ afterAll(async () => {
 })
 
 /** Sends text as it is, and returns everything that comes back until the door ends the connection. */
-async function talk(text: string): Promise<string> {
-  const socket = connect(door.address)
+async function talk(text: string, { address } = door): Promise<string> {
+  const socket = connect(address)
   let received = ''
   socket.on('data', piece => {
     received += piece.toString('latin1')
@@ -155,6 +155,17 @@ it('a set that is too large removes the old value, and a replace does not', asyn
   const after = (name: string) => talk(`${name} grown 0 0 ${size} noreply\r\n${'x'.repeat(size)}\r\nget grown\r\n`)
   await talk('set grown 0 0 3\r\nold\r\n')
   expect([await after('replace'), await after('set')]).toEqual(['VALUE grown 0 3\r\nold\r\nEND\r\n', 'END\r\n'])
+})
+
+it('a value above the maxBytes of the cache is too large in the same way', async () => {
+  const small = await memcachedDoor(mesh, { path: join(folder, 'small.sock'), name: 'small', maxBytes: '8kb' })
+  onTestFinished(() => small.close())
+  const after = (name: string) => talk(`${name} grown 0 0 9000\r\n${'x'.repeat(9_000)}\r\nget grown\r\n`, small)
+  await talk('set grown 0 0 3\r\nold\r\n', small)
+  expect([await after('replace'), await after('set')]).toEqual([
+    'SERVER_ERROR object too large for cache\r\nVALUE grown 0 3\r\nold\r\nEND\r\n',
+    'SERVER_ERROR object too large for cache\r\nEND\r\n'
+  ])
 })
 
 it.each([memcachedDoor, redisDoor])('a door says that its mesh or its options are missing', async open => {
