@@ -161,7 +161,7 @@ export class ReadMany {
     for (let index = 0; index < encodedKeys.length; index++) {
       const near = request.near(index)
       if (near !== undefined) {
-        found[index] = decoded(request, index, near)
+        found[index] = taken(request, index, near)
         continue
       }
       const primary = topology.primaryOfKey(definition.namespace, encodedKeys[index] as string)
@@ -244,11 +244,8 @@ export class ReadMany {
 }
 
 /** A value without room is dropped. The call fails later, when its requests have ended. */
-function taken(request: ManyRequest, index: number, stored: Stored | NearEntry): Finding {
-  return request.room.take(stored.bytes) ? decoded(request, index, stored) : 'absent'
-}
-
-function decoded({ decode }: ManyRequest, index: number, stored: Stored | NearEntry): Found {
+function taken({ room, decode }: ManyRequest, index: number, stored: Stored | NearEntry): Finding {
+  if (!room.take(stored.bytes)) return 'absent'
   try {
     return { value: decode(index, stored) }
   } catch (error) {

@@ -7,7 +7,7 @@ import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
-import { formed, keyOf, keysOf, mesh, orOurError, times, weighing, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, orOurError, times, weighing, withProducts } from './story.ts'
 
 type Product = { readonly name: string; readonly parts: readonly string[] }
 const PRODUCT: Product = { name: 'bolt', parts: ['head', 'shaft'] }
@@ -60,6 +60,16 @@ describe('a near entry', () => {
     const [c, d] = [await entry(t, 1, key), await entry(t, 1, key)]
     expect([c?.from, c?.value]).toEqual(['near', { at: new Date(7), tags: new Set(['a']) }])
     expect(c?.value).not.toBe(d?.value)
+  })
+
+  it('counts for the maxBytes of getMany', async () => {
+    const { t, key } = await startMesh({ seed: 9005 })
+    await t.until(products<string>(t, 0).set(key, 'x'.repeat(600)))
+    await t.until(products(t, 1).get(key))
+    expect(await t.until(products(t, 1).getMany([key], { maxBytes: 1_000 }))).toHaveLength(1)
+    const error = await errorOf(t, products(t, 1).getMany([key, key], { maxBytes: 1_000 }))
+    expect(error).toMatchObject({ code: 'ERR_MESH_VALUE_TOO_LARGE' })
+    expect(mesh(t, 1).stats().readsNearTotal).toBe(3)
   })
 
   it('can be read with peek, like a record whose primary is this member', async () => {
