@@ -141,11 +141,16 @@ export class Protocol {
     return this.#failureDetector.isAnySilent(nowMs)
   }
 
-  /** True if all members are alive, are linked to this one, and hold the same view. */
+  /**
+   * True if all members are alive, are linked to this one, and hold the same view. Its hash leaves out members of weight
+   * 0, which only a sync brings. A client waits for that, because it may list the members and end at once.
+   */
   isAgreed(): boolean {
+    const isClient = this.self.addresses.length === 0
     return this.view.present().every(member => {
       if (member.id === this.self.id || !canMeet(member, this.self)) return true
       const peerState = this.#memberTable.peerStates.get(member.id)
+      if (isClient && peerState?.runningSync !== undefined) return false
       return peerState?.isLinked === true && !peerState.isSuspect && this.#viewSync.hasSameView(peerState)
     })
   }

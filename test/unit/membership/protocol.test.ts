@@ -186,6 +186,15 @@ describe('all members agree', () => {
     expect(t.protocol.isAgreed()).toBe(false)
   })
 
+  it('for a client only after the sync that tells it of members without keys', () => {
+    const t = new TestMember({ addresses: [], weight: 0 })
+    const effects = t.linkUp('a')
+    t.heard('a')
+    expect(t.protocol.isAgreed()).toBe(false)
+    t.agrees('a', effects)
+    expect(t.protocol.isAgreed()).toBe(true)
+  })
+
   it('even if two members without addresses have no link', () => {
     const t = new TestMember({ addresses: [] })
     t.gossip('b', record('z', { addresses: [] }))
