@@ -24,6 +24,7 @@ import {
   type MeshOptions,
   sharedMesh
 } from '../index.ts'
+import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { answerOf, exceptionOf, isAnswer, portable, thrownElsewhere } from './nest/exceptions.ts'
 import { shortKey } from './short-key.ts'
@@ -120,6 +121,7 @@ export class MeshCacheManager implements Cache {
   readonly #running = new Map<string, Promise<unknown>>()
 
   constructor(mesh: Mesh, options: CacheManagerOptions = {}) {
+    checkMesh(mesh)
     const { ttl = 'forever', codec, tags } = options
     this.#ttl = ttl
     this.#hasCodec = codec !== undefined
