@@ -12,7 +12,7 @@ export function explain(call: Call, cacheName: string, keyArgument: string): Pro
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
     const explanation = await cache.explain(key, { timeout: call.timeoutMs })
-    const names = new Map(mesh.members.map(member => [member.id, nameOf(member)]))
+    const names = new Map(mesh.members.map((member, _, all) => [member.id, nameOf(member, all)]))
     const nowMs = Date.now()
     const { answer, details, events } = storyOf(explanation, names, nowMs)
     const lastEvents = events.map(({ at, text }) => `  ${timeText(nowMs - at)} ago: ${text}`)

@@ -37,9 +37,10 @@ export function percentText(share: number | null): string {
   return `${share === 1 ? 100 : Math.min(Math.round(share * 100), 99)} %`
 }
 
-/** The same name as in the log lines of a mesh. */
-export function nameOf({ host, pid }: Pick<Member, 'host' | 'pid'>): string {
-  return `${host} (pid ${pid})`
+/** The same name as in the log lines of a mesh. With `thread: true`, a process has two members, and the thread has the keys. */
+export function nameOf({ host, pid, weight }: Member, all: readonly Member[]): string {
+  const isThread = weight > 0 && all.some(other => other.weight === 0 && other.pid === pid && other.host === host)
+  return `${host} (pid ${pid}${isThread ? ', thread' : ''})`
 }
 
 /** The key as one would write it on the command line, apart from the quotes of the shell. It is always one line. */

@@ -14,7 +14,6 @@ const LAG_MS_MIN = 1_000
 type Reports = ReadonlyMap<string, MemberStats>
 
 const MEMBER_COLUMNS: readonly Column<Member>[] = [
-  { title: 'MEMBER', text: nameOf },
   { title: 'STATUS', text: ({ status }) => status },
   { title: 'WEIGHT', isNumber: true, text: ({ weight }) => String(weight) },
   { title: 'ZONE', text: ({ zone }) => zone ?? '–' },
@@ -24,7 +23,7 @@ const MEMBER_COLUMNS: readonly Column<Member>[] = [
 /** Missing while this process reaches all members directly, as it should. */
 function linkColumn(all: readonly Member[]): readonly Column<Member>[] {
   if (all.every(({ relay }) => relay === undefined)) return []
-  const names = new Map(all.map(member => [member.id, nameOf(member)]))
+  const names = new Map(all.map(member => [member.id, nameOf(member, all)]))
   const text = ({ relay }: Member): string => (relay === undefined ? 'direct' : `through ${names.get(relay) ?? relay}`)
   return [{ title: 'LINK', text }]
 }
@@ -51,7 +50,12 @@ const HOT_COLUMNS: readonly Column<Hot>[] = [
 
 export function memberTable(others: readonly Member[], reports: Reports = new Map()): Line[] {
   const needsAttention = ({ status, relay }: Member): boolean => status !== 'alive' || relay !== undefined
-  return table([...MEMBER_COLUMNS, ...linkColumn(others), ...regionColumn(others, reports)], others, needsAttention)
+  const name: Column<Member> = { title: 'MEMBER', text: member => nameOf(member, others) }
+  return table(
+    [name, ...MEMBER_COLUMNS, ...linkColumn(others), ...regionColumn(others, reports)],
+    others,
+    needsAttention
+  )
 }
 
 export function members(call: Call): Promise<void> {
@@ -66,7 +70,9 @@ export function hot(call: Call): Promise<void> {
   return withMesh(call, async mesh => {
     const reports = await reportsOf(mesh, call)
     const keys = othersIn(mesh)
-      .flatMap(member => (reports.get(member.id)?.hotKeys ?? []).map(key => ({ ...key, primary: nameOf(member) })))
+      .flatMap((member, _, all) =>
+        (reports.get(member.id)?.hotKeys ?? []).map(key => ({ ...key, primary: nameOf(member, all) }))
+      )
       .sort((a, b) => b.perSecond - a.perSecond)
     const hidden = keys.length - HOT_LINES_MAX
     const lines = [

@@ -57,7 +57,7 @@ export function overviewOf(snapshots: readonly Snapshot[]): Overview {
   const cacheNames = new Set([...reports.values()].flatMap(({ caches }) => Object.keys(caches)))
   return {
     members: members.map(member => ({
-      ...memberFacts(member, reports.get(member.id)),
+      ...memberFacts(member, nameOf(member, members), reports.get(member.id)),
       ...ratesOf(activities.filter(({ memberId }) => memberId === member.id))
     })),
     caches: [...cacheNames].sort().map(name => ({
@@ -108,11 +108,11 @@ function ratesOf(activities: readonly Activity[]): Rates {
   }
 }
 
-function memberFacts(member: Member, report: MemberStats | undefined): Omit<MemberRow, keyof Rates> {
+function memberFacts(member: Member, name: string, report: MemberStats | undefined): Omit<MemberRow, keyof Rates> {
   const { primaryPartitions = 0, memoryBytes = 0, memoryLimitBytes = 0, diskBytes = 0 } = report?.stats ?? {}
   return {
     id: member.id,
-    name: nameOf(member),
+    name,
     state: member.status === 'alive' ? (report?.state ?? 'silent') : member.status,
     keyShare: primaryPartitions / PARTITIONS,
     memoryBytes,

@@ -14,6 +14,13 @@ it('the table of members names a relay, and has no column for links if all are d
   expect(relayed).toMatchObject({ text: expect.stringMatching(/ through web \(pid 2\)$/), style: 'yellow' })
 })
 
+it('the table of members tells a thread from its application', () => {
+  const weightless = [memberOf(2, { id: 'application', weight: 0 }), memberOf(3, { weight: 0 })]
+  const table = memberTable([...weightless, memberOf(2), memberOf(3, { id: 'far', host: 'far' })])
+  const names = table.slice(1).map(({ text }) => text.split('  ')[0])
+  expect(names).toEqual(['web (pid 2)', 'web (pid 3)', 'web (pid 2, thread)', 'far (pid 3)'])
+})
+
 it('the table of members tells how far other regions lag behind', () => {
   const regions = { us: { lagMs: 90 }, ap: { lagMs: 12_000 } }
   const table = memberTable([memberOf(2), memberOf(3)], new Map([['id2', reportOf(2, { regions })]]))

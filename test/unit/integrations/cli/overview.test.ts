@@ -23,6 +23,12 @@ it('compares the numbers of each member with its first ones', async () => {
   expect(overviewOf([first]).members[0]).toMatchObject({ readsPerSecond: 0, hitRatio: null })
 })
 
+it('tells a thread from its application', () => {
+  const members = [memberOf(2, { id: 'application', weight: 0 }), memberOf(2)]
+  const { members: rows } = overviewOf([{ atMs: 0, members, reports: new Map() }])
+  expect(rows.map(({ name }) => name)).toEqual(['web (pid 2)', 'web (pid 2, thread)'])
+})
+
 it('the table has a column for the files if a member has some', () => {
   const titles = (diskBytes: number): string | undefined => {
     const reports = new Map([['id2', reportOf(2, { stats: { diskBytes } })]])
