@@ -35,6 +35,7 @@ export function invocationOf(argv: readonly string[]): Invocation {
   if (options.help) return { kind: 'help', text: helpOf(name) }
   checkOptions(name, command, Object.keys(options) as OptionName[])
   checkArguments(name, command, args)
+  checkNotEmpty(command, args, options)
   const { timeout } = options
   const timeoutMs = timeout === undefined ? TIMEOUT_MS : durationMs('timeout', timeout, TIMEOUT_MS_MAX)
   return { kind: 'command', command, args, options, timeoutMs }
@@ -67,6 +68,18 @@ function checkArguments(name: string, command: Command, args: readonly string[])
   const count = `${isList ? 'at least ' : ''}${expected} ${expected === 1 ? 'argument' : 'arguments'}`
   throw new WrongUsage(
     `Expected ${count} in cachemesh ${usageOf(name, command)}, got ${args.length}. Write for example: ${command.examples[0]}`
+  )
+}
+
+/** The mesh would refuse it too, but with advice for a program. */
+function checkNotEmpty({ arguments: names }: Command, args: readonly string[], options: Options): void {
+  const [empty] = [
+    ...args.flatMap((text, place) => (text === '' ? [names[place] ?? names.at(-1)] : [])),
+    ...Object.entries(options).flatMap(([option, text]) => (text === '' ? [`--${option}`] : []))
+  ]
+  if (empty === undefined) return
+  throw new WrongUsage(
+    `Expected a value for ${empty}, got an empty text. If it is a variable of the shell, check that it is set.`
   )
 }
 

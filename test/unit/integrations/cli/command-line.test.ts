@@ -27,6 +27,10 @@ describe('the command line', () => {
       /^Expected 2 arguments in cachemesh get <cache> <key>, got 1\. .*: cachemesh get products lamp/
     ],
     [['get', 'products', 'lamp', '--ttl', '1h'], /get takes no --ttl. See cachemesh get --help/],
+    [['tag', ''], /^Expected a value for <tag>, got an empty text\. .*variable/],
+    [['get', 'products', ''], /^Expected a value for <key>/],
+    [['postgres', 'products', ''], /^Expected a value for <table…>/],
+    [['clear', 'products', '--prefix', ''], /^Expected a value for --prefix/],
     [['top', '--colour'], /^Unknown option '--colour'\. See cachemesh --help\.$/],
     [['top', '--mesh'], /^Option '.*--mesh <value>' argument missing\. See/],
     [['top', '--mesh', '--json'], /^Option '.*--mesh.*' argument is ambiguous\. See/],
