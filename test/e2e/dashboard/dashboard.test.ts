@@ -215,6 +215,23 @@ describe.skipIf(isMissing)('the live page', () => {
     await opened.close()
   })
 
+  it.each([7, 11, 20])('has room on a phone for the names of %i members, of which the last one joins', async count => {
+    const opened = await browser.newPage({ reducedMotion: 'reduce', viewport: { width: 375, height: 800 } })
+    opened.setDefaultTimeout(WAIT_MS)
+    const sample = crowdedSample()
+    // The first member only shows the page, and stands beside the last one.
+    const members = sample.members.slice(0, count).map((member, i) => {
+      const weight = i === 0 || i === count - 1 ? 0 : 1
+      return { ...member, name: `web-${i % 2}:${41_230 + i}`, weight, share: weight / (count - 2) }
+    })
+    const body = `event: sample\ndata: ${JSON.stringify({ ...sample, members })}\n\n`
+    await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
+    await opened.goto(address)
+    await opened.locator('#members-ring .name', { hasText: 'web-0' }).first().waitFor()
+    expect(await opened.evaluate(COVERED_LABELS)).toEqual([])
+    await opened.close()
+  })
+
   it('shows who leaves and who joins', async () => {
     const [, , last] = shops
     await last?.ask('leave')
@@ -244,6 +261,14 @@ async function loadsOf(shops: readonly AskedProcess<ShopCommands>[]): Promise<nu
 const IS_BLANK = `(() => {
   const canvas = document.getElementById('dots')
   return canvas.width === 0 || canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data.every(byte => byte === 0)
+})()`
+
+/** The words beside the ring that touch those of another member. */
+const COVERED_LABELS = `(() => {
+  const labels = [...document.querySelectorAll('.member .name, .member .note')].filter(label => label.textContent)
+  const touch = (a, b) => a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom
+  const covers = (a, b) => a.parentNode !== b.parentNode && touch(a.getBoundingClientRect(), b.getBoundingClientRect())
+  return labels.filter(label => labels.some(other => covers(other, label))).map(label => label.textContent)
 })()`
 
 /** All visible texts with a contrast below 4.5 : 1 to their background, as WCAG 2 computes it. */

@@ -15,6 +15,10 @@ const GONE_MS = 8_000
 /** Members with less than this part of the mean share still get room for their names. */
 const SMALL_PART = 0.25
 const SMALL_SLOT = 0.42
+/** In a narrow ring, a name takes a larger part of the circle. */
+const NARROW_SLOT = 0.9
+/** With more members, a narrow ring has no room for a second line. */
+const NARROW_NOTES_MAX = 9
 const GAP = 0.1
 /** Among many members, a gap takes at most this part of a slot. */
 const GAP_PART = 0.3
@@ -71,9 +75,10 @@ export class Ring {
     }
     this.#originRate = perSecond.originCalls
     const all = [...this.#members.values()]
-    this.#hosts = all.length > NAMES_MAX ? byHost(all, ({ facts }) => facts) : new Map()
+    const isNarrow = this.#measure().radius < NARROW
+    this.#hosts = all.length > (isNarrow ? NAMED_MAX : NAMES_MAX) ? byHost(all, ({ facts }) => facts) : new Map()
     this.#svg.classList.toggle('crowded', this.#hosts.size > 0)
-    this.#moveTo(slotsOf(this.#hosts.size > 0 ? [...this.#hosts.values()].flat() : all), isFirst)
+    this.#moveTo(slotsOf(this.#hosts.size > 0 ? [...this.#hosts.values()].flat() : all, isNarrow), isFirst)
   }
 
   /** The places that dots move between. Undefined while the ring has no size. */
@@ -149,14 +154,14 @@ export class Ring {
     place(rate, '', 0, 50)
     name.textContent = radius < NARROW ? '' : 'database'
     rate.textContent = radius < NARROW ? '' : `${shortText(this.#originRate)} calls/s`
-    const labels = this.#labels()
+    const labels = this.#labels(radius < NARROW)
     for (const member of this.#members.values()) this.#drawMember(member, places, labels.get(member))
   }
 
   /** The words beside the ring, by member. The name of a host stands beside the member in its middle. */
-  #labels() {
-    const { size } = this.#members
-    if (size <= NAMES_MAX) return new Map([...this.#members.values()].map(one => [one, { lines: size <= NAMED_MAX ? 2 : 1 }]))
+  #labels(isNarrow) {
+    const lines = this.#members.size <= (isNarrow ? NARROW_NOTES_MAX : NAMED_MAX) ? 2 : 1
+    if (this.#hosts.size === 0) return new Map([...this.#members.values()].map(one => [one, { lines }]))
     if (this.#hosts.size > NAMED_MAX) return new Map()
     return new Map([...this.#hosts].map(([host, all]) => [all[all.length >> 1], { lines: 2, host, count: all.length }]))
   }
@@ -188,11 +193,12 @@ export class Ring {
 }
 
 /** Each member gets a part of the circle by its share of the keys. The first one is at the top. */
-function slotsOf(members) {
+function slotsOf(members, isNarrow) {
   const sharesOf = members.map(({ facts, goneAt }) => (goneAt === undefined ? facts.share : 0))
   const isSmall = share => share * members.length < SMALL_PART
   const bigShare = sharesOf.filter(share => !isSmall(share)).reduce((sum, share) => sum + share, 0)
-  const smallSlot = bigShare === 0 ? TURN / members.length : Math.min(SMALL_SLOT, TURN / (2 * members.length))
+  const nameSlot = isNarrow ? NARROW_SLOT : SMALL_SLOT
+  const smallSlot = Math.min(bigShare === 0 ? TURN : nameSlot, TURN / members.length)
   const free = TURN - smallSlot * sharesOf.filter(isSmall).length
   const sizes = sharesOf.map(share => (isSmall(share) ? smallSlot : (free * share) / bigShare))
   let begin = -TURN / 4 - (sizes[0] ?? 0) / 2
