@@ -10,6 +10,7 @@
  */
 
 import { inThisContext } from '../base/async.ts'
+import { RisingMap } from '../base/rising-map.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Cancel, Clock } from '../ports/runtime.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
@@ -106,6 +107,8 @@ export class OriginGates {
 }
 
 interface QueuedCall {
+  /** Its place in the order of arrival. */
+  number: number
   /** Calls the origin in a moment, and calls `end` when that is over. */
   readonly start: (end: (outcome: CallOutcome) => void) => void
   readonly refuse: GatedWork['refuse']
@@ -118,8 +121,10 @@ type Permit = Extract<PermitAnswer, { end: unknown }>
 class Gate {
   definition: CacheDefinition
   readonly #deps: GateDeps
-  readonly #users = new Set<QueuedCall>()
-  readonly #refreshes = new Set<QueuedCall>()
+  // A `Set` finds its first entry by passing over all deleted ones. A long queue would take the square of its length.
+  readonly #users = new RisingMap<QueuedCall>()
+  readonly #refreshes = new RisingMap<QueuedCall>()
+  #arrivals = 0
   running = 0
   /** Calls that run without a permit. */
   #unpermitted = 0
@@ -149,10 +154,12 @@ class Gate {
       running = begin()
       void running.over.then(outcome => end(isAborted ? 'aborted' : outcome))
     })
-    const call: QueuedCall = { start, refuse, cancelTimer: () => {} }
+    const call: QueuedCall = { number: 0, start, refuse, cancelTimer: () => {} }
     this.#enter(call, urgency)
     return {
-      promote: () => void (this.#refreshes.delete(call) && this.#users.add(call)),
+      promote: () => {
+        if (this.#refreshes.delete(call.number)) this.#append(call, this.#users)
+      },
       abort: () => {
         isAborted = true
         running?.abort()
@@ -165,12 +172,17 @@ class Gate {
     if (this.retryAfterMs > 0) return this.#refuse(call, 'open')
     if (!this.#hasRoomFor(urgency)) return this.#refuse(call, 'full')
     const lane = urgency === 'user' ? this.#users : this.#refreshes
-    lane.add(call)
+    this.#append(call, lane)
     this.#goOn()
-    if (!lane.has(call)) return
+    if (lane.get(call.number) === undefined) return
     call.cancelTimer = this.#deps.clock.after(this.definition.loadTimeoutMs, () => {
       if (this.#remove(call)) this.#refuse(call, 'late')
     })
+  }
+
+  #append(call: QueuedCall, lane: RisingMap<QueuedCall>): void {
+    call.number = ++this.#arrivals
+    lane.set(call.number, call)
   }
 
   /** Refreshes leave half of the queue to users. */
@@ -234,12 +246,13 @@ class Gate {
   }
 
   #takeFirst(): QueuedCall | undefined {
-    const [call] = this.#users.size > 0 ? this.#users : this.#refreshes
+    const lane = this.#users.size > 0 ? this.#users : this.#refreshes
+    const call = lane.first === undefined ? undefined : lane.get(lane.first)
     if (call !== undefined) this.#remove(call)
     return call
   }
 
-  #remove(call: QueuedCall): boolean {
-    return this.#users.delete(call) || this.#refreshes.delete(call)
+  #remove({ number }: QueuedCall): boolean {
+    return this.#users.delete(number) || this.#refreshes.delete(number)
   }
 }
