@@ -241,11 +241,13 @@ class LoaderCall {
 
   #contextOf(load: KeyLoad): LoadContext {
     const { run } = load
-    const deps = this.#deps
+    const [deps, aborter] = [this.#deps, this.#aborter]
     return {
-      signal: this.#aborter.signal,
       reason: run.reason,
-      // Decoded only if the loader reads it.
+      // Both are made only if the loader reads them.
+      get signal() {
+        return aborter.signal
+      },
       get previous() {
         return previousEntry(deps, run)
       },
