@@ -15,6 +15,7 @@
  * - The cache is cleared.
  * - There are too many row versions, or `tombstoneTtl` is over.
  */
+import { LRUCache } from 'lru-cache'
 import { recordName } from '../base/bytes.ts'
 import { isHigherRow } from '../codec/numbers.ts'
 import type { ChangeOf } from '../rpc/messages.ts'
@@ -39,8 +40,8 @@ interface KnownRow {
 
 export class RowVersions {
   readonly #deps: RowVersionsDeps
-  /** The oldest comes first, and also expires first. */
-  readonly #rows = new Map<string, KnownRow>()
+  /** With `max`, each member would take the memory for all rows at its start. */
+  readonly #rows = new LRUCache<string, KnownRow>({ maxSize: ROWS_MAX, sizeCalculation: () => 1 })
 
   constructor(deps: RowVersionsDeps) {
     this.#deps = deps
@@ -49,9 +50,9 @@ export class RowVersions {
   /** The version of an earlier delete, if this row version or a higher one is known. Then nothing is left to do. */
   stampOf({ namespace, key, row }: ChangeOf<'remove'>): number | undefined {
     if (row === '') return undefined
-    this.#dropExpired(this.#deps.meshClock.now())
-    const known = this.#rows.get(recordName(namespace, key))
-    return known === undefined || isHigherRow(row, known.row) || this.#isCleared(known) ? undefined : known.stamp
+    const known = this.#rows.peek(recordName(namespace, key))
+    if (known === undefined || known.untilMs <= this.#deps.meshClock.now()) return undefined
+    return isHigherRow(row, known.row) || this.#isCleared(known) ? undefined : known.stamp
   }
 
   /** The key was deleted, in this version. */
@@ -59,10 +60,7 @@ export class RowVersions {
     if (row === '') return
     const { meshClock, tombstoneTtlMs, topology } = this.#deps
     const [name, partition] = [recordName(namespace, key), topology.partitionOf(namespace, key)]
-    this.#rows.delete(name)
     this.#rows.set(name, { namespace, key, row, stamp, partition, untilMs: meshClock.now() + tombstoneTtlMs })
-    const [oldest] = this.#rows.keys()
-    if (this.#rows.size > ROWS_MAX && oldest !== undefined) this.#rows.delete(oldest)
   }
 
   /** Another member has brought a record of the key. */
@@ -76,13 +74,6 @@ export class RowVersions {
   }
 
   lose(isLost: (partition: number) => boolean): void {
-    for (const [name, { partition }] of this.#rows) if (isLost(partition)) this.#rows.delete(name)
-  }
-
-  #dropExpired(nowMs: number): void {
-    for (const [name, { untilMs }] of this.#rows) {
-      if (untilMs > nowMs) return
-      this.#rows.delete(name)
-    }
+    for (const [name, { partition }] of [...this.#rows.entries()]) if (isLost(partition)) this.#rows.delete(name)
   }
 }
