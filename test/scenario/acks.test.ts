@@ -1,7 +1,8 @@
 /** Writes that wait for backups. They resolve when enough backups have them, and fail otherwise. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { CounterOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { Followers } from '../../lib/partition/followers.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
@@ -160,6 +161,41 @@ describe('flush', () => {
     expect(error).toMatchObject({ written: false, outcome: 'unknown', missing: ['member-1'], retryable: false })
     await t.until(products(t, 0).set('k', 1))
     expect(await t.until(products(t, 0).flush())).toEqual({ acked: 1 })
+  })
+
+  it('waits for new copies if a backup crashes after it has confirmed its part', async () => {
+    const t = await startCluster(8239, 3)
+    const [confirmed, late] = [keysHeldBy(t, 8, 0, 1), keysHeldBy(t, 1, 0, 2)]
+    await t.until(
+      products(t, 0).setMany(
+        confirmed.map(key => [key, 1]),
+        { backupAcks: 1 }
+      )
+    )
+    t.pause(2)
+    await t.until(products(t, 0).setMany(late.map(key => [key, 1])))
+    const flushed = watch(t, products(t, 0).flush())
+    await t.run('50ms')
+    t.crash(1)
+    await t.run('1s')
+    t.resume(2)
+    expect(await t.until(flushed.promise)).toEqual({ acked: 1 })
+    t.crash(0)
+    await t.run('8s')
+    expect(await t.until(products(t, 2).getMany(confirmed))).toEqual(confirmed.map(() => 1))
+  })
+
+  it('does not look at all partitions for each of many callers, or each time that it checks', async () => {
+    const t = await startCluster(8240, 2)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+    t.pause(1)
+    await t.until(products(t, 0).set(keysHeldBy(t, 1, 0, 1)[0] as string, 1))
+    const looks = vi.spyOn(Followers.prototype, 'copiesOf')
+    const flushed = watch(t, Promise.all(times(50, () => products(t, 0).flush())))
+    await t.run('50ms')
+    t.resume(1)
+    await t.until(flushed.promise)
+    expect(looks.mock.calls.length).toBeLessThan(10 * KEYS.length)
   })
 
   it('waits while a backup stands still, and fails at its timeout', async () => {
