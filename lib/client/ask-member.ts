@@ -9,6 +9,7 @@
  * Writes take another way, because they must not be made twice (`write.ts`).
  */
 import { pause } from '../base/async.ts'
+import type { MeshError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
@@ -40,7 +41,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
   { cache, target, timeoutMs, requestTo }: AskTerms<Target>
 ): Promise<MemberReply | Extract<Target, null>> {
   const endMs = clock.monotonic() + timeoutMs
-  let error = unavailable(cache)
+  let error: MeshError | undefined
   for (let refusals = 0; refusals <= REFUSALS_MAX; ) {
     const member: PeerId | undefined | null = target()
     if (member === null) return member as Extract<Target, null>
@@ -66,5 +67,5 @@ export async function askMember<Target extends PeerId | undefined | null>(
       await topology.syncViewWith(member)
     } else return { member, reply }
   }
-  throw error
+  throw error ?? unavailable(cache)
 }
