@@ -13,6 +13,9 @@ export const TAGS_BYTES_MAX = TAGS_MAX * (TAG_BYTES_MAX + 1)
 
 export const NO_TAGS = new Uint8Array(0)
 
+/** Without `ignoreBOM`, the tag U+FEFF would become an empty text, which stands for all tags. */
+const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
+
 /** Encodes each tag once, sorted by text. */
 export function encodeTags(tags: unknown, name: string): Uint8Array {
   if (tags === undefined) return NO_TAGS
@@ -23,7 +26,7 @@ export function encodeTags(tags: unknown, name: string): Uint8Array {
     )
   }
   if (tags.length === 0) return NO_TAGS
-  const parts = [...new Set<string>(tags)].sort().map(tag => new TextEncoder().encode(tag))
+  const parts = [...new Set<string>(tags)].sort().map(tag => Buffer.from(tag))
   const bytes = new Uint8Array(parts.reduce((sum, part) => sum + part.length + 1, 0))
   let at = 0
   for (const part of parts) {
@@ -38,7 +41,7 @@ export function encodeTags(tags: unknown, name: string): Uint8Array {
 export function decodeTags(bytes: Uint8Array): readonly string[] {
   const tags: string[] = []
   for (let at = 0; at < bytes.length; at += (bytes[at] as number) + 1)
-    tags.push(new TextDecoder().decode(bytes.subarray(at + 1, at + 1 + (bytes[at] as number))))
+    tags.push(decoder.decode(bytes.subarray(at + 1, at + 1 + (bytes[at] as number))))
   return tags
 }
 

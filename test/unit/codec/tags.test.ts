@@ -7,6 +7,10 @@ describe('tags', () => {
     expect([encodeTags(undefined, 'tags').length, encodeTags([], 'tags').length]).toEqual([0, 0])
   })
 
+  it('keep a byte order mark, so that no tag becomes empty and stands for all', () => {
+    expect(decodeTags(encodeTags(['\ufeff', '\ufeffa'], 'tags'))).toEqual(['\ufeff', '\ufeffa'])
+  })
+
   it.each([
     ['one text', 'a'],
     ['an empty one', ['']],
