@@ -13,7 +13,6 @@
  */
 import { Signal } from '../base/signal.ts'
 import { isInRange, rangeOf } from '../codec/keys.ts'
-import { hasOneOf } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
@@ -24,13 +23,15 @@ import type { Primary } from './primary.ts'
 
 /** Soft clears that run at the same time. Each one holds a list of partitions. */
 const WALKS_MAX = 16
-const RECORDS_PER_SLICE = 256
+const RECORDS_PER_SLICE = 4_096
+/** A change takes as long as a look at so many records. */
+const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
-  readonly store: Pick<Store, 'addRangeTombstone' | 'heldPartitions' | 'namesIn' | 'record'>
+  readonly store: Pick<Store, 'addRangeTombstone' | 'heldPartitions' | 'namesIn' | 'countOf' | 'record'>
 }
 
 type Clear = MessageOf<'clear'>
@@ -103,20 +104,18 @@ export class Clears {
     this.#deps.clock.after(SLICE_PAUSE_MS, () => this.#walk(selection, partitions, onDone))
   }
 
-  /** Returns how many records it has looked at. A member with a million records has about sixty in a partition. */
+  /** Returns its work, counted in looks at a record. A member with a million records has some hundred in a partition. */
   #softenIn(partition: number, { hasKey, tags }: Selection): number {
     const { primary, store, meshClock, topology } = this.#deps
     if (!topology.isPrimaryOf(partition)) return 1
-    const listed = store.namesIn(partition, 0)
-    for (const { namespace: cache, key } of listed) {
-      if (!hasKey({ namespace: cache, key })) continue
+    const selected = store.namesIn(partition, 0, tags).filter(hasKey)
+    for (const { namespace: cache, key } of selected) {
       const record = store.record(cache, key)
       if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) continue
-      if (tags !== undefined && !hasOneOf(record.lifetime?.tags, tags)) continue
       const how = { soft: true, row: '', backups: record.backups, backupAcks: 0, ...CACHE_ONLY }
       // The walk meets the other versions of the key too, and they may have other tags.
       primary.removeInVersion({ type: 'remove', namespace: cache, key, ...how })
     }
-    return 1 + listed.length
+    return 1 + store.countOf(partition, 0) + selected.length * RECORDS_PER_CHANGE
   }
 }

@@ -179,16 +179,16 @@ export function lifetimeBytes(lifetime: Lifetime | undefined): number {
 /** The lifetime and the value behind it, in one piece of memory. */
 export function joinLifetime(lifetime: Lifetime, value: Uint8Array): Uint8Array {
   const { freshUntilMs, revalidateUntilMs, aheadFromMs, shadowUntilMs, tags } = lifetime
-  const joined = new Uint8Array(lifetimeBytes(lifetime) + value.length)
-  const view = new DataView(joined.buffer)
-  view.setUint16(0, tags.length)
-  view.setFloat64(2, freshUntilMs)
-  view.setFloat64(10, revalidateUntilMs)
-  view.setFloat64(18, aheadFromMs)
-  view.setFloat64(SHADOW_OFFSET, shadowUntilMs)
+  // The store copies it at once. So it comes from the pool of Node, because memory of its own would cost more than the write.
+  const joined = Buffer.allocUnsafe(lifetimeBytes(lifetime) + value.length)
+  joined.writeUInt16BE(tags.length, 0)
+  joined.writeDoubleBE(freshUntilMs, 2)
+  joined.writeDoubleBE(revalidateUntilMs, 10)
+  joined.writeDoubleBE(aheadFromMs, 18)
+  joined.writeDoubleBE(shadowUntilMs, SHADOW_OFFSET)
   joined.set(tags, LIFETIME_BYTES_MIN)
   joined.set(value, LIFETIME_BYTES_MIN + tags.length)
-  return joined
+  return new Uint8Array(joined.buffer, joined.byteOffset, joined.length)
 }
 
 /** The shadow alone, for code that looks through many records. */

@@ -3,6 +3,7 @@
  *
  * Not promised: a snapshot. A record that changes between two pages of changes is in the later one.
  */
+import { hasOneOf } from '../codec/tags.ts'
 import { type Copy, entryBytes, type StoredRecord } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
@@ -74,11 +75,13 @@ export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: num
   return { changes, isComplete: true }
 }
 
-export function namesIn(index: RecordIndex, partition: number, rank: number): RecordKey[] {
-  return idsOfRank(index, partition, rank).map(id => ({
-    namespace: index.usageOf(id).name,
-    key: index.records.key(id)
-  }))
+/** With `tags`, a record needs one of them. */
+export function namesIn(index: RecordIndex, partition: number, rank: number, tags?: readonly string[]): RecordKey[] {
+  const { records } = index
+  const isWanted = (id: number): boolean =>
+    records.backupsOf(id) >= rank && (tags === undefined || hasOneOf(records.tagsOf(id), tags)) && !index.isCovered(id)
+  const ids = index.idsIn(partition).filter(isWanted)
+  return ids.map(id => ({ namespace: index.usageOf(id).name, key: records.key(id) }))
 }
 
 /** The keys that begin with `keyPrefix` and have a value, in no order. */
@@ -94,8 +97,4 @@ export function keysIn(
   const ids = index.idsIn(partition).filter(id => records.cacheOf(id) === cache && isValue(id))
   const live = ids.filter(id => records.rows.getDouble(id, EXPIRES_AT) > nowMs)
   return live.map(id => records.key(id)).filter(key => key.startsWith(keyPrefix))
-}
-
-function idsOfRank(index: RecordIndex, partition: number, rank: number): number[] {
-  return index.idsIn(partition).filter(id => index.records.backupsOf(id) >= rank && !index.isCovered(id))
 }

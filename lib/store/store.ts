@@ -289,9 +289,9 @@ export class Store {
     this.#index.lowerPosition(partition, position)
   }
 
-  /** The names of all records of a partition, for a member that may have too many. */
-  namesIn(partition: number, rank: number): RecordKey[] {
-    return namesIn(this.#index, partition, rank)
+  /** The names of all records of a partition, or of those with one of the `tags`. */
+  namesIn(partition: number, rank: number, tags?: readonly string[]): RecordKey[] {
+    return namesIn(this.#index, partition, rank, tags)
   }
 
   /** The shadow of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */

@@ -55,14 +55,8 @@ export class Sweep {
     const { records } = this.#index
     const stamp = records.rows.getDouble(id, STAMP)
     if (stamp >= this.#tombstones.highestStamp) return false
-    const target = {
-      namespace: this.#index.usageOf(id).name,
-      // Only a tombstone for a prefix asks for the key.
-      get key() {
-        return records.key(id)
-      },
-      lifetime: { tags: records.tagsOf(id) }
-    }
+    const namespace = this.#index.usageOf(id).name
+    const target = { namespace, key: records.key(id), lifetime: { tags: records.tagsOf(id) } }
     return this.#tombstones.tombstoneOver(target, stamp, nowMs) !== undefined
   }
 
