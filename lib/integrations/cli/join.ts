@@ -8,6 +8,8 @@ import { joinMesh, sourceOf } from './connect.ts'
 import { interruption, pause } from './interrupt.ts'
 
 const DAY_MS = 86_400_000
+/** This member may be the only one with a large cache. A second Ctrl-C or a service manager ends the wait earlier. */
+const LEAVE_DEADLINE = '5m'
 
 /** Something that the member offers until it leaves. */
 interface Service {
@@ -50,7 +52,7 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
     while (!interrupted.aborted) await pause(DAY_MS, interrupted)
     await service?.close()
   } finally {
-    const { records, remaining } = await mesh.leave()
+    const { records, remaining } = await mesh.leave({ deadline: LEAVE_DEADLINE })
     const lost = remaining.records === 0 ? '' : `, and ${remaining.records} have found no place`
     say(`This member has left. Others have ${records} of its records${lost}.`)
   }

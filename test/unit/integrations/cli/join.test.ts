@@ -1,5 +1,46 @@
-import { expect, it } from 'vitest'
-import { regionsIn } from '../../../../lib/integrations/cli/join.ts'
+import { afterEach, expect, it, vi } from 'vitest'
+import type { Call } from '../../../../lib/integrations/cli/call.ts'
+import { interruption } from '../../../../lib/integrations/cli/interrupt.ts'
+import { join, regionsIn } from '../../../../lib/integrations/cli/join.ts'
+
+const leave = vi.hoisted(() => vi.fn(async (_?: object) => ({ records: 7, remaining: { records: 0 } })))
+vi.mock('../../../../lib/integrations/cli/connect.ts', () => ({
+  joinMesh: async () => ({ members: [], leave }),
+  sourceOf: () => {}
+}))
+
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
+const listenersBefore = new Set(SIGNALS.flatMap(signal => process.listeners(signal)))
+const added = (signal: NodeJS.Signals) => process.rawListeners(signal).filter(each => !listenersBefore.has(each))
+/** The listeners of the test runner must not get the signal. */
+function send(signal: NodeJS.Signals): void {
+  for (const listener of added(signal)) listener(signal)
+}
+
+afterEach(() => {
+  vi.useRealTimers()
+  for (const signal of SIGNALS) for (const listener of added(signal)) process.off(signal, listener)
+})
+
+it.each(['SIGINT', 'SIGTERM'] as const)(
+  'a %s that npx repeats does not end the process, and a later one does',
+  signal => {
+    vi.useFakeTimers()
+    const interrupted = interruption()
+    send(signal)
+    // Node ends a process at a signal without a listener.
+    expect([interrupted.aborted, added(signal).length]).toEqual([true, 1])
+    vi.runAllTimers()
+    expect(added(signal)).toEqual([])
+  }
+)
+
+it('join has minutes to hand its values over, because it may hold the whole cache', async () => {
+  const joined = join({ options: {}, show: () => {} } as unknown as Call)
+  send('SIGINT')
+  await joined
+  expect(leave.mock.calls).toEqual([[{ deadline: '5m' }]])
+})
 
 it('join finds each address of other regions', async () => {
   const regions = regionsIn('us=10.1.0.5:7700, us=10.1.0.6:7700,ap=10.2.0.5:7700')
