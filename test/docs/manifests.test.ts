@@ -1,15 +1,20 @@
-/** The YAML on the pages is well-formed, and the manifests for Kubernetes fit the program beside them. */
+/** The YAML on the pages is well-formed, the manifests fit the program beside them, and this program ends. */
 
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
-import type { IncomingMessage, ServerResponse } from 'node:http'
+import { Agent, createServer, get, type IncomingMessage, type ServerResponse } from 'node:http'
+import type { AddressInfo } from 'node:net'
 import { join, resolve } from 'node:path'
-import { describe, expect, it } from 'vitest'
+import { setImmediate } from 'node:timers/promises'
+import { runInNewContext } from 'node:vm'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { parseAllDocuments } from 'yaml'
 import { healthHandler } from '../../lib/integrations/health.ts'
 import { cluster } from '../../lib/testing.ts'
 import { pagesOf } from '../pages.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
+const DEPLOY = 'lib/docs/guides/deploy.md'
 const GUIDE = 'lib/docs/guides/kubernetes.md'
 /** `createMesh` looks for others and waits for them with `persist`. */
 const CREATE_MESH_SECONDS_MAX = 15
@@ -65,6 +70,48 @@ it.each(pagesOf(ROOT))('%s has no YAML that a parser refuses', page => {
   for (const yaml of blocksOf(page, 'yaml'))
     for (const { errors, warnings } of parseAllDocuments(yaml)) expect([...errors, ...warnings]).toEqual([])
 })
+
+describe.each([DEPLOY, GUIDE])('the program in %s leaves', page => {
+  const [stopText = ''] = /^async function stop\(.*?^}/ms.exec(textOf(page)) ?? []
+
+  /** The signal comes during the first request. `sleep` stands for the time that the program gives its last requests. */
+  async function stopped(answer: (response: ServerResponse) => void, sleep: () => Promise<void>) {
+    const [leave, exit] = [vi.fn(async () => ({ remaining: { records: 0 } })), vi.fn()]
+    const server = createServer((_, response) => answer(response)).listen(0, '127.0.0.1')
+    onTestFinished(() => server.close().closeAllConnections())
+    await once(server, 'listening')
+    const stop = runInNewContext(`(${stopText})`, { server, once, sleep, mesh: { leave }, process: { exit } })
+    const ended = new Promise(resolve => server.prependOnceListener('request', () => resolve(stop())))
+    const [agent, { port }] = [new Agent({ keepAlive: true, maxSockets: 1 }), server.address() as AddressInfo]
+    let answers = 0
+    for (let i = 0; i < 10; i++) {
+      get({ agent, host: '127.0.0.1', port }, response => {
+        answers++
+        response.resume()
+      }).on('error', () => {})
+    }
+    await ended
+    expect([leave.mock.calls.length, exit.mock.calls.length]).toEqual([1, 1])
+    return answers
+  }
+
+  it('if a proxy goes on using its connection', async () => {
+    const never = () => new Promise<void>(() => {})
+    expect(await stopped(response => response.end(), never)).toBeLessThanOrEqual(2)
+  })
+
+  it('if a response never ends', async () => {
+    await stopped(() => {}, setImmediate)
+  })
+})
+
+it.each([/TimeoutStopSec=(\d+)/, /kill_timeout: (\d+)000/, /stop_grace_period: (\d+)s/])(
+  '%s gives a process the time that it takes to leave',
+  pattern => {
+    const [, leave] = /deadline: '(\d+)s'/.exec(textOf(DEPLOY)) ?? []
+    expect(Number(pattern.exec(textOf(DEPLOY))?.[1])).toBeGreaterThan(LAST_REQUESTS_SECONDS + Number(leave))
+  }
+)
 
 describe('on Kubernetes', () => {
   const [program = ''] = blocksOf(GUIDE, 'ts no-run')
