@@ -11,7 +11,8 @@ vi.mock('../../../../lib/integrations/cli/connect.ts', () => ({
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 const listenersBefore = new Set(SIGNALS.flatMap(signal => process.listeners(signal)))
-const added = (signal: NodeJS.Signals) => process.rawListeners(signal).filter(each => !listenersBefore.has(each))
+const added = (signal: NodeJS.Signals) =>
+  (process.rawListeners(signal) as NodeJS.SignalsListener[]).filter(each => !listenersBefore.has(each))
 /** The listeners of the test runner must not get the signal. */
 function send(signal: NodeJS.Signals): void {
   for (const listener of added(signal)) listener(signal)
