@@ -381,6 +381,21 @@ it('changes that were made while all processes left are there too', async () => 
   expect(await countOf(t, 'new', confirmed)).toBe(confirmed.length)
 })
 
+it.each([9456, 9458, 9461])(
+  'no process evicts while all leave, though none has room for all values (%i)',
+  async seed => {
+    const t = await onDisks(4, seed, {}, { memory: '2mb' })
+    await write(
+      t,
+      'x'.repeat(1_000),
+      times(2_500, i => `key-${i}`)
+    )
+    await t.run('1s')
+    await t.until(Promise.all(t.meshes.map(member => member.leave())))
+    expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
+  }
+)
+
 it('counters go on', async () => {
   const start = (member: Mesh): unknown => member.counter('visits', { ttl: '1h' })
   const t = await formed(2, { seed: 9418, start, options: { persist: 'cache' } })
