@@ -324,7 +324,7 @@ export class LocalMember implements Mesh {
     const { topology, membership, partitions, lives } = this.modules
     for (const life of lives) life.leaving?.(deadlineMs)
     membership.planWeight(0)
-    if (topology.dataMembers().length > 1) await this.#waitForCopies(untilMs - deadlineMs / 2)
+    if (topology.dataMembers().length > 1) await partitions.prepare(0, untilMs - deadlineMs / 2)
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
     await membership.leave(untilMs - this.#ports.clock.monotonic())
@@ -337,20 +337,6 @@ export class LocalMember implements Mesh {
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
     return handedOver
-  }
-
-  /**
-   * Waits until the members that stay have copies. If all leave, the wait ends at once. Otherwise the slowest one becomes
-   * primary of all partitions and evicts records, and its files keep them from coming back.
-   */
-  async #waitForCopies(untilMs: number): Promise<void> {
-    const { partitions, partitionMap, topology } = this.modules
-    const allLeave = new Promise<void>(resolve => {
-      const check = (): void => void (topology.nextTable().ids.length === 0 && resolve())
-      partitionMap.changed.on(check)
-      check()
-    })
-    await Promise.race([partitions.prepare(0, untilMs), allLeave])
   }
 
   /** Ends this member. All later calls fail. */

@@ -8,6 +8,7 @@
  * of a deploy take their weight together. One after the other, each would make all others wait for new copies.
  */
 import { pause } from '../base/async.ts'
+import type { MemberRecord } from '../membership/view.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
@@ -62,25 +63,44 @@ export class PlannedChanges {
   /**
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
-   * Without data members, all others are asked. They may be reading their files, and then all take their partitions
-   * together. A member that has come back with records follows the others at once, because nobody has to copy to it.
+   * Nobody needs copies if all members leave, or if this one has come back with its records and another one serves. Then
+   * the wait ends at once. Otherwise one member would be primary of too many partitions, fetch them, and evict records.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
-    const { clock, topology, self } = this.#deps
-    const request = { type: 'prepare', weight } as const
-    for (;;) {
-      const isServed = topology.isServed()
-      if (isServed && hasReturned) return
-      const members = isServed ? topology.dataMembers() : topology.members()
-      const others = members.filter(({ id }) => id !== self && topology.isReachable(id))
-      const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), ANSWER_MS_MAX))
-      const answers = await Promise.all(others.map(({ id }) => this.#ask(id, request, timeoutMs)))
-      const isReady = (answer: boolean | undefined): boolean => answer ?? !isServed
-      const isAgreed = answers.every(isReady) && isServed === topology.isServed()
-      const isOver = isAgreed && (weight === 0 || this.#reachesAll()) && this.#isPrepared()
-      if (isOver || topology.state === 'left' || clock.monotonic() >= untilMs) return
-      await pause(clock, ASK_EVERY_MS)
+    const { clock, topology } = this.#deps
+    let isOver = false
+    const needsCopies = (): boolean =>
+      !isOver && (weight === 0 ? topology.nextTable().ids.length > 0 : !(hasReturned && topology.isServed()))
+    const watch = async (): Promise<void> => {
+      while (needsCopies()) await topology.change(KEEP_MS_MAX)
     }
+    const ask = async (): Promise<void> => {
+      while (needsCopies() && !(await this.#areAllReady(weight, untilMs, hasReturned))) {
+        if (topology.state === 'left' || clock.monotonic() >= untilMs) return
+        await pause(clock, ASK_EVERY_MS)
+      }
+    }
+    await Promise.race([ask(), watch()]).finally(() => {
+      isOver = true
+    })
+  }
+
+  /**
+   * Without data members, all others are asked, because they may be reading their files. A member that has come back
+   * itself needs each answer. In a new mesh, a member that cannot say must not delay the start.
+   */
+  async #areAllReady(weight: number, untilMs: number, hasReturned: boolean): Promise<boolean> {
+    const { clock, topology, self } = this.#deps
+    const isServed = topology.isServed()
+    const others = (isServed ? topology.dataMembers() : topology.members()).filter(({ id }) => id !== self)
+    const timeoutMs = Math.max(1, Math.min(untilMs - clock.monotonic(), ANSWER_MS_MAX))
+    const isReady = async ({ id, nextWeight }: MemberRecord): Promise<boolean> => {
+      const mustAnswer = hasReturned && nextWeight > 0
+      if (!topology.isReachable(id)) return !mustAnswer
+      return (await this.#ask(id, { type: 'prepare', weight }, timeoutMs)) ?? !(isServed || mustAnswer)
+    }
+    const isAgreed = (await Promise.all(others.map(isReady))).every(Boolean) && isServed === topology.isServed()
+    return isAgreed && (weight === 0 || this.#reachesAll()) && this.#isPrepared()
   }
 
   /** A data member without a link has copied nothing here. Within 3 s it has a link again, or is dead. */

@@ -49,7 +49,7 @@ interface Restored {
 
 export class Persistence {
   /** This member cannot say yet what is in its files, so others wait for it (PROTOCOL D3). */
-  isReturning = false
+  isReturning = true
   readonly #deps: PersistenceDeps
   readonly #placement: number
   readonly #follower: DiskFollower
@@ -97,7 +97,6 @@ export class Persistence {
   async restore(): Promise<string | undefined> {
     const { disk, clock, topology, partitions } = this.#deps
     let restored: Restored | undefined
-    this.isReturning = true
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))

@@ -69,6 +69,40 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'old')).toBe(150)
   })
 
+  it('full processes evict nothing if the last one reads its files slowly', async () => {
+    const t = await onDisks(4, 9380, {}, { memory: '1mb' })
+    const [keys, value] = [times(150, i => `key-${i}`), 'x'.repeat(10_000)]
+    await write(t, value, keys)
+    await t.run('1s')
+    killAll(t)
+    t.diskOf(3).delayMs = 200
+    for (const index of t.meshes.keys()) {
+      t.restart(index)
+      await t.run('130ms')
+    }
+    await t.run('8s')
+    expect(await countOf(t, value, keys)).toBe(keys.length)
+  })
+
+  it.each([
+    [8, 130],
+    [13, 600]
+  ])('no process takes partitions while another one reads its files (%i)', async (seed, apartMs) => {
+    const t = await onDisks(4, seed)
+    await write(t, 'x'.repeat(10_000), KEYS.slice(0, 100))
+    await t.run('2s')
+    const records = t.partsOf(3).store.size
+    killAll(t)
+    t.diskOf(3).delayMs = 100
+    for (const index of t.meshes.keys()) {
+      t.restart(index)
+      await t.run(apartMs)
+    }
+    const isServed = (): boolean => t.meshes.some(({ members }) => members.some(({ weight }) => weight > 0))
+    for (let steps = 0; steps < 600 && !isServed(); steps++) await t.run('10ms')
+    expect([isServed(), t.partsOf(3).store.size]).toEqual([true, records])
+  })
+
   it('an add whose reply was lost counts once, although its caller sends it to the new processes again', async () => {
     const size = 4
     const options = (index: number): MemberOptions => (index === 3 ? { weight: 0 } : { persist: 'cache' })
