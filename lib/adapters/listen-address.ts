@@ -106,7 +106,7 @@ export function announced(hosts: readonly { host: string; port: number }[], boun
 }
 
 function parseAnnounce(text: string): { host: string; port: number } {
-  const parts = isIP(text) !== 0 || !text.includes(':') ? { host: text, port: '0' } : splitHostPort(text)
+  const parts = isIP(text) !== 0 ? { host: text, port: '0' } : splitHostPort(text)
   const port = /^\d{1,5}$/.test(parts.port ?? '0') ? Number(parts.port ?? '0') : Number.NaN
   if (parts.host === '' || !(port >= 0 && port <= PORT_MAX) || isWildcard(parts.host))
     throw new MeshError(

@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs } from '../base/units.ts'
-import { asSource, expandRange } from '../discovery/sources.ts'
+import { asSource } from '../discovery/sources.ts'
 import type { Discovery, DiscoverySource } from '../ports/discovery.ts'
 import type { Logger } from '../ports/runtime.ts'
 import { isLoopback } from '../ports/transport.ts'
@@ -103,7 +103,10 @@ export const MESH_OPTIONS = {
   secret: option(undefined as string | readonly string[] | undefined, (given, _, { checked }) => ({
     secrets: checkSecrets(given, checked.listen as string | false, checked.insecure === true)
   })),
-  /** The addresses that others dial, if they differ from `listen`, as with containers and NAT. Default: the routable one. */
+  /**
+   * The addresses that others dial, if they differ from `listen`, as with containers and NAT. A host alone has the port on
+   * which this member listens. Default: the routable one.
+   */
   announce: option(undefined as readonly string[] | undefined, (given, what) => ({
     announce: checkAnnounce(given, what)
   })),
@@ -268,21 +271,18 @@ function checkSeeds(sources: readonly DiscoverySource[]): void {
   )
 }
 
+/** The adapter reads the addresses, before it listens. */
 function checkAnnounce(announce: unknown, what: string): readonly string[] | undefined {
   if (announce === undefined) return undefined
-  if (Array.isArray(announce) && announce.length > 0 && announce.length <= ANNOUNCED_MAX && announce.every(isAddress)) {
+  if (Array.isArray(announce) && announce.length > 0 && announce.length <= ANNOUNCED_MAX && announce.every(isName)) {
     return [...announce]
   }
   return refuse(
     what,
-    `a list of 1 to ${ANNOUNCED_MAX} of 'host:port'`,
+    `a list of 1 to ${ANNOUNCED_MAX} of 'host:port' or 'host'`,
     announce,
     "Write announce: ['203.0.113.7:7700']."
   )
-}
-
-function isAddress(value: unknown): value is string {
-  return isName(value) && expandRange(value).length === 1
 }
 
 function checkDiscovery(

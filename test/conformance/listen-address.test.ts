@@ -52,7 +52,7 @@ describe('the announced address', () => {
     const announce = ['10.0.0.5:9', '10.0.0.6', 'db.internal:0', '[fd00::1]', 'fd00::2']
     const expected = ['10.0.0.5:9', '10.0.0.6:7700', 'db.internal:7700', '[fd00::1]:7700', '[fd00::2]:7700']
     expect(announcedFor('0.0.0.0', interfacesWith(), announce)).toEqual(expected)
-    for (const bad of ['', '0.0.0.0:1', '[::]:1', 'x:y', ':1'])
+    for (const bad of ['', '0.0.0.0:1', '[::]:1', 'x:y', ':1', 'two words', 'host:7700-7701'])
       expect(() => announcedFor('0.0.0.0', interfacesWith(), [bad]), bad).toThrow(REFUSAL)
   })
 })

@@ -39,3 +39,8 @@ it('needs the addresses of the machine only for a wildcard, and asks for announc
     message: expect.stringMatching(/Set announce/)
   })
 })
+
+it('takes a host without a port in announce, as its errors advise', async () => {
+  await using mesh = await createMesh({ ...options, listen: '127.0.0.1:0', announce: ['127.0.0.2'] })
+  expect(mesh.members[0]?.addresses).toEqual([expect.stringMatching(/^127\.0\.0\.2:[1-9]\d+$/)])
+})

@@ -52,7 +52,7 @@ describe('meshSettings', () => {
     [{ name: 's', announce: 'a:1' }, 'Expected announce'],
     [{ name: 's', announce: [] }, 'Expected announce'],
     [{ name: 's', announce: Array.from({ length: 40 }, () => 'a:1') }, 'Expected announce'],
-    [{ name: 's', announce: ['host'] }, 'host:port'],
+    [{ name: 's', announce: [7700] }, 'host:port'],
     [{ name: 's', discovery: 'a:1' }, 'Expected discovery to be a list of sources'],
     [{ name: 's', discovery: [{ find: 1 }] }, 'Expected discovery'],
     [{ name: 's', memory: 0 }, 'Expected memory to be a size above 0'],
