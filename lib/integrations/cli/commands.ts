@@ -143,7 +143,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   join: {
     summary: 'Run a member by itself, which holds keys until Ctrl-C.',
     arguments: [],
-    options: ['listen', 'memory', 'region', 'regions', ...MESH],
+    options: ['listen', 'announce', 'memory', 'region', 'regions', ...MESH],
     details:
       'Values then outlive a restart of your whole application. On several machines it needs --listen and --seeds.',
     examples: [
@@ -156,7 +156,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   redis: {
     summary: 'Run a member by itself that Redis clients can use.',
     arguments: [],
-    options: ['door', 'listen', 'memory', 'region', 'regions', ...MESH],
+    options: ['door', 'listen', 'announce', 'memory', 'region', 'regions', ...MESH],
     details:
       "Programs in other languages share the cache 'redis' with your application. A port needs a password in CACHEMESH_REDIS_PASSWORD.",
     examples: ['cachemesh redis --mesh shop', 'cachemesh redis --mesh shop --door 127.0.0.1:6379'],
@@ -165,7 +165,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   memcached: {
     summary: 'Run a member by itself that Memcached clients can use.',
     arguments: [],
-    options: ['door', 'listen', 'memory', 'region', 'regions', ...MESH],
+    options: ['door', 'listen', 'announce', 'memory', 'region', 'regions', ...MESH],
     details:
       "Programs in other languages share the cache 'memcached' with your application. The door is a socket file, because Memcached has no password.",
     examples: ['cachemesh memcached --mesh shop', 'cachemesh memcached --mesh shop --door /srv/shop/memcached.sock'],

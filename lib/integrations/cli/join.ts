@@ -34,13 +34,14 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
   const say = (text: string): void => call.show({ lines: textLines([text]), json: text })
   const tell = (_: object, message: string): void => say(message)
   const log: Logger = { debug: () => {}, info: tell, warn: tell, error: tell }
-  const { listen, memory, region, regions } = call.options
+  const { listen, announce, memory, region, regions } = call.options
   const places = { listen, region, regions: regions === undefined ? undefined : regionsIn(regions) }
   // Others may hand keys over while this member still joins.
   const interrupted = interruption()
   const mesh = await joinMesh(call, {
     discovery: [sourceOf(call)],
     ...places,
+    announce: announce?.split(','),
     memory: memory as Bytes | undefined,
     log
   })

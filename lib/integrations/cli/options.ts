@@ -43,6 +43,11 @@ export const OPTIONS = {
     value: '<host:port>',
     help: 'Where this member listens. Default: any free port, for this machine only.'
   },
+  announce: {
+    type: 'string',
+    value: '<host>',
+    help: 'Where others reach this member, if --listen does not say it. Add :port if that differs.'
+  },
   memory: {
     type: 'string',
     value: '<size>',

@@ -4,10 +4,8 @@ import { interruption } from '../../../../lib/integrations/cli/interrupt.ts'
 import { join, regionsIn } from '../../../../lib/integrations/cli/join.ts'
 
 const leave = vi.hoisted(() => vi.fn(async (_?: object) => ({ records: 7, remaining: { records: 0 } })))
-vi.mock('../../../../lib/integrations/cli/connect.ts', () => ({
-  joinMesh: async () => ({ members: [], leave }),
-  sourceOf: () => {}
-}))
+const joinMesh = vi.hoisted(() => vi.fn(async (..._: object[]) => ({ members: [], leave })))
+vi.mock('../../../../lib/integrations/cli/connect.ts', () => ({ joinMesh, sourceOf: () => {} }))
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 const listenersBefore = new Set(SIGNALS.flatMap(signal => process.listeners(signal)))
@@ -41,6 +39,13 @@ it('join has minutes to hand its values over, because it may hold the whole cach
   send('SIGINT')
   await joined
   expect(leave.mock.calls).toEqual([[{ deadline: '5m' }]])
+})
+
+it('join tells others the addresses of --announce', async () => {
+  const joined = join({ options: { announce: '10.0.0.5,10.0.1.5:7700' }, show: () => {} } as unknown as Call)
+  send('SIGINT')
+  await joined
+  expect(joinMesh.mock.lastCall?.[1]).toMatchObject({ announce: ['10.0.0.5', '10.0.1.5:7700'] })
 })
 
 it('join finds each address of other regions', async () => {
