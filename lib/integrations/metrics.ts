@@ -3,7 +3,8 @@
  * text.
  *
  * The first ones matter most. They say what to do when they move, and the reference shows them first. A number of
- * `mesh.stats()` keeps its name: `storesLostTotal` is `cachemesh_stores_lost_total`.
+ * `mesh.stats()` keeps its name: `storesLostTotal` is `cachemesh_stores_lost_total`. Times are in seconds, as Prometheus
+ * wants them.
  */
 import type { CacheStats, Durations, MemberStats, MeshStats } from '../index.ts'
 import { BUCKETS_MS } from '../index.ts'
@@ -91,7 +92,7 @@ export const METRICS: readonly Metric[] = [
   {
     name: 'cachemesh_call_duration_seconds',
     help: 'Time that other members took to answer, without waits for loads.',
-    todo: 'Rises: the event loop of a process is busy, or the network is slow. Compare `cachemesh_event_loop_delay_ms`.',
+    todo: 'Rises: the event loop of a process is busy, or the network is slow. Compare `cachemesh_event_loop_delay_seconds`.',
     type: 'histogram',
     samples: ({ calls }) =>
       Object.entries(calls).flatMap(([request, durations]) => withLabels(histogramOf(durations), { request }))
@@ -99,7 +100,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'eventLoopDelayMs',
     'How late the event loop of this process has run in the last seconds.',
-    'Above 50 again and again: your code blocks the event loop. Move long work to a worker thread, or set `thread: true`.'
+    'Above 0.05 again and again: your code blocks the event loop. Move long work to a worker thread, or set `thread: true`.'
   ),
   ofMember(
     'loadsQueued',
@@ -114,17 +115,17 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'originLagMs',
     'Age of the oldest change that a followed database may not have told yet.',
-    'Above 10,000: values may be older than their rows. `CACHEMESH_POSTGRES_LATE` in the logs says why.'
+    'Above 10: values may be older than their rows. `CACHEMESH_POSTGRES_LATE` in the logs says why.'
   ),
   ofMember(
     'regionLagMs',
     'Age of the oldest change that another region may not have heard of.',
-    'Above 30,000: that region may answer with old values. `CACHEMESH_REGION_LATE` in the logs names it. Check the path to it.'
+    'Above 30: that region may answer with old values. `CACHEMESH_REGION_LATE` in the logs names it. Check the path to it.'
   ),
   ofMember(
     'diskLagMs',
     'Age of the oldest change that the files of `persist` may lack.',
-    'Above 10,000: a crash of all processes would lose the changes of that time. Check whether the disk is slow or full.'
+    'Above 10: a crash of all processes would lose the changes of that time. Check whether the disk is slow or full.'
   ),
   ofMember(
     'storesLostTotal',
@@ -170,9 +171,10 @@ function ofCaches(
 
 /** A number of `mesh.stats()`. */
 function ofMember(stat: keyof MeshStats, help: string, todo?: string): Metric {
-  const name = `cachemesh_${stat.replace(/[A-Z]/g, letter => `_${letter.toLowerCase()}`)}`
+  const name = `cachemesh_${stat.replace(/Ms$/, 'Seconds').replace(/[A-Z]/g, letter => `_${letter.toLowerCase()}`)}`
   const type = name.endsWith('_total') ? 'counter' : 'gauge'
-  return { name, help, todo, type, samples: ({ stats }) => [{ labels: {}, value: stats[stat] }] }
+  const unit = stat.endsWith('Ms') ? 1_000 : 1
+  return { name, help, todo, type, samples: ({ stats }) => [{ labels: {}, value: stats[stat] / unit }] }
 }
 
 export function withLabels(samples: readonly Sample[], labels: Sample['labels']): Sample[] {

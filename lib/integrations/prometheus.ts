@@ -24,10 +24,10 @@ const WORST: Readonly<Record<string, 'min' | 'max'>> = {
   cachemesh_members: 'min',
   cachemesh_safe_to_stop: 'min',
   cachemesh_refused_by: 'max',
-  cachemesh_event_loop_delay_ms: 'max',
-  cachemesh_origin_lag_ms: 'max',
-  cachemesh_region_lag_ms: 'max',
-  cachemesh_disk_lag_ms: 'max',
+  cachemesh_event_loop_delay_seconds: 'max',
+  cachemesh_origin_lag_seconds: 'max',
+  cachemesh_region_lag_seconds: 'max',
+  cachemesh_disk_lag_seconds: 'max',
   cachemesh_info: 'max'
 }
 

@@ -129,8 +129,8 @@ it('tells how far the disk and other regions lag behind, and takes the worst of 
   const text = await AggregatorRegistry.aggregate(await Promise.all(workers)).metrics()
   const lagMs = Math.max(...members.map(member => member.stats().regionLagMs))
   expect(lagMs).toBeGreaterThan(20_000)
-  expect(samplesIn(text, 'cachemesh_region_lag_ms')).toEqual([`cachemesh_region_lag_ms ${lagMs}`])
-  expect(samplesIn(text, 'cachemesh_disk_lag_ms')).toEqual(['cachemesh_disk_lag_ms 0'])
+  expect(samplesIn(text, 'cachemesh_region_lag_seconds')).toEqual([`cachemesh_region_lag_seconds ${lagMs / 1_000}`])
+  expect(samplesIn(text, 'cachemesh_disk_lag_seconds')).toEqual(['cachemesh_disk_lag_seconds 0'])
 })
 
 it('says that it got a promise instead of a mesh', () => {
