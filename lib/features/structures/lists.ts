@@ -43,19 +43,19 @@ export const countItems: Command = (_, held) => ({ reply: partsOf('list', held).
 
 export const listItems: Command = ([first, last], held) => {
   const select = placesBetween(first, last)
-  return { reply: select(partsOf('list', held)).map(bytesOf) }
+  const items = partsOf('list', held)
+  return { reply: items.slice(...select(items)).map(bytesOf) }
 }
 
 export const trim: Command = ([first, last], held) => {
   const select = placesBetween(first, last)
-  const { length } = partsOf('list', held)
-  const places = select([...Array(length).keys()])
-  const [from = length, to = length] = [places[0], places.at(-1)]
+  const items = partsOf('list', held)
+  const [start, end] = select(items)
   const edits = [
-    [to + 1, length],
-    [0, from]
+    [end, items.length],
+    [0, start]
   ]
-  return { reply: 'OK', ...(places.length < length && edited('list', held, edits)) }
+  return { reply: 'OK', ...(end - start < items.length && edited('list', held, edits)) }
 }
 
 export const getItem: Command = ([place], held) => {

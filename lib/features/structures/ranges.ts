@@ -52,23 +52,27 @@ export function firstPlace<T>(items: readonly T[], holds: (item: T) => boolean):
   return from
 }
 
-/** Takes the members of a range out of their order. */
-export type Select = (members: readonly Ranked[]) => readonly Ranked[]
+/** The first place of a range, and the place behind its last one. A range may be large, so it is not copied. */
+export type Places = readonly [start: number, end: number]
+
+/** Finds a range in the order of the members. */
+export type Select = (members: readonly Ranked[]) => Places
 
 export function selectBetween(by: keyof typeof BOUNDS, low: Buffer, high: Buffer): Select {
   const [from, to] = [BOUNDS[by](low), BOUNDS[by](high)]
   return members => {
     const start = firstPlace(members, member => from.compare(member) >= (from.isOpen ? 1 : 0))
     const end = firstPlace(members, member => to.compare(member) >= (to.isOpen ? 0 : 1))
-    return members.slice(start, Math.max(start, end))
+    return [start, Math.max(start, end)]
   }
 }
 
 /** Both ends belong to the range, and a negative one counts from the end. */
 export function placesBetween(first: Buffer | undefined, last: Buffer | undefined) {
   const [from, to] = [integerOf(first), integerOf(last)]
-  return <T>(items: readonly T[]): readonly T[] => {
-    const [start, end] = [from < 0 ? Math.max(0, from + items.length) : from, to < 0 ? to + items.length : to]
-    return items.slice(start, Math.max(start, end + 1))
+  return ({ length }: readonly unknown[]): Places => {
+    const start = from < 0 ? Math.max(0, from + length) : Math.min(from, length)
+    const end = to < 0 ? to + length + 1 : Math.min(to + 1, length)
+    return [start, Math.max(start, end)]
   }
 }

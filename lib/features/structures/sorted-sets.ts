@@ -12,7 +12,7 @@ import {
   wordOf
 } from './outcome.ts'
 import { bytesOfName, edited, nameOf, namesIn, partsOf, textOfScore } from './parts.ts'
-import { firstPlace, placesBetween, type Ranked, type Select, scoreOf, selectBetween } from './ranges.ts'
+import { firstPlace, type Places, placesBetween, type Ranked, type Select, scoreOf, selectBetween } from './ranges.ts'
 
 type Scores = ReadonlyMap<string, number>
 
@@ -137,10 +137,19 @@ export function range(...fixed: readonly string[]): Command {
   return ([first, last, ...given], held) => {
     const { by, isReversed, withScores, offset, count } = rangeOptionsOf(given, fixed)
     const select = selectOf(by, first as Buffer, last as Buffer, isReversed)
-    const found = select(inOrder(partsOf('zset', held)))
-    const chosen = offset < 0 ? [] : found.slice(offset, count < 0 ? undefined : offset + count)
+    const members = inOrder(partsOf('zset', held))
+    const chosen = offset < 0 ? [] : pageOf(members, select(members), isReversed, offset, count)
     return { reply: repliesOf(chosen, withScores) }
   }
+}
+
+/** Some members of a range, from one of its ends. A negative count takes all behind the offset. */
+function pageOf(members: readonly Ranked[], [start, end]: Places, isReversed: boolean, offset: number, count: number) {
+  const size = Math.min(end - start - offset, count < 0 ? members.length : count)
+  if (size <= 0) return []
+  const first = isReversed ? end - offset - size : start + offset
+  const page = members.slice(first, first + size)
+  return isReversed ? page.reverse() : page
 }
 
 /** Only `ZRANGE` itself has them. */
@@ -149,12 +158,12 @@ const CHOICES: ReadonlySet<string> = new Set(['BYSCORE', 'BYLEX', 'REV'])
 type Order = 'place' | 'score' | 'name'
 
 function selectOf(by: Order, first: Buffer, last: Buffer, isReversed = false): Select {
-  if (by === 'place') {
-    const select = placesBetween(first, last)
-    return members => select(isReversed ? members.toReversed() : members)
+  if (by !== 'place') return isReversed ? selectBetween(by, last, first) : selectBetween(by, first, last)
+  const select = placesBetween(first, last)
+  return members => {
+    const [start, end] = select(members)
+    return isReversed ? [members.length - end, members.length - start] : [start, end]
   }
-  const select = isReversed ? selectBetween(by, last, first) : selectBetween(by, first, last)
-  return members => (isReversed ? select(members).toReversed() : select(members))
 }
 
 function rangeOptionsOf(given: CommandArguments, fixed: readonly string[]) {
@@ -187,14 +196,16 @@ function repliesOf(members: readonly Ranked[], withScores: boolean): CommandRepl
 export function countRange(by: Order): Command {
   return ([first, last], held) => {
     const select = selectOf(by, first as Buffer, last as Buffer)
-    return { reply: select(inOrder(partsOf('zset', held))).length }
+    const [start, end] = select(inOrder(partsOf('zset', held)))
+    return { reply: end - start }
   }
 }
 
 export function removeRange(by: Order): Command {
   return ([first, last], held) => {
     const select = selectOf(by, first as Buffer, last as Buffer)
-    const removed = select(inOrder(partsOf('zset', held)))
+    const members = inOrder(partsOf('zset', held))
+    const removed = members.slice(...select(members))
     const edits = removed.map(([member]) => [member])
     return { reply: removed.length, ...edited('zset', held, edits) }
   }
@@ -206,7 +217,7 @@ export function popMembers(isReversed: boolean): Command {
     if (more.length > 0) throw new Refusal(SYNTAX_ERROR)
     const wanted = count === undefined ? 1 : countOf(count)
     const members = inOrder(partsOf('zset', held))
-    const popped = (isReversed ? members.toReversed() : members).slice(0, wanted)
+    const popped = pageOf(members, [0, members.length], isReversed, 0, wanted)
     const replies = repliesOf(popped, true)
     const edits = popped.map(([member]) => [member])
     return { reply: count === undefined ? replies.flat() : replies, ...edited('zset', held, edits) }
