@@ -77,8 +77,7 @@ export const setItem: Command = ([place, value], held) => {
 export const removeItems: Command = ([given, value], held) => {
   const count = integerOf(given)
   const items = partsOf('list', held)
-  const places = placesOf(items, value as Buffer, count < 0)
-  const chosen = count === 0 ? places : places.slice(0, Math.abs(count))
+  const chosen = placesOf(items, value as Buffer, count < 0, Math.abs(count) || items.length)
   const [one, other] = [chosen[0], chosen.at(-1)]
   if (one === undefined || other === undefined) return { reply: 0 }
   const removed = new Set(chosen)
@@ -87,17 +86,22 @@ export const removeItems: Command = ([given, value], held) => {
   return { reply: removed.size, ...edited('list', held, [[first, last + 1 - first, ...between]]) }
 }
 
-/** Where an item stands, beginning with one end. */
-function placesOf(items: readonly Uint8Array[], value: Buffer, isReversed: boolean): number[] {
-  const places = items.flatMap((item, i) => (value.equals(bytesOf(item)) ? [i] : []))
-  return isReversed ? places.reverse() : places
+/** Where an item stands, beginning with one end. The search ends when it has found so many. */
+function placesOf(items: readonly Uint8Array[], value: Buffer, isReversed: boolean, wanted: number): number[] {
+  const places: number[] = []
+  for (let i = 0; i < items.length && places.length < wanted; i++) {
+    const place = isReversed ? items.length - 1 - i : i
+    const item = items[place]
+    if (value.equals(item instanceof Uint8Array ? item : bytesOf(item))) places.push(place)
+  }
+  return places
 }
 
 export const insert: Command = ([side, pivot, value], held) => {
   const word = wordOf(side)
   if (word !== 'BEFORE' && word !== 'AFTER') throw new Refusal(SYNTAX_ERROR)
   const items = partsOf('list', held)
-  const [place] = placesOf(items, pivot as Buffer, false)
+  const [place] = placesOf(items, pivot as Buffer, false, 1)
   if (place === undefined) return { reply: held === undefined ? 0 : -1 }
   const at = word === 'BEFORE' ? place : place + 1
   return { reply: items.length + 1, ...edited('list', held, [[at, 0, copied(value)]]) }
@@ -107,10 +111,10 @@ export const findItem: Command = ([value, ...options], held) => {
   const { rank, count, longest } = findOptionsOf(options)
   const items = partsOf('list', held)
   const isNear = (place: number): boolean => (rank < 0 ? items.length - 1 - place : place) < (longest || items.length)
-  const places = placesOf(items, value as Buffer, rank < 0).filter(isNear)
+  const wanted = count === 0 ? items.length : Math.abs(rank) - 1 + (count ?? 1)
+  const places = placesOf(items, value as Buffer, rank < 0, wanted).filter(isNear)
   const found = places.slice(Math.abs(rank) - 1)
-  if (count === undefined) return { reply: found[0] ?? null }
-  return { reply: count === 0 ? found : found.slice(0, count) }
+  return { reply: count === undefined ? (found[0] ?? null) : found }
 }
 
 function findOptionsOf(options: CommandArguments) {
