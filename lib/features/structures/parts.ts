@@ -132,10 +132,12 @@ export function randomParts(kind: 'hash' | 'set' | 'zset', option?: string): Com
   return ([count, word, ...more], held, { random }) => {
     const wanted = count === undefined ? 1 : integerOf(count)
     if (more.length > 0 || (word !== undefined && wordOf(word) !== option)) throw new Refusal(SYNTAX_ERROR)
-    const chosen = chosenFrom([...partsOf(kind, held).entries()], wanted, random)
+    const parts = partsOf(kind, held)
+    const chosen = chosenFrom(parts.keys(), wanted, random)
     const counted = replyLimit()
-    const replies = chosen.map(([name, value]): CommandReply => {
+    const replies = chosen.map((name): CommandReply => {
       if (word === undefined) return counted(bytesOfName(name))
+      const value = (parts as Structures['hash']).get(name)
       return [bytesOfName(name), typeof value === 'number' ? textOfScore(value) : bytesOf(value)].map(counted)
     })
     return { reply: count === undefined ? (replies[0] ?? null) : replies }
@@ -143,11 +145,10 @@ export function randomParts(kind: 'hash' | 'set' | 'zset', option?: string): Com
 }
 
 /** Chooses by chance. A negative count may choose a part several times. */
-export function chosenFrom<T>(parts: readonly T[], count: number, random: Pick<Random, 'integer'>): T[] {
+export function chosenFrom<T>(parts: Iterable<T>, count: number, random: Pick<Random, 'integer'>): T[] {
   if (count < -PARTS_MAX) throw new Refusal('ERR value is out of range')
-  if (count < 0 && parts.length > 0)
-    return Array.from({ length: -count }, () => parts[random.integer(parts.length)] as T)
   const left = [...parts]
+  if (count < 0 && left.length > 0) return Array.from({ length: -count }, () => left[random.integer(left.length)] as T)
   const chosen: T[] = []
   while (chosen.length < count && left.length > 0) {
     const [part] = left.splice(random.integer(left.length), 1, left.at(-1) as T)

@@ -28,7 +28,7 @@ export const countMembers: Command = (_, held) => ({ reply: partsOf('set', held)
 /** Takes members out by chance. Without a count it takes one, and returns it alone. */
 export const popMembers: Command = ([count], held, { random }) => {
   const wanted = count === undefined ? 1 : countOf(count)
-  const chosen = chosenFrom([...partsOf('set', held)], wanted, random)
+  const chosen = chosenFrom(partsOf('set', held), wanted, random)
   const bytes = chosen.map(bytesOfName)
   const edits = chosen.map(member => [member])
   return { reply: count === undefined ? (bytes[0] ?? null) : new Set(bytes), ...edited('set', held, edits) }
