@@ -32,7 +32,14 @@ function inOrder(scores: Scores): readonly Ranked[] {
 /** Equal scores are in the order of the names. */
 function compare([a, low]: Ranked, [b, high]: Ranked): number {
   if (low !== high) return low < high ? -1 : 1
-  return a === b ? 0 : Buffer.compare(bytesOfName(a), bytesOfName(b))
+  if (a === b) return 0
+  if (isPlain(a) && isPlain(b)) return a < b ? -1 : 1
+  return Buffer.compare(bytesOfName(a), bytesOfName(b))
+}
+
+/** Such names have the same order as their bytes, which take long to make. Node may have stored names that are no texts. */
+function isPlain(name: string): boolean {
+  return typeof name === 'string' && !/[\0\ud800-\udfff]/.test(name)
 }
 
 /** Moves the members to their new places. It must run before the edits are made. */
