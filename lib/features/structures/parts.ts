@@ -97,6 +97,11 @@ export function copied(given: Buffer | undefined): Buffer {
   return Buffer.from(given as Buffer)
 }
 
+/** False if `changeParts` will not throw. No edit adds more parts than it has itself. */
+export function mayGetTooLarge(value: unknown, edits: readonly Edit[]): boolean {
+  return edits.reduce((parts, { length }) => parts + length, countOfParts(value)) > PARTS_MAX
+}
+
 /** A copy that may be changed. */
 export function copyOf(value: unknown): unknown {
   if (value instanceof Map) return new Map(value)

@@ -20,7 +20,7 @@ import {
   Refusal,
   type Terms
 } from './outcome.ts'
-import { changeParts, copyOf, isEmpty, kindOf } from './parts.ts'
+import { changeParts, copyOf, isEmpty, kindOf, mayGetTooLarge } from './parts.ts'
 import { reorder } from './sorted-sets.ts'
 
 /** A decoded value. Commands change it, so nobody else may hold it. */
@@ -132,19 +132,25 @@ export interface Copy extends Held {
   readonly tags: readonly string[]
 }
 
-/** Runs a command on a value of this process. Returns the value after it. `ttlMs` is for a new value. */
+/**
+ * Runs a command on a value of this process. Returns the value after it. `ttlMs` is for a new value. `isOwn` says that
+ * nobody else holds the value, so the command may change it without a copy.
+ */
 export function step(
   name: string,
   given: readonly Uint8Array[],
   held: Copy | undefined,
   terms: Terms,
-  ttlMs: number
+  ttlMs: number,
+  isOwn = false
 ): { readonly reply: CommandReply; readonly after: Copy | undefined } {
   const { reply, change } = outcomeOf(name, given, held, terms)
   if (change === undefined) return { reply, after: held }
   if (change === 'delete') return { reply, after: undefined }
   const { edits, lifetime } = change
-  const value = edits === undefined ? (change.value ?? held?.value) : copyOf(held?.value)
+  let value = change.value ?? held?.value
+  // A script may go on after a refusal, and must find the value as it was.
+  if (edits !== undefined && (!isOwn || mayGetTooLarge(value, edits))) value = copyOf(value)
   if (edits !== undefined) changeInPlace(value, edits)
   if (edits !== undefined && isEmpty(value)) return { reply, after: undefined }
   const kept = lifetime === 'kept' ? held?.expiresAt : undefined

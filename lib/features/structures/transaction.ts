@@ -63,7 +63,7 @@ async function runOnCopy<R>(
   const run: RunCommand = (command, ...args) => {
     const given = args.map(each => (each instanceof Uint8Array ? each : Buffer.from(String(each))))
     try {
-      const { reply, after } = step(command, given, now, terms, definition.ttlMs)
+      const { reply, after } = step(command, given, now, terms, definition.ttlMs, now?.value !== held?.value)
       now = after
       return reply as never
     } catch (error) {
