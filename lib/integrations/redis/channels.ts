@@ -19,6 +19,9 @@ export class Channels {
   readonly #topic: Topic<ChannelMessage>
   /** The clients with a channel or a pattern. */
   readonly #clients = new Set<Session>()
+  /** The clients of each channel, and those with a pattern. So a message does not look at all other clients. */
+  readonly #byChannel = new Map<string, Set<Session>>()
+  readonly #withPatterns = new Set<Session>()
   #stop: (() => void) | undefined
 
   constructor(topic: Topic<ChannelMessage>) {
@@ -32,9 +35,19 @@ export class Channels {
     return this.#copiesOf(channel, text).length
   }
 
-  /** The client has other channels or patterns now, or has gone. Its commands may still run after that. */
-  update(client: Session): void {
+  /**
+   * The client has other channels or patterns now, or has gone. Its commands may still run after that. `changed` has at
+   * least the channels that it has begun or ended.
+   */
+  update(client: Session, changed: Iterable<string>): void {
     const isConnected = client.databases.clients.has(client)
+    for (const name of changed) {
+      const clients = this.#byChannel.get(name) ?? new Set()
+      if (isConnected && client.channels.has(name)) this.#byChannel.set(name, clients.add(client))
+      else if (clients.delete(client) && clients.size === 0) this.#byChannel.delete(name)
+    }
+    if (isConnected && client.patterns.size > 0) this.#withPatterns.add(client)
+    else this.#withPatterns.delete(client)
     if (isConnected && client.channels.size + client.patterns.size > 0) this.#clients.add(client)
     else this.#clients.delete(client)
     if (this.#clients.size === 0) {
@@ -53,13 +66,15 @@ export class Channels {
 
   /** A client gets a message once for its channel, and once for each pattern. */
   #copiesOf(channel: Buffer, text: Buffer): (readonly [Session, Push])[] {
-    const name = channel.toString('latin1')
-    return [...this.#clients].flatMap(client => {
-      const copies = client.channels.has(name) ? [new Push([['message', channel, text]])] : []
+    const message = new Push([['message', channel, text]])
+    const copies = [...(this.#byChannel.get(channel.toString('latin1')) ?? [])].map(
+      client => [client, message] as const
+    )
+    for (const client of this.#withPatterns)
       for (const [pattern, matches] of client.patterns)
-        if (matches(channel)) copies.push(new Push([['pmessage', Buffer.from(pattern, 'latin1'), channel, text]]))
-      return copies.map(copy => [client, copy] as const)
-    })
+        if (matches(channel))
+          copies.push([client, new Push([['pmessage', Buffer.from(pattern, 'latin1'), channel, text]])])
+    return copies
   }
 }
 
@@ -100,7 +115,7 @@ export function subscribe(session: Session, [command, ...names]: Request): Reply
     else session.patterns.set(text, matcherOf(name))
     return [word, name, session.channels.size + session.patterns.size]
   })
-  session.databases.channels.update(session)
+  session.databases.channels.update(session, textsOf(names))
   return new Push(confirmed)
 }
 
@@ -113,6 +128,10 @@ export function unsubscribe(session: Session, [command, ...names]: Request): Rep
     if (name !== null) group.delete(name.toString('latin1'))
     return [word, name, session.channels.size + session.patterns.size]
   })
-  session.databases.channels.update(session)
+  session.databases.channels.update(session, textsOf(ended))
   return new Push(confirmed)
+}
+
+function textsOf(names: readonly Buffer[]): string[] {
+  return names.map(name => name.toString('latin1'))
 }

@@ -84,7 +84,7 @@ export class Connection {
     socket.on('close', () => {
       this.#sendReady()
       databases.clients.delete(this.#session)
-      databases.channels.update(this.#session)
+      databases.channels.update(this.#session, this.#session.channels)
     })
   }
 

@@ -28,7 +28,7 @@ export interface Databases {
   readonly scripts: Scripts
   readonly channels: {
     publish(channel: Buffer, text: Buffer): number
-    update(client: Session): void
+    update(client: Session, changed: Iterable<string>): void
     namesOf(group: 'channels' | 'patterns'): readonly string[]
   }
 }

@@ -51,6 +51,17 @@ it('the sender learns how many clients of its door get the message', async () =>
   await expect.poll(() => publisher.publish('stock', '2')).toBe(0)
 })
 
+it('a message does not look at the clients of other channels', async () => {
+  const others = Array.from({ length: 5 }, () => new Redis(doors[1]?.address as string))
+  await Promise.all(others.map((other, i) => other.subscribe(`user ${i}`)))
+  const has = vi.spyOn(Set.prototype, 'has')
+  const count = await publisher.publish('user 0', 'hello')
+  const looks = has.mock.calls.filter(([name]) => name === 'user 0').length
+  has.mockRestore()
+  for (const other of others) other.disconnect()
+  expect([count, looks]).toEqual([1, 0])
+})
+
 it('a client may have few long patterns', async () => {
   const patterns = Array.from({ length: 17 }, (_, i) => `${i}${'?'.repeat(1_000)}`)
   await expect(listener.psubscribe(...patterns)).rejects.toThrow(/^ERR the patterns of a client may have 16384 bytes/)
