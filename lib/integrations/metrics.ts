@@ -13,7 +13,7 @@ export interface Sample {
   readonly labels: Readonly<Record<string, string | number>>
   readonly value: number
   /** The parts of a histogram have names of their own. */
-  readonly suffix?: '_bucket' | '_sum' | '_count'
+  readonly suffix?: '_bucket' | '_sum' | '_count' | undefined
 }
 
 export interface Metric {
@@ -177,8 +177,9 @@ function ofMember(stat: keyof MeshStats, help: string, todo?: string): Metric {
   return { name, help, todo, type, samples: ({ stats }) => [{ labels: {}, value: stats[stat] / unit }] }
 }
 
+/** A scrape has thousands of samples. With spreads here, all of it takes three times as long. */
 export function withLabels(samples: readonly Sample[], labels: Sample['labels']): Sample[] {
-  return samples.map(sample => ({ ...sample, labels: { ...labels, ...sample.labels } }))
+  return samples.map(({ labels: own, value, suffix }) => ({ labels: Object.assign({}, labels, own), value, suffix }))
 }
 
 /** Prometheus counts a duration in its bucket and in all larger ones. */
