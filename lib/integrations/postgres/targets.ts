@@ -10,7 +10,6 @@ interface FollowedCache {
   invalidate(key: never): Promise<boolean>
   invalidateTag(tags: readonly string[]): Promise<void>
   clear(): Promise<void>
-  flush(): Promise<unknown>
 }
 
 /** A cache that depends on the rows of a table. */
@@ -52,7 +51,10 @@ const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 /** Each of them gets one warning. */
 const warned = new WeakSet<Target>()
 
-/** Drops all values of a cache that depend on the changed rows. Resolves when the backups know of it too. */
+/**
+ * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `flush` would
+ * add nothing, and would fail for as long as a backup has no room.
+ */
 export async function dropChanged(
   mesh: Mesh,
   target: Target,
@@ -75,8 +77,6 @@ export async function dropChanged(
     warned.add(target)
     await cache.clear()
   }
-  // A member may die before its backup has heard of the change, and the backup would bring the old value back.
-  await cache.flush()
 }
 
 async function dropRows(

@@ -9,6 +9,7 @@ import { setupSql } from '../../../lib/integrations/postgres/setup-sql.ts'
 import { dropChanged } from '../../../lib/integrations/postgres/targets.ts'
 import { triggersOf } from '../../../lib/integrations/postgres/triggers.ts'
 import { followPostgres, type PostgresOptions } from '../../../lib/integrations/postgres.ts'
+import { formed, keysOf, products as productsOf } from '../../scenario/story.ts'
 
 class Signal {
   give = (): void => {}
@@ -261,11 +262,26 @@ describe('a cache of lists', () => {
       calls.open--
       calls.made++
     }
-    const cache = { invalidate, flush: async () => {} }
+    const cache = { invalidate }
     const keys = () => Array.from({ length: 2_100 }, (_, i) => `page ${i}`)
     const change = { old_key: ['7'], new_key: [null], old_row: {}, new_row: null }
     await dropChanged(mesh, { cache, keys } as never, [change as never], {} as never)
     expect(calls).toEqual({ made: 2_100, open: 0, openMax: 500 })
+  })
+
+  it('goes on while a backup has no room', async () => {
+    const t = await formed(2, {
+      seed: 1,
+      options: index => ({ memory: index === 0 ? '256kb' : '64kb' }),
+      start: member => void member.cache('products', { ttl: '1h' })
+    })
+    const cache = productsOf(t, 0)
+    const ids = keysOf(t, 0, 100)
+    await t.until(cache.setMany(ids.map(id => [id, 'x'.repeat(1_000)])))
+    await t.run('1s')
+    const changes = ids.map(id => ({ old_key: [id], new_key: [null], old_row: null, new_row: null }))
+    await t.until(dropChanged(mesh, { cache }, changes as never, { keyTypes: [] } as never))
+    expect(await t.until(cache.size())).toBe(0)
   })
 
   it('is cleared with a warning if `keys` returns something else', async () => {
