@@ -368,6 +368,11 @@ export class Followers<P extends OwnLog> {
     if (this.#primary.role === 'primary' && this.find(id)?.hasNoRoom === true) this.askAgain(id, false)
   }
 
+  /** The follower has given its copy up, and has room for it now. */
+  hasRoomAgain(id: PeerId): void {
+    if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.askAgain(id, false)
+  }
+
   get #last(): number {
     return this.#deps.store.lastPosition(this.#number)
   }

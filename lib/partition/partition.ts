@@ -88,7 +88,7 @@ export class Partition {
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
   /** This member has given its copy up, and the primary has not begun again. */
-  #hasNoRoom = false
+  hasNoRoom = false
   stamp = 0
   readonly gone = new GoneRecords()
   readonly followers: Followers<Partition>
@@ -511,7 +511,7 @@ export class Partition {
     // This member has told what it has, and has given the partition up since.
     if (start !== undefined && start.fork > this.#upTo) return 'behind'
     if (start !== undefined) this.#follow(start)
-    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.#hasNoRoom ? 'room' : 'behind'
+    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.hasNoRoom ? 'room' : 'behind'
     if (prints !== undefined) log.dropOthers(this.number, { prints, upTo: position, depth: 0, gone: ALL_GONE })
     log.dropNamed(this.number, evicted)
     for (const entry of entries)
@@ -540,7 +540,7 @@ export class Partition {
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
     this.#depth = depth
     this.#history = history
-    this.#hasNoRoom = false
+    this.hasNoRoom = false
     // The primary needs this member no more.
     if (history.length === 0) this.gone.forget()
   }
@@ -549,7 +549,7 @@ export class Partition {
   dropped(): void {
     this.#follow({ fork: 0, depth: 0, history: NONE })
     this.isLevel = false
-    this.#hasNoRoom = true
+    this.hasNoRoom = true
   }
 
   get #last(): number {

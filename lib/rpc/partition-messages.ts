@@ -196,7 +196,9 @@ export const REPLICA_LAYOUTS = {
   prepared: { isReady: flag },
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
   flush: { backupAcks: count, untilMs: real },
-  flushed: { acked: count, wanted: count }
+  flushed: { acked: count, wanted: count },
+  /** The sender has given its copies of these partitions up, and has room for them now. */
+  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
 } as const
 
 export type LoggedWrite = Fields<typeof REPLICA_LAYOUTS.fetched>['entries'][number]['writes'][number]

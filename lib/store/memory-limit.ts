@@ -52,6 +52,11 @@ export interface Evicted {
   readonly stamp: number
 }
 
+interface GivenUp {
+  readonly partition: number
+  readonly bytes: number
+}
+
 /** The cache and the version of a record that is gone. */
 export type Loss = Pick<Evicted, 'namespace' | 'stamp'>
 
@@ -64,8 +69,8 @@ export interface RemovalHooks {
   cleared: ((partition: number, position: number, loss: Loss, isLate: boolean) => void) | undefined
   /** The change at this position has left no record of its key, so the log does not show it. */
   vanished: ((name: RecordKey, partition: number, position: number) => void) | undefined
-  /** All copies of a partition were evicted. */
-  givenUp: ((partition: number) => void) | undefined
+  /** All copies of a partition were evicted. They took so many bytes. */
+  givenUp: ((partition: number, bytes: number) => void) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
   cacheEvents: CacheEventBus | undefined
 }
@@ -97,7 +102,7 @@ export class Evictor {
   #largest: CacheUsage | undefined
   #largestUses = 0
   /** Evicted records and partitions of this call. The first `#delivered` of them have reached the hooks. */
-  #pending: (Evicted | number)[] = []
+  #pending: (Evicted | GivenUp)[] = []
   #delivered = 0
   #isCallingHooks = false
 
@@ -184,8 +189,8 @@ export class Evictor {
     this.#isCallingHooks = true
     try {
       while (this.#delivered < this.#pending.length) {
-        const one = this.#pending[this.#delivered++] as Evicted | number
-        if (typeof one === 'number') this.hooks.givenUp?.(one)
+        const one = this.#pending[this.#delivered++] as Evicted | GivenUp
+        if ('bytes' in one) this.hooks.givenUp?.(one.partition, one.bytes)
         else this.hooks.evicted?.(one)
       }
       this.#pending = []
@@ -236,8 +241,9 @@ export class Evictor {
     const partition = this.#index.records.partitionOf(id)
     if (partition === sparedPartition) return false
     this.#stats.backupPartitionsDroppedTotal++
-    if (this.hooks.givenUp !== undefined) this.#pending.push(partition)
+    const { bytes } = this.#index
     this.dropPartition(partition)
+    if (this.hooks.givenUp !== undefined) this.#pending.push({ partition, bytes: bytes - this.#index.bytes })
     return true
   }
 

@@ -106,6 +106,10 @@ export class Store {
     return this.#index.bytes
   }
 
+  get freeBytes(): number {
+    return this.#bytesMax - this.#index.bytes
+  }
+
   get size(): number {
     return this.#records.size
   }

@@ -3,7 +3,7 @@
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
-import { formed, mesh, times } from './story.ts'
+import { formed, keysOf, mesh, times } from './story.ts'
 
 it.each([1, 2, 3])(
   'members with a full cache may be stopped 20 s after the last write (seed %i)',
@@ -27,3 +27,26 @@ it.each([1, 2, 3])(
     expect(stats.map(({ partitionsWithoutBackup }) => partitionsWithoutBackup)).toEqual([0, 0, 0, 0, 0])
   }
 )
+
+it('a backup gets the partitions that it has given up when it has room again, although nobody writes to them', async () => {
+  const t = await formed(2, {
+    seed: 1,
+    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+    start: member => {
+      member.cache('carts', { ttl: '1d' })
+      member.cache('pages', { ttl: '2s' })
+    }
+  })
+  const [carts, pages] = [mesh(t, 0).cache('carts'), mesh(t, 0).cache('pages')]
+  const value = 'x'.repeat(1_000)
+  const keys = keysOf(t, 1, 55, { cache: 'carts' })
+  await t.until(carts.setMany(keys.map(key => [key, value])))
+  await t.run('1s')
+  await t.until(pages.setMany(keysOf(t, 0, 30, { cache: 'pages' }).map(key => [key, value])))
+  await t.run('1s')
+  expect(mesh(t, 0).stats().backupPartitionsDroppedTotal).toBeGreaterThan(0)
+  await t.run('6s')
+  t.crash(1)
+  await t.run('1s')
+  expect(await t.until(carts.size())).toBe(keys.length)
+})
