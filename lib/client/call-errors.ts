@@ -103,7 +103,7 @@ export function tooFewBackups(
   const todo =
     change === 'remove'
       ? 'A backup without it may return the deleted value if it becomes the primary: delete again.'
-      : 'The write stays, and is copied as soon as possible: wait with flush, read the key, or lower backupAcks.'
+      : 'A backup may be slow, or have no room. The write stays, and is copied as soon as possible: wait with flush, read the key, or lower backupAcks.'
   return new BackupsError(
     `The primary of the key, ${member}, has made this ${WORDS[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
     { written: true, acked, wanted, missing },

@@ -125,7 +125,7 @@ type Shortfall = AckCount & { readonly missing: readonly PeerId[] }
 
 function tooFewBackups({ name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
-    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${missing.join(', ')}. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
+    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${missing.join(', ')}. A backup may be slow, or have no room. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
     { written: true, acked, wanted, missing },
     { cache: name }
   )
