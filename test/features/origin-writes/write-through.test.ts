@@ -46,6 +46,19 @@ const contestedStores = (t: Cluster): number =>
   t.meshes.reduce((sum, member) => sum + member.stats().storesContestedTotal, 0)
 
 describe('write-through', () => {
+  it('tells a caller with a near entry that its own delete has dropped it', async () => {
+    const { t } = await startMesh(1999, { near: { maxEntries: 10 } })
+    const [key, events] = [keyOf(t, 1), [] as unknown[]]
+    products(t, 0).on('invalidate', event => void events.push(event))
+    await t.until(products(t, 0).set(key, 'a'))
+    await t.run('50ms')
+    await cached(t, key)
+    expect(products(t, 0).peek(key)).toBe('a')
+    await t.until(products(t, 0).delete(key))
+    await t.run('50ms')
+    expect(events).toEqual([{ key }])
+  })
+
   it('resolves when origin and cache have the value, and calls the store of the caller', async () => {
     const { t, origin } = await startMesh(2000)
     for (const primary of [0, 1]) {
