@@ -106,7 +106,7 @@ export interface Cache<V, K extends Key = string> {
    * the new one. If `fn` returns undefined, nothing is written.
    *
    * The value keeps its running TTL and its tags, unless the call gives others. A `tags` function of the cache gives
-   * new tags. A missing or stale value is loaded only if the cache has a `store`.
+   * new tags. A missing or stale value is loaded only if the cache has a `store`. Such a cache needs `load` for this call.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
