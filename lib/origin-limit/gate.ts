@@ -121,7 +121,7 @@ type Permit = Extract<PermitAnswer, { end: unknown }>
 class Gate {
   definition: CacheDefinition
   readonly #deps: GateDeps
-  // A `Set` finds its first entry by passing over all deleted ones. A long queue would take the square of its length.
+  // A `Set` finds its first entry by passing over all deleted ones. That is slow for a long queue.
   readonly #users = new RisingMap<QueuedCall>()
   readonly #refreshes = new RisingMap<QueuedCall>()
   #arrivals = 0

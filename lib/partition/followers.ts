@@ -369,7 +369,7 @@ export class Followers<P extends OwnLog> {
   }
 
   /** The follower has given its copy up, and has room for it now. */
-  hasRoomAgain(id: PeerId): void {
+  foundRoom(id: PeerId): void {
     if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.askAgain(id, false)
   }
 

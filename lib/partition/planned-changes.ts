@@ -64,7 +64,7 @@ export class PlannedChanges {
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
    * Nobody needs copies if all members leave, or if this one has come back with its records and another one serves. Then
-   * the wait ends at once. Otherwise one member would be primary of too many partitions, fetch them, and evict records.
+   * the wait ends at once. During a longer wait, one member would be primary of too many partitions, and evict records.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps
@@ -86,8 +86,8 @@ export class PlannedChanges {
   }
 
   /**
-   * Without data members, all others are asked, because they may be reading their files. A member that has come back
-   * itself needs each answer. In a new mesh, a member that cannot say must not delay the start.
+   * Without data members, all others are asked, because they may be reading their files. If this member has come back with
+   * records, it needs an answer from each of them. In a new mesh, a missing answer does not delay the start.
    */
   async #areAllReady(weight: number, untilMs: number, hasReturned: boolean): Promise<boolean> {
     const { clock, topology, self } = this.#deps

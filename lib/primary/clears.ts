@@ -24,7 +24,7 @@ import type { Primary } from './primary.ts'
 /** Soft clears that run at the same time. Each one holds a list of partitions. */
 const WALKS_MAX = 16
 const RECORDS_PER_SLICE = 4_096
-/** A change takes as long as a look at so many records. */
+/** Changing one record takes as long as reading so many. */
 const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
@@ -104,7 +104,7 @@ export class Clears {
     this.#deps.clock.after(SLICE_PAUSE_MS, () => this.#walk(selection, partitions, onDone))
   }
 
-  /** Returns its work, counted in looks at a record. A member with a million records has some hundred in a partition. */
+  /** Returns the work that it has done. Reading one record counts as 1. */
   #softenIn(partition: number, { hasKey, tags }: Selection): number {
     const { primary, store, meshClock, topology } = this.#deps
     if (!topology.isPrimaryOf(partition)) return 1

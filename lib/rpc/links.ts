@@ -336,7 +336,7 @@ function isStored(request: Message, reply: Reply | undefined): boolean {
  */
 
 const SLICE_MESSAGES = 64
-/** Fewer messages count for the next turn too. A callback at the end of each turn would slow down a single call. */
+/** The count of a turn is reset only from this number on. A callback after each turn would slow down single calls. */
 const COUNTED_MESSAGES_MIN = SLICE_MESSAGES / 4
 const WAITING_MAX = 1_024
 

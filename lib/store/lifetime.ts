@@ -179,7 +179,7 @@ export function lifetimeBytes(lifetime: Lifetime | undefined): number {
 /** The lifetime and the value behind it, in one piece of memory. */
 export function joinLifetime(lifetime: Lifetime, value: Uint8Array): Uint8Array {
   const { freshUntilMs, revalidateUntilMs, aheadFromMs, shadowUntilMs, tags } = lifetime
-  // The store copies it at once. So it comes from the pool of Node, because memory of its own would cost more than the write.
+  // The store copies the result at once. So it can come from the pool of Node, which is much faster than new memory.
   const joined = Buffer.allocUnsafe(lifetimeBytes(lifetime) + value.length)
   joined.writeUInt16BE(tags.length, 0)
   joined.writeDoubleBE(freshUntilMs, 2)

@@ -37,7 +37,7 @@ const QUEUED_BYTES_MAX = 8 * 1024 * 1024
 const DRAIN_BYTES = QUEUED_BYTES_MAX / 2
 
 const HEADER_BYTES = 4
-/** A stream copies so few bytes at once, so all frames share this memory. */
+/** A stream copies the header before `write` returns, so all frames can share this memory. */
 const HEADER = Buffer.alloc(HEADER_BYTES)
 
 /**

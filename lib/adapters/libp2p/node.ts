@@ -88,7 +88,7 @@ const GOSSIP = {
     maxIdontwantMessageIDs: 512,
     maxPeerInfos: 16
   },
-  // No score counts, so a process at rest need not wake up for them each second.
+  // The mesh uses no scores. By default, their decay would wake the process each second.
   scoreParams: { behaviourPenaltyWeight: 0, retainScore: 0, decayInterval: 60_000 }
 } satisfies Parameters<typeof gossipsub>[0]
 

@@ -86,7 +86,7 @@ export const removeItems: Command = ([given, value], held) => {
   return { reply: removed.size, ...edited('list', held, [[first, last + 1 - first, ...between]]) }
 }
 
-/** Where an item stands, beginning with one end. The search ends when it has found so many. */
+/** The first `wanted` places of an item, counted from one end of the list. */
 function placesOf(items: readonly Uint8Array[], value: Buffer, isReversed: boolean, wanted: number): number[] {
   const places: number[] = []
   for (let i = 0; i < items.length && places.length < wanted; i++) {

@@ -37,7 +37,7 @@ function compare([a, low]: Ranked, [b, high]: Ranked): number {
   return Buffer.compare(bytesOfName(a), bytesOfName(b))
 }
 
-/** Such names have the same order as their bytes, which take long to make. Node may have stored names that are no texts. */
+/** Plain names sort like their bytes, so they need no encoding. An application may have stored names that are no strings. */
 function isPlain(name: string): boolean {
   return typeof name === 'string' && !/[\0\ud800-\udfff]/.test(name)
 }

@@ -37,7 +37,7 @@ export function percentText(share: number | null): string {
   return `${share === 1 ? 100 : Math.min(Math.round(share * 100), 99)} %`
 }
 
-/** The same name as in the log lines of a mesh. With `thread: true`, a process has two members, and the thread has the keys. */
+/** Host and pid, as in the log lines. With `thread: true`, a process has two members, and the thread has the keys. */
 export function nameOf({ host, pid, weight }: Member, all: readonly Member[]): string {
   const isThread = weight > 0 && all.some(other => other.weight === 0 && other.pid === pid && other.host === host)
   return `${host} (pid ${pid}${isThread ? ', thread' : ''})`
