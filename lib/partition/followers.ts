@@ -49,7 +49,7 @@ export interface OwnLog {
 }
 
 export interface FollowersDeps<P> {
-  readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'hasChanges' | 'raisePosition'>
+  readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'hasChanges' | 'countOf' | 'raisePosition'>
   readonly log: Log
   /** See `Topology.replicasOf`. */
   replicasOf(partition: number, backups?: number): readonly PeerId[]
@@ -207,6 +207,8 @@ export class Followers<P extends OwnLog> {
       const other = new Other(id, false)
       this.all = [...this.all, other]
       this.#lead(other, rank, EMPTY_LOG, isWrite)
+      // With the first record of a partition, the follower lacks only a change under way.
+      other.isLevel = isWrite && this.#deps.store.countOf(this.#number, rank) === 1
     } else if (known.phase === 'following') this.#deps.follow(this.#primary, id, isWrite)
   }
 
@@ -340,10 +342,10 @@ export class Followers<P extends OwnLog> {
     return other?.phase === 'following' && other.isLevel
   }
 
-  /** Each follower that the records need has them, or has no room. */
-  isBackedUp(): boolean {
+  /** Each follower that the records need has them, or has no room. Changes under way count as held, unless one is late. */
+  isBackedUp(isLate: (id: PeerId) => boolean): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
-    return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, 0)
+    return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, this.all.some(({ id }) => isLate(id)) ? this.#last : 0)
   }
 
   /** The members that get a higher rank soon have the records for it, or have no room. */

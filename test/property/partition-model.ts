@@ -105,6 +105,10 @@ export class ModelLog implements Log {
     return [...this.records.values()].some(({ position, record }) => position > after && record.backups >= rank)
   }
 
+  countOf(_: number, rank: number): number {
+    return [...this.records.values()].filter(({ record }) => record.backups >= rank).length
+  }
+
   raisePosition(_: number, position: number): void {
     this.#last = Math.max(this.#last, position)
   }

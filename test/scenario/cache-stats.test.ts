@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { READ_SOURCES } from '../../lib/observe/cache-counters.ts'
-import { formed, mesh, products, times } from './story.ts'
+import { formed, keyOf, keysOf, mesh, products, times } from './story.ts'
 
 const KEYS = times(40, i => `key-${i}`)
 const start = (member: Mesh): unknown =>
@@ -49,4 +49,43 @@ it('lets each member answer for all, and leaves out those that do not answer', a
   expect(reader?.calls.change?.count).toBeGreaterThan(0)
   t.crash(2)
   expect(await t.until(mesh(t, 1).statsOfAll())).toHaveLength(2)
+})
+
+it('stays safe to stop while partitions get their first values', async () => {
+  const t = await formed(3, { seed: 9604, start })
+  const answers = new Set<boolean>()
+  for (const key of KEYS) {
+    void products(t, 0).set(key, 'value')
+    for (let ms = 0; ms < 5; ms++) {
+      for (const member of t.meshes) answers.add(member.health().safeToStop.ok)
+      await t.run(1)
+    }
+  }
+  expect([...answers]).toEqual([true])
+})
+
+it.each([
+  { which: 'first', before: 0 },
+  { which: 'second', before: 1 }
+])('is not safe to stop if a backup stands still, and lacks the $which value of a partition', async ({ before }) => {
+  const t = await formed(2, { seed: 9605, start })
+  const key = keyOf(t, 0)
+  if (before > 0) await t.until(products(t, 0).set(key, 'old'))
+  await t.run('1s')
+  t.pause(1)
+  await t.until(products(t, 0).set(key, 'new'))
+  await t.run('500ms')
+  expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
+  t.resume(1)
+  await t.run('500ms')
+  expect(mesh(t, 0).health().safeToStop.ok).toBe(true)
+})
+
+it('is not safe to stop while a backup answers, but is far behind', async () => {
+  const t = await formed(2, { seed: 9606, start, faults: { delayMsMin: 40, delayMsMax: 40 } })
+  await t.run('5s')
+  await t.until(products(t, 0).setMany(keysOf(t, 0, 30).map(key => [key, 'x'.repeat(100_000)])))
+  await t.run('500ms')
+  expect(mesh(t, 1).stats().records).toBeLessThan(30)
+  expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
 })
