@@ -86,22 +86,22 @@ export class CacheRegistry {
     return cache
   }
 
-  /** The numbers of all caches that are declared here or have records here, by name. A thread with keys declares none. */
+  /** The numbers of all caches that are declared here or have had records here, by name. A thread with keys declares none. */
   stats(): { [name: string]: CacheStats } {
     const { store } = this.#deps
-    const all = new Map([...this.#byName].map(([name, cache]) => [name, cache.stats()]))
+    const all = new Map([...this.#byName].map(([name, cache]) => [name, { ...cache.stats(), ...NO_USAGE }]))
     for (const namespace of store.namespaces().filter(isCache)) {
       const name = cacheNameOf(namespace)
       const { evictions, records, bytes } = store.usageOf(namespace)
-      if (records === 0 || this.#byName.has(name)) continue
-      // In a deploy, the cache may have two versions.
-      const other = all.get(name) ?? NO_USAGE
-      const usage = {
-        evictions: other.evictions + evictions,
-        records: other.records + records,
-        bytes: other.bytes + bytes
-      }
-      all.set(name, new CacheCounters().stats({ hasLoader: false, ...usage }))
+      if (records + evictions === 0) continue
+      // All versions count together. Otherwise the evictions would fall in a deploy.
+      const sum = all.get(name) ?? new CacheCounters().stats({ hasLoader: false, ...NO_USAGE })
+      all.set(name, {
+        ...sum,
+        evictions: sum.evictions + evictions,
+        records: sum.records + records,
+        bytes: sum.bytes + bytes
+      })
     }
     return Object.fromEntries(all)
   }

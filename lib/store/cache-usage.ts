@@ -1,6 +1,7 @@
 /**
- * The caches that have records in the store, or a limit of their own. Other caches are forgotten. Each new version of a
- * cache is a new name. Peers may also name caches that this process has never declared.
+ * The caches that have records in the store, a limit of their own, or a count of evictions, which must not fall. Other
+ * caches are forgotten. Each new version of a cache is a new name.
+ * Peers may also name caches that this process has never declared.
  */
 import { assert } from '../base/assert.ts'
 import { Signal } from '../base/signal.ts'
@@ -60,7 +61,7 @@ export class CacheUsages {
   forgetUnused(): void {
     if (this.#maybeUnused.length === 0) return
     for (const usage of this.#maybeUnused) {
-      if (usage.records > 0 || usage.isDeclared || this.#byId[usage.id] !== usage) continue
+      if (usage.records > 0 || usage.evictions > 0 || usage.isDeclared || this.#byId[usage.id] !== usage) continue
       this.#byName.delete(usage.name)
       this.#byId[usage.id] = undefined
       this.#freeIds.push(usage.id)

@@ -150,12 +150,12 @@ export class Store {
     this.#finish()
   }
 
-  /** The namespaces that have records here, or limits of their own. */
+  /** The namespaces that have records here, limits of their own, or evictions. */
   namespaces(): readonly string[] {
     return this.#usages.names()
   }
 
-  /** The records of a cache. Evictions are counted since its limits were set. */
+  /** The records of a cache, and all of its evictions. */
   usageOf(namespace: string): { readonly evictions: number; readonly records: number; readonly bytes: number } {
     const { evictions = 0, records = 0, bytes = 0 } = this.#usages.get(namespace) ?? {}
     return { evictions, records, bytes }

@@ -93,6 +93,44 @@ it('counts the evictions of a member that has not declared the cache', async () 
   ])
 })
 
+it.each([
+  { who: 'has not declared the cache', byName: false, isLate: false },
+  { who: 'knows the cache by name', byName: true, isLate: false },
+  { who: 'has never heard a declaration of the old version', byName: false, isLate: true }
+])('lets no counter fall with a new version, in a member that $who', async ({ byName, isLate }) => {
+  const t = cluster(4, { seed: 1, options: index => ({ memory: '1mb', weight: index < 2 ? 0 : 1 }) })
+  await t.run('8s')
+  const member = (index: number) => t.meshes[index] as Mesh
+  const fill = async (index: number, version: number): Promise<void> => {
+    const cache = member(index).cache('pages', { ttl: '1m', version, backups: 0 })
+    for (let i = 0; i < 60; i++) await t.until(cache.set(`${i}`, 'x'.repeat(50_000)))
+  }
+  const before = new Map<string, number>()
+  const expectNoFall = (): void => {
+    const lines = metricsText(member(3)).matchAll(/^(\w+_(?:total|count|sum|bucket)\{.*"pages".*) (.+)$/gm)
+    const now = new Map([...lines].map(([, name, value]) => [name as string, Number(value)]))
+    expect([...before].filter(([name, value]) => (now.get(name) ?? 0) < value)).toEqual([])
+    for (const [name, value] of now) before.set(name, value)
+  }
+  if (isLate) await t.until(member(3).leave())
+  await fill(0, 1)
+  await t.until(member(0).leave())
+  if (isLate) t.restart(3)
+  await t.run('8s')
+  await t.until(member(2).leave())
+  if (byName) await t.until(member(3).cache('pages').get('0'))
+  expectNoFall()
+  await t.run('30s')
+  await fill(1, 2)
+  expectNoFall()
+  // The old version ends, and then the new one.
+  for (const time of ['30s', '1m'] as const) {
+    await t.run(time)
+    expectNoFall()
+  }
+  expect(before.get('cachemesh_cache_evictions_total{cache="pages"}')).toBe(member(3).stats().evictionsTotal)
+})
+
 it('lets the application reset its registry', async () => {
   const register = new Registry()
   collectMetrics(await busyMember(), register)
