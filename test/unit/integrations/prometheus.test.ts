@@ -1,8 +1,11 @@
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
 import { AggregatorRegistry, Registry } from 'prom-client'
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { collectMetrics, metricsText } from '../../../lib/integrations/prometheus.ts'
 import { cluster } from '../../../lib/testing.ts'
+import { pagesOf } from '../../pages.ts'
 
 async function busyMember(): Promise<Mesh> {
   const t = cluster(2, {
@@ -32,6 +35,16 @@ it('gives prom-client the same samples that the text has', async () => {
   expect(samplesOf(text).length).toBeGreaterThan(80)
   stop()
   expect(await register.metrics()).toBe('\n')
+})
+
+it('has each metric that the pages, their alerts and the dashboard for Grafana name', async () => {
+  const root = join(import.meta.dirname, '../../..')
+  const namesIn = (file: string) => readFileSync(join(root, file), 'utf8').match(/\bcachemesh_\w+/g) ?? []
+  const named = [...pagesOf(root), 'demo/grafana.json'].flatMap(namesIn)
+  // A histogram has its own name only in the line with its type.
+  const known = metricsText(await busyMember()).match(/(?<=^|^# TYPE )cachemesh_\w+/gm) as string[]
+  expect(named.length).toBeGreaterThan(50)
+  expect(named.filter(name => !known.includes(name))).toEqual([])
 })
 
 it('answers for all members of the mesh or of the host, and counts those that do not answer', async () => {
