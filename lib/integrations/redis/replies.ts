@@ -88,9 +88,16 @@ export const NO_LIST: readonly Reply[] = []
 /** The same reply in the types that RESP 2 has, and scripts too. */
 export function plain(reply: Reply): Reply {
   if (reply instanceof Score) return reply.text
-  if (reply instanceof Pairs) return reply.pairs.flat()
-  if (reply instanceof Map) return [...reply].flat()
+  if (reply instanceof Pairs) return flat(reply.pairs)
+  if (reply instanceof Map) return flat(reply)
   return reply instanceof Set ? [...reply] : reply
+}
+
+/** `Array.prototype.flat` takes many times as long, and other clients wait meanwhile. */
+function flat(lists: Iterable<readonly Reply[]>): Reply[] {
+  const parts: Reply[] = []
+  for (const list of lists) for (const part of list) parts.push(part)
+  return parts
 }
 
 /** A longer reply would hold up the process. It is refused before it is written. */
@@ -132,7 +139,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   const simple = protocol === 2 ? plain(reply) : reply
   if (simple !== reply) return wireOf(simple, protocol)
   if (reply instanceof Score) return `,${reply.text}\r\n`
-  if (reply instanceof Map) return partsOf(`%${reply.size}`, [...reply].flat(), protocol)
+  if (reply instanceof Map) return partsOf(`%${reply.size}`, flat(reply), protocol)
   if (reply instanceof Set) return partsOf(`~${reply.size}`, [...reply], protocol)
   const list = (reply instanceof Pairs ? reply.pairs : reply) as readonly Reply[]
   return partsOf(`*${list.length}`, list, protocol)
