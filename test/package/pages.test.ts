@@ -27,20 +27,28 @@ declare global {
   const db: { product(id: string, o?: { signal: AbortSignal }): Promise<{ id: string; name: string }> }
   const app: {
     get(path: string, handler: (req: { params: { id: string } }, res: { json(value: unknown): void }) => Promise<void>): void
-    listen(port: number): { close(then: () => void): void }
+    listen(port: number): import('node:http').Server
   }
 }
 export {}
 `
 
-/** A minimal web framework. It calls its one route once, and keeps the process alive until it is closed. */
+/** A minimal web framework. It calls its one route once. A proxy keeps one connection busy, until the server ends it. */
 const STANDINS = `
+import { createServer } from 'node:http'
+import { connect } from 'node:net'
 globalThis.db = { product: async id => ({ id, name: 'Product ' + id }) }
 globalThis.app = {
-  get: (path, handler) => void handler({ params: { id: '42' } }, { json: value => console.log('served', JSON.stringify(value)) }),
+  get: (path, handler) => (globalThis.route = handler),
   listen: () => {
-    const open = setInterval(() => {}, 1000)
-    return { close: then => { clearInterval(open); then() } }
+    const server = createServer((request, response) => setTimeout(() => response.end(), 5))
+    server.once('request', () => route({ params: { id: '42' } }, { json: value => console.log('served', JSON.stringify(value)) }))
+    return server.listen(0, '127.0.0.1', () => {
+      const proxy = connect(server.address().port, '127.0.0.1').on('error', () => {})
+      // The next request has always begun, so the connection is never idle.
+      const [first, rest] = ['GET / HTTP/1.1\\r\\n', 'host: shop\\r\\n\\r\\n']
+      proxy.on('data', () => proxy.write(rest + first)).write(first + rest + first)
+    })
   }
 }
 `
@@ -113,7 +121,7 @@ describe('the code on the pages', () => {
     expect(run).not.toThrow()
   })
 
-  it('serves a request and ends on SIGTERM, in the first block', async () => {
+  it('serves a request and ends on SIGTERM behind a busy proxy, in the first block', async () => {
     const program = start(0)
     const served = await program.line('served')
     expect(served).toBe('served {"id":"42","name":"Product 42"}')
