@@ -6,6 +6,9 @@
  *
  * In some histories the disks are slow, or full. A full disk loses nothing, because another one has a copy. If all of them
  * are full, all values may be gone, but no older one comes back.
+ *
+ * In some histories the stores are well filled. The values and their backups fit into three members, but the values do not
+ * fit into one. The mesh has room at each moment, so none of them may be lost.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -24,6 +27,12 @@ const SLOW_MS_MAX = 1_500
 const SLOW_CALLS = 4
 /** The files fit at first, and not for long. */
 const SMALL_DISK_BYTES = 4_000
+const FILLED_SHARE = 1 / 3
+const FILLED_MEMORY = '200kb'
+const FILLING_KEYS = Array.from({ length: 120 }, (_, i) => `f${i}`)
+const FILLING = 'x'.repeat(2_000)
+/** Members with well-filled stores read their files for different times. */
+const READ_MS_MAX = 60
 
 interface Change {
   /** Undefined for a delete. */
@@ -40,6 +49,8 @@ export interface DiskKnobs {
   /** Each round has some changes and one end. */
   readonly rounds: number
   readonly disks: (typeof DISKS)[number]
+  /** The stores are well filled. */
+  readonly filled: boolean
 }
 
 export function runRestarts(seed: number, { knobs = {} }: { readonly knobs?: Partial<DiskKnobs> } = {}): Promise<Run> {
@@ -55,15 +66,20 @@ class RestartHistory implements History {
   #lastValue = 0
 
   constructor(seed: number, knobs: Partial<DiskKnobs>) {
+    const filled = knobs.filled ?? cluster(1, { seed }).random.fork('filled').float() < FILLED_SHARE
     this.#t = cluster(MEMBERS, {
       seed,
-      start: mesh => mesh.cache<number>('things', { ttl: '1h', backupAcks: 1, tags: value => [`t${value % 3}`] }),
-      options: { persist: 'cache' },
+      start: mesh => {
+        mesh.cache<number>('things', { ttl: '1h', backupAcks: 1, tags: value => [`t${value % 3}`] })
+        if (filled) mesh.cache('filling', { ttl: '1h' })
+      },
+      options: { persist: 'cache', ...(filled && { memory: FILLED_MEMORY }) },
       newIds: seed % 2 === 1
     })
     this.#random = this.#t.random.fork('restarts')
     this.#disks = this.#t.random.fork('disks')
-    this.#knobs = { rounds: 5, disks: this.#pick(DISKS, this.#disks), ...knobs }
+    const disks = this.#pick(filled ? DISKS.filter(kind => kind !== 'all full') : DISKS, this.#disks)
+    this.#knobs = { rounds: 5, disks, filled, ...knobs }
     const full = { usual: 0, slow: 0, 'one full': 1, 'all full': MEMBERS }[this.#knobs.disks]
     for (let index = 0; index < full; index++) this.#t.diskOf(index).bytesMax = SMALL_DISK_BYTES
   }
@@ -76,18 +92,25 @@ class RestartHistory implements History {
 
   async play(): Promise<void> {
     await this.#t.run('3s')
+    if (this.#knobs.filled) await this.#fill()
     for (let round = 0; round < this.#knobs.rounds; round++) {
       await this.#write()
       await this.#pick([
         () => this.#endAll(index => this.#t.crash(index)),
         () => this.#endAll(index => this.#t.crash(index)),
         () => this.#endAll(index => this.#t.losePower(index)),
-        () => this.#leaveInTurn(),
+        () => this.#leaveAll(),
         () => this.#replaceOne()
       ])()
       await this.#t.run(SETTLED_MS)
       await this.#judge(round)
+      if (this.#knobs.filled) await this.#judgeFilling(round)
     }
+  }
+
+  async #fill(): Promise<void> {
+    await this.#t.until(this.#filling().setMany(FILLING_KEYS.map(key => [key, FILLING])))
+    await this.#t.run(WRITTEN_MS)
   }
 
   async #write(): Promise<void> {
@@ -146,18 +169,24 @@ class RestartHistory implements History {
   }
 
   async #startAll(): Promise<void> {
-    const spreadMs = this.#pick([0, 0, 500, 3_000])
+    const { filled } = this.#knobs
+    // After 5 s, the first members begin without the others. Then they have no room for well-filled stores.
+    const spreadMs = this.#pick([0, 0, 500, filled ? 1_200 : 3_000])
     this.#slowDisks(0)
+    for (let index = 0; index < MEMBERS && filled; index++)
+      this.#t.diskOf(index).delayMs = this.#disks.float() * READ_MS_MAX
     for (const index of this.#order()) {
       this.#t.restart(index)
       await this.#t.run(this.#random.integer(spreadMs + 1))
     }
   }
 
-  async #leaveInTurn(): Promise<void> {
-    for (const index of this.#order()) {
-      await this.#t.until((this.#t.meshes[index] as Mesh).leave())
-      this.#t.crash(index)
+  /** Members leave in turn. With well-filled stores they leave together, because the last one has no room for all values. */
+  async #leaveAll(): Promise<void> {
+    const order = this.#order()
+    for (const group of this.#knobs.filled ? [order] : order.map(index => [index])) {
+      await this.#t.until(Promise.all(group.map(index => (this.#t.meshes[index] as Mesh).leave())))
+      for (const index of group) this.#t.crash(index)
     }
     // A member does not wait long for a slow disk before it ends.
     if (this.#knobs.disks === 'slow' || this.#knobs.disks === 'all full') this.#mayLose()
@@ -184,6 +213,13 @@ class RestartHistory implements History {
     }
   }
 
+  async #judgeFilling(round: number): Promise<void> {
+    const values = await this.#t.until(this.#filling().getMany(FILLING_KEYS))
+    const lost = values.filter(value => value !== FILLING).length
+    if (lost > 0)
+      throw new Error(`round ${round}: ${lost} of ${FILLING_KEYS.length} values are lost, although the mesh has room`)
+  }
+
   #isAllowed(key: string, value: number | undefined): boolean {
     const changes = this.#changesOf(key)
     const last = changes.findLastIndex(change => !change.mayBeLost)
@@ -205,6 +241,10 @@ class RestartHistory implements History {
 
   #things(index: number): Cache<number> {
     return this.#t.meshes[index]?.cache<number>('things') as Cache<number>
+  }
+
+  #filling(): Cache<string> {
+    return this.#t.meshes[0]?.cache<string>('filling') as Cache<string>
   }
 
   #live(): number[] {
