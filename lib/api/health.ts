@@ -15,7 +15,7 @@ export interface Health {
   /**
    * True while no value would be lost if this process ended now. `leave` makes it safe in any case. Files on the disk
    * (`persist`) count as a copy. Values with `backups: 0` do not count, and neither do copies that find no room.
-   * Without `backupAcks`, a crash may still lose the writes of the last half second, which are on their way to a backup.
+   * Without `backupAcks`, a crash may still lose the writes of the last half second.
    */
   readonly safeToStop: Verdict
 }

@@ -342,7 +342,7 @@ export class Followers<P extends OwnLog> {
     return other?.phase === 'following' && other.isLevel
   }
 
-  /** Each follower that the records need has them, or has no room. Changes under way count as held, unless one is late. */
+  /** Each needed follower has the records, or has no room. Changes under way count as held, unless one is late. */
   isBackedUp(isLate: (id: PeerId) => boolean): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
     return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, this.all.some(({ id }) => isLate(id)) ? this.#last : 0)

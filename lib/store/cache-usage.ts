@@ -1,7 +1,7 @@
 /**
  * The caches that have records in the store, a limit of their own, or a count of evictions, which must not fall. Other
- * caches are forgotten. Each new version of a cache is a new name.
- * Peers may also name caches that this process has never declared.
+ * caches are forgotten. Each new version of a cache is a new name. Peers may also name caches that this process has
+ * never declared.
  */
 import { assert } from '../base/assert.ts'
 import { Signal } from '../base/signal.ts'
