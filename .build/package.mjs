@@ -56,6 +56,8 @@ async function writeCode(modules) {
   const { output } = await bundle.write({
     dir: COMMONJS,
     format: 'cjs',
+    // The sources and libp2p are ES modules, so they are written and tested for strict mode.
+    strict: true,
     exports: 'named',
     comments: false,
     chunkFileNames: 'part-[name].js',

@@ -115,6 +115,14 @@ describe('the package', () => {
     expect(files.filter(file => readFileSync(join(code, file)).some(byte => byte > 0x7f))).toEqual([])
   })
 
+  it('runs in strict mode, as its sources do', () => {
+    const code = join(consumer.installed, 'dist/commonjs')
+    const files = readdirSync(code).filter(file => file.endsWith('.js'))
+    const isStrict = (file: string): boolean => /^(#!.*\n)?"use strict";/.test(readFileSync(join(code, file), 'utf8'))
+    expect(files).toContain('part-transport.js')
+    expect(files.filter(file => !isStrict(file))).toEqual([])
+  })
+
   it('gives the same things to `import` and `require`, in all its entries', async () => {
     for (const name of PEERS) consumer.link(name)
     const ran = await run(process.execPath, ['entries.mjs'], { cwd: consumer.dir })
