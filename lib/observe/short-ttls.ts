@@ -15,9 +15,9 @@ export class ShortTtls {
     this.#log = log
   }
 
-  /** Zero causes no warning, because it switches the option off. */
+  /** Zero switches the option off. NaN and negative numbers are refused, and no unit would help them. */
   check(value: unknown, option: string, kind: 'cache' | 'counter', name: string): void {
-    if (typeof value !== 'number' || value === 0 || value >= SHORT_TTL_MS) return
+    if (typeof value !== 'number' || !(value > 0 && value < SHORT_TTL_MS)) return
     const what = `${option} of ${kind} '${name}'`
     if (this.#warned.has(what)) return
     this.#warned.add(what)

@@ -48,3 +48,9 @@ it('no warning comes for a text, a second or more, zero, or a timeout', async ()
   }
   expect(await warningsOf(use)).toEqual([])
 })
+
+it.each([Number.NaN, -5])('no warning comes beside the error for a ttl of %d', async ttl => {
+  const use = (member: Mesh) =>
+    expect(member.cache('a').set('k', 1, { ttl })).rejects.toMatchObject({ code: 'ERR_MESH_OPTION' })
+  expect(await warningsOf(use)).toEqual([])
+})
