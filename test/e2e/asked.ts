@@ -6,6 +6,7 @@ import type { ChildProcess } from 'node:child_process'
 import type { Answer, Ask, CommandsOf } from './answers.ts'
 
 const ASK_MS_MAX = 300_000
+const PROCESS_GONE: ReadonlySet<unknown> = new Set(['EPIPE', 'ECONNRESET', 'ERR_IPC_CHANNEL_CLOSED'])
 
 export class AskedProcess<C extends CommandsOf<C>> {
   readonly pid: number
@@ -80,9 +81,11 @@ export class AskedProcess<C extends CommandsOf<C>> {
     this.#child.kill('SIGCONT')
   }
 
+  /** A killed process counts as connected until the parent has read its end. Its open commands fail then. */
   protected send(message: object): void {
-    // The process may have been killed while the parent prepared an answer for it.
-    if (this.#child.connected) this.#child.send(message)
+    this.#child.send(message, (error: NodeJS.ErrnoException | null) => {
+      if (error !== null && !PROCESS_GONE.has(error.code)) throw error
+    })
   }
 
   #settle(message: Answer): void {
