@@ -162,6 +162,7 @@ const SHAPES = {
 const OF_COUNTER: Partial<Record<CallName, ReadonlySet<string>>> = {
   get: CALL,
   getEntry: CALL,
+  set: ADD,
   clear: PREFIX,
   flush: ACK
 }

@@ -6,7 +6,8 @@ import { got, MeshError } from '../base/errors.ts'
 import type { Duration } from '../base/units.ts'
 import { STORED } from '../client/read-request.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
-import { decodeCount } from '../codec/numbers.ts'
+import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
+import { CACHE_ONLY } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { CacheHandleDeps } from './cache-handle.ts'
 import {
@@ -20,7 +21,7 @@ import {
   ttlMsOf
 } from './call-options.ts'
 import { clearKeys } from './clears.ts'
-import { flushAcksOf, removeOf, waitLimitsOf } from './requests.ts'
+import { addressOf, flushAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
 export interface Count {
   readonly value: number
@@ -56,6 +57,12 @@ export interface Counter<K extends Key = Key> {
    */
   getEntry(key: K, options?: CallOptions): Promise<Count | undefined>
   /**
+   * Replaces the count in one step, and begins a new TTL. Later adds go on from `value`.
+   *
+   * @example await hits.set(ip, 100, { ttl: '15m' })
+   */
+  set(key: K, value: number, options?: AddOptions): Promise<void>
+  /**
    * Sets the count to 0. The next `add` begins a new TTL.
    *
    * @example await hits.reset(ip)
@@ -68,7 +75,7 @@ export interface Counter<K extends Key = Key> {
    */
   clear(options?: PrefixOptions): Promise<void>
   /**
-   * Waits until backups, by default all, have each `add` and `reset` of this member that has resolved.
+   * Waits until backups, by default all, have each `add`, `set` and `reset` of this member that has resolved.
    *
    * @example await hits.flush()
    */
@@ -100,15 +107,36 @@ export class CounterHandle implements Counter<Key> {
         { cache: this.name }
       )
     }
-    const { namespace } = this.definition
     const ttlMs = ttlMsOf(this.definition, options)
     const backupTerms = backupTermsOf(this.definition, 'counter', options)
-    const add = { type: 'add', namespace, key: encodeKey(key, this.name), by, ttlMs, ...backupTerms } as const
+    const add = { type: 'add', ...addressOf(this.definition, key), by, ttlMs, ...backupTerms } as const
     const { writeClient, meshClock } = this.#deps
     const { done, value, expiresAtMs } = await this.#runWrite(options, ms => writeClient.run(this.definition, add, ms))
     if (!done) throw this.#beyondExact(key, by, value)
     this.definition.counters.writes++
     return { value, expiresAt: Math.round(meshClock.wallOf(expiresAtMs)) }
+  }
+
+  async set(key: Key, value: number, options?: AddOptions): Promise<void> {
+    this.#beginCall('set', options)
+    if (typeof value !== 'number' || !isExact(value)) {
+      throw new MeshError(
+        'ERR_MESH_OPTION',
+        `Expected the value for counter '${this.name}' to be a number within ±${Number.MAX_SAFE_INTEGER}, got ${got(value)}. Write counter.set(key, 5).`,
+        { cache: this.name }
+      )
+    }
+    const count = { bytes: encodeCount(value), ttlMs: ttlMsOf(this.definition, options), keep: undefined }
+    const backupTerms = backupTermsOf(this.definition, 'counter', options)
+    const write = {
+      type: 'write',
+      ...addressOf(this.definition, key),
+      ...count,
+      ...backupTerms,
+      ...CACHE_ONLY
+    } as const
+    await this.#runWrite(options, ms => this.#deps.writeClient.run(this.definition, write, ms))
+    this.definition.counters.writes++
   }
 
   async get(key: Key, options?: CallOptions): Promise<number> {

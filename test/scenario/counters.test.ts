@@ -33,6 +33,25 @@ describe('a counter', () => {
     expect(await t.until(hits(t, 1).getEntry('k'))).toBeUndefined()
   })
 
+  it('is replaced by `set` with a new TTL, also with a shorter one', async () => {
+    const t = await formed(3, { seed: 1305 })
+    await t.until(hits(t, 0).add('k', 3))
+    await t.until(hits(t, 1).set('k', 10, { ttl: '5s' }))
+    expect((await t.until(hits(t, 2).add('k'))).value).toBe(11)
+    await t.run('6s')
+    expect((await t.until(hits(t, 2).add('k'))).value).toBe(1)
+    await t.until(hits(t, 1).set('k', 20, { ttl: '1h' }))
+    await t.run('59m')
+    expect(await t.until(hits(t, 0).get('k'))).toBe(20)
+  })
+
+  it.each([Number.NaN, 2 ** 53, '5', undefined])('refuses to be set to %s', async value => {
+    const t = await formed(1, { seed: 1306 })
+    await expect(hits(t, 0).set('k', value as number)).rejects.toThrow(
+      /to be a number within .* counter\.set\(key, 5\)/
+    )
+  })
+
   it('can be cleared, in whole or by prefix', async () => {
     const t = await formed(3, { seed: 1304 })
     const sums = (): Promise<number[]> => t.until(Promise.all(['a1', 'a2', 'b1'].map(key => hits(t, 2).get(key))))

@@ -44,6 +44,7 @@ const OPERATIONS: readonly [string, (member: Mesh) => Promise<unknown>][] = [
   ['exists.add', m => loadedCache(m).exists.add('k')],
   ['add', m => m.counter('hits', { ttl: '1m' }).add('k')],
   ['get of a counter', m => m.counter('hits', { ttl: '1m' }).get('k')],
+  ['set of a counter', m => m.counter('hits', { ttl: '1m' }).set('k', 1)],
   ['reset', m => m.counter('hits', { ttl: '1m' }).reset('k')],
   ['flush of a counter', m => m.counter('hits', { ttl: '1m' }).flush()]
 ]
