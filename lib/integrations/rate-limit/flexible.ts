@@ -28,29 +28,23 @@ export function flexibleLimiter<Options extends object, Limiter>(
   options: Omit<Options, 'storeClient'>
 ): Limiter {
   const hits = new Hits(mesh, 'flexible')
-  // A call like `block` replaces a count and its window. The window of a count keeps its end, so this is another count.
-  const replaced = new Hits(mesh, 'flexible replaced')
 
   /** The package prescribes the names of the methods. */
   class RateLimiterMesh extends (Object.getPrototypeOf(flexible.RateLimiterRedis) as Base) {
     async _upsert(key: string, points: number, durationMs: number, replaces: boolean): Promise<Count> {
       const window = durationMs > 0 ? durationMs : 'forever'
-      if (!replaces) return ((await replaced.get(key)) ? replaced : hits).add(key, points, window)
-      await replaced.reset(key)
-      const count = await replaced.add(key, points, window)
-      const before = await hits.get(key)
-      // The older count must not come back when this one ends.
-      if (before !== undefined && before.expiresAt > count.expiresAt) await hits.reset(key)
-      return count
+      if (!replaces) return hits.add(key, points, window)
+      await hits.set(key, points, window)
+      return { value: points, expiresAt: window === 'forever' ? Number.POSITIVE_INFINITY : Date.now() + window }
     }
 
     async _get(key: string): Promise<Count | null> {
-      return (await replaced.get(key)) ?? (await hits.get(key)) ?? null
+      return (await hits.get(key)) ?? null
     }
 
     async _delete(key: string): Promise<boolean> {
-      const isThere = (await this._get(key)) !== null
-      await Promise.all([replaced.reset(key), hits.reset(key)])
+      const isThere = (await hits.get(key)) !== undefined
+      await hits.reset(key)
       return isThere
     }
 

@@ -27,6 +27,11 @@ export class Hits {
     return this.#counter.add(this.#keyOf(key), by, { ttl: window })
   }
 
+  /** Replaces the hits of a key, and begins a new window. */
+  set(key: string, hits: number, window: Duration | 'forever'): Promise<void> {
+    return this.#counter.set(this.#keyOf(key), hits, { ttl: window })
+  }
+
   /** Takes one hit back, but never more than there are. */
   async takeBack(key: string): Promise<Count | undefined> {
     const count = await this.get(key)

@@ -231,6 +231,19 @@ describe('a limiter of rate-limiter-flexible', () => {
     expect(await consume(1)).toMatchObject({ consumedPoints: 1 })
   })
 
+  it('keeps a client blocked while the block is renewed', async () => {
+    const limiter = flexibleLimiter(flexible, mesh, { ...options, keyPrefix: 'renewed' })
+    await limiter.block('ann', 30)
+    const calls = await Promise.allSettled([limiter.block('ann', 30), limiter.consume('ann')])
+    expect(calls).toMatchObject([{ status: 'fulfilled' }, { reason: { consumedPoints: 7 } }])
+  })
+
+  it('keeps one of two counts that are set at once', async () => {
+    const limiter = flexibleLimiter(flexible, mesh, { ...options, keyPrefix: 'twice' })
+    await Promise.all([limiter.set('ann', 2, 30), limiter.set('ann', 3, 30)])
+    expect(await limiter.get('ann')).toMatchObject({ consumedPoints: 3 })
+  })
+
   it('gets, sets, rewards, blocks and deletes', async () => {
     const limiter = flexibleLimiter(flexible, mesh, { ...options, keyPrefix: 'calls' })
     expect([await limiter.get('ann'), await limiter.delete('ann')]).toEqual([null, false])
