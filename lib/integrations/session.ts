@@ -91,8 +91,10 @@ export function sessionStore<Base extends EventEmitter>(
     touch: (id, session, callback) =>
       answer(callback, async () => {
         const lifetime = lifetimeOf(session, ttl)
+        // A logout may change nothing but the cookie. Then `express-session` calls `touch`, and not `set`.
+        if (lifetime === 0) await sessions.delete(id)
         // This happens in every request. If the new time is lost in a crash, the session ends a little earlier.
-        if (lifetime !== 0) await sessions.touch(id, lifetime, { backupAcks: 0 })
+        else await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
     all: callback =>
       answer(callback, async () => {

@@ -141,6 +141,14 @@ describe('sessionStore', () => {
     expect((await expiry()) - before).toBeGreaterThan(3_500_000)
   })
 
+  it('ends a session whose cookie a request has expired', async () => {
+    const { t, stores } = await startStores(37)
+    const [first, second] = stores as Two
+    await call(t, done => first.set('a', { cookie: { expires: inMs(60_000) } }, done))
+    await call(t, done => first.touch('a', { cookie: { expires: inMs(-1) } }, done))
+    expect(await call(t, done => second.get('a', done))).toBeUndefined()
+  })
+
   it('does not bring a session back that has ended', async () => {
     const { t, stores } = await startStores(33)
     const [first, second] = stores as Two
