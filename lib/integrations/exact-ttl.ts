@@ -12,5 +12,6 @@ const WARNED_BELOW_MS = 1_000
 
 export function exactTtl(ttlMs: number): Duration | 'forever' {
   if (ttlMs === Number.POSITIVE_INFINITY) return 'forever'
-  return ttlMs < WARNED_BELOW_MS ? `${Math.max(1, ttlMs)}ms` : ttlMs
+  // Plain JavaScript may give `false` or a text. The mesh checks such a TTL itself.
+  return typeof ttlMs === 'number' && ttlMs < WARNED_BELOW_MS ? `${Math.max(1, ttlMs)}ms` : ttlMs
 }

@@ -82,6 +82,11 @@ it('takes a TTL in milliseconds, for ever without one, and a TTL that has elapse
   expect(await keyv.get('hour')).toBeUndefined()
 })
 
+it('refuses `false` as a TTL, and does not take it for one that has elapsed', async () => {
+  const store = keyvStore(mesh, { name: 'lifetimes' })
+  await expect(store.set('key', 'value', false as never)).rejects.toThrow('got false')
+})
+
 it('keeps keys of any length, and values that keyv does not serialize', async () => {
   const keyv = new Keyv({ store: keyvStore(mesh), serialize: undefined, deserialize: undefined } as object)
   const [one, other] = [`${'long '.repeat(5_000)}1`, `${'long '.repeat(5_000)}2`]
