@@ -3,8 +3,8 @@
  *
  *   ThrottlerModule.forRoot({ throttlers: [{ limit: 100, ttl: 60_000 }], storage: nestStorage(mesh, 'api') })
  *
- * A block is a count of its own, because the window of a count keeps its end. So a block can be longer than the window,
- * or shorter.
+ * A block replaces the count of a client, and its window. So a request needs one call of the mesh, and the client begins
+ * anew after the block.
  */
 import type { Count, Mesh } from '../../index.ts'
 import { Hits, msLeft } from './hits.ts'
@@ -25,23 +25,21 @@ interface ThrottlerRecord {
   timeToBlockExpire: number
 }
 
+/** The count of a blocked client. No window reaches it, and it leaves room for the hits during the block. */
+const BLOCKED = 2 ** 52
 const UNCOUNTED: ThrottlerRecord = { totalHits: 0, timeToExpire: 0, isBlocked: false, timeToBlockExpire: 0 }
 
 /** Returns the storage of an application. Applications with the same `name` share their counts. */
 export function nestStorage(mesh: Mesh, name: string, { onError }: NestStorageOptions = {}) {
   const hits = new Hits(mesh, name)
-  const blocks = new Hits(mesh, `${name} blocks`)
 
   async function hit(key: string, windowMs: number, limit: number, blockMs: number): Promise<ThrottlerRecord> {
-    const running = blockMs > 0 ? await blocks.get(key) : undefined
-    if (running !== undefined) return blocked(limit, running)
     const count = await hits.add(key, 1, windowMs)
+    if (count.value >= BLOCKED) return blocked(limit, secondsLeft(count))
     if (count.value <= limit) return { ...UNCOUNTED, totalHits: count.value, timeToExpire: secondsLeft(count) }
-    if (blockMs <= 0) return blocked(limit, count)
-    const block = await blocks.add(key, 1, blockMs)
-    // After a short block, the client begins anew. A longer one outlives the window anyway.
-    if (block.expiresAt < count.expiresAt) await hits.reset(key)
-    return blocked(limit, block)
+    if (blockMs <= 0) return blocked(limit, secondsLeft(count))
+    await hits.set(key, BLOCKED, blockMs)
+    return blocked(limit, Math.ceil(blockMs / 1_000))
   }
 
   return {
@@ -63,8 +61,7 @@ export function nestStorage(mesh: Mesh, name: string, { onError }: NestStorageOp
   }
 }
 
-function blocked(limit: number, until: Count): ThrottlerRecord {
-  const seconds = secondsLeft(until)
+function blocked(limit: number, seconds: number): ThrottlerRecord {
   return { totalHits: limit + 1, timeToExpire: seconds, isBlocked: true, timeToBlockExpire: seconds }
 }
 

@@ -191,6 +191,18 @@ describe('a storage for @nestjs/throttler', () => {
     expect(await hit(0)).toMatchObject({ isBlocked: false, totalHits: 1 })
   })
 
+  it('lets no request pass that is under way while a short block begins', async () => {
+    const t = await formed(4111)
+    const storages: ThrottlerStorage[] = t.meshes.map(member => nestStorage(member, 'api'))
+    const hits = []
+    for (let i = 0; i < 40; i++) {
+      hits.push(...storages.map(storage => storage.increment('ann', MINUTE_MS, 5, 10_000, 'default')))
+      await t.run('0.2ms')
+    }
+    const passed = (await t.until(Promise.all(hits))).filter(({ isBlocked }) => !isBlocked)
+    expect(passed).toHaveLength(5)
+  })
+
   it('tells times in seconds, and without a block it refuses until the window ends', async () => {
     const storage: ThrottlerStorage = nestStorage(mesh, 'plain')
     const hit = () => storage.increment('ann', MINUTE_MS, 1, 0, 'default')
