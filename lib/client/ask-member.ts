@@ -43,6 +43,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
   const endMs = clock.monotonic() + timeoutMs
   let error: MeshError | undefined
   for (let refusals = 0; refusals <= REFUSALS_MAX; ) {
+    topology.checkOpen()
     const member: PeerId | undefined | null = target()
     if (member === null) return member as Extract<Target, null>
     const leftMs = endMs - clock.monotonic()

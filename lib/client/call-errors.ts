@@ -14,7 +14,12 @@ interface About {
 
 const WORDS: Partial<Record<Change['type'], string>> = { remove: 'delete', compareAndSet: 'change' }
 
-const NO_ANSWER: ReadonlySet<string> = new Set(['ERR_MESH_UNAVAILABLE', 'ERR_MESH_TIMEOUT', 'ERR_MESH_OVERLOADED'])
+const NO_ANSWER: ReadonlySet<string> = new Set([
+  'ERR_MESH_UNAVAILABLE',
+  'ERR_MESH_TIMEOUT',
+  'ERR_MESH_OVERLOADED',
+  'ERR_MESH_LEFT'
+])
 
 /** True if no member could be asked, or none answered. An error of the loader is an answer. */
 export function isNoAnswer(error: unknown): boolean {

@@ -111,6 +111,7 @@ export class FlushTracker {
         return { type: 'flush', backupAcks, untilMs }
       }
     }).catch((error: unknown) => {
+      this.#deps.topology.checkOpen()
       if (isNoAnswer(error)) return 'late' as const
       throw error
     })

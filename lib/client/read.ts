@@ -244,6 +244,7 @@ export class Read implements OpenRead {
   #askPrimary(): void {
     if (this.isOver || this.#leftMs() === 0) return
     const { topology } = this.#deps
+    if (topology.state === 'left') return this.#meshFailed(topology.leftError())
     // Looked up again, because another member may have become primary while backups were asked.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary)) return this.#waitForLink()

@@ -343,7 +343,9 @@ export class LocalMember implements Mesh {
   async close(): Promise<void> {
     for (const life of this.modules.lives) life.stop?.()
     await this.modules.membership.stop()
-    await this.#ports.transport.stop()
+    const stopping = this.#ports.transport.stop()
+    this.modules.links.stop()
+    await stopping
     this.modules.partitions.stop()
     this.#stopSweep()
     this.modules.near.stop()

@@ -174,6 +174,11 @@ export class Links implements LinkEvents {
     this.#deps.client.linkDown(peer)
   }
 
+  /** A transport that stops reports no end of its links. Open calls would then wait until their deadlines. */
+  stop(): void {
+    for (const peer of [...this.#links.keys()]) this.onDown(peer, 'this member has left')
+  }
+
   onDrain(peer: PeerId, lane: Lane): void {
     this.#deps.outbox.drained(peer, lane)
   }

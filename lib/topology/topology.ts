@@ -61,7 +61,7 @@ export class Topology {
 
   /** Throws if this member has left. */
   checkOpen(): void {
-    if (this.state === 'left') throw this.#left()
+    if (this.state === 'left') throw this.leftError()
   }
 
   /** False while others may have declared this member dead. */
@@ -266,7 +266,7 @@ export class Topology {
     })
   }
 
-  #left(): MeshError {
+  leftError(): MeshError {
     const { mesh } = this.#deps
     return new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${mesh}'. Create a new one to go on.`)
   }

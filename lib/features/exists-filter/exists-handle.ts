@@ -42,7 +42,7 @@ export interface ExistsDeps {
   readonly log: Logger
   readonly timeoutMs: number
   readonly definition: () => CacheDefinition
-  readonly topology: Pick<Topology, 'checkServing' | 'partitionOf'>
+  readonly topology: Pick<Topology, 'checkOpen' | 'checkServing' | 'partitionOf'>
 }
 
 const FILL_TIMEOUT_MS = 30_000
@@ -117,7 +117,7 @@ export class ExistsHandle implements Exists<Key> {
     changes: readonly (readonly [number, Change])[],
     timeoutMs: number
   ): Promise<void> {
-    const { clock, filters, filterCache } = this.#deps
+    const { clock, filters, filterCache, topology } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const change = ([partition, fn]: readonly [number, Change]): Promise<unknown> => {
       const changed = (before: unknown): unknown => fn((before as PartitionFilter | undefined) ?? UNFILLED)
@@ -130,15 +130,17 @@ export class ExistsHandle implements Exists<Key> {
         for (let from = 0; from < changes.length; from += CHANGES_AT_ONCE)
           await Promise.all(changes.slice(from, from + CHANGES_AT_ONCE).map(change))
       } catch (error) {
-        throw unconfirmed(this.#name, (error as Error).message, error)
+        topology.checkOpen()
+        throw unconfirmed(this.#name, (error as Error).message.replace(/\.$/, ''), error)
       }
     } while (!filters.isComplete())
   }
 
   async #whenComplete(timeoutMs: number): Promise<void> {
-    const { clock, filters } = this.#deps
+    const { clock, filters, topology } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     while (!filters.isComplete()) {
+      topology.checkOpen()
       if (clock.monotonic() + RETRY_MS > endMs)
         throw unconfirmed(this.#name, 'some were lost, and may go on behind a split')
       await pause(clock, RETRY_MS)

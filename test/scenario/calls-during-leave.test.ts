@@ -1,0 +1,63 @@
+/** A member leaves while its own calls are under way. */
+import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../lib/api/cache.ts'
+import { errorOf, keyOf, mesh, products, watch, withProducts } from './story.ts'
+
+type Call = (cache: Cache<unknown>, key: string) => Promise<unknown>
+
+describe('a call that still waits when its member has left', () => {
+  async function withoutLink(seed: number) {
+    const t = await withProducts(2, seed)
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).set(key, 'old'))
+    t.cut([0], [1])
+    t.disconnect(1, 0)
+    await t.run('10ms')
+    return { t, key }
+  }
+
+  it.each<[string, Call]>([
+    ['set', (cache, key) => cache.set(key, 'new')],
+    ['update', (cache, key) => cache.update(key, () => 'new')],
+    ['explain', (cache, key) => cache.explain(key)],
+    ['size', cache => cache.size()],
+    ['flush', cache => cache.flush()]
+  ])('fails at once with ERR_MESH_LEFT: %s', async (_, call) => {
+    const { t, key } = await withoutLink(7001)
+    const waiting = watch(t, call(products(t, 1), key))
+    await t.until(mesh(t, 1).leave({ deadline: 0 }))
+    await t.run('1ms')
+    expect(waiting.error).toMatchObject({ code: 'ERR_MESH_LEFT', outcome: undefined })
+  })
+
+  it('fails at once if it is a read without a loader, and loads otherwise', async () => {
+    const t = await withProducts(2, 7002, { backups: 0 })
+    const key = keyOf(t, 0)
+    t.pause(0)
+    const plain = watch(t, products(t, 1).get(key))
+    const loading = products(t, 1).getOrSet(key, () => 'row')
+    await t.until(mesh(t, 1).leave({ deadline: 0 }))
+    await t.run('1ms')
+    expect(plain.error).toMatchObject({ code: 'ERR_MESH_LEFT' })
+    expect(await t.until(loading)).toBe('row')
+  })
+
+  it('has an unknown outcome if it is a write that was sent', async () => {
+    const t = await withProducts(2, 7003)
+    t.pause(0)
+    const sent = watch(t, products(t, 1).set(keyOf(t, 0), 'new'))
+    await t.run('10ms')
+    await t.until(mesh(t, 1).leave({ deadline: 0 }))
+    await t.run('1ms')
+    expect(sent.error).toMatchObject({ outcome: 'unknown', message: expect.stringContaining('this member left') })
+  })
+
+  it('is not worth another try if it adds to the filter of existing keys', async () => {
+    const t = await withProducts(2, 7004, { load: () => 'row', exists: { keys: 100 } })
+    t.pause(0)
+    const { exists } = mesh(t, 1).cache('products', { ttl: '1h', load: () => 'row', exists: { keys: 100 } })
+    const adding = errorOf(t, exists.add(keyOf(t, 0)))
+    void mesh(t, 1).leave({ deadline: 0 })
+    expect(await adding).toMatchObject({ code: 'ERR_MESH_LEFT', retryable: false })
+  })
+})
