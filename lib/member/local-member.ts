@@ -321,10 +321,15 @@ export class LocalMember implements Mesh {
   async handOver(deadlineMs: number): Promise<Remaining> {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
-    const { topology, membership, partitions, lives } = this.modules
+    const { topology, membership, partitions, lives, longWrites } = this.modules
+    const haveWritesEnded = longWrites.watch()
     for (const life of lives) life.leaving?.(deadlineMs)
     membership.planWeight(0)
-    if (topology.dataMembers().length > 1) await partitions.prepare(0, untilMs - deadlineMs / 2)
+    const hasOthers = topology.dataMembers().length > 1
+    if (hasOthers) await partitions.prepare(0, untilMs - deadlineMs / 2)
+    // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
+    const mayGoOn = (): boolean => haveWritesEnded() || (hasOthers && topology.nextTable().ids.length === 0)
+    if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
     await membership.leave(untilMs - this.#ports.clock.monotonic())

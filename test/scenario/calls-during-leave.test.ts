@@ -1,9 +1,37 @@
 /** A member leaves while its own calls are under way. */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../lib/api/cache.ts'
-import { errorOf, keyOf, mesh, products, watch, withProducts } from './story.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { errorOf, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 type Call = (cache: Cache<unknown>, key: string) => Promise<unknown>
+
+describe.each([1, 3])('a write of several steps that began before leave(), with %i members', members => {
+  const KEYS = times(100, i => `key-${i}`)
+
+  it.each<[string, boolean, Call]>([
+    ['update', false, (cache, key) => cache.update(key, () => 'new')],
+    ['transaction', false, (cache, key) => cache.transaction(key, run => run('INCR'))],
+    ['clear', false, cache => cache.clear()],
+    ['update with a store', true, (cache, key) => cache.update(key, () => 'new')],
+    ['setMany with a store', true, cache => cache.setMany(KEYS.map(key => [key, 'new']))],
+    ['deleteMany with a store', true, cache => cache.deleteMany(KEYS)]
+  ])('is finished: %s', async (_, hasStore, call) => {
+    const origin = { load: () => t.sleep('200ms').then(() => 'row'), store: () => t.sleep('200ms') }
+    const t: Cluster = await withProducts(members, 7010, hasStore ? origin : {})
+    await t.until(Promise.all([call(products(t, 0), keyOf(t, members - 1)), mesh(t, 0).leave()]))
+  })
+
+  it('does not keep the values from moving if it hangs', async () => {
+    const t = await withProducts(members, 7011)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
+    watch(
+      t,
+      products(t, 0).update('key-0', () => new Promise(() => {}))
+    )
+    expect(await t.until(mesh(t, 0).leave(), '5s')).toMatchObject({ remaining: { records: 0 } })
+  })
+})
 
 describe('a call that still waits when its member has left', () => {
   async function withoutLink(seed: number) {

@@ -430,6 +430,22 @@ it.each([9456, 9458, 9461])(
   }
 )
 
+it('no process evicts while all leave and one of them has a slow update', async () => {
+  const t = await onDisks(4, 9456, {}, { memory: '2mb' })
+  await write(
+    t,
+    'x'.repeat(1_000),
+    times(2_500, i => `key-${i}`)
+  )
+  await t.run('1s')
+  watch(
+    t,
+    products(t, 0).update('slow', () => t.sleep('2s'))
+  )
+  await t.until(Promise.all(t.meshes.map(member => member.leave())))
+  expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
+})
+
 it('counters go on', async () => {
   const start = (member: Mesh): unknown => member.counter('visits', { ttl: '1h' })
   const t = await formed(2, { seed: 9418, start, options: { persist: 'cache' } })
