@@ -56,9 +56,10 @@ export class Broadcast {
     const { clock, topology } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => endMs - clock.monotonic()
-    await this.#untilStarted(definition, leftMs)
+    await this.#untilServed(definition, leftMs)
     const confirmed = new Map<string, PeerId>()
     for (;;) {
+      if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
       const asked = topology.dataMembers().filter(member => !confirmed.has(processOf(member)))
       if (asked.length === 0) return
       // A member that fails here fails in the second round too, and is reported there.
@@ -77,10 +78,11 @@ export class Broadcast {
     }
   }
 
-  /** While a mesh starts, its members may still read their files, and take their weight later. */
-  async #untilStarted(definition: Definition, leftMs: () => number): Promise<void> {
+  /** Without a data member, nobody would keep the clear. The values may still be on disks, or behind a split. */
+  async #untilServed(definition: Definition, leftMs: () => number): Promise<void> {
     const { topology } = this.#deps
-    while (topology.dataMembers().length === 0 && topology.members().some(({ nextWeight }) => nextWeight > 0)) {
+    while (topology.dataMembers().length === 0) {
+      topology.checkOpen()
       if (leftMs() <= 0) throw unavailable(definition)
       await topology.change(leftMs())
     }
@@ -233,6 +235,14 @@ function notConfirmed(
     confirmed,
     new Map(errors),
     { ...(name !== '' && { cache: name }), retryable: true }
+  )
+}
+
+function allDeparted({ name }: Definition, target: ClearTarget): MeshError {
+  return new MeshError(
+    'ERR_MESH_UNAVAILABLE',
+    `All members with keys have departed, so it is unknown whether ${clearedText(target, name)}. Try again when one is back.`,
+    { ...(name !== '' && { cache: name }), outcome: 'unknown' }
   )
 }
 

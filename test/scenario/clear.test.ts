@@ -5,7 +5,7 @@ import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
-import { errorOf, keyOf, mesh, replicasOf, times, watch, withProducts } from './story.ts'
+import { errorOf, keyOf, mesh, replicasOf, times, watch, weighing, withProducts } from './story.ts'
 
 const products = (t: Cluster, index: number): Cache<unknown, Key> => mesh(t, index).cache<unknown, Key>('products')
 
@@ -88,9 +88,23 @@ describe('clear', () => {
 
   it('does not ask members of weight 0', async () => {
     // They hold no records, and two of them may be unable to reach each other.
-    const t = await withProducts(3, 1209, {}, { options: { weight: 0 } })
+    const t = await withProducts(3, 1209, {}, { options: weighing([0, 0, 1]) })
     t.pause(0)
     await t.until(products(t, 1).clear(), '50ms')
+  })
+
+  it('fails in a member of weight 0 that is cut off from all others, because nobody would hear of it', async () => {
+    const t = await withProducts(3, 1219, {}, { options: weighing([0, 1, 1]) })
+    t.cut([0], [1, 2])
+    await t.run('10s')
+    expect(await errorOf(t, products(t, 0).clear())).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', outcome: undefined })
+  })
+
+  it('has an unknown outcome if the last data member crashes meanwhile', async () => {
+    const t = await withProducts(2, 1220, {}, { options: weighing([0, 1]) })
+    const clearing = errorOf(t, products(t, 0).clear())
+    t.crash(1)
+    expect(await clearing).toMatchObject({ outcome: 'unknown' })
   })
 
   it('waits for a member whose link is lost', async () => {

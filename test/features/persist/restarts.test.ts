@@ -415,6 +415,23 @@ it('changes that were made while all processes left are there too', async () => 
   expect(await countOf(t, 'new', confirmed)).toBe(confirmed.length)
 })
 
+it.each([1, 3].flatMap(size => [0, 3, 5, 30].map(afterMs => [size, afterMs] as const)))(
+  'a clear that resolves while all %i processes leave lasts (after %i ms)',
+  async (size, afterMs) => {
+    const t = await onDisks(size, 9419)
+    await write(t, 'old')
+    for (const index of t.meshes.keys()) t.diskOf(index).delayMs = 50
+    const leaving = t.meshes.map(member => member.leave())
+    await t.run(afterMs)
+    const cleared = watch(t, products(t, 0).clear())
+    await t.until(Promise.all(leaving))
+    await t.run('1s')
+    await startAll(t)
+    if (cleared.state === 'fulfilled') expect(await countOf(t, 'old')).toBe(0)
+    else expect(cleared.state).toBe('rejected')
+  }
+)
+
 it.each([9456, 9458, 9461])(
   'no process evicts while all leave, though none has room for all values (%i)',
   async seed => {
