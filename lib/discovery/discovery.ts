@@ -58,6 +58,8 @@ export class Discovery {
   readonly #refusals = new Refusals()
   readonly #stopped = new AbortController()
   #own: readonly Address[] = []
+  /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
+  #lastFound: readonly (readonly Address[])[] = []
   #disarmRound: Cancel = () => {}
   #rounds = 0
   /** Sources that are still announcing this member. Some can find others only after that. */
@@ -122,7 +124,8 @@ export class Discovery {
     // This round does not wait for them. Otherwise a source that fails for good would delay each start.
     for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
     const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
-    const named = found.flatMap(ofSource => ofSource ?? [])
+    this.#lastFound = found.map((ofSource, i) => ofSource ?? this.#lastFound[i] ?? [])
+    const named = this.#lastFound.flat()
     const addresses = named.flatMap(address => this.#expand(address))
     const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
     const failed = await this.#dialAll([...new Set(addresses)].filter(isNew))

@@ -155,6 +155,22 @@ describe('a process with another secret', () => {
     expect(late.health().ready.ok).toBe(true)
   })
 
+  it('stays unready if its discovery fails for a while', async () => {
+    const t = await formed(3, { seed: 4_110 })
+    t.crash(2)
+    let isDown = false
+    const find = async () => (isDown ? Promise.reject(new Error('DNS is down')) : ['member-0:7700', 'member-1:7700'])
+    const late = newcomer(t, { name: 'dns', find }, { address, secret })
+    await t.until(late.start())
+    await t.run('20s')
+    isDown = true
+    await t.run('20s')
+    expect(late.health().ready.ok).toBe(false)
+    isDown = false
+    await t.run('20s')
+    expect(late.health().ready.ok).toBe(false)
+  })
+
   it('is not ready either if it was there a moment before the others', async () => {
     const t = await formed(3, { seed: 4_108 })
     for (const index of [0, 1, 2]) t.crash(index)
