@@ -37,10 +37,21 @@ export function percentText(share: number | null): string {
   return `${share === 1 ? 100 : Math.min(Math.round(share * 100), 99)} %`
 }
 
-/** Host and pid, as in the log lines. With `thread: true`, a process has two members, and the thread has the keys. */
-export function nameOf({ host, pid, weight }: Member, all: readonly Member[]): string {
-  const isThread = weight > 0 && all.some(other => other.weight === 0 && other.pid === pid && other.host === host)
-  return `${host} (pid ${pid}${isThread ? ', thread' : ''})`
+/**
+ * Host and pid, as in the log lines. Containers of one machine may share both, and then the address follows. With
+ * `thread: true`, a process has two members, and the thread has the keys.
+ */
+export function nameOf(member: Member, all: readonly Member[]): string {
+  const { host, pid, weight } = member
+  const ip = ipOf(member)
+  const namesakes = all.filter(other => other.pid === pid && other.host === host)
+  const needsIp = ip !== undefined && namesakes.some(other => ipOf(other) !== ip)
+  const isThread = weight > 0 && namesakes.some(other => other.weight === 0 && ipOf(other) === ip)
+  return `${host} (pid ${pid}${needsIp ? `, ${ip}` : ''}${isThread ? ', thread' : ''})`
+}
+
+function ipOf({ addresses }: Member): string | undefined {
+  return addresses[0]?.replace(/:\d+$/, '')
 }
 
 /** The key as one would write it on the command line, apart from the quotes of the shell. It is always one line. */

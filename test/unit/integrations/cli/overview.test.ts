@@ -29,6 +29,16 @@ it('tells a thread from its application', () => {
   expect(rows.map(({ name }) => name)).toEqual(['web (pid 2)', 'web (pid 2, thread)'])
 })
 
+it('tells containers of one machine apart, which all have the same process id', () => {
+  const members = [
+    memberOf(1, { id: 'serving', addresses: ['10.0.0.5:7700'] }),
+    memberOf(1, { id: 'joining', addresses: ['10.0.0.6:7700'], weight: 0 }),
+    memberOf(1, { id: 'far', addresses: ['10.0.0.7:7700'], host: 'far' })
+  ]
+  const { members: rows } = overviewOf([{ atMs: 0, members, reports: new Map() }])
+  expect(rows.map(({ name }) => name)).toEqual(['web (pid 1, 10.0.0.5)', 'web (pid 1, 10.0.0.6)', 'far (pid 1)'])
+})
+
 it('the table has a column for the files if a member has some', () => {
   const titles = (diskBytes: number): string | undefined => {
     const reports = new Map([['id2', reportOf(2, { stats: { diskBytes } })]])
