@@ -20,6 +20,8 @@ const GUIDE = 'lib/docs/guides/kubernetes.md'
 const CREATE_MESH_SECONDS_MAX = 15
 /** For the last requests, before `leave` begins. */
 const LAST_REQUESTS_SECONDS = 10
+/** The usual configuration of CoreDNS. */
+const DNS_CACHE_SECONDS = 30
 
 interface Service {
   readonly metadata: { readonly name: string }
@@ -128,6 +130,11 @@ describe('on Kubernetes', () => {
     expect(members.metadata.name).toBe(name)
     expect(members.spec).toMatchObject({ clusterIP: 'None', publishNotReadyAddresses: true })
     expect(members.spec.ports).toMatchObject([{ port: Number(port) }])
+  })
+
+  it('the program waits for another pod for longer than DNS repeats an old answer', () => {
+    const [, seconds] = /ready\(\{ members: 2, .*timeout: '(\d+)s'/.exec(program) ?? []
+    expect(Number(seconds)).toBeGreaterThan(DNS_CACHE_SECONDS)
   })
 
   describe.each(workloads)('$kind', ({ kind, spec }) => {
