@@ -76,8 +76,14 @@ export function announcedHosts(
 ): readonly { host: string; port: number }[] {
   if (announce !== undefined && announce.length > 0) return announce.map(parseAnnounce)
   if (!isWildcard(listenIp)) return [{ host: listenIp, port: 0 }]
-  const routable = routableHosts(listenIp, interfaces ?? ownInterfaces())
+  const known = interfaces ?? ownInterfaces()
+  const routable = routableHosts(listenIp, known)
   const [only] = routable
+  if (only === undefined && routableHosts('::', known).length > 0)
+    throw new MeshError(
+      'ERR_MESH_LISTEN',
+      `listen is ${listenIp}, which is for IPv4, and this host has only IPv6 addresses. Write [::] in its place`
+    )
   if (only === undefined || routable.length > 1)
     throw new MeshError(
       'ERR_MESH_LISTEN',

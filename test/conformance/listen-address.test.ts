@@ -48,6 +48,10 @@ describe('the announced address', () => {
     expect(() => announcedFor('0.0.0.0', interfacesWith())).toThrow(/no routable address\. Set announce/)
   })
 
+  test('needs the wildcard of IPv6 on a host without IPv4', () => {
+    expect(() => announcedFor('0.0.0.0', interfacesWith('fd00::5'))).toThrow('only IPv6 addresses. Write [::]')
+  })
+
   test('is the one in announce, with its port or else the listen port', () => {
     const announce = ['10.0.0.5:9', '10.0.0.6', 'db.internal:0', '[fd00::1]', 'fd00::2']
     const expected = ['10.0.0.5:9', '10.0.0.6:7700', 'db.internal:7700', '[fd00::1]:7700', '[fd00::2]:7700']
