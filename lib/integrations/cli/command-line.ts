@@ -52,7 +52,11 @@ function parse(argv: readonly string[]) {
   } catch (error) {
     // The first sentence names the mistake. The others are about arguments that begin with a dash.
     const [mistake] = (error as Error).message.split(/\.\s/, 1)
-    throw new WrongUsage(`${mistake}. ${seeHelp()}`)
+    const mayBeArgument = /^Unknown option '-[^-]/.test(mistake ?? '')
+    const advice = mayBeArgument
+      ? ' If it is a key or a value, write the options first, then --, and then the rest.'
+      : ''
+    throw new WrongUsage(`${mistake}.${advice} ${seeHelp()}`)
   }
 }
 

@@ -32,6 +32,7 @@ describe('the command line', () => {
     [['postgres', 'products', ''], /^Expected a value for <table…>/],
     [['clear', 'products', '--prefix', ''], /^Expected a value for --prefix/],
     [['top', '--colour'], /^Unknown option '--colour'\. See cachemesh --help\.$/],
+    [['set', 'stock', 'lamp', '-1'], /^Unknown option '-1'\. If it is a key or a value, .* then --,/],
     [['top', '--mesh'], /^Option '.*--mesh <value>' argument missing\. See/],
     [['top', '--mesh', '--json'], /^Option '.*--mesh.*' argument is ambiguous\. See/],
     [['top', '--timeout', '5'], /--timeout as a time above 0 up to 1h, got '5'.*30s/],
