@@ -17,7 +17,7 @@
 import { isPresentIn, type MemberRecord, type View, type ViewChanges } from '../membership/view.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Clock } from '../ports/runtime.ts'
-import type { PeerId } from '../ports/transport.ts'
+import { isLoopback, type PeerId } from '../ports/transport.ts'
 
 /** Members of the other side of a split are suspected or dead within this time. */
 const TOGETHER_MS = 5_000
@@ -155,9 +155,10 @@ function listOf(names: readonly string[]): string {
   return `${names.toSorted().slice(0, NAMES_MAX).join(', ')}${more}`
 }
 
-/** The name of a member in the log. */
-export function nameOf({ host, pid }: MemberRecord): string {
-  return `${host} (pid ${pid})`
+/** The name of a member in the log. Containers of one machine may share host and pid, so it has the address too. */
+export function nameOf({ host, pid, addresses: [address] }: MemberRecord): string {
+  const tellsMore = address !== undefined && !isLoopback(address) && !address.startsWith(`${host}:`)
+  return `${host} (pid ${pid}${tellsMore ? `, ${address}` : ''})`
 }
 
 export function countOf(members: number): string {

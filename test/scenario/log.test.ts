@@ -42,6 +42,12 @@ describe('the log of a mesh', () => {
     expect(problems).toEqual([])
   })
 
+  it('names the address of a member if its host does not tell it', async () => {
+    const { log, infos } = collectingLog()
+    await formed(2, { seed: 9461, options: { log, host: 'node-a' } })
+    expect(infos.map(({ message }) => message)).toContain('member node-a (pid 2, member-1:7700) joined: 2 members')
+  })
+
   it('has one line for each message, whatever a key contains', async () => {
     const { log, problems } = collectingLog()
     const t = await formed(1, { seed: 9462, options: { log } })

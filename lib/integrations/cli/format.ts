@@ -38,7 +38,7 @@ export function percentText(share: number | null): string {
 }
 
 /**
- * Host and pid, as in the log lines. Containers of one machine may share both, and then the address follows. With
+ * Host and pid. Containers of one machine may share both, and then the address follows. With
  * `thread: true`, a process has two members, and the thread has the keys.
  */
 export function nameOf(member: Member, all: readonly Member[]): string {
