@@ -40,8 +40,6 @@ const FRAME_MEMORY_BYTES = 64 * 1024
 /** A question to each of 300 members would take 19 MB. So only the first frames of a turn begin with that much memory. */
 const ROOMY_FRAMES_MAX = 8
 
-const frameMemory = new SpareMemory()
-
 export interface OutboxDeps {
   readonly transport: Transport
   readonly clock: Clock
@@ -54,6 +52,8 @@ export class Outbox {
   viewHash = 0
   readonly #deps: OutboxDeps
   readonly #lanes = new Map<PeerId, PeerLanes>()
+  /** Each member has its own. Simulated members write at the same moment, and would use up a common one. */
+  readonly #memory = new SpareMemory()
   /** Peers with messages of this turn. */
   #peersToFlush: PeerLanes[] = []
   #queuedBytes = 0
@@ -159,7 +159,7 @@ export class Outbox {
       this.#deps.stats.framesSentTotal++
       frame.departure.sent = true
       // The transport has copied the frame (guarantee 4).
-      if (bytes.length <= COPIED_FRAME_BYTES_MAX) frameMemory.release(bytes)
+      if (bytes.length <= COPIED_FRAME_BYTES_MAX) this.#memory.release(bytes)
     }
   }
 
@@ -178,7 +178,7 @@ export class Outbox {
   #memoryFor(messageBytes: number): Uint8Array {
     const bytes = messageBytes + HEADER_ROOM_BYTES
     const bytesMin = this.#peersToFlush.length < ROOMY_FRAMES_MAX ? FRAME_MEMORY_BYTES : 0
-    return frameMemory.take(Math.max(bytesMin, Math.min(bytes, FRAME_BYTES_MAX)))
+    return this.#memory.take(Math.max(bytesMin, Math.min(bytes, FRAME_BYTES_MAX)))
   }
 
   #countQueued(queue: LaneQueue, bytes: number): void {
