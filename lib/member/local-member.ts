@@ -348,6 +348,7 @@ export class LocalMember implements Mesh {
   async close(): Promise<void> {
     for (const life of this.modules.lives) life.stop?.()
     await this.modules.membership.stop()
+    // Open calls end now, and do not wait until the sockets have closed.
     const stopping = this.#ports.transport.stop()
     this.modules.links.stop()
     await stopping
