@@ -183,7 +183,8 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
     member = new ThreadedMember(await portsOf(own), own, FEATURES, thread)
     await member.start()
     const direct = announce === undefined ? [] : [seeds([directAddress(listen, member)])]
-    await member.startThread({ ...settings, sources: [...settings.sources, ...direct] })
+    const memberName = `${settings.memberName}/thread`
+    await member.startThread({ ...settings, memberName, sources: [...settings.sources, ...direct] })
     return member
   } catch (error) {
     await Promise.all([thread.stop(), member?.close()])

@@ -13,6 +13,7 @@ export const record = (id: string, over: Partial<MemberFields> = {}): MemberFiel
   zone: '',
   host: 'h',
   pid: 1,
+  name: 'h[1]',
   addresses: [`${id}:1`],
   speaks: 1,
   firstHand: true,

@@ -4,6 +4,11 @@ import type { Topology } from '../topology/topology.ts'
 
 export interface Member {
   readonly id: string
+  /**
+   * The name of the member in errors, the log, the command line, the live page and the metrics: `'web-1[4711]'`. It has the host
+   * name of the machine or pod, and the process id. No two members of `mesh.members` have the same.
+   */
+  readonly name: string
   readonly addresses: readonly string[]
   readonly zone: string | undefined
   readonly host: string
@@ -21,12 +26,14 @@ export interface Member {
 }
 
 export function memberOf(
-  { id, addresses, zone, host, pid, weight, status }: MemberRecord,
+  record: MemberRecord,
   self: string,
-  topology: Pick<Topology, 'relayOf' | 'isSuspected'>
+  topology: Pick<Topology, 'nameOf' | 'relayOf' | 'isSuspected'>
 ): Member {
+  const { id, addresses, zone, host, pid, weight, status } = record
   return {
     id,
+    name: topology.nameOf(id, record),
     addresses,
     zone: zone === '' ? undefined : zone,
     host,

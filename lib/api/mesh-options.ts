@@ -31,6 +31,8 @@ export interface MeshSettings {
   /** Where to look for members of each other region. */
   readonly regions: ReadonlyMap<string, readonly DiscoverySource[]>
   readonly pid: number
+  /** See `Member.name`. */
+  readonly memberName: string
   readonly minMembers: number
   readonly tombstoneTtlMs: number
   readonly transferBytesPerSecond: number
@@ -207,7 +209,13 @@ export function optionsInBuild(options: MeshOptions): MeshOptions {
 
 export function meshSettings(options: MeshOptions, around: Surroundings): MeshSettings {
   const checked = checkOptions(MESH_OPTIONS, options, 'createMesh', name => name, { around })
-  return Object.freeze({ ...checked, pid: around.pid })
+  return Object.freeze({ ...checked, pid: around.pid, memberName: processName(around) })
+}
+
+/** The option `host` is no part of it, because the pods of a node share that. The domain is the same for all machines. */
+function processName({ host, pid }: Surroundings): string {
+  const isAddress = /^[\d.]+$/.test(host)
+  return `${isAddress ? host : host.split('.', 1)[0]}[${pid}]`
 }
 
 function checkLabel(value: unknown, what: string): string | undefined {

@@ -62,7 +62,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
       await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
     } else if (reply instanceof CallFailed) {
       // The member may have done it. Without a link, it has the rest of the time to come back.
-      error = callError({ end: 'timeout' }, cache, member)
+      error = callError(topology, { end: 'timeout' }, cache, member)
     } else if (reply.type === 'notPrimary') {
       refusals++
       await topology.syncViewWith(member)

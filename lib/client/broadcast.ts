@@ -30,7 +30,7 @@ import type { Store } from '../store/store.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
-import { unavailable, unexpected } from './call-errors.ts'
+import { listOf, type Names, unavailable, unexpected } from './call-errors.ts'
 
 /** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
 const PAGES_AT_ONCE_MAX = 16
@@ -74,7 +74,8 @@ export class Broadcast {
         if (result.status === 'fulfilled') confirmed.set(processOf(member), member.id)
         return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
       })
-      if (failures.length > 0) throw notConfirmed(definition, target, [...confirmed.values()], failures)
+      if (failures.length > 0)
+        throw notConfirmed(this.#deps.topology, definition, target, [...confirmed.values()], failures)
     }
   }
 
@@ -222,16 +223,17 @@ function processOf({ id, instanceId }: DataMember): string {
 }
 
 function notConfirmed(
+  names: Names,
   { name }: Definition,
   target: ClearTarget,
   confirmed: readonly PeerId[],
   failures: readonly { readonly id: PeerId; readonly error: Error }[]
 ): PartialError {
-  const ids = failures.map(({ id }) => id).join(', ')
+  const silent = failures.map(({ id }) => id)
   const total = confirmed.length + failures.length
-  const errors = failures.map(({ id, error }, i): [number, Error] => [i, memberError(error, name, id)])
+  const errors = failures.map(({ id, error }, i): [number, Error] => [i, memberError(names, error, name, id)])
   return new PartialError(
-    `${failures.length} of ${total} members have not confirmed that ${clearedText(target, name)}: ${ids}. They may still serve old values. Try again.`,
+    `${failures.length} of ${total} members have not confirmed that ${clearedText(target, name)}: ${listOf(names, silent)}. They may still serve old values. Try again.`,
     confirmed,
     new Map(errors),
     { ...(name !== '' && { cache: name }), retryable: true }
@@ -252,8 +254,8 @@ function clearedText({ kind, texts }: ClearTarget, cache: string): string {
   return `${tags} ${cache === '' ? 'of all caches' : `of cache '${cache}'`} ${texts.length > 1 ? 'are' : 'is'} invalidated`
 }
 
-function memberError(error: Error, cache: string, member: PeerId): MeshError {
-  const text = `Member ${member} has not confirmed: ${error.message}`
+function memberError(names: Names, error: Error, cache: string, member: PeerId): MeshError {
+  const text = `Member ${names.nameOf(member)} has not confirmed: ${error.message}`
   const { code = 'ERR_MESH_UNAVAILABLE' } = error as Partial<MeshError>
   return new MeshError(code, text, {
     ...(cache !== '' && { cache }),

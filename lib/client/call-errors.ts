@@ -6,6 +6,10 @@ import { BackupsError, isMeshError, MeshError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { CallFailed } from '../rpc/client.ts'
 import type { Change, ChangeAnswer, MessageOf, Reply } from '../rpc/messages.ts'
+import type { Topology } from '../topology/topology.ts'
+
+/** The text of an error has the name of a member, and its fields have the id. */
+export type Names = Pick<Topology, 'nameOf'>
 
 /** The cache or counter of the call. */
 interface About {
@@ -21,13 +25,17 @@ const NO_ANSWER: ReadonlySet<string> = new Set([
   'ERR_MESH_LEFT'
 ])
 
+export function listOf(names: Names, members: readonly PeerId[]): string {
+  return members.map(id => names.nameOf(id)).join(', ')
+}
+
 /** True if no member could be asked, or none answered. An error of the loader is an answer. */
 export function isNoAnswer(error: unknown): boolean {
   return isMeshError(error) && NO_ANSWER.has(error.code)
 }
 
 /** A read that ended without a reply. */
-export function callError(failed: Pick<CallFailed, 'end'>, { name }: About, member: PeerId): MeshError {
+export function callError(names: Names, failed: Pick<CallFailed, 'end'>, { name }: About, member: PeerId): MeshError {
   const detail = { cache: name, member }
   switch (failed.end) {
     case 'overloaded':
@@ -35,11 +43,15 @@ export function callError(failed: Pick<CallFailed, 'end'>, { name }: About, memb
     case 'timeout':
       return new MeshError(
         'ERR_MESH_TIMEOUT',
-        `Member ${member} did not answer in time (cache '${name}'). Raise timeout, or look at the health of that member.`,
+        `Member ${names.nameOf(member)} did not answer in time (cache '${name}'). Raise timeout, or look at the health of that member.`,
         detail
       )
     case 'lost':
-      return new MeshError('ERR_MESH_UNAVAILABLE', `The link to member ${member} was lost (cache '${name}').`, detail)
+      return new MeshError(
+        'ERR_MESH_UNAVAILABLE',
+        `The link to member ${names.nameOf(member)} was lost (cache '${name}').`,
+        detail
+      )
   }
 }
 
@@ -86,31 +98,38 @@ export function notMade(about: About, reply: MessageOf<'tooLarge' | 'replicasLos
 }
 
 /** For a write that may have been made. `isRepeatable`: making it twice has the same effect as once. */
-export function outcomeUnknown({ name }: About, member: PeerId, why: string, isRepeatable: boolean): MeshError {
+export function outcomeUnknown(
+  names: Names,
+  { name }: About,
+  member: PeerId,
+  why: string,
+  isRepeatable: boolean
+): MeshError {
   const todo = isRepeatable ? 'Try again, or read the key' : 'Read the key before you try again'
   return new MeshError(
     'ERR_MESH_TIMEOUT',
-    `Member ${member} ${why} (cache '${name}'): the outcome is unknown. ${todo}.`,
+    `Member ${names.nameOf(member)} ${why} (cache '${name}'): the outcome is unknown. ${todo}.`,
     { cache: name, member, outcome: 'unknown', retryable: isRepeatable }
   )
 }
 
 /** For a write that was made, but that fewer backups have than its caller asked for. */
 export function tooFewBackups(
+  names: Names,
   { name }: About,
   member: PeerId,
   change: Change['type'],
   { acked, wanted, missing }: MessageOf<'underReplicated'>,
   isRepeatable: boolean
 ): BackupsError {
-  const ids = missing.map(id => JSON.stringify(id)).join(', ')
-  const who = missing.length === 0 ? 'there is no further member that could' : `still missing: ${ids}`
+  const late = missing.map(id => JSON.stringify(names.nameOf(id))).join(', ')
+  const who = missing.length === 0 ? 'there is no further member that could' : `still missing: ${late}`
   const todo =
     change === 'remove'
       ? 'A backup without it may return the deleted value if it becomes the primary: delete again.'
       : 'A backup may be slow, or have no room. The write stays, and is copied as soon as possible: wait with flush, read the key, or lower backupAcks.'
   return new BackupsError(
-    `The primary of the key, ${member}, has made this ${WORDS[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
+    `The primary of the key, ${names.nameOf(member)}, has made this ${WORDS[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
     { written: true, acked, wanted, missing },
     { cache: name, member, retryable: isRepeatable }
   )

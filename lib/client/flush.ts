@@ -19,7 +19,7 @@ import { MEMBERS_MAX } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
-import { isNoAnswer, unexpected } from './call-errors.ts'
+import { isNoAnswer, listOf, type Names, unexpected } from './call-errors.ts'
 
 /** Departed members that one error names. */
 const NAMED_MAX = 16
@@ -96,8 +96,9 @@ export class FlushTracker {
       // A departed member is reported once. The next flush does not ask about its writes.
       if (primaries.get(name) === primary) primaries.delete(name)
     }
-    if (departed.length > 0) throw membersDeparted(cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })
-    if (lacking.length > 0) throw tooFewBackups(cache, { acked, wanted, missing: lacking })
+    if (departed.length > 0)
+      throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })
+    if (lacking.length > 0) throw tooFewBackups(this.#deps.topology, cache, { acked, wanted, missing: lacking })
     return acked
   }
 
@@ -124,17 +125,17 @@ export class FlushTracker {
 
 type Shortfall = AckCount & { readonly missing: readonly PeerId[] }
 
-function tooFewBackups({ name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
+function tooFewBackups(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
-    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${missing.join(', ')}. A backup may be slow, or have no room. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
+    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${listOf(names, missing)}. A backup may be slow, or have no room. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
     { written: true, acked, wanted, missing },
     { cache: name }
   )
 }
 
-function membersDeparted({ name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
+function membersDeparted(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
-    `Members that made writes for this member have departed since the last flush of '${name}': ${missing.join(', ')}. It is unknown whether a backup has all of these writes. Read the important keys, or write them again. The next flush does not ask about these writes.`,
+    `Members that made writes for this member have departed since the last flush of '${name}': ${listOf(names, missing)}. It is unknown whether a backup has all of these writes. Read the important keys, or write them again. The next flush does not ask about these writes.`,
     { written: false, acked, wanted, missing },
     { cache: name, outcome: 'unknown', retryable: false }
   )

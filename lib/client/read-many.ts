@@ -19,7 +19,7 @@ import { CallFailed, type Slowness } from '../rpc/client.ts'
 import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, isOverloaded, OVERLOADED_PAUSE_MS, unexpected } from './call-errors.ts'
+import { callError, isOverloaded, type Names, OVERLOADED_PAUSE_MS, unexpected } from './call-errors.ts'
 import type { ReadRequest, Stored } from './read-request.ts'
 import { type Reads, timeoutError, type WaitLimits } from './reads.ts'
 
@@ -234,7 +234,7 @@ export class ReadMany {
           return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
         if (!(reply instanceof CallFailed) && reply.type === 'found') takePart(reply)
         else {
-          const error = errorOf(definition, reply, primary, isPrimaryNeeded)
+          const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
           if (error !== undefined) for (const index of indexes.slice(next)) found[index] = { error }
         }
         resolve()
@@ -260,6 +260,7 @@ function undecodableIn(finding: Finding): Undecodable | undefined {
 
 /** Undefined if the keys may get single reads. An overloaded member must not get one request for each key instead. */
 function errorOf(
+  names: Names,
   definition: CacheDefinition,
   end: Reply | CallFailed,
   primary: PeerId,
@@ -267,7 +268,7 @@ function errorOf(
 ): MeshError | undefined {
   if (!(end instanceof CallFailed)) return unexpected(definition, end)
   if (end.end === 'lost' || (end.end === 'timeout' && !isPrimaryNeeded)) return undefined
-  return callError(end, definition, primary)
+  return callError(names, end, definition, primary)
 }
 
 /** The result of `readsMax` may change meanwhile. At least one read is always under way. */

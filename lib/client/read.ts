@@ -306,7 +306,9 @@ export class Read implements OpenRead {
   #callFailed(primary: PeerId, failure: CallFailed): void {
     const isTimeout = failure.end === 'timeout'
     if (isTimeout) this.#timedOutAt = primary
-    const lateError = isTimeout ? () => callError(failure, this.request.definition, primary) : undefined
+    const lateError = isTimeout
+      ? () => callError(this.#deps.topology, failure, this.request.definition, primary)
+      : undefined
     if (this.#leftMs(lateError) > 0) this.#next()
   }
 

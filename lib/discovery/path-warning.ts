@@ -11,28 +11,17 @@ import type { Address, PeerId } from '../ports/transport.ts'
 /** The warning is repeated after this time. */
 const QUIET_MS = 3_600_000
 
-interface MemberName {
-  readonly id: PeerId
-  readonly host: string
-  readonly pid: number
-}
-
 export interface BrokenPath {
-  readonly self: MemberName
-  readonly peer: MemberName
-  readonly relay: PeerId
+  readonly peer: PeerId
+  readonly names: { readonly self: string; readonly peer: string; readonly relay: string }
   /** Why each address of the peer has failed. */
   readonly failed: ReadonlyMap<Address, string>
 }
 
-export function warnOfBrokenPath(log: ThrottledLog, { self, peer, relay, failed }: BrokenPath): void {
+export function warnOfBrokenPath(log: ThrottledLog, { peer, names, failed }: BrokenPath): void {
   const reasons = [...failed].map(([address, why]) => `${address}: ${why}`).join('; ')
   log.warn(
-    { err: 'broken path', peer: peer.id, type: 'dial', code: 'CACHEMESH_RELAYED', quietMs: QUIET_MS },
-    `this member, ${nameOf(self)}, cannot reach ${nameOf(peer)}, and others can. ${reasons}. Their traffic passes through the member ${relay} until the direct path works. Check the firewall, the network policy and the routes between the two hosts.`
+    { err: 'broken path', peer, type: 'dial', code: 'CACHEMESH_RELAYED', quietMs: QUIET_MS },
+    `this member, ${names.self}, cannot reach ${names.peer}, and others can. ${reasons}. Their traffic passes through ${names.relay} until the direct path works. Check the firewall, the network policy and the routes between the two hosts.`
   )
-}
-
-function nameOf({ id, host, pid }: MemberName): string {
-  return `${id} (process ${pid} on ${host})`
 }

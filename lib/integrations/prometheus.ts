@@ -12,7 +12,7 @@
  * that does not answer in time has a gap, and goes on from its last value.
  */
 import { createRequire } from 'node:module'
-import type { Duration, Member, MemberStats, Mesh } from '../index.ts'
+import type { Duration, MemberStats, Mesh } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { METRICS, type Metric, type Sample, withLabels } from './metrics.ts'
 
@@ -110,20 +110,12 @@ async function scrapeOfAll(mesh: Mesh, { all, timeout = TIMEOUT }: MetricsOption
   const { members } = mesh
   const own = members.find(({ self }) => self)
   const asked = members.filter(({ host }) => !sameHost || host === own?.host)
+  const names = new Map(members.map(({ id, name }) => [id, name]))
   const answered = new Set(reports.map(({ member }) => member))
   return {
-    members: reports.map(report => ({ report, labels: { member: labelOf(report.member, members) } })),
+    members: reports.map(report => ({ report, labels: { member: names.get(report.member) ?? report.member } })),
     silent: asked.filter(({ id }) => !answered.has(id)).length
   }
-}
-
-/** Host and process id. Containers in the network of their host may share both, and then the id of the member follows. */
-function labelOf(member: string, members: readonly Member[]): string {
-  const nameOf = ({ host, pid }: Member): string => `${host}:${pid}`
-  const found = members.find(({ id }) => id === member)
-  if (found === undefined) return member
-  const name = nameOf(found)
-  return members.some(other => other !== found && nameOf(other) === name) ? `${name}:${member}` : name
 }
 
 function metricsOf({ name: mesh }: Mesh): ScrapedMetric[] {

@@ -68,6 +68,7 @@ export function buildContext(ports: Ports, settings: MeshSettings): Built {
     zone,
     host,
     pid,
+    name: settings.memberName,
     addresses: [],
     speaks: WIRE_VERSION
   } as const

@@ -34,7 +34,7 @@ import { sweep } from '../store/expiry-timer.ts'
 import { cacheNameOf, type May } from '../topology/cache-definition.ts'
 import type { Ports } from './build-context.ts'
 import { buildMember, type MakeFeature, type Modules } from './build-member.ts'
-import { countOf, nameOf, SplitWarning } from './split-warning.ts'
+import { countOf, SplitWarning } from './split-warning.ts'
 
 const LEAVE_DEADLINE = '5s'
 /** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
@@ -433,7 +433,8 @@ export class LocalMember implements Mesh {
   #logChange(record: MemberRecord, members: number, what: string): void {
     const { id, host, pid } = record
     if (id === this.id) return
-    this.#ports.log.info({ member: id, host, pid, members }, `member ${nameOf(record)} ${what}: ${countOf(members)}`)
+    const name = this.modules.topology.nameOf(id, record)
+    this.#ports.log.info({ member: id, host, pid, members }, `member ${name} ${what}: ${countOf(members)}`)
   }
 }
 

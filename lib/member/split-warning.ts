@@ -17,7 +17,7 @@
 import { isPresentIn, type MemberRecord, type View, type ViewChanges } from '../membership/view.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Clock } from '../ports/runtime.ts'
-import { isLoopback, type PeerId } from '../ports/transport.ts'
+import type { PeerId } from '../ports/transport.ts'
 
 /** Members of the other side of a split are suspected or dead within this time. */
 const TOGETHER_MS = 5_000
@@ -106,7 +106,7 @@ export class SplitWarning {
     if (!isServing() || isOrdinary || !isLarge) return
     this.#missing = new Set(missing.map(({ id }) => id))
     const share = `${missing.length} of ${members} members`
-    const names = listOf(missing.map(nameOf))
+    const names = listOf(missing.map(record => view().nameOf(record)))
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },
       haveEnded
@@ -153,12 +153,6 @@ function withKeys(records: readonly MemberRecord[]): MemberRecord[] {
 function listOf(names: readonly string[]): string {
   const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : ''
   return `${names.toSorted().slice(0, NAMES_MAX).join(', ')}${more}`
-}
-
-/** The name of a member in the log. Containers of one machine may share host and pid, so it has the address too. */
-export function nameOf({ host, pid, addresses: [address] }: MemberRecord): string {
-  const tellsMore = address !== undefined && !isLoopback(address) && !address.startsWith(`${host}:`)
-  return `${host} (pid ${pid}${tellsMore ? `, ${address}` : ''})`
 }
 
 export function countOf(members: number): string {

@@ -307,10 +307,16 @@ export class Membership {
     // The result of a dial is worthless once a later one has replaced it.
     if (!isLatest()) return
     this.#latestDials.delete(peer)
-    const [relay, record] = [this.#protocol.relayOf(peer), this.view.get(peer)]
-    if (failed.size > 0 && !isLinked && !foundOther && relay !== undefined && record !== undefined)
-      warnOfBrokenPath(this.#deps.throttledLog, { self: this.self, peer: record, relay, failed })
+    if (failed.size > 0 && !isLinked && !foundOther) this.#warnIfRelayed(peer, failed)
     if (!isLinked) this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
+  }
+
+  #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {
+    const { view, self } = this
+    const [record, relay] = [view.get(peer), view.get(this.#protocol.relayOf(peer) ?? '')]
+    if (record === undefined || relay === undefined) return
+    const names = { self: view.nameOf(self), peer: view.nameOf(record), relay: view.nameOf(relay) }
+    warnOfBrokenPath(this.#deps.throttledLog, { peer, names, failed })
   }
 
   /** Dials the addresses one after the other. A success also shows as a new link. */

@@ -26,6 +26,7 @@ const STATUS_RANK = { alive: 0, dead: 1, left: 2 } as const
 const DEPARTED_RECORDS_MAX = 1024
 /** A view must fit into one view sync. */
 const RECORDS_MAX = MEMBERS_MAX - DEPARTED_RECORDS_MAX
+const ID_LETTERS = 6
 
 export class View {
   readonly records: ReadonlyMap<PeerId, MemberRecord>
@@ -59,6 +60,15 @@ export class View {
   listening(): readonly MemberRecord[] {
     this.#listening ??= this.present().filter(({ addresses }) => addresses.length > 0)
     return this.#listening
+  }
+
+  /**
+   * The one name of a member in logs, tables and metrics. Containers in the network of their machine may share host name
+   * and process id, so the end of the id tells namesakes apart.
+   */
+  nameOf({ id, name }: MemberRecord): string {
+    const hasNamesake = this.present().some(other => other.name === name && other.id !== id)
+    return hasNamesake ? `${name}/${id.slice(-ID_LETTERS)}` : name
   }
 
   /** Merges records into this view. Returns this very view if they change nothing. */
@@ -161,8 +171,8 @@ function isDataMember(record: MemberRecord): boolean {
 }
 
 function detailsText(record: MemberRecord): string {
-  const { instanceId, weight, nextWeight, seat, zone, host, pid, addresses } = record
-  return JSON.stringify([instanceId, weight, nextWeight, seat, zone, host, pid, addresses])
+  const { instanceId, weight, nextWeight, seat, zone, host, pid, name, addresses } = record
+  return JSON.stringify([instanceId, weight, nextWeight, seat, zone, host, pid, name, addresses])
 }
 
 /** XOR of two 52-bit numbers. The `^` operator cuts its operands to 32 bits. */

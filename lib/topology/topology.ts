@@ -117,6 +117,11 @@ export class Topology {
     return this.#membership.view.records.get(peer)
   }
 
+  /** The name for people, or the id of an unknown peer. Give `record` for a process that the view may have replaced. */
+  nameOf(peer: PeerId, record = this.recordOf(peer)): string {
+    return record === undefined ? peer : this.#membership.view.nameOf(record)
+  }
+
   /** Undefined if the peer has departed. A leaving member counts as present until its link is down. */
   instanceIdOf(peer: PeerId): number | undefined {
     const { view } = this.#membership

@@ -29,7 +29,7 @@ afterAll(() => processes.end())
 describe('cachemesh', () => {
   it('members lists both, and not itself', async () => {
     const table = await done('members')
-    for (const { pid } of members) expect(table).toContain(`(pid ${pid})  alive`)
+    for (const { pid } of members) expect(table).toContain(`[${pid}]  alive`)
     const list: Member[] = JSON.parse(await done('members', '--json'))
     expect(list.map(({ pid }) => pid).sort()).toEqual(members.map(({ pid }) => pid).sort())
   })
@@ -57,7 +57,7 @@ describe('cachemesh', () => {
   it('explain tells who has a key, and what has happened to it', async () => {
     await members[0]?.ask('read', { how: 'get', keys: ['lamp'], times: 1 })
     const text = await done('explain', 'products', 'lamp')
-    expect(text).toMatch(/\(pid \d+\) is the primary of this key\. .*\(pid \d+\) has a backup\./)
+    expect(text).toMatch(/\[\d+\] is the primary of this key\. .*\[\d+\] has a backup\./)
     expect(text).toMatch(/fresh for another \d+ min/)
     expect(text).toMatch(/ago: loaded/)
     expect(await done('explain', 'products', 'nobody asked')).toMatch('There is no value.')
@@ -66,7 +66,7 @@ describe('cachemesh', () => {
   it('top measures for a second, and hot finds the keys that are read', async () => {
     await Promise.all(members.map(member => member.ask('startReading', ['a', 'b', 'c', 'd'])))
     const table = await done('top', '--once')
-    expect(table).toMatch(/SAFE TO STOP\n.*\(pid \d+\) +ready +\d+ %.* (yes|no: .*)\n/)
+    expect(table).toMatch(/SAFE TO STOP\n.*\[\d+\] +ready +\d+ %.* (yes|no: .*)\n/)
     const { members: rows, caches } = JSON.parse(await done('top', '--once', '--json'))
     expect(rows).toHaveLength(2)
     expect(rows[0].keyShare + rows[1].keyShare).toBe(1)
@@ -153,7 +153,7 @@ describe('cachemesh', () => {
     const file = join(processes.dir, 'secret')
     writeFileSync(file, `${SECRET}\n`)
     const args = ['members', '--mesh', 'vault', '--seeds', await addressOf(member)]
-    expect(await done(...args, '--secret-file', file)).toContain(`(pid ${member.pid})`)
+    expect(await done(...args, '--secret-file', file)).toContain(`[${member.pid}]`)
     expect(await run(...args)).toMatchObject({ code: 1, err: /another secret, or none/ })
   })
 })

@@ -70,7 +70,7 @@ describe('an application whose keys have a thread', () => {
   })
 
   it('announces the given host for both members, and links them even if that host does not answer', async () => {
-    expect((await run('announce')).output).toMatch(/^\d at 127\.0\.0\.2:\d+, \d at 127\.0\.0\.2:\d+\n$/)
+    expect((await run('announce')).output).toMatch(/^(\S+\]) at 127\.0\.0\.2:\d+, \1\/thread at 127\.0\.0\.2:\d+\n$/)
   })
 
   it('learns that it is alone, although it has two members and its thread starts slowly', async () => {

@@ -71,7 +71,7 @@ const cases: Record<string, () => Promise<unknown>> = {
     const mesh = await createMesh({ name: 'shop', thread: true, announce, discovery: [() => []], log: false })
     console.log(
       mesh.members
-        .map(({ weight, addresses }) => `${weight} at ${addresses}`)
+        .map(({ name, addresses }) => `${name} at ${addresses}`)
         .sort()
         .join(', ')
     )

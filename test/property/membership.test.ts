@@ -16,6 +16,7 @@ const anyRecord: fc.Arbitrary<MemberRecord> = fc.record(
     zone: fc.constantFrom('', 'z'),
     host: fc.constantFrom('h', 'i'),
     pid: fc.constantFrom(1, 2),
+    name: fc.constantFrom('h[1]', 'i[1]'),
     addresses: fc.array(fc.constantFrom('x:1', 'y:2'), { maxLength: 2 }),
     speaks: fc.constant(1)
   },
@@ -197,7 +198,7 @@ describe('a view', () => {
 
   it('remembers a limited number of departed members, and all present ones', () => {
     let view = NOBODY
-    const rest = { seat: '', servesSinceMs: 0, zone: '', host: 'h', pid: 1, addresses: [], speaks: 1 }
+    const rest = { seat: '', servesSinceMs: 0, zone: '', host: 'h', pid: 1, name: 'h[1]', addresses: [], speaks: 1 }
     const base = { instanceId: 1, incarnation: 1, weight: 1, nextWeight: 1, ...rest }
     for (let i = 0; i < 20; i++) view = view.with({ ...base, id: `present-${i}`, status: 'alive' })
     for (let i = 0; i < 1_500; i++) view = view.with({ ...base, id: `departed-${i}`, status: 'dead' })

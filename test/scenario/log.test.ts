@@ -24,28 +24,29 @@ describe('the log of a mesh', () => {
     const { log, infos, problems } = collectingLog()
     const t = await formed(2, { seed: 9460, options: { log } })
     expect(infos.map(({ message }) => message).sort()).toEqual([
-      'member member-0 (pid 1) joined: 2 members',
-      'member member-1 (pid 2) joined: 2 members'
+      'member member-0[1] joined: 2 members',
+      'member member-1[2] joined: 2 members'
     ])
     infos.length = 0
     t.crash(1)
     await t.run('1s')
     const departure = { member: 'member-1', host: 'member-1', pid: 2, members: 1 }
     expect(infos).toEqual([
-      { o: departure, message: 'member member-1 (pid 2) does not answer and counts as dead: 1 member' }
+      { o: departure, message: 'member member-1[2] does not answer and counts as dead: 1 member' }
     ])
     t.restart(1)
     await t.run('3s')
     infos.length = 0
     await t.until(mesh(t, 1).leave())
-    expect(infos.map(({ message }) => message)).toEqual(['member member-1 (pid 3) left: 1 member'])
+    expect(infos.map(({ message }) => message)).toEqual(['member member-1[3] left: 1 member'])
     expect(problems).toEqual([])
   })
 
-  it('names the address of a member if its host does not tell it', async () => {
+  it('names a member by its own host name, and not by the node that it shares with others', async () => {
     const { log, infos } = collectingLog()
-    await formed(2, { seed: 9461, options: { log, host: 'node-a' } })
-    expect(infos.map(({ message }) => message)).toContain('member node-a (pid 2, member-1:7700) joined: 2 members')
+    const t = await formed(2, { seed: 9461, options: { log, host: 'node-a' } })
+    expect(infos.map(({ message }) => message)).toContain('member member-1[2] joined: 2 members')
+    expect(mesh(t, 0).members.map(({ name }) => name)).toContain('member-1[2]')
   })
 
   it('has one line for each message, whatever a key contains', async () => {
@@ -102,7 +103,7 @@ describe('the warnings of a split', () => {
     await write(t, 0, KEYS)
     t.cut([0, 1], [2, 3, 4])
     await t.run('12s')
-    const names = 'member-2 (pid 3), member-3 (pid 4), member-4 (pid 5)'
+    const names = 'member-2[3], member-3[4], member-4[5]'
     const lost = `CACHEMESH_MEMBERS_LOST: this process cannot reach 3 of 5 members any more: ${names}. ${CRASH} ${SPLIT}`
     expect(warned()).toEqual([[lost], [lost], [], [], []])
     await write(t, 0, KEYS.slice(0, 300))
@@ -133,7 +134,7 @@ describe('the warnings of a split', () => {
     t.cut([0], [1])
     await t.run('20s')
     expect(warned()).toEqual(
-      ['member-1 (pid 3)', 'member-0 (pid 1)'].map(name => [
+      ['member-1[3]', 'member-0[1]'].map(name => [
         `CACHEMESH_MEMBERS_LOST: this process cannot reach 1 of 2 members any more: ${name}. ${CRASH} ${SPLIT}`
       ])
     )
@@ -159,7 +160,7 @@ describe('the warnings of a split', () => {
     const { t, warned } = await warningMesh(3, 9465, 2)
     t.cut([0], [1, 2])
     await t.run('10s')
-    const names = 'member-1 (pid 2), member-2 (pid 3)'
+    const names = 'member-1[2], member-2[3]'
     expect(warned()).toEqual([
       [
         `CACHEMESH_MEMBERS_LOST: this process cannot reach 2 of 3 members any more: ${names}. ${CRASH} Calls fail here until 2 members are here (minMembers).`
@@ -174,7 +175,7 @@ describe('the warnings of a split', () => {
     for (const index of [2, 3]) t.crash(index)
     await t.run('1m')
     const line =
-      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have ended without goodbye: member-2 (pid 3), member-3 (pid 4). Values that only they had are lost. Look why they have ended. A process that calls leave() first hands its values over.'
+      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have ended without goodbye: member-2[3], member-3[4]. Values that only they had are lost. Look why they have ended. A process that calls leave() first hands its values over.'
     expect(warned()).toEqual([[line], [line], [], []])
   })
 

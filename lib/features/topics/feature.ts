@@ -30,7 +30,7 @@ export function topics(modules: Modules): Feature {
 interface TopicDeps {
   readonly self: string
   readonly topics: Topics
-  readonly topology: Pick<Topology, 'checkOpen' | 'relayOf' | 'isSuspected'>
+  readonly topology: Pick<Topology, 'checkOpen' | 'nameOf' | 'relayOf' | 'isSuspected'>
 }
 
 /** The topic of one name. It has no state of its own, so an application may publish to any number of topics. */

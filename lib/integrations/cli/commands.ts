@@ -48,7 +48,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: [],
     options: ASKING,
     details: 'A member of weight 0 holds no keys.',
-    json: '[{ id, host, pid, status, weight, zone, addresses }]. The status is alive, suspect or leaving.',
+    json: '[{ id, name, host, pid, status, weight, zone, addresses }]. The status is alive, suspect or leaving.',
     examples: [
       'cachemesh members --mesh shop',
       'cachemesh members --mesh shop --seeds 10.0.0.5:7700 --secret-file mesh.key'

@@ -4,7 +4,7 @@ import { storyOf } from '../key-story.ts'
 import { parseKey } from './arguments.ts'
 import { type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
-import { keyText, nameOf } from './format.ts'
+import { keyText } from './format.ts'
 import { cacheOf } from './reports.ts'
 
 export function explain(call: Call, cacheName: string, keyArgument: string): Promise<void> {
@@ -12,7 +12,7 @@ export function explain(call: Call, cacheName: string, keyArgument: string): Pro
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
     const explanation = await cache.explain(key, { timeout: call.timeoutMs })
-    const names = new Map(mesh.members.map((member, _, all) => [member.id, nameOf(member, all)]))
+    const names = new Map(mesh.members.map(({ id, name }) => [id, name]))
     const nowMs = Date.now()
     const { answer, details, events } = storyOf(explanation, names, nowMs)
     const lastEvents = events.map(({ at, text }) => `  ${timeText(nowMs - at)} ago: ${text}`)

@@ -1,5 +1,5 @@
 /** Turns numbers, keys, values and rows into text. Nothing here depends on the terminal or on the time. */
-import type { Key, Member } from '../../index.ts'
+import type { Key } from '../../index.ts'
 import type { Line } from './call.ts'
 
 /** A column of a table. */
@@ -35,23 +35,6 @@ export function table<Row>(
 export function percentText(share: number | null): string {
   if (share === null) return '–'
   return `${share === 1 ? 100 : Math.min(Math.round(share * 100), 99)} %`
-}
-
-/**
- * Host and pid. Containers of one machine may share both, and then the address follows. With
- * `thread: true`, a process has two members, and the thread has the keys.
- */
-export function nameOf(member: Member, all: readonly Member[]): string {
-  const { host, pid, weight } = member
-  const ip = ipOf(member)
-  const namesakes = all.filter(other => other.pid === pid && other.host === host)
-  const needsIp = ip !== undefined && namesakes.some(other => ipOf(other) !== ip)
-  const isThread = weight > 0 && namesakes.some(other => other.weight === 0 && ipOf(other) === ip)
-  return `${host} (pid ${pid}${needsIp ? `, ${ip}` : ''}${isThread ? ', thread' : ''})`
-}
-
-function ipOf({ addresses }: Member): string | undefined {
-  return addresses[0]?.replace(/:\d+$/, '')
 }
 
 /** The key as one would write it on the command line, apart from the quotes of the shell. It is always one line. */

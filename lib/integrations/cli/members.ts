@@ -3,7 +3,7 @@ import type { HotKey, Member, MemberStats } from '../../index.ts'
 import { short, sizeText, timeText } from '../amounts.ts'
 import { type Call, type Line, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
-import { type Column, keyText, nameOf, table } from './format.ts'
+import { type Column, keyText, table } from './format.ts'
 import { othersIn, reportsOf } from './reports.ts'
 
 const HOT_LINES_MAX = 20
@@ -14,16 +14,23 @@ const LAG_MS_MIN = 1_000
 type Reports = ReadonlyMap<string, MemberStats>
 
 const MEMBER_COLUMNS: readonly Column<Member>[] = [
+  { title: 'MEMBER', text: ({ name }) => name },
   { title: 'STATUS', text: ({ status }) => status },
   { title: 'WEIGHT', isNumber: true, text: ({ weight }) => String(weight) },
   { title: 'ZONE', text: ({ zone }) => zone ?? '–' },
   { title: 'ADDRESS', text: ({ addresses }) => addresses.join(', ') || 'none, only dials' }
 ]
 
+/** Missing while each name tells its host. The name of a pod does not tell its node. */
+function hostColumn(all: readonly Member[]): readonly Column<Member>[] {
+  const isTold = ({ name, host }: Member): boolean => host.startsWith(name.slice(0, name.lastIndexOf('[')))
+  return all.every(isTold) ? [] : [{ title: 'HOST', text: ({ host }) => host }]
+}
+
 /** Missing while this process reaches all members directly, as it should. */
 function linkColumn(all: readonly Member[]): readonly Column<Member>[] {
   if (all.every(({ relay }) => relay === undefined)) return []
-  const names = new Map(all.map(member => [member.id, nameOf(member, all)]))
+  const names = new Map(all.map(({ id, name }) => [id, name]))
   const text = ({ relay }: Member): string => (relay === undefined ? 'direct' : `through ${names.get(relay) ?? relay}`)
   return [{ title: 'LINK', text }]
 }
@@ -50,9 +57,8 @@ const HOT_COLUMNS: readonly Column<Hot>[] = [
 
 export function memberTable(others: readonly Member[], reports: Reports = new Map()): Line[] {
   const needsAttention = ({ status, relay }: Member): boolean => status !== 'alive' || relay !== undefined
-  const name: Column<Member> = { title: 'MEMBER', text: member => nameOf(member, others) }
   return table(
-    [name, ...MEMBER_COLUMNS, ...linkColumn(others), ...regionColumn(others, reports)],
+    [...MEMBER_COLUMNS, ...hostColumn(others), ...linkColumn(others), ...regionColumn(others, reports)],
     others,
     needsAttention
   )
@@ -70,9 +76,7 @@ export function hot(call: Call): Promise<void> {
   return withMesh(call, async mesh => {
     const reports = await reportsOf(mesh, call)
     const keys = othersIn(mesh)
-      .flatMap((member, _, all) =>
-        (reports.get(member.id)?.hotKeys ?? []).map(key => ({ ...key, primary: nameOf(member, all) }))
-      )
+      .flatMap(({ id, name }) => (reports.get(id)?.hotKeys ?? []).map(key => ({ ...key, primary: name })))
       .sort((a, b) => b.perSecond - a.perSecond)
     const hidden = keys.length - HOT_LINES_MAX
     const lines = [

@@ -5,7 +5,6 @@
  * a few seconds ago. With a single second, the hit ratio of a quiet cache would jump.
  */
 import type { CacheStats, Health, Member, MemberStats } from '../../index.ts'
-import { nameOf } from './format.ts'
 
 /** `primaryPartitions` counts of so many. */
 const PARTITIONS = 4_096
@@ -57,7 +56,7 @@ export function overviewOf(snapshots: readonly Snapshot[]): Overview {
   const cacheNames = new Set([...reports.values()].flatMap(({ caches }) => Object.keys(caches)))
   return {
     members: members.map(member => ({
-      ...memberFacts(member, nameOf(member, members), reports.get(member.id)),
+      ...memberFacts(member, reports.get(member.id)),
       ...ratesOf(activities.filter(({ memberId }) => memberId === member.id))
     })),
     caches: [...cacheNames].sort().map(name => ({
@@ -108,11 +107,11 @@ function ratesOf(activities: readonly Activity[]): Rates {
   }
 }
 
-function memberFacts(member: Member, name: string, report: MemberStats | undefined): Omit<MemberRow, keyof Rates> {
+function memberFacts(member: Member, report: MemberStats | undefined): Omit<MemberRow, keyof Rates> {
   const { primaryPartitions = 0, memoryBytes = 0, memoryLimitBytes = 0, diskBytes = 0 } = report?.stats ?? {}
   return {
     id: member.id,
-    name,
+    name: member.name,
     state: member.status === 'alive' ? (report?.state ?? 'silent') : member.status,
     keyShare: primaryPartitions / PARTITIONS,
     memoryBytes,

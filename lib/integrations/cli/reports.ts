@@ -7,7 +7,7 @@ const REPORT_MS_MAX = 1_000
 
 /** All members but this process, by name. */
 export function othersIn({ members }: Mesh): readonly Member[] {
-  return members.filter(({ self }) => !self).sort((a, b) => a.host.localeCompare(b.host) || a.pid - b.pid)
+  return members.filter(({ self }) => !self).sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }))
 }
 
 /** The numbers of the other members, by id. Members that do not answer in time are missing. */

@@ -16,7 +16,7 @@ import { type KeyStory, storyOf } from '../key-story.ts'
 import { type Authorize, isFromElsewhere, isSameOrigin, refusalOf } from './access.ts'
 import { type Action, Actions } from './actions.ts'
 import { type Listener, originOf, TerminalLine } from './address.ts'
-import { Journal, nameOf } from './journal.ts'
+import { Journal } from './journal.ts'
 import { serve } from './node-server.ts'
 import { json, pageFile, redirect, text } from './responses.ts'
 import { Sampler } from './sampler.ts'
@@ -190,7 +190,7 @@ class LivePage {
 
 async function explainKey(mesh: Mesh, cache: string, typed: string): Promise<KeyStory> {
   const explanation = await mesh.cache<unknown, Key>(cache).explain(keyOf(typed), { timeout: '2s' })
-  const names = new Map(mesh.members.map(member => [member.id, nameOf(member)]))
+  const names = new Map(mesh.members.map(member => [member.id, member.name]))
   return storyOf(explanation, names, Date.now())
 }
 

@@ -25,7 +25,7 @@ export class Journal {
 
   constructor(mesh: Pick<Mesh, 'on'>, onLine: (line: Line) => void) {
     this.#onLine = onLine
-    mesh.on('join', member => this.write('mesh', `${nameOf(member)} has joined`))
+    mesh.on('join', member => this.write('mesh', `${member.name} has joined`))
     mesh.on('leave', member => this.#noteLeave(member))
     mesh.on('view', members => this.#noteStates(members))
   }
@@ -45,7 +45,7 @@ export class Journal {
       this.#warnedAt.set(member.id, warnings.at(-1)?.at ?? lastAt)
       return warnings
         .filter(({ at }) => at > lastAt)
-        .map(({ at, message }) => ({ at, text: `${nameOf(member)}: ${message}` }))
+        .map(({ at, message }) => ({ at, text: `${member.name}: ${message}` }))
     })
     for (const id of [...this.#warnedAt.keys()].slice(0, -MEMBERS_MAX)) this.#warnedAt.delete(id)
     for (const { at, text } of fresh.sort((a, b) => a.at - b.at).slice(-LINES_MAX)) this.write('warning', text, at)
@@ -60,7 +60,7 @@ export class Journal {
   #noteLeave(member: Member): void {
     this.#suspects.delete(member.id)
     const how = member.status === 'suspect' ? 'was given up, and others answer for it' : 'has gone'
-    this.write('mesh', `${nameOf(member)} ${how}`)
+    this.write('mesh', `${member.name} ${how}`)
   }
 
   #noteStates(members: readonly Member[]): void {
@@ -68,14 +68,8 @@ export class Journal {
       const { id, status } = member
       if (status === 'suspect' && !this.#suspects.has(id)) {
         this.#suspects.add(id)
-        this.write('mesh', `${nameOf(member)} does not answer`)
-      } else if (status === 'alive' && this.#suspects.delete(id)) this.write('mesh', `${nameOf(member)} answers again`)
+        this.write('mesh', `${member.name} does not answer`)
+      } else if (status === 'alive' && this.#suspects.delete(id)) this.write('mesh', `${member.name} answers again`)
     }
   }
-}
-
-/** The name of a member for people. The domain is left out, because it is the same for all machines. */
-export function nameOf({ host, pid }: Pick<Member, 'host' | 'pid'>): string {
-  const isAddress = /^[\d.]+$/.test(host)
-  return `${isAddress ? host : host.split('.', 1)[0]}:${pid}`
 }

@@ -13,15 +13,14 @@ import {
   quantileMs,
   type Verdict
 } from '../../index.ts'
-import { nameOf } from './journal.ts'
 
 type Reads = CacheStats['reads']
 type Source = keyof Reads
 
 export interface MemberSample {
   readonly id: string
-  /** The host and the process id. */
   readonly name: string
+  readonly host: string
   readonly isSelf: boolean
   readonly status: Member['status']
   /** 0 for a member that holds no keys. */
@@ -138,7 +137,8 @@ export class Tallies {
       at,
       mesh: mesh.name,
       members: members.map(member => ({
-        ...{ id: member.id, name: nameOf(member), isSelf: member.self, status: member.status, weight: member.weight },
+        ...{ id: member.id, name: member.name, host: member.host, isSelf: member.self },
+        ...{ status: member.status, weight: member.weight },
         ...{
           isSilent: (known.get(member.id)?.missed ?? 0) > MISSED_MAX,
           readsPerSecond: perSecond(steps.get(member.id)?.reads, seconds)
@@ -257,7 +257,7 @@ function contentsOf(
   members: readonly Member[],
   known: readonly Known[]
 ): Pick<Sample, 'memoryBytes' | 'memoryLimitBytes' | 'caches' | 'regions' | 'origins' | 'hotKeys'> {
-  const names = new Map(members.map(member => [member.id, nameOf(member)]))
+  const names = new Map(members.map(member => [member.id, member.name]))
   const hotKeys = known.flatMap(({ report }) =>
     report.hotKeys.map(({ cache, key, perSecond }) => {
       return { cache, key, perSecond: rounded(perSecond), member: names.get(report.member) ?? report.member }

@@ -12,7 +12,8 @@ const DIFFERENCES: Readonly<Record<number, Partial<MemberSample>>> = {
 
 export function crowdedSample(): Sample {
   const members = Array.from({ length: MEMBERS }, (_, pid) => ({
-    ...{ id: `id-${pid}`, name: `web-${pid % HOSTS}:${pid}`, isSelf: pid === 0, status: 'alive' as const, weight: 1 },
+    ...{ id: `id-${pid}`, name: `web-${pid % HOSTS}[${pid}]`, host: `web-${pid % HOSTS}` },
+    ...{ isSelf: pid === 0, status: 'alive' as const, weight: 1 },
     ...{ isSilent: false, share: 1 / MEMBERS, readsPerSecond: READS, records: 20_000, memoryBytes: 2 ** 24 },
     ...{ diskBytes: 0, diskLagMs: 0, arriving: 0, safeToStop: { ok: true, reasons: [] } },
     ...DIFFERENCES[pid]

@@ -241,7 +241,7 @@ describe.skipIf(isMissing)('the live page', () => {
     await page.locator('#members-ring .gone').waitFor()
     const newcomer = startShop()
     await newcomer.ask('ready', 3)
-    await page.locator('#events .mesh', { hasText: `:${newcomer.pid} has joined` }).waitFor()
+    await page.locator('#events .mesh', { hasText: `[${newcomer.pid}] has joined` }).waitFor()
     await page.getByText('3 processes share').waitFor()
   })
 

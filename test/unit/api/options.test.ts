@@ -21,6 +21,11 @@ const mesh = (options: object, around: Partial<Surroundings> = {}) =>
 const cache = (options: unknown, name: unknown = 'products') => cacheDefinition(name, options as never)
 
 describe('meshSettings', () => {
+  it('names the member by its host name without the domain, and by its process id', () => {
+    const nameOn = (host: string): string => mesh({ name: 'shop', host: 'node-a' }, { host }).memberName
+    expect(['web-1.example.com', '10.0.0.5'].map(nameOn)).toEqual(['web-1[7]', '10.0.0.5[7]'])
+  })
+
   it('fills in the defaults, and freezes the result', () => {
     const settings = mesh({ name: 'shop' })
     expect(settings).toMatchObject({ name: 'shop', secrets: [], listen: '127.0.0.1:0', weight: 1, zone: '' })

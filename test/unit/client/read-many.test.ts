@@ -22,7 +22,7 @@ async function readThree(end: Reply | CallFailed) {
   } as unknown as Client
   const many = new ReadMany({
     ...{ clock, client, primary: fake() },
-    topology: fakeTopology({ primaryOfKey: () => 'peer', isReachable: () => true }),
+    topology: fakeTopology({ primaryOfKey: () => 'peer', isReachable: () => true, nameOf: id => id }),
     reads: fake({ read: async () => undefined }),
     timeoutMs: 100
   })

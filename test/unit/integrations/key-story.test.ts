@@ -4,7 +4,7 @@ import { keyOf } from '../../../lib/integrations/dashboard/dashboard.ts'
 import { storyOf } from '../../../lib/integrations/key-story.ts'
 
 const NOW = 1_000_000
-const NAMES = new Map(Object.entries({ id1: 'web:1', id2: 'web:2' }))
+const NAMES = new Map(Object.entries({ id1: 'web[1]', id2: 'web[2]' }))
 const NOTHING: Explanation = {
   ...{ primary: 'id1', replicas: ['id1', 'id2'], entry: undefined, deletedAt: undefined, fill: undefined },
   ...{ relay: undefined, backOff: undefined, mayExist: true, storePending: false, lastEvents: [] },
@@ -24,14 +24,14 @@ describe('the story of a key', () => {
   it('says who has a value, and how long it is fresh', () => {
     expect(story({ entry: ENTRY })).toEqual([
       'There is a value. It is fresh for another 2 min.',
-      'web:1 is the primary of this key. web:2 has a backup.',
+      'web[1] is the primary of this key. web[2] has a backup.',
       'It takes 2 KB, and is 1 min old.'
     ])
   })
 
   it('names the member that relays', () => {
     expect(story({ relay: 'id2' })).toContain(
-      'This process reaches it through web:2, because the path between is broken.'
+      'This process reaches it through web[2], because the path between is broken.'
     )
   })
 
@@ -45,7 +45,7 @@ describe('the story of a key', () => {
   it.each([
     ['was deleted 3 s ago', { deletedAt: NOW - 3_000 }],
     [
-      'web:2 has been loading it for 40 ms, and 9 callers wait',
+      'web[2] has been loading it for 40 ms, and 9 callers wait',
       { fill: { member: 'id2', waiters: 9, ms: 40, reason: 'miss' } }
     ],
     [
@@ -62,7 +62,7 @@ describe('the story of a key', () => {
   it('tells the events with names and times for people', () => {
     const lastEvents = [{ at: 5, what: 'loaded by id2, kept for 3599123 ms' }]
     const [event] = storyOf({ ...NOTHING, lastEvents }, NAMES, NOW).events
-    expect(event).toEqual({ at: 5, text: 'loaded by web:2, kept for 59 min' })
+    expect(event).toEqual({ at: 5, text: 'loaded by web[2], kept for 59 min' })
   })
 })
 

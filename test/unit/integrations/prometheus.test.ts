@@ -62,7 +62,7 @@ it('answers for all members of the mesh or of the host, and counts those that do
   expect(all.match(/^cachemesh_reads_total.*/gm)?.sort()).toEqual(
     (await t.until(metricsText(second, { all: true }))).match(/^cachemesh_reads_total.*/gm)?.sort()
   )
-  const counts = [0, 1, 2].map(i => `cachemesh_members{member="member-${i}:${i + 1}"} 3`)
+  const counts = [0, 1, 2].map(i => `cachemesh_members{member="member-${i}[${i + 1}]"} 3`)
   expect(writes(all)).toEqual([...counts, 'cachemesh_members_silent 0'])
   const ofHost = await t.until(metricsText(first, { all: 'host' }))
   expect(writes(ofHost)).toEqual([counts[0], 'cachemesh_members_silent 0'])

@@ -11,8 +11,6 @@ const FACTOR = 3
 const READS_MIN = 50
 const BYTES_MIN = 1024 ** 2
 
-/** A name is the host and the process id. */
-export const hostOf = ({ name }) => name.slice(0, name.lastIndexOf(':'))
 export const readsOf = ({ readsPerSecond }) => Object.values(readsPerSecond).reduce((sum, rate) => sum + rate, 0)
 
 /** The members that differ, with the reason if their state does not tell it. The others by host, unless hosts are many too. */
@@ -31,9 +29,9 @@ export function sortOut(members) {
 
 /** Hosts in the order of their names, with their members. */
 export function byHost(members, factsOf = member => member) {
-  const hosts = [...new Set(members.map(member => hostOf(factsOf(member))))]
+  const hosts = [...new Set(members.map(member => factsOf(member).host))]
   const groups = new Map(hosts.sort(new Intl.Collator('en', { numeric: true }).compare).map(host => [host, []]))
-  for (const member of members) groups.get(hostOf(factsOf(member))).push(member)
+  for (const member of members) groups.get(factsOf(member).host).push(member)
   return groups
 }
 

@@ -234,11 +234,10 @@ function noteOf({ share, arriving, isSelf, weight }, state, letters) {
   return long.length <= letters ? long : brief
 }
 
-/** Shortens the host and keeps the process id, which tells members of one machine apart. */
+/** Keeps the end, which tells members apart: the number of a machine or the last word of a pod, and the process id. */
 function fitted(name, letters) {
-  if (name.length <= letters) return name
-  const pid = name.slice(name.lastIndexOf(':'))
-  return `${name.slice(0, Math.max(0, letters - pid.length - 1))}…${pid}`
+  const kept = Math.max(letters - 1, name.length - name.lastIndexOf('['))
+  return name.length <= kept + 1 ? name : `…${name.slice(-kept)}`
 }
 
 function cut(text, letters) {

@@ -16,27 +16,11 @@ it('compares the numbers of each member with its first ones', async () => {
   const { members: rows, caches } = overviewOf([{ ...first, atMs: 0, reports: new Map() }, first, snapshot(3_000)])
   const rates = { readsPerSecond: 2, loadsPerSecond: 1, hitRatio: 0.5 }
   expect(rows).toMatchObject([
-    { name: 'web (pid 7)', state: 'ready', keyShare: 1, ...rates, safeToStop: { ok: false } },
+    { name: 'web[7]', state: 'ready', keyShare: 1, ...rates, safeToStop: { ok: false } },
     { state: 'silent', keyShare: 0, readsPerSecond: 0, hitRatio: null, safeToStop: undefined }
   ])
   expect(caches).toMatchObject([{ name: 'products', records: 3, ...rates }])
   expect(overviewOf([first]).members[0]).toMatchObject({ readsPerSecond: 0, hitRatio: null })
-})
-
-it('tells a thread from its application', () => {
-  const members = [memberOf(2, { id: 'application', weight: 0 }), memberOf(2)]
-  const { members: rows } = overviewOf([{ atMs: 0, members, reports: new Map() }])
-  expect(rows.map(({ name }) => name)).toEqual(['web (pid 2)', 'web (pid 2, thread)'])
-})
-
-it('tells containers of one machine apart, which all have the same process id', () => {
-  const members = [
-    memberOf(1, { id: 'serving', addresses: ['10.0.0.5:7700'] }),
-    memberOf(1, { id: 'joining', addresses: ['10.0.0.6:7700'], weight: 0 }),
-    memberOf(1, { id: 'far', addresses: ['10.0.0.7:7700'], host: 'far' })
-  ]
-  const { members: rows } = overviewOf([{ atMs: 0, members, reports: new Map() }])
-  expect(rows.map(({ name }) => name)).toEqual(['web (pid 1, 10.0.0.5)', 'web (pid 1, 10.0.0.6)', 'far (pid 1)'])
 })
 
 it('the table has a column for the files if a member has some', () => {

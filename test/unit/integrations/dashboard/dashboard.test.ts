@@ -78,7 +78,7 @@ describe('the page', () => {
     const { fetch: answer } = dashboard(mesh.asMesh(), { authorize: ({ headers }) => headers.from === 'me' })
     expect((await answer(new Request('http://localhost/cachemesh/stats'))).status).toBe(401)
     const response = await answer(new Request('http://localhost/cachemesh/stats', { headers: { from: 'me' } }))
-    expect(await response.json()).toMatchObject({ mesh: 'shop', members: [{ name: 'web:1' }] })
+    expect(await response.json()).toMatchObject({ mesh: 'shop', members: [{ name: 'web[1]' }] })
   })
 })
 
@@ -147,7 +147,7 @@ describe('live events', () => {
     expect((await open()).status).toBe(503)
     expect(await textUntil(viewers[0] as Response, 'event: sample')).toContain('"mesh":"shop"')
     mesh.emit('join', memberOf(7))
-    expect(await textUntil(viewers[1] as Response, 'has joined')).toContain('web:7')
+    expect(await textUntil(viewers[1] as Response, 'has joined')).toContain('web[7]')
     expect(mesh.asked - askedBefore).toBeLessThanOrEqual(3)
     stop.abort()
     await vi.waitFor(async () => {
@@ -165,7 +165,7 @@ describe('live events', () => {
     ]
     const read = await textUntil(await fetch(`${address}/cachemesh/events`), 'blocked')
     mesh.reports = reports
-    expect(read).toContain('"text":"web:1: the event loop is blocked"')
+    expect(read).toContain('"text":"web[1]: the event loop is blocked"')
   })
 
   it('end with a warning if a report cannot be read, and the application goes on', async () => {

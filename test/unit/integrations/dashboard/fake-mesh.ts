@@ -5,7 +5,7 @@ export const NO_READS = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, lo
 
 export function memberOf(pid: number, more: Partial<Member> = {}): Member {
   const facts = { addresses: [], zone: undefined, host: 'web', weight: 1, status: 'alive', self: pid === 1 } as const
-  return { id: `id${pid}`, pid, relay: undefined, ...facts, ...more }
+  return { id: `id${pid}`, name: `web[${pid}]`, pid, relay: undefined, ...facts, ...more }
 }
 
 interface Counts {

@@ -15,5 +15,5 @@ it('writes each warning once, also if its process goes and comes back', () => {
   mesh.emit('join', memberOf(7))
   look(1, 2)
   const warnings = journal.lines.filter(({ kind }) => kind === 'warning')
-  expect(warnings.map(({ text }) => text)).toEqual(['web:7: warning 1', 'web:7: warning 2'])
+  expect(warnings.map(({ text }) => text)).toEqual(['web[7]: warning 1', 'web[7]: warning 2'])
 })
