@@ -1,5 +1,7 @@
 import { execFile } from 'node:child_process'
-import { connect } from 'node:net'
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import { type AddressInfo, connect } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
@@ -300,6 +302,15 @@ describe('strangers', () => {
     const socket = connect(Number(port), host, () => socket.write('GET / HTTP/1.1\r\n\r\n'))
     await new Promise(resolve => socket.once('close', resolve).resume())
     expect(strangers).toBe(0)
+  })
+
+  test('a dial of an HTTP server says that the port is wrong', async () => {
+    const a = await member()
+    const server = createServer().listen(0, '127.0.0.1')
+    cleanups.push(() => void server.close())
+    await once(server, 'listening')
+    const { port } = server.address() as AddressInfo
+    await expect(a.transport.connect(`127.0.0.1:${port}`)).rejects.toThrow(/^another program listens there/)
   })
 })
 

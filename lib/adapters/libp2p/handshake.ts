@@ -38,6 +38,8 @@ export interface Admitted {
   readonly peer: PeerId
 }
 
+const OTHER_PROGRAM = "another program listens there: give the port of the option 'listen'"
+
 /** The other side has another key. */
 export class StrangerError extends Error {
   constructor() {
@@ -88,7 +90,11 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
       checkServerIdentity: () => new Error('the listener showed a certificate instead of the key')
     })
     closeAtTlsError(socket)
-    await next(socket, 'secureConnect')
+    await next(socket, 'secureConnect').catch((cause: NodeJS.ErrnoException) => {
+      // A member speaks this TLS, and has no certificate.
+      const isOtherProgram = socket.authorizationError || (cause.code?.startsWith('ERR_SSL_') && !isRefusal(cause))
+      throw isOtherProgram ? new Error(OTHER_PROGRAM, { cause }) : cause
+    })
     return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'dialer', privateKey) }
   } catch (error) {
     raw.destroy()
