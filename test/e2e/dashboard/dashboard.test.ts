@@ -155,7 +155,7 @@ describe.skipIf(isMissing)('the live page', () => {
     await page.getByLabel('Key', { exact: true }).fill('1')
     await page.getByRole('button', { name: 'Explain' }).click()
     await page.locator('#key-story', { hasText: 'There is a value. It is fresh for another' }).waitFor()
-    await page.locator('#key-story', { hasText: /:\d+ is the primary of this key/ }).waitFor()
+    await page.locator('#key-story', { hasText: /\[\d+\] is the primary of this key/ }).waitFor()
     await page.getByLabel('Key', { exact: true }).fill('no such product')
     await page.getByLabel('Key', { exact: true }).press('Enter')
     await page.locator('#key-story', { hasText: 'There is no value.' }).waitFor()
@@ -207,7 +207,7 @@ describe.skipIf(isMissing)('the live page', () => {
     await opened.getByText('100 processes share').waitFor()
     await opened.screenshot({ path: join(PICTURES, 'crowded.png') })
     expect(await opened.locator('#members .row').allTextContents()).toEqual([
-      ...['web-2:7does not answer', 'web-1:31not now', 'web-0:50yes'],
+      ...['web-2[7]does not answer', 'web-1[31]not now', 'web-0[50]yes'],
       ...[19, 19, 19, 20, 20].map((count, host) => `web-${host}: any one of ${count}yes`)
     ])
     const names = await opened.locator('#members-ring .name').allTextContents()
@@ -215,20 +215,43 @@ describe.skipIf(isMissing)('the live page', () => {
     await opened.close()
   })
 
-  it.each([7, 11, 20])('has room on a phone for the names of %i members, of which the last one joins', async count => {
+  async function phoneWith(sample: object): Promise<Page> {
     const opened = await browser.newPage({ reducedMotion: 'reduce', viewport: { width: 375, height: 800 } })
     opened.setDefaultTimeout(WAIT_MS)
+    const body = `event: sample\ndata: ${JSON.stringify(sample)}\n\n`
+    await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
+    await opened.goto(address)
+    return opened
+  }
+
+  it.each([7, 11, 20])('has room on a phone for the names of %i members, of which the last one joins', async count => {
     const sample = crowdedSample()
     // The first member only shows the page, and stands beside the last one.
     const members = sample.members.slice(0, count).map((member, i) => {
       const weight = i === 0 || i === count - 1 ? 0 : 1
-      return { ...member, name: `web-${i % 2}:${41_230 + i}`, weight, share: weight / (count - 2) }
+      return {
+        ...member,
+        name: `web-${i % 2}[${41_230 + i}]`,
+        host: `web-${i % 2}`,
+        weight,
+        share: weight / (count - 2)
+      }
     })
-    const body = `event: sample\ndata: ${JSON.stringify({ ...sample, members })}\n\n`
-    await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
-    await opened.goto(address)
+    const opened = await phoneWith({ ...sample, members })
     await opened.locator('#members-ring .name', { hasText: 'web-0' }).first().waitFor()
     expect(await opened.evaluate(COVERED_LABELS)).toEqual([])
+    await opened.close()
+  })
+
+  it('tells pods apart on a phone, which share their node and their process id', async () => {
+    const sample = crowdedSample()
+    const members = sample.members
+      .slice(0, 6)
+      .map((member, i) => ({ ...member, name: `shop-7d9f8b6c5-x2kq${i}[1]`, host: 'node-a', share: 1 / 6 }))
+    const opened = await phoneWith({ ...sample, members })
+    await opened.locator('#members-ring .name', { hasText: '0[1]' }).waitFor()
+    await opened.locator('#members-ring').screenshot({ path: join(PICTURES, 'pods.png') })
+    expect(new Set(await opened.locator('#members-ring .name').allTextContents()).size).toBe(6)
     await opened.close()
   })
 
