@@ -38,8 +38,20 @@ const CHECK_EVERY_MS = 10
 /**
  * The functions to call when a signal aborts. All calls with one signal share one listener on it. A request handler may
  * make eleven cache calls with its signal. With eleven listeners Node would warn of a leak that is none.
+ *
+ * The listener goes with the last call. Node keeps a signal of `AbortSignal.any` in memory while it has a listener.
  */
-const callbacksOf = new WeakMap<AbortSignal, Set<() => void>>()
+const listenerOf = new WeakMap<AbortSignal, AbortListener>()
+
+class AbortListener {
+  readonly callbacks = new Set<() => void>()
+
+  handleEvent(): void {
+    const all = [...this.callbacks]
+    this.callbacks.clear()
+    for (const onAbort of all) onAbort()
+  }
+}
 
 /** Calls `onAbort` once when the signal aborts, or at once if it already has. The returned function cancels that. */
 export function whenAborted(signal: AbortSignal, onAbort: () => void): () => void {
@@ -47,26 +59,19 @@ export function whenAborted(signal: AbortSignal, onAbort: () => void): () => voi
     onAbort()
     return () => {}
   }
-  const callbacks = callbacksOf.get(signal) ?? listenTo(signal)
+  const listener = listenerOf.get(signal) ?? new AbortListener()
+  const { callbacks } = listener
+  if (callbacks.size === 0) {
+    listenerOf.set(signal, listener)
+    signal.addEventListener('abort', listener, { once: true })
+  }
   // A new function each time: the same `onAbort` given twice must be two entries.
   const callback = (): void => onAbort()
   callbacks.add(callback)
-  return () => callbacks.delete(callback)
-}
-
-function listenTo(signal: AbortSignal): Set<() => void> {
-  const callbacks = new Set<() => void>()
-  callbacksOf.set(signal, callbacks)
-  signal.addEventListener(
-    'abort',
-    () => {
-      const all = [...callbacks]
-      callbacks.clear()
-      for (const onAbort of all) onAbort()
-    },
-    { once: true }
-  )
-  return callbacks
+  return () => {
+    callbacks.delete(callback)
+    if (callbacks.size === 0) signal.removeEventListener('abort', listener)
+  }
 }
 
 /**

@@ -189,6 +189,14 @@ describe('a call with a signal', () => {
     await t.until(Promise.all(reads))
   })
 
+  it('leaves no listener behind, because Node keeps a signal of `AbortSignal.any` that has one', async () => {
+    const { t } = await startWithSlowLoader(632)
+    const signal = AbortSignal.any([new AbortController().signal])
+    const cache = products(t, 1)
+    await t.until(Promise.all([cache.get('k', { signal }), cache.set('l', 1, { signal })]))
+    expect(getEventListeners(signal, 'abort')).toHaveLength(0)
+  })
+
   it('stops waiting for a primary if the signal aborts, and loads nothing', async () => {
     let calls = 0
     const load = (): number => ++calls

@@ -29,6 +29,18 @@ describe('whenAborted', () => {
     stop.abort()
     expect(called).toEqual([0, 99])
   })
+
+  it('removes its listener with the last callback, and adds one for the next', () => {
+    const stop = new AbortController()
+    const called: string[] = []
+    const cancelFirst = whenAborted(stop.signal, () => called.push('first'))
+    cancelFirst()
+    expect(getEventListeners(stop.signal, 'abort')).toHaveLength(0)
+    whenAborted(stop.signal, () => called.push('second'))
+    cancelFirst()
+    stop.abort()
+    expect(called).toEqual(['second'])
+  })
 })
 
 describe('unlessAborted', () => {
