@@ -190,7 +190,7 @@ export class CacheReads {
     const { definition, encodedKey, freshness } = request
     if (definition !== this.#definition) this.#setDefinition(definition)
     const near = freshness === 'warm' ? undefined : this.#near
-    if (near === undefined) return this.#reads.read(request, limits)
+    if (near === undefined || limits.signal?.aborted === true) return this.#reads.read(request, limits)
     const entry = from !== 'primary' && freshness !== 'refresh' ? near.entryOf(encodedKey) : undefined
     if (entry !== undefined) return Promise.resolve(entry)
     const nearReads = near.takeReads(encodedKey)

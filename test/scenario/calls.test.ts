@@ -197,6 +197,19 @@ describe('a call with a signal', () => {
     expect(getEventListeners(signal, 'abort')).toHaveLength(0)
   })
 
+  it('rejects with the reason of an aborted signal even if the near cache has the value', async () => {
+    const t = await withProducts(2, 633, { near: {} })
+    const [cache, key, signal] = [products(t, 0), keyOf(t, 1), AbortSignal.abort('enough')]
+    await t.until(cache.set(key, 1))
+    await t.run('50ms')
+    await t.until(cache.get(key))
+    expect(cache.peek(key)).toBe(1)
+    expect(await errorOf(t, cache.getEntry(key, { signal }))).toBe('enough')
+    expect(await errorOf(t, cache.has(key, { signal }))).toBe('enough')
+    const own = cache.getOrSet(key, () => 2, { signal })
+    expect(await errorOf(t, own)).toBe('enough')
+  })
+
   it('stops waiting for a primary if the signal aborts, and loads nothing', async () => {
     let calls = 0
     const load = (): number => ++calls
