@@ -201,7 +201,9 @@ class LoaderCall {
       },
       thrown => this.#fail(thrown)
     )
-    return { over, abort: () => this.#aborter.abort(new Error(ABORTED.failure)) }
+    // The listeners of the signal may call the cache. So they run when the load has ended, and no read can join it.
+    const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
+    return { over, abort }
   }
 
   #traced(): TraceContext {

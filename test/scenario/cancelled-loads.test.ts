@@ -154,3 +154,22 @@ it('a refresh in the background goes on although no caller waits for it', async 
   await t.run('50ms')
   expect(await t.until(products(t, 2).get(key))).toBe('new')
 })
+
+it.each([
+  ['at the primary', 1],
+  ['without a primary', 0]
+])('a loader %s may read its key again when its signal aborts', async (_, weight) => {
+  let again: Promise<unknown> | undefined
+  const load = (key: string, { signal }: LoadContext): unknown => {
+    if (again !== undefined) return 'row'
+    signal.addEventListener('abort', () => {
+      again = products(t, 0).get(key)
+    })
+    return new Promise(() => {})
+  }
+  const t: Cluster = await withProducts(1, 947, { load }, { options: { weight } })
+  const hasty = watch(t, products(t, 0).get('k', { timeout: '1s' }))
+  await t.run('2s')
+  expect(hasty.state).toBe('rejected')
+  expect(await t.until(again as Promise<unknown>)).toBe('row')
+})
