@@ -152,18 +152,22 @@ export function nodeLog(): Logger {
   return { debug: () => {}, info: () => {}, warn, error: warn }
 }
 
-/** The logger of an application may throw. That must not stop the work that logs, so the line goes to `nodeLog`. */
+/** The logger of an application may throw or reject. That must not stop anything, so the line goes to `nodeLog`. */
 export function safeLog(log: Logger): Logger {
   let hasThrown = false
   const at = (level: keyof Logger) => (o: object, message: string) => {
-    try {
-      log[level](o, message)
-    } catch (error) {
+    const failed = (error: unknown): void => {
       const why = error instanceof Error ? error.message : got(error)
       // A broken logger throws for each line, so only its first error is told.
       if (!hasThrown) warn({ code: 'CACHEMESH_LOGGER' }, `the logger of the option log has thrown: ${why}`)
       hasThrown = true
       nodeLog()[level](o, message)
+    }
+    try {
+      const result: unknown = log[level](o, message)
+      if (result instanceof Promise) result.catch(failed)
+    } catch (error) {
+      failed(error)
     }
   }
   return { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') }

@@ -1,11 +1,15 @@
 import { expect, it, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 
-it('a logger that throws fails no call, and the process gets its warnings and once its error', async () => {
+const throws = (): never => {
+  throw new Error('the worker has exited')
+}
+
+it.each([
+  ['throws', throws],
+  ['rejects', async () => throws()]
+])('a logger that %s fails no call, and the process gets its warnings and once its error', async (_, fail) => {
   const emitWarning = vi.spyOn(process, 'emitWarning').mockReturnValue()
-  const fail = (): never => {
-    throw new Error('the worker has exited')
-  }
   const log = { debug: fail, info: fail, warn: fail, error: fail }
   await using mesh = await createMesh({ name: 'broken-logger', listen: false, log })
   const options = { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) } as const
