@@ -59,20 +59,24 @@ function parse(text: string): unknown {
   }
 }
 
-function describe(thrown: unknown, causesLeft: number): Encoded & { readonly message: string } {
-  if (!isObject(thrown)) {
-    const message = typeof thrown === 'string' ? thrown : `the loader threw ${String(thrown)}`
-    return { name: 'Error', message: cutText(message, TEXT_UNITS_MAX) }
-  }
-  const cause = read(thrown, 'cause')
-  const code = flat(read(thrown, 'code'), NAME_UNITS_MAX)
+/** A short text for anything that a function of the application has thrown. */
+export function messageOf(thrown: unknown, thrower: string): string {
+  if (!isObject(thrown))
+    return cutText(typeof thrown === 'string' ? thrown : `${thrower} threw ${String(thrown)}`, TEXT_UNITS_MAX)
   // Node gives no message if all addresses of a host refuse a connection.
-  const instead = textOr('the loader threw a value without a message', code, NAME_UNITS_MAX)
+  const instead = textOr(`${thrower} threw a value without a message`, read(thrown, 'code'), NAME_UNITS_MAX)
+  return textOr(instead, read(thrown, 'message'), TEXT_UNITS_MAX)
+}
+
+function describe(thrown: unknown, causesLeft: number): Encoded & { readonly message: string } {
+  const message = messageOf(thrown, 'the loader')
+  if (!isObject(thrown)) return { name: 'Error', message }
+  const cause = read(thrown, 'cause')
   return {
     ...fieldsOf(thrown),
     name: textOr('Error', read(thrown, 'name'), NAME_UNITS_MAX),
-    message: textOr(instead, read(thrown, 'message'), TEXT_UNITS_MAX),
-    code,
+    message,
+    code: flat(read(thrown, 'code'), NAME_UNITS_MAX),
     stack: stackFrames(read(thrown, 'stack')),
     cause: cause === undefined || causesLeft === 0 ? undefined : describe(cause, causesLeft - 1)
   }

@@ -18,6 +18,7 @@
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
 import { MeshError } from '../../base/errors.ts'
+import { messageOf } from '../../codec/errors.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import type { Stats } from '../../observe/stats.ts'
 import type { Cancel, Clock } from '../../ports/runtime.ts'
@@ -403,6 +404,6 @@ function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
 }
 
 function failedError({ name }: CacheDefinition, cause: unknown): MeshError {
-  const reason = cause instanceof Error ? cause.message : String(cause)
+  const reason = messageOf(cause, 'it')
   return new MeshError('ERR_MESH_STORE', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
 }

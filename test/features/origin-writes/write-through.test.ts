@@ -197,6 +197,19 @@ describe('a store that fails', () => {
     expect(t.now - beganMs).toBeLessThan(300)
   })
 
+  it.each([
+    ['a plain object', { code: '23505', message: 'duplicate key' }, 'duplicate key'],
+    ['an object without a prototype', Object.create(null), 'it threw a value without a message'],
+    ['an error with only a code', Object.assign(new AggregateError([]), { code: 'ECONNREFUSED' }), 'ECONNREFUSED'],
+    ['a whole page', new Error('x'.repeat(100_000)), 'x'.repeat(1_000)]
+  ])('with %s gets a short message that says why', async (_, thrown: unknown, why) => {
+    const { t } = await startMesh(2015, { store: () => Promise.reject(thrown) })
+    const { message, cause } = await errorOf(t, products(t, 1).set('k', 1))
+    expect(message).toContain(`failed: ${why}`)
+    expect(message.length).toBeLessThan(3_000)
+    expect(cause).toBe(thrown)
+  })
+
   it('in a compareAndSet does not block the next one', async () => {
     const { t, origin } = await startMesh(2013)
     origin.fails = () => true
