@@ -80,7 +80,7 @@ export type LoadMany = (keys: readonly Key[], context: LoadManyContext, within?:
 
 /** The last argument of `store`. */
 export interface StoreContext {
-  /** Aborts at `storeTimeout`. */
+  /** Aborts at `storeTimeout`, or earlier at the `timeout` of a write-through. */
   readonly signal: AbortSignal
   /**
    * The version of the write as text. Later writes of a key have greater versions. An origin can store it with the row and

@@ -11,13 +11,15 @@
  * If this process has not declared a `store`, the write goes to the cache alone.
  *
  * A failed `store` leaves the key empty. A database may throw after its commit, and then the old value would be served
- * until its TTL ends. An empty key only costs a load.
+ * until its TTL ends. An empty key only costs a load. A call that commits after its timeout leaves the key empty again,
+ * because a read may have loaded the old row meanwhile.
  *
  * If the value is stored and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
  * the primary, and the key is left empty.
  */
+import { writeTimeoutMs } from '../../api/call-options.ts'
 import type { StorableWrite as Write } from '../../api/feature-calls.ts'
-import { readOptionsOf } from '../../api/requests.ts'
+import { readOptionsOf, removeOf } from '../../api/requests.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
@@ -36,7 +38,8 @@ const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
-export interface OriginWritesDeps extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing'> {
+export interface OriginWritesDeps
+  extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing' | 'throttledLog' | 'timeoutMs'> {
   readonly reads: Pick<Reads, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
@@ -100,8 +103,9 @@ export class OriginWrites {
     try {
       if (expectsNoRow(write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
       const stored = { key: write.key, bytes: bytesOf(write), stamp }
-      const storeError = await startStore(this.#deps, definition, stored, Math.min(definition.storeTimeoutMs, leftMs()))
-        .failed
+      const storeMs = Math.min(definition.storeTimeoutMs, leftMs())
+      const onLateEnd = (): void => this.#invalidate(definition, write.key)
+      const storeError = await startStore(this.#deps, definition, stored, storeMs, onLateEnd).failed
       if (storeError !== undefined) throw storeError
       isStored = true
     } finally {
@@ -145,6 +149,16 @@ export class OriginWrites {
       await pause(clock, Math.min(pauseMs, leftMs()))
     }
     throw keyIsBusy(definition, key)
+  }
+
+  /** The caller has its error already, so only the log can tell of a failure. */
+  #invalidate(definition: CacheDefinition, key: string): void {
+    const { writeClient, timeoutMs, throttledLog } = this.#deps
+    const remove = removeOf(definition, decodeKey(key), undefined)
+    writeClient.run(definition, remove, writeTimeoutMs(timeoutMs)).catch((err: unknown) => {
+      const message = `a call of the store of cache '${definition.name}' ended late, and the mesh has not confirmed that its key is dropped: it may still serve the old value`
+      throttledLog.warn({ err, type: `late stores of ${definition.name}`, code: 'CACHEMESH_STORED_UNTOLD' }, message)
+    })
   }
 
   /** If this fails too, the token expires at the primary, with the same effect. */

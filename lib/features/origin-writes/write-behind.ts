@@ -351,13 +351,14 @@ export interface StoreCall {
  * origin would get another value than the cache.
  *
  * Not promised: that a `store` which failed has not written. A database may commit and then lose the connection, and an
- * aborted call may still run.
+ * aborted call may still run. `onLateEnd` is called when such a call settles.
  */
 export function startStore(
   deps: StoreCallDeps,
   definition: CacheDefinition,
   write: StoreRequest,
-  timeoutMs: number
+  timeoutMs: number,
+  onLateEnd?: () => void
 ): StoreCall {
   const aborter = new AbortController()
   deps.stats.storesTotal++
@@ -377,9 +378,10 @@ export function startStore(
     const onAbort = (): void => end(abortedError(definition, aborter.signal.reason))
     const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
     aborter.signal.addEventListener('abort', onAbort, { once: true })
+    const settled = (error: MeshError | undefined): void => (aborter.signal.aborted ? onLateEnd?.() : end(error))
     traced(deps.tracing.store, () => ({ cache: definition.name, key: String(decodeKey(write.key)) }), call).then(
-      () => end(undefined),
-      (cause: unknown) => end(failedError(definition, cause))
+      () => settled(undefined),
+      (cause: unknown) => settled(failedError(definition, cause))
     )
   })
   return {

@@ -197,6 +197,20 @@ describe('a store that fails', () => {
     expect(t.now - beganMs).toBeLessThan(300)
   })
 
+  it.each(['resolves', 'rejects'])('by its timeout, but commits and %s later, leaves no old row', async end => {
+    const { t, origin } = await startMesh(2014)
+    const key = keyOf(t, 0)
+    origin.rows.set(key, 'old')
+    origin.beforeMs = () => 2_000
+    origin.fails = (_key, _value, at) => at === 'after' && end === 'rejects'
+    const error = await errorOf(t, products(t, 1).set(key, 'new', { timeout: '500ms' }))
+    expect(error).toMatchObject({ code: 'ERR_MESH_STORE', outcome: 'unknown' })
+    await t.run('100ms')
+    expect(await t.until(products(t, 2).get(key))).toBe('old')
+    await t.run('2s')
+    expect([origin.rows.get(key), await t.until(products(t, 2).get(key))]).toEqual(['new', 'new'])
+  })
+
   it.each([
     ['a plain object', { code: '23505', message: 'duplicate key' }, 'duplicate key'],
     ['an object without a prototype', Object.create(null), 'it threw a value without a message'],
