@@ -179,9 +179,7 @@ export const CACHE_OPTIONS = {
    */
   merge: option('latest' as 'latest' | Fn, (given, what) => ({ merge: mergeFunction(given, what) })),
   /** Returns the tags of a value, for writes and loads that name none. */
-  tags: option(undefined as Fn | undefined, (given, what) => ({
-    tagsOf: functionOf<CacheDefinition['tagsOf']>(given, what, 'It gets value and key and returns a list of texts.')
-  })),
+  tags: option(undefined as Fn | undefined, (given, what) => ({ tagsOf: tagsFunction(given, what) })),
   /** Replaces MessagePack. Each process that declares the cache must give it. */
   codec: option(undefined as UserCodec | undefined, (given, what) => ({ codec: codecOf(given, what) })),
   /**
@@ -334,10 +332,19 @@ function isFrozen(given: unknown, what: string, isNear: boolean): boolean {
   return refuse(what, "'copy' or 'frozen'", given, "'frozen' values can be shared, so that near reads decode nothing.")
 }
 
+/** Async functions have this tag. Nobody would wait for their promise, and its failure would end the process. */
+function isSync(given: unknown): boolean {
+  return typeof given === 'function' && !(Symbol.toStringTag in given)
+}
+
+function tagsFunction(given: unknown, what: string): CacheDefinition['tagsOf'] {
+  if (given === undefined || isSync(given)) return given as CacheDefinition['tagsOf']
+  return refuse(what, 'a function without async', given, 'It gets value and key and returns a list of texts.')
+}
+
 function mergeFunction(given: unknown, what: string): CacheDefinition['merge'] {
   if (given === 'latest') return undefined
-  // Async functions have this tag. Nobody would wait for their promise, and its failure would end the process.
-  if (typeof given === 'function' && !(Symbol.toStringTag in given)) return given as CacheDefinition['merge']
+  if (isSync(given)) return given as CacheDefinition['merge']
   return refuse(
     what,
     "'latest' or a function of two entries without async",
@@ -349,8 +356,9 @@ function mergeFunction(given: unknown, what: string): CacheDefinition['merge'] {
 function codecOf(given: unknown, what: string): CacheDefinition['codec'] {
   if (given === undefined) return defaultCodec
   const { encode, decode } = (typeof given === 'object' && given !== null ? given : {}) as Partial<UserCodec>
-  if (typeof encode === 'function' && typeof decode === 'function') return customCodec(given as UserCodec)
-  return refuse(what, 'an object with encode and decode', given, 'encode returns a Uint8Array, and decode gets it.')
+  if (isSync(encode) && isSync(decode)) return customCodec(given as UserCodec)
+  const advice = 'encode returns a Uint8Array, and decode gets it.'
+  return refuse(what, 'an object with encode and decode, both without async', given, advice)
 }
 
 function existsFilter(given: unknown, what: string): Pick<CacheDefinition, 'existsKeys' | 'existsFalsePositives'> {
