@@ -45,6 +45,8 @@ export interface LoadResultsDeps
   readonly loadRules: LoadRules
 }
 
+type RefusedRead = Pick<MessageOf<'read'>, 'namespace' | 'key' | 'freshness'>
+
 interface LocalResult {
   readonly result: LoadResult
   readonly stamp: number
@@ -65,19 +67,21 @@ export class LoadResults {
   }
 
   /** True if the last load of the key has just failed. Then the read is answered here. */
-  answerInPause(
-    { namespace, key, freshness }: Pick<MessageOf<'read'>, 'namespace' | 'key' | 'freshness'>,
-    respond: (reply: Reply) => void
-  ): boolean {
-    const { loadBackoffs, stats, keyHistory, meshClock } = this.#deps
+  answerInPause(request: RefusedRead, respond: (reply: Reply) => void): boolean {
+    const { loadBackoffs, stats, keyHistory } = this.#deps
+    const { namespace, key } = request
     const backOff = loadBackoffs.of(namespace, key)
     if (backOff === undefined) return false
     stats.loadsBackedOffTotal++
     keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backOff.leftMs)} ms left`)
-    const stale = freshness === 'usual' ? this.#stored(namespace, key) : undefined
-    if (stale !== undefined) respond(this.#stale(stale))
-    else respond(this.#loadedReply(refused('ERR_MESH_BACKOFF', backOffText(backOff)), meshClock.passingStamp()))
+    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backOffText(backOff))))
     return true
+  }
+
+  /** The reply to a read that gets no load: a stale value if it accepts one, or else the refusal. */
+  withoutLoad({ namespace, key, freshness }: RefusedRead, refusal: LoadResult): Reply {
+    const stale = freshness === 'usual' ? this.#stored(namespace, key) : undefined
+    return stale === undefined ? this.#loadedReply(refusal, this.#deps.meshClock.passingStamp()) : this.#stale(stale)
   }
 
   /** The value here that a read may get, stale or not. */

@@ -20,7 +20,7 @@ import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
-import type { Loader } from './run-loader.ts'
+import { type Loader, refused } from './run-loader.ts'
 import type { PendingLoad, Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
@@ -140,6 +140,16 @@ export class Loads {
   /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     return this.#results.localResult(namespace, key, seenStamp)
+  }
+
+  /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (PROTOCOL F8). */
+  limitWaitForStore(request: LoadRequest, onLate: Respond): Cancel {
+    const { catalog, clock } = this.#deps
+    const waitMs = catalog.definition(request.namespace)?.loadTimeoutMs ?? LOAD_MS_MAX
+    return clock.after(waitMs, () => {
+      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_STORE.`
+      onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
+    })
   }
 
   #wait(load: PendingLoad, terms: Omit<Waiter, 'withdraw'>): Waiter {

@@ -223,13 +223,22 @@ export class Primary {
     const { loadRules, versions } = this.#deps
     const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
     let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
+      disarm()
       const isPrimary = this.#deps.topology.isPrimaryOf(this.#deps.topology.partitionOf(request.namespace, request.key))
       withdraw = isPrimary ? this.read(peer, request, respond) : undefined
       if (!isPrimary) respond({ type: 'notPrimary' })
     })
     if (withdraw === undefined) return undefined
+    const cancel = (): void => {
+      disarm()
+      withdraw?.()
+    }
+    const disarm = this.loads.limitWaitForStore(request, reply => {
+      cancel()
+      respond(reply)
+    })
     respond({ type: 'waiting' })
-    return () => withdraw?.()
+    return cancel
   }
 
   /** The partitions have other primaries now. They ask for the records that are here. */

@@ -288,6 +288,28 @@ describe('a read of a pending write', () => {
     expect(await t.until(products(t, 2).getMany([deleted, over, cleared]))).toEqual([undefined, 'new', 'new'])
   })
 
+  it.each([0, 1])('by member %i fails after loadTimeout if the origin refuses the write', async reader => {
+    const { t, origin } = await startMesh(3013, { members: 2 })
+    const key = keyOf(t, 0)
+    origin.rows.set(key, 'old')
+    origin.fails = () => true
+    await t.until(products(t, 1).delete(key))
+    const reading = watch(t, products(t, reader).get(key))
+    await t.run('11s')
+    expect(reading.error).toMatchObject({ code: 'ERR_MESH_OVERLOADED', message: expect.stringContaining('write') })
+    origin.fails = () => false
+    await t.run('31s')
+    expect([await t.until(products(t, reader).get(key)), origin.loads]).toEqual([undefined, 1])
+  })
+
+  it('gets the written value after loadTimeout if staleIfError allows it', async () => {
+    const { t, origin } = await startMesh(3014, { members: 1, staleIfError: '1h' })
+    origin.fails = () => true
+    await t.until(products(t, 0).set('k', 'new', { ttl: '1s' }))
+    await t.run('2s')
+    expect(await t.until(products(t, 0).get('k'), '11s')).toBe('new')
+  })
+
   it('asks the new primary if the key moves, or ends at its timeout', async () => {
     const { t, origin } = await startMesh(3012, { members: 4, writeBehind: { delay: '60s' } })
     const key = keyOf(t, 3)
