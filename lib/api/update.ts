@@ -10,7 +10,7 @@
  * each round. The pauses grow and are random, because otherwise the same callers would collide again. After 32 tries
  * the call fails, because a key with so many writers needs another design.
  */
-import { pause } from '../base/async.ts'
+import { awaited, pause } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
@@ -42,7 +42,7 @@ export async function updateInTries(
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     // The second try comes without a pause, because one conflict is seldom followed by another.
-    if (tries > 1) await pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX))
+    if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
     const entry = await steps.read(limits())
     isAlwaysLoaded &&= entry?.from === 'load'
     const next = await fn(entry?.value)

@@ -52,6 +52,7 @@ describe('a mesh alone in its process', () => {
   it.each([
     ['get', 'ERR_MESH_LOAD_TIMEOUT'],
     ['ready', 'ERR_MESH_TIMEOUT'],
+    ['transaction', '10'],
     ['leave', 'left']
   ])('keeps the process alive until its last call has ended: %s', async (call, outcome) => {
     expect(await runLastCall(call)).toBe(outcome)

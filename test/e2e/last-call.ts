@@ -16,6 +16,11 @@ await cache.set('lamp', 'red')
 const calls: Record<string, () => Promise<unknown>> = {
   get: () => cache.get('desk'),
   ready: () => mesh.ready({ members: 2, timeout: TIMEOUT_MS }),
+  transaction: async () => {
+    const counts = mesh.cache('counts', { ttl: '1h' })
+    const all = Array.from({ length: 10 }, () => counts.transaction('visits', run => run('INCR')))
+    return (await Promise.all(all)).length
+  },
   leave: async () => {
     cache.get('desk').catch(() => {})
     await mesh.leave()
