@@ -238,7 +238,8 @@ class LoaderCall {
       previous: (key: Key) => contextOf(key).previous,
       store: (key: Key, choice: Parameters<LoadContext['store']>[0]) => contextOf(key).store(choice)
     }
-    return this.#loadMany(keys, context, within)
+    // A loader that sorted this list would give each key the row of another one.
+    return this.#loadMany(Object.freeze(keys), context, within)
   }
 
   #contextOf(load: KeyLoad): LoadContext {

@@ -63,6 +63,12 @@ describe('keys that are loaded together', () => {
     expect(calls.flat().sort()).toEqual(['k0', 'k1', 'k2', 'k3'])
   })
 
+  it('fail if `loadMany` sorts its list, instead of getting the rows of each other', async () => {
+    const { t, cache } = await meshWithLoadMany(9621, keys => (keys as string[]).sort().map(key => `row of ${key}`))
+    const keys = keysOf(t, 0, 2).sort().reverse()
+    expect(await errorOf(t, cache(1).getMany(keys))).toMatchObject({ code: 'ERR_MESH_PARTIAL' })
+  })
+
   it('have their own results, errors, TTLs and tags', async () => {
     const { t, cache, calls } = await meshWithLoadMany(962, (keys, { store }) =>
       keys.map(key => {
