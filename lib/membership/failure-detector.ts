@@ -84,10 +84,10 @@ export class FailureDetector {
 
   linkDown(peerState: PeerState, nowMs: number): void {
     this.#replyToProbes(peerState, false)
-    this.#fallSilent(peerState, nowMs)
+    this.fallSilent(peerState, nowMs)
   }
 
-  #fallSilent(peerState: PeerState, nowMs: number): void {
+  fallSilent(peerState: PeerState, nowMs: number): void {
     peerState.silentSinceMs ??= nowMs
     this.#watched.add(peerState)
   }
@@ -133,7 +133,7 @@ export class FailureDetector {
   }
 
   ping(peerState: PeerState, nowMs: number): void {
-    this.#fallSilent(peerState, nowMs)
+    this.fallSilent(peerState, nowMs)
     peerState.lastPingAtMs = nowMs
     peerState.askedAtMs ??= nowMs
     const { view } = this.#memberTable
@@ -184,7 +184,7 @@ export class FailureDetector {
 
   /** A dial has failed. */
   unreachable(peerState: PeerState, nowMs: number): void {
-    this.#fallSilent(peerState, nowMs)
+    this.fallSilent(peerState, nowMs)
     if (peerState.inquiry === undefined && nowMs - peerState.lastInquiryAtMs >= INQUIRY_GAP_MS)
       this.#inquire(peerState, nowMs)
   }

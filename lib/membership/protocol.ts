@@ -366,12 +366,18 @@ export class Protocol {
       if (peerState.contestedDeath !== undefined && nowMs >= peerState.contestedDeath.untilMs)
         this.#memberTable.acceptDeath(peerState, nowMs)
       this.#viewSync.tick(peerState, nowMs)
+      if (this.#awaitsDialOf(peerState)) this.#failureDetector.fallSilent(peerState, nowMs)
     }
     this.#failureDetector.tick(nowMs)
     this.#memberTable.gossipUntold()
     this.#agreeOnStart()
     this.#countMembers(nowMs)
     this.#memberTable.prune(nowMs)
+  }
+
+  /** No dial to a client can fail, and the members that had a link to it may end before they find it dead. */
+  #awaitsDialOf({ isLinked, addresses }: PeerState): boolean {
+    return !isLinked && addresses.length === 0 && this.self.addresses.length > 0
   }
 
   /** Members that start a mesh together take their partitions at slightly different times. The earliest one counts. */

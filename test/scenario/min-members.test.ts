@@ -1,8 +1,8 @@
-import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
-import { SimTransport } from '../../lib/sim/network.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { makeClient } from './client.ts'
 import { errorOf, formed, mesh, times, watch } from './story.ts'
 
 const SMALLER_SIDE = [0, 1]
@@ -105,15 +105,7 @@ describe('minMembers', () => {
   })
 
   it('counts a client neither in ready() nor for its own calls', async () => {
-    const { start } = SimTransport.prototype
-    const spy = vi.spyOn(SimTransport.prototype, 'start').mockImplementation(async function (
-      this: SimTransport,
-      links
-    ) {
-      const addresses = await start.call(this, links)
-      return this.self === 'member-1' ? [] : addresses
-    })
-    onTestFinished(() => spy.mockRestore())
+    makeClient(1)
     const t = cluster(2, { seed: 32, options: index => ({ minMembers: 2, weight: 1 - index }) })
     await t.run('5s')
     await t.until(mesh(t, 0).ready({ members: 2 }))

@@ -1,0 +1,39 @@
+/** Members that hold no keys: clients, members of weight 0, and newcomers that still get their copies. */
+import { describe, expect, it } from 'vitest'
+import type { Cluster } from '../../lib/testing.ts'
+import { makeClient } from './client.ts'
+import { formed, mesh, weighing } from './story.ts'
+
+const idsAt = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
+
+describe('a client that a newcomer knows only from others', () => {
+  const [OLD, NEW, CLIENT] = [0, 1, 2]
+
+  async function beforeJoin(seed: number): Promise<Cluster> {
+    makeClient(CLIENT)
+    const t = await formed(3, { seed, seeds: [OLD], options: weighing([1, 1, 0]) })
+    t.crash(NEW)
+    await t.run('5s')
+    return t
+  }
+
+  it('is found dead, although the member that knew it has ended first', async () => {
+    const t = await beforeJoin(9100)
+    t.losePower(CLIENT)
+    t.restart(NEW)
+    await t.run('200ms')
+    expect(idsAt(t, NEW)).toContain('member-2')
+    t.crash(OLD)
+    await t.until(mesh(t, NEW).ready())
+    expect(idsAt(t, NEW)).toEqual(['member-1'])
+  })
+
+  it('stays while others hear it', async () => {
+    const t = await beforeJoin(9101)
+    t.cut([CLIENT], [NEW])
+    t.restart(NEW)
+    await t.run('20s')
+    expect(idsAt(t, NEW)).toContain('member-2')
+    expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
+  })
+})
