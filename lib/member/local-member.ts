@@ -326,7 +326,8 @@ export class LocalMember implements Mesh {
     for (const life of lives) life.leaving?.(deadlineMs)
     membership.planWeight(0)
     const hasOthers = topology.dataMembers().length > 1
-    if (hasOthers) await partitions.prepare(0, untilMs - deadlineMs / 2)
+    // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
+    if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
     // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
     const mayGoOn = (): boolean => haveWritesEnded() || (hasOthers && topology.nextTable().ids.length === 0)
     if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
 import { makeClient } from './client.ts'
-import { formed, mesh, weighing } from './story.ts'
+import { formed, mesh, products, times, weighing, withProducts } from './story.ts'
 
 const idsAt = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
@@ -35,5 +35,25 @@ describe('a client that a newcomer knows only from others', () => {
     await t.run('20s')
     expect(idsAt(t, NEW)).toContain('member-2')
     expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
+  })
+})
+
+describe('while a newcomer gets its copies slowly', () => {
+  /** The last member is the newcomer. */
+  async function duringJoin(seed: number, weights: readonly number[]): Promise<Cluster> {
+    const options = (index: number) => ({ weight: weights[index], transferRate: '64kb' as const })
+    const t = await withProducts(weights.length, seed, { backups: 0 }, { options })
+    t.crash(weights.length - 1)
+    await t.run('5s')
+    await t.until(products(t, 0).setMany(times(2_000, i => [`key-${i}`, 'x'.repeat(2_000)] as const)))
+    t.restart(weights.length - 1)
+    await t.run('2s')
+    expect(mesh(t, weights.length - 1).stats().primaryPartitions).toBe(0)
+    return t
+  }
+
+  it('a member without keys leaves, and does not wait for them', async () => {
+    const t = await duringJoin(9110, [1, 1, 0, 1])
+    await t.until(mesh(t, 2).leave({ deadline: '1m' }), '1s')
   })
 })
