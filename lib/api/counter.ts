@@ -171,9 +171,9 @@ export class CounterHandle implements Counter<Key> {
   async flush(options?: AckOptions): Promise<{ readonly acked: number }> {
     this.#beginCall('flush', options)
     const backupAcks = flushAcksOf(this.definition, 'counter', options)
-    return {
-      acked: await this.#runWrite(options, ms => this.#deps.flushTracker.flush(this.definition, backupAcks, ms))
-    }
+    const { flushTracker, longWrites } = this.#deps
+    const flush = (ms: number) => longWrites.track(flushTracker.flush(this.definition, backupAcks, ms))
+    return { acked: await this.#runWrite(options, flush) }
   }
 
   #beginCall(call: CallName, options: CallOptions | undefined): void {

@@ -1,5 +1,5 @@
 /**
- * The running writes that take several requests, such as `update`. A member that leaves finishes them first. Its open
+ * The running calls that take several requests, such as `update` and `size`. A member that leaves finishes them first. Its open
  * requests do not show them, because there is none between two steps.
  */
 export class LongWrites {

@@ -1,8 +1,8 @@
 /** A member leaves while its own calls are under way. */
 import { describe, expect, it } from 'vitest'
-import type { Cache } from '../../lib/api/cache.ts'
+import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { errorOf, keyOf, mesh, products, times, watch, weighing, withProducts } from './story.ts'
 
 type Call = (cache: Cache<unknown>, key: string) => Promise<unknown>
 
@@ -30,6 +30,30 @@ describe.each([1, 3])('a write of several steps that began before leave(), with 
       products(t, 0).update('key-0', () => new Promise(() => {}))
     )
     expect(await t.until(mesh(t, 0).leave(), '5s')).toMatchObject({ remaining: { records: 0 } })
+  })
+})
+
+describe.each([
+  ['the only member', [1]],
+  ['a member without keys', [0, 1, 1]]
+])('another call of several steps that began before %s leaves', (_, weights) => {
+  it.each<[string, Call]>([
+    ['size', cache => cache.size()],
+    ['scan', cache => cache.scan(0)],
+    ['flush', cache => cache.flush()],
+    ['exists.add', cache => (cache as LoadingCache<unknown>).exists.add('new')]
+  ])('is finished: %s', async (_, call) => {
+    const filtered = { load: () => 'row', exists: { keys: 100 } }
+    const t = await withProducts(weights.length, 7012, filtered, { options: weighing(weights) })
+    await t.until(products(t, 0).set('key', 'value'))
+    await t.until(Promise.all([call(products(t, 0), 'key'), mesh(t, 0).leave()]))
+  })
+
+  it('is finished: the flush of a counter', async () => {
+    const t = await withProducts(weights.length, 7013, {}, { options: weighing(weights) })
+    const hits = mesh(t, 0).counter('hits', { ttl: '1h' })
+    await t.until(hits.add('key'))
+    await t.until(Promise.all([hits.flush(), mesh(t, 0).leave()]))
   })
 })
 
