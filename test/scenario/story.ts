@@ -7,11 +7,13 @@ import { meshSettings } from '../../lib/api/mesh-options.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import { FEATURES } from '../../lib/features/features.ts'
+import { type ThreadAnswers, ThreadedMember } from '../../lib/features/thread/threaded-member.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
 import { COORDINATOR_KEY } from '../../lib/origin-limit/permits.ts'
 import type { DiscoverySource } from '../../lib/ports/discovery.ts'
 import { noPubSub } from '../../lib/ports/pubsub.ts'
 import { type Logger, noLog } from '../../lib/ports/runtime.ts'
+import type { Thread } from '../../lib/ports/thread.ts'
 import { Process, seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, type ClusterOptions, cluster, type MemberOptions } from '../../lib/testing.ts'
 import { placed, placedEncoded } from '../placed.ts'
@@ -43,11 +45,13 @@ interface Newcomer {
   /** The error of its wall clock. */
   readonly wallSkewMs?: number
   readonly log?: Logger
+  /** The newcomer is an application with this thread (`thread: true`). */
+  readonly thread?: Thread<ThreadAnswers>
 }
 
 /** Makes one more member, which has its own discovery. */
 export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}): LocalMember {
-  const { address = 'late:7700', secret = '', wallSkewMs = 0, log = noLog } = o
+  const { address = 'late:7700', secret = '', wallSkewMs = 0, log = noLog, thread } = o
   const process = Object.assign(new Process('late', 0), { wallSkewMs })
   const ports = {
     clock: t.world.clockOf(process),
@@ -61,7 +65,9 @@ export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}):
   }
   const environment = { host: 'late', pid: 9, memoryBytes: 2 ** 30, soloBecause: undefined, cutOffBecause: undefined }
   const options = { name: 'sim', listen: address, insecure: true, discovery: [source] }
-  return new LocalMember(ports, meshSettings(options, { ...environment, defaultDiscovery: () => source }), FEATURES)
+  const settings = meshSettings(options, { ...environment, defaultDiscovery: () => source })
+  if (thread === undefined) return new LocalMember(ports, settings, FEATURES)
+  return new ThreadedMember(ports, { ...settings, weight: 0 }, FEATURES, thread)
 }
 
 export function mesh(t: Cluster, index: number): Mesh {

@@ -90,8 +90,15 @@ export class ThreadedMember extends LocalMember {
 
   override async ready(options: ReadyOptions = {}): Promise<void> {
     const { warm = 0, timeout, signal } = options
-    const keysReady = async (): Promise<void> => (warm > 0 ? this.#thread.ask('ready', { warm, timeout }) : undefined)
+    const keysReady = async (): Promise<void> => (warm > 0 ? this.#threadReady({ warm, timeout }) : undefined)
     await Promise.all([super.ready(options), unlessAborted(signal, keysReady)])
+  }
+
+  /** A leave ends the thread before this member, and that is no crash. */
+  #threadReady(options: ReadyOptions): Promise<void> {
+    return this.#thread.ask('ready', options).catch((error: unknown) => {
+      throw this.#isLeaving ? this.modules.topology.leftError() : error
+    })
   }
 
   /**

@@ -1,0 +1,50 @@
+/** `ready` of an application with `thread: true`. The first member of a cluster plays its thread. */
+import { expect, it } from 'vitest'
+import { MeshError } from '../../../lib/base/errors.ts'
+import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread/threaded-member.ts'
+import type { DiscoverySource } from '../../../lib/ports/discovery.ts'
+import type { Thread } from '../../../lib/ports/thread.ts'
+import type { Cluster } from '../../../lib/testing.ts'
+import { errorOf, formed, mesh, newcomer, watch } from '../../scenario/story.ts'
+
+const THREAD_ADDRESS = 'member-0:7700'
+
+function threadOf(t: Cluster): Thread<ThreadAnswers> {
+  const member = mesh(t, 0)
+  const answers: ThreadAnswers = {
+    make: async () => member.id,
+    join: async () => member.health(),
+    ready: options => member.ready(options),
+    leave: options => member.leave(options)
+  }
+  let isStopped = false
+  return {
+    ask: (name, options) =>
+      (isStopped
+        ? Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'The thread with the keys has ended'))
+        : answers[name](options as never)) as never,
+    ended: new Promise(() => {}),
+    stop: async () => {
+      isStopped = true
+    }
+  }
+}
+
+async function application(t: Cluster, find: DiscoverySource['find']): Promise<ThreadedMember> {
+  const member = newcomer(t, { name: 'test', find }, { thread: threadOf(t) }) as ThreadedMember
+  await t.until(member.start())
+  await t.until(member.startThread(member.modules.settings))
+  return member
+}
+
+it('says that the member has left, and does not blame the thread that has ended for that', async () => {
+  const t = await formed(2, { seed: 1 })
+  const member = await application(t, () => [THREAD_ADDRESS])
+  // The application waits for this call after its thread has ended.
+  const slow = member.cache('products', { ttl: '1h' }).getOrSet('key', () => t.sleep('1m'))
+  watch(t, slow)
+  const leaving = watch(t, member.leave({ deadline: '20s' }))
+  while (mesh(t, 0).state !== 'left') await t.run('1ms')
+  expect(leaving.state).toBe('pending')
+  expect(await errorOf(t, member.ready({ warm: 0.9 }))).toMatchObject({ code: 'ERR_MESH_LEFT' })
+})
