@@ -43,8 +43,8 @@ interface RunningMesh {
 
 /**
  * Makes this process a member of the mesh. It listens, looks for other members, and resolves when it is linked to all
- * of them or is alone. It waits at most 10 s for addresses that neither answer nor refuse. With `persist`, it also reads
- * its files. Until then it is primary of no key.
+ * of them or is alone. It waits at most 10 s for addresses that neither answer nor refuse, and with `thread` twice as
+ * long. With `persist`, it also reads its files. Until then it is primary of no key.
  */
 export async function createMesh(options: MeshOptions): Promise<Mesh> {
   const settings = settingsOf(options)

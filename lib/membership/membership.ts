@@ -237,12 +237,12 @@ export class Membership {
   /**
    * True if all members are linked and hold the same view.
    *
-   * Without another data member, this one may not have found the mesh yet. Then each address from discovery must first
-   * answer or refuse.
+   * Without a data member in another process, this one may not have found the mesh yet. Then each address from
+   * discovery must first answer or refuse.
    */
   #isComplete(): boolean {
     if (!this.#protocol.isAgreed()) return false
-    const hasOtherDataMember = this.view.dataMembers().some(({ id }) => id !== this.self.id)
+    const hasOtherDataMember = this.view.dataMembers().some(({ id }) => this.#isOther(id))
     return hasOtherDataMember || !(this.#discovery.mayOthersExist || this.#deps.links.isGreeting)
   }
 

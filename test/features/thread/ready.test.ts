@@ -48,3 +48,11 @@ it('says that the member has left, and does not blame the thread that has ended 
   expect(leaving.state).toBe('pending')
   expect(await errorOf(t, member.ready({ warm: 0.9 }))).toMatchObject({ code: 'ERR_MESH_LEFT' })
 })
+
+it('waits for an address that is silent, because its thread is not the mesh', async () => {
+  const t = await formed(2, { seed: 2, seeds: [] })
+  t.losePower(1)
+  const member = await application(t, () => [THREAD_ADDRESS, 'member-1:7700'])
+  expect((await errorOf(t, member.ready({ timeout: '1s' }))).message).toContain('an address that was named is silent')
+  await t.until(member.ready())
+})
