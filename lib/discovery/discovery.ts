@@ -60,8 +60,10 @@ export class Discovery {
   #own: readonly Address[] = []
   /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
   #lastFound: readonly (readonly Address[])[] = []
-  #disarmRound: Cancel = () => {}
+  /** Undefined while a round runs. */
+  #disarmRound: Cancel | undefined
   #rounds = 0
+  #lastEarlyRound = EARLY_ROUNDS
   /** Sources that are still announcing this member. Some can find others only after that. */
   #pendingAnnouncements = 0
   readonly #failedToAnnounce: DiscoverySource[] = []
@@ -86,9 +88,17 @@ export class Discovery {
     this.#discover()
   }
 
+  /** The next rounds are as frequent as the first ones. */
+  hurry(): void {
+    this.#lastEarlyRound = this.#rounds + EARLY_ROUNDS
+    if (this.#disarmRound === undefined) return
+    this.#disarmRound()
+    this.#discoverLater()
+  }
+
   async stop(): Promise<void> {
     this.#stopped.abort()
-    this.#disarmRound()
+    this.#disarmRound?.()
     const stopping = this.#stopAnnouncing.splice(0).map(stop => this.#reportErrors('stop announcing', stop))
     await within(this.#deps.clock, FIND_MS_MAX, Promise.all(stopping))
   }
@@ -105,12 +115,13 @@ export class Discovery {
   }
 
   #discover(): void {
+    this.#disarmRound = undefined
     void this.#round().finally(() => this.#discoverLater())
   }
 
   #discoverLater(): void {
     if (this.#stopped.signal.aborted) return
-    const everyMs = this.#rounds < EARLY_ROUNDS ? EARLY_ROUND_EVERY_MS : LATE_ROUND_EVERY_MS
+    const everyMs = this.#rounds < this.#lastEarlyRound ? EARLY_ROUND_EVERY_MS : LATE_ROUND_EVERY_MS
     const inMs = everyMs * (0.75 + this.#deps.random.float() / 2)
     this.#disarmRound = this.#deps.clock.after(inMs, () => this.#discover())
   }

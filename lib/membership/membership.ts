@@ -285,7 +285,7 @@ export class Membership {
       case 'viewSyncEnded':
         return this.#viewSyncEnded(effect.peer)
       case 'viewChanged':
-        return this.viewChanged.emit(effect)
+        return this.#viewChanged(effect)
       case 'suspicion':
         return this.suspicion.emit(effect)
       case 'declaredDead':
@@ -295,6 +295,13 @@ export class Membership {
       default:
         effect satisfies never
     }
+  }
+
+  /** Without a data member, this one can serve nothing. The next one may not know of it, and cannot dial a client. */
+  #viewChanged(change: { readonly before: View; readonly after: View }): void {
+    const hasLostAll = change.before.dataMembers().length > 0 && change.after.dataMembers().length === 0
+    if (hasLostAll && this.self.weight === 0) this.#discovery.hurry()
+    this.viewChanged.emit(change)
   }
 
   async #dial(peer: PeerId, addresses: readonly Address[]): Promise<void> {

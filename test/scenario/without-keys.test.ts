@@ -38,6 +38,19 @@ describe('a client that a newcomer knows only from others', () => {
   })
 })
 
+it('a client soon finds the only data member again, which cannot dial it after a restart', async () => {
+  makeClient(1)
+  // Real gossip needs a link.
+  const t = await formed(2, { seed: 9105, seeds: [0], options: weighing([1, 0]), faults: { gossipLoss: 1 } })
+  for (let restarts = 0; restarts < 5; restarts++) {
+    await t.run('20s')
+    await t.until(mesh(t, 0).leave())
+    await t.run('2s')
+    t.restart(0)
+    await t.until(mesh(t, 1).cache('products', { ttl: '1h' }).set('key', 'value', { timeout: '1500ms' }))
+  }
+})
+
 describe('while a newcomer gets its copies slowly', () => {
   /** The last member is the newcomer. */
   async function duringJoin(seed: number, weights: readonly number[]): Promise<Cluster> {
