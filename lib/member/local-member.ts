@@ -266,10 +266,12 @@ export class LocalMember implements Mesh {
 
   health(): Health {
     const { state } = this
-    const { topology, links } = this.modules
+    const { topology, links, membership } = this.modules
     // A client does not count itself, but it may serve alone.
     const members = Math.max(1, topology.membersHeard())
-    const dataMembers = topology.dataMembers().length
+    // A newcomer has copies before it has a weight.
+    const isNewcomer = membership.self.weight === 0 && membership.self.nextWeight > 0
+    const dataMembers = topology.dataMembers().length + (isNewcomer ? 1 : 0)
     const { minMembers } = this.#settings
     return healthOf({ ...this.stats(), state, members, dataMembers, minMembers, clockRefusal: links.clockRefusal })
   }

@@ -69,4 +69,10 @@ describe('while a newcomer gets its copies slowly', () => {
     const t = await duringJoin(9110, [1, 1, 0, 1])
     await t.until(mesh(t, 2).leave({ deadline: '1m' }), '1s')
   })
+
+  it('the newcomer may be stopped, because the only data member has all of its values', async () => {
+    const t = await duringJoin(9111, [1, 1])
+    expect(mesh(t, 1).stats().records).toBeGreaterThan(0)
+    expect(t.meshes.map(member => member.health().safeToStop.ok)).toEqual([false, true])
+  })
 })
