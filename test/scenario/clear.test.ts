@@ -100,6 +100,12 @@ describe('clear', () => {
     expect(await errorOf(t, products(t, 0).clear())).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', outcome: undefined })
   })
 
+  it('says that no member has keys, and names no cache for the tags of all caches', async () => {
+    const t = await withProducts(1, 1221, {}, { options: weighing([0]) })
+    const error = await errorOf(t, mesh(t, 0).invalidateTag('summer'))
+    expect(error).toMatchObject({ message: expect.stringContaining('No member with keys'), cache: undefined })
+  })
+
   it('has an unknown outcome if the last data member crashes meanwhile', async () => {
     const t = await withProducts(2, 1220, {}, { options: weighing([0, 1]) })
     const clearing = errorOf(t, products(t, 0).clear())
