@@ -92,7 +92,8 @@ export const MESH_OPTIONS = {
    * Where this member listens: `'host:port'`, or `'host:from-to'` for the first free port. Default '127.0.0.1:0'.
    *
    * False opens no socket. With `discovery` the member is then a client, which dials others and has no partitions.
-   * Without `discovery` it is alone.
+   * Two clients have no link, so one hears neither the topic messages nor the declarations of the other. Without
+   * `discovery` it is alone.
    */
   listen: option(undefined as string | false | undefined, (given, _, { options, around }) => {
     const isSolo = given === undefined && options.discovery === undefined && around.soloBecause !== undefined

@@ -176,7 +176,8 @@ export interface Mesh extends AsyncDisposable {
   memberStats(): MemberStats
   /**
    * Returns the numbers of all members, so that each process can answer for all. Members that do not answer in time are
-   * missing. Compare with `members`. With `sameHost`, only the members of this host are asked.
+   * missing, and a client gets no numbers of other clients. Compare with `members`. With `sameHost`, only the members of
+   * this host are asked.
    *
    * @example await mesh.statsOfAll()
    */

@@ -3,7 +3,7 @@ import type { Member } from './member.ts'
 
 /**
  * Messages to all processes that listen. A message may be lost. So use a topic only for hints, such as a changed flag,
- * and a cache for everything else.
+ * and a cache for everything else. A client (`listen: false`) hears no other client.
  */
 export interface Topic<T> {
   readonly name: string
