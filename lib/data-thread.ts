@@ -12,10 +12,12 @@ const HEALTH_EVERY_MS = 500
 let member: LocalMember
 
 answer({
-  make: async ({ settings, sources, regions, application }) => {
+  make: async ({ settings, sources, regions, application, named }) => {
     const remade = sources.map(madeAgain)
     const ofRegions = new Map(regions.map(([region, its]) => [region, its.map(madeAgain)]))
-    const ofApplication = { name: 'application', find: () => application }
+    // Two processes that start together look for each other before their threads listen. Both would begin alone.
+    const find = () => (member.state === 'joining' ? [...application, ...named] : application)
+    const ofApplication = { name: 'application', find }
     const log = { ...noLog, warn: tellLine('warn'), error: tellLine('error') }
     member = await makeMember({ ...settings, sources: [ofApplication, ...remade], regions: ofRegions, log })
     return member.id

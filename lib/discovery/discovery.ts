@@ -79,6 +79,11 @@ export class Discovery {
     return this.#refusals.count
   }
 
+  /** The latest answers of all sources. */
+  get named(): readonly Address[] {
+    return this.#lastFound.flat()
+  }
+
   /** Announces this member, and begins the rounds. */
   async start(addresses: readonly Address[]): Promise<void> {
     const { clock, transport, sources } = this.#deps
@@ -136,7 +141,7 @@ export class Discovery {
     for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
     const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
     this.#lastFound = found.map((ofSource, i) => ofSource ?? this.#lastFound[i] ?? [])
-    const named = this.#lastFound.flat()
+    const { named } = this
     const addresses = named.flatMap(address => this.#expand(address))
     const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
     const failed = await this.#dialAll([...new Set(addresses)].filter(isNew))

@@ -181,6 +181,11 @@ export class Membership {
     this.#step({ type: 'unanswered', peer })
   }
 
+  /** See `Discovery.named`. */
+  get named(): readonly Address[] {
+    return this.#discovery.named
+  }
+
   /** See `Refusals`. */
   get refusedBy(): number {
     return this.#discovery.refusedBy

@@ -77,6 +77,10 @@ describe('an application whose keys have a thread', () => {
     expect((await run('alone')).output).toContain('CACHEMESH_ALONE')
   })
 
+  it('lets the thread dial the addresses of a function before it takes its keys', async () => {
+    expect((await run('function')).output).toBe('dialled\n')
+  })
+
   it('gets its values back from the disk', async () => {
     expect((await run('persist')).output).toBe('found undefined\n')
     expect((await run('persist')).output).toBe('found pen\n')

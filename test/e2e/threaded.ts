@@ -1,6 +1,6 @@
 /** A program with `thread: true` that ends in the way of its argument. It prints what its calls have returned. */
 import { EventEmitter, once } from 'node:events'
-import { createServer } from 'node:net'
+import { type AddressInfo, createServer } from 'node:net'
 import { MessageChannel, type MessagePort, type Worker } from 'node:worker_threads'
 import { createMesh, dns, type Mesh } from '../../lib/index.ts'
 
@@ -95,6 +95,29 @@ const cases: Record<string, () => Promise<unknown>> = {
     for (let i = 0; i < 5 && !codes.includes('CACHEMESH_ALONE'); i++) await once(rounds, 'round')
     console.log(codes.join())
     await mesh.leave()
+  },
+  /** Another process that starts at the same time listens only after the application has looked for it. */
+  function: async () => {
+    let hasThread = false
+    let dials = 0
+    const other = createServer(socket => {
+      if (hasThread) dials++
+      socket.destroy()
+    }).listen(0, '127.0.0.1')
+    await once(other, 'listening')
+    const address = `127.0.0.1:${(other.address() as AddressInfo).port}`
+    process.once('worker', thread => {
+      const post = thread.postMessage.bind(thread)
+      thread.postMessage = (...question) => {
+        hasThread = true
+        post(...question)
+      }
+    })
+    const discovery = [() => (hasThread ? [] : [address])]
+    const mesh = await createMesh({ name: 'shop', thread: true, discovery, log: false })
+    console.log(dials > 0 ? 'dialled' : 'not dialled')
+    await mesh.leave()
+    other.close()
   },
   /** The second process in the same folder finds what the first one has written. */
   persist: async () => {

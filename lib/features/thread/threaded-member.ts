@@ -28,12 +28,16 @@ const FINE: Verdict = { ok: true, reasons: [] }
 
 /** The questions of the application, which the thread answers. */
 export type ThreadAnswers = {
-  /** `application` has the addresses of its member. `sources` of this package are made again in the thread. */
+  /**
+   * `application` has the addresses of its member. `sources` of this package are made again in the thread. Others cannot
+   * go there, so `named` has the addresses that the application has found.
+   */
   make(init: {
     readonly settings: Omit<MeshSettings, 'log' | 'sources' | 'regions'>
     readonly sources: readonly Remake[]
     readonly regions: readonly (readonly [string, readonly Remake[]])[]
     readonly application: readonly Address[]
+    readonly named: readonly Address[]
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
@@ -68,9 +72,9 @@ export class ThreadedMember extends LocalMember {
     const sources = remakesOf(all)
     const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
     const { membership } = this.modules
-    const application = membership.self.addresses
+    const [application, named] = [membership.self.addresses, membership.named]
     // The id must be known before the first link. Otherwise the thread would count as another process.
-    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application })
+    membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named })
     this.#threadHealth = await this.#thread.ask('join', undefined)
   }
 
