@@ -1,7 +1,7 @@
 /** The calls that drop values in all members: `clear` and `invalidateTag`. */
 import { MeshError } from '../base/errors.ts'
 import type { Broadcast } from '../client/broadcast.ts'
-import type { LongWrites } from '../client/long-writes.ts'
+import type { LongCalls } from '../client/long-calls.ts'
 import { decodeTags, encodeTags } from '../codec/tags.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import { traced } from '../ports/tracing.ts'
@@ -12,19 +12,19 @@ import { type ClearOptions, type DeleteOptions, prefixOf, runWrite } from './cal
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
   readonly broadcast: Broadcast
-  readonly longWrites: LongWrites
+  readonly longCalls: LongCalls
   readonly near: NearCaches
 }
 
 /** Drops all values of a cache or counter, or those under a prefix. */
 export async function clearKeys(
-  { broadcast, longWrites, near, timeoutMs }: ClearDeps,
+  { broadcast, longCalls, near, timeoutMs }: ClearDeps,
   definition: CacheDefinition,
   options: ClearOptions | undefined
 ): Promise<void> {
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
-  const work = runWrite(timeoutMs, options, ms => longWrites.track(broadcast.clear(definition, cleared, ms)))
+  const work = runWrite(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
   await work.finally(() => near.written(definition.namespace))
 }
 
@@ -33,7 +33,7 @@ const EVERY_CACHE = { name: '', namespace: ALL_CACHES } as const
 
 /** Drops all values with one of these tags from a cache, or without a definition, from all caches. */
 export async function invalidateTags(
-  { broadcast, longWrites, near, tracing, timeoutMs }: ClearDeps,
+  { broadcast, longCalls, near, tracing, timeoutMs }: ClearDeps,
   definition: CacheDefinition | undefined,
   tags: string | readonly string[],
   options: DeleteOptions | undefined
@@ -46,8 +46,7 @@ export async function invalidateTags(
   const work = traced(
     tracing.invalidateTag,
     () => ({ cache: definition?.name, key: texts.join(' ') }),
-    () =>
-      runWrite(timeoutMs, options, ms => longWrites.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
+    () => runWrite(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
   // Only a plain call leaves a tombstone, which ends the near entries here.
   if (!soft) await work

@@ -171,8 +171,8 @@ export class CounterHandle implements Counter<Key> {
   async flush(options?: AckOptions): Promise<{ readonly acked: number }> {
     this.#beginCall('flush', options)
     const backupAcks = flushAcksOf(this.definition, 'counter', options)
-    const { flushTracker, longWrites } = this.#deps
-    const flush = (ms: number) => longWrites.track(flushTracker.flush(this.definition, backupAcks, ms))
+    const { flushTracker, longCalls } = this.#deps
+    const flush = (ms: number) => longCalls.track(flushTracker.flush(this.definition, backupAcks, ms))
     return { acked: await this.#runWrite(options, flush) }
   }
 

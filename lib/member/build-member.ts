@@ -11,7 +11,7 @@ import { Broadcast } from '../client/broadcast.ts'
 import { Explainer } from '../client/explain.ts'
 import { Backups, HedgeBudget } from '../client/failover.ts'
 import { FlushTracker } from '../client/flush.ts'
-import { LongWrites } from '../client/long-writes.ts'
+import { LongCalls } from '../client/long-calls.ts'
 import { ReadMany } from '../client/read-many.ts'
 import { SessionVersions } from '../client/read-request.ts'
 import { Reads } from '../client/reads.ts'
@@ -110,16 +110,16 @@ function buildApi(serving: Serving) {
   // Writes of this process.
   const flushTracker = new FlushTracker(serving)
   const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker })
-  const longWrites = new LongWrites()
+  const longCalls = new LongCalls()
 
   const caches = new CacheRegistry({
-    ...{ ...serving, reads, readMany, writeClient, flushTracker, longWrites },
+    ...{ ...serving, reads, readMany, writeClient, flushTracker, longCalls },
     broadcast: new Broadcast(serving),
     explainer: new Explainer(serving),
     random: serving.random.fork('updates'),
     shortTtls: new ShortTtls(serving.log)
   })
-  return { caches, reads, writeClient, longWrites, clears }
+  return { caches, reads, writeClient, longCalls, clears }
 }
 
 /** Connects each signal with the modules that must know of it. */

@@ -323,15 +323,15 @@ export class LocalMember implements Mesh {
   async handOver(deadlineMs: number): Promise<Remaining> {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
-    const { topology, membership, partitions, lives, longWrites } = this.modules
-    const haveWritesEnded = longWrites.watch()
+    const { topology, membership, partitions, lives, longCalls } = this.modules
+    const haveCallsEnded = longCalls.watch()
     for (const life of lives) life.leaving?.(deadlineMs)
     membership.planWeight(0)
     const hasOthers = topology.dataMembers().length > 1
     // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
     if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
     // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
-    const mayGoOn = (): boolean => haveWritesEnded() || (hasOthers && topology.nextTable().ids.length === 0)
+    const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
     if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)

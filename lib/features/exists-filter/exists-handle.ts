@@ -13,7 +13,7 @@ import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeout
 import type { Exists } from '../../api/exists.ts'
 import { pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { LongWrites } from '../../client/long-writes.ts'
+import type { LongCalls } from '../../client/long-calls.ts'
 import { encodeKey, type Key } from '../../codec/keys.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { withoutVersion } from '../../placement/partitioner.ts'
@@ -37,7 +37,7 @@ interface FilterCache {
 export interface ExistsDeps {
   readonly filterCache: FilterCache
   readonly filters: Pick<ExistsFilters, 'isComplete'>
-  readonly longWrites: LongWrites
+  readonly longCalls: LongCalls
   readonly clock: Clock
   readonly meshClock: MeshClock
   readonly random: Random
@@ -99,9 +99,7 @@ export class ExistsHandle implements Exists<Key> {
       before => withKeys(before, added)
     ])
     const timeoutMs = callTimeoutMs(options) ?? this.#writeTimeoutMs
-    await unlessAborted(options?.signal, () =>
-      this.#deps.longWrites.track(this.#change(definition, changes, timeoutMs))
-    )
+    await unlessAborted(options?.signal, () => this.#deps.longCalls.track(this.#change(definition, changes, timeoutMs)))
   }
 
   async clear(options?: CallOptions): Promise<void> {
