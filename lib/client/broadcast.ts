@@ -12,6 +12,8 @@
  * closes its running loads in one turn. So no load that began before brings a deleted value back. The reply has the
  * hash of the member's view. If the views differ, a member may have joined that must be asked too.
  *
+ * A soft clear leaves no tombstone that could follow a key to its next primary. So all members must confirm it in one view.
+ *
  * Not promised for `clear`:
  * - that it reaches the other side of a split before the split has healed
  * - that a member which has just joined gives no old answer before it is asked
@@ -57,10 +59,13 @@ export class Broadcast {
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => endMs - clock.monotonic()
     await this.#untilServed(definition, leftMs)
-    const confirmed = new Map<string, PeerId>()
+    /** The view hash of each process when it confirmed. */
+    const confirmed = new Map<string, number | undefined>()
+    const isDone = (member: DataMember): boolean =>
+      target.soft ? confirmed.get(processOf(member)) === topology.viewHash() : confirmed.has(processOf(member))
     for (;;) {
       if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
-      const asked = topology.dataMembers().filter(member => !confirmed.has(processOf(member)))
+      const asked = topology.dataMembers().filter(member => !isDone(member))
       if (asked.length === 0) return
       // A member that fails here fails in the second round too, and is reported there.
       await Promise.allSettled(asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2)))
@@ -70,12 +75,15 @@ export class Broadcast {
         asked.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
       )
       const failures = asked.flatMap((member, i) => {
-        const result = results[i] as PromiseSettledResult<void>
-        if (result.status === 'fulfilled') confirmed.set(processOf(member), member.id)
-        return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
+        const result = results[i] as PromiseSettledResult<number | undefined>
+        if (result.status === 'rejected') return [{ id: member.id, error: result.reason as Error }]
+        confirmed.set(processOf(member), result.value)
+        return []
       })
-      if (failures.length > 0)
-        throw notConfirmed(this.#deps.topology, definition, target, [...confirmed.values()], failures)
+      if (failures.length === 0) continue
+      const others = topology.dataMembers().filter(member => confirmed.has(processOf(member)))
+      const ids = others.map(({ id }) => id).filter(id => !failures.some(failure => failure.id === id))
+      throw notConfirmed(topology, definition, target, ids, failures)
     }
   }
 
@@ -97,13 +105,14 @@ export class Broadcast {
         store.addRangeTombstone({ kind, namespace: version, text, stamp, atMs: meshClock.now() })
   }
 
+  /** Returns the view hash of the reply, or undefined if the member has departed. */
   async #clearAt(
     member: DataMember,
     definition: Definition,
     target: ClearTarget,
     stamp: number,
     timeoutMs: number
-  ): Promise<void> {
+  ): Promise<number | undefined> {
     const { topology } = this.#deps
     const isHere = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
     const answer = await askMember(this.#deps, {
@@ -111,9 +120,10 @@ export class Broadcast {
       target: () => (isHere() ? member.id : null),
       requestTo: () => ({ type: 'clear', namespace: definition.namespace, ...target, stamp })
     })
-    if (answer === null) return
+    if (answer === null) return undefined
     if (answer.reply.type !== 'cleared') throw unexpected(definition, answer.reply)
     if (answer.reply.viewHash !== topology.viewHash()) await topology.syncViewWith(member.id)
+    return answer.reply.viewHash
   }
 
   /** Yields pages of encoded keys. Each page has `timeoutMs`. */

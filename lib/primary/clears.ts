@@ -8,20 +8,26 @@
  * So this member goes through its records in slices, and serves other requests in between. Values that are written or
  * loaded meanwhile may become stale too.
  *
- * Not promised for a soft clear: that keys which move meanwhile become stale. The new primary may be done before they
- * arrive. Nor that the backups know of the change when the reply is sent. They hear of it shortly after.
+ * A soft clear waits for partitions that are syncing. Its reply names the view in which it has reached all own partitions.
+ * If the view has changed meanwhile, or records have not come, it names no view, and the caller asks again.
+ *
+ * Not promised for a soft clear: that the backups know of the change when the reply is sent. They hear of it shortly after.
  */
 import { Signal } from '../base/signal.ts'
 import { isInRange, rangeOf } from '../codec/keys.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
+import { NOBODY } from '../membership/view.ts'
+import type { Partitions } from '../partition/partitions.ts'
+import { PARTITIONS } from '../placement/hash.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
+import { SYNCING_MS_MAX } from './key-pages.ts'
 import type { Primary } from './primary.ts'
 
-/** Soft clears that run at the same time. Each one holds a list of partitions. */
+/** Soft clears that run at the same time. */
 const WALKS_MAX = 16
 const RECORDS_PER_SLICE = 4_096
 /** Changing one record takes as long as reading so many. */
@@ -30,8 +36,9 @@ const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads'>
+  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
-  readonly store: Pick<Store, 'addRangeTombstone' | 'heldPartitions' | 'namesIn' | 'countOf' | 'record'>
+  readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record'>
 }
 
 type Clear = MessageOf<'clear'>
@@ -44,6 +51,16 @@ interface Selection {
   readonly tags: readonly string[] | undefined
 }
 
+/** A soft clear on its way through the partitions. */
+interface Walk {
+  readonly selection: Selection
+  readonly viewHash: number
+  readonly onDone: () => void
+  partition: number
+  /** False if a partition was left out, because its records had not come. */
+  isWhole: boolean
+}
+
 export class Clears {
   /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
   readonly softened = new Signal<RangeTombstone>()
@@ -54,12 +71,15 @@ export class Clears {
     this.#deps = deps
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp > 0 && clear.soft) this.#soften(clear, respond)
-      else this.#clear(clear, respond)
+      else {
+        this.#clear(clear)
+        respond({ type: 'cleared', viewHash: deps.topology.viewHash() })
+      }
       return undefined
     })
   }
 
-  #clear({ kind, namespace, texts, stamp }: Clear, respond: Respond): void {
+  #clear({ kind, namespace, texts, stamp }: Clear): void {
     const { store, meshClock, loadBackoffs, topology } = this.#deps
     for (const version of topology.versionsOf(namespace))
       for (const text of texts) {
@@ -67,7 +87,6 @@ export class Clears {
         // The first round of a clear only asks for the clock of this member.
         if (stamp > 0) store.addRangeTombstone({ kind, namespace: version, text, stamp, atMs: meshClock.now() })
       }
-    respond({ type: 'cleared', viewHash: topology.viewHash() })
   }
 
   #soften(clear: Clear, respond: Respond): void {
@@ -79,10 +98,15 @@ export class Clears {
       for (const text of texts) this.softened.emit({ kind, namespace, text, stamp, atMs: this.#deps.meshClock.now() })
     const selection = this.#selectionOf(clear)
     this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
-    this.#walk(selection, this.#deps.store.heldPartitions(), () => {
+    const { topology } = this.#deps
+    const onDone = (): void => {
       this.#walks--
-      this.#clear({ ...clear, stamp: 0 }, respond)
-    })
+      this.#clear({ ...clear, stamp: 0 })
+      const hasReachedAll = walk.isWhole && walk.viewHash === topology.viewHash()
+      respond({ type: 'cleared', viewHash: hasReachedAll ? walk.viewHash : NOBODY.hash })
+    }
+    const walk: Walk = { selection, viewHash: topology.viewHash(), onDone, partition: 0, isWhole: true }
+    this.#walk(walk)
   }
 
   #selectionOf({ kind, namespace, texts }: Clear): Selection {
@@ -94,20 +118,31 @@ export class Clears {
     }
   }
 
-  #walk(selection: Selection, partitions: number[], onDone: () => void): void {
-    let recordsSeen = 0
-    while (recordsSeen < RECORDS_PER_SLICE) {
-      const partition = partitions.pop()
-      if (partition === undefined) return onDone()
-      recordsSeen += this.#softenIn(partition, selection)
+  #walk(walk: Walk): void {
+    const { clock, topology, partitions } = this.#deps
+    for (let recordsSeen = 0; recordsSeen < RECORDS_PER_SLICE; walk.partition++) {
+      const { partition } = walk
+      if (partition === PARTITIONS) return walk.onDone()
+      if (!topology.isPrimaryOf(partition)) continue
+      // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
+      if (!partitions.isSyncing(partition)) recordsSeen += this.#softenIn(partition, walk.selection)
+      else if (walk.isWhole) return this.#walkOnWhenSynced(walk)
     }
-    this.#deps.clock.after(SLICE_PAUSE_MS, () => this.#walk(selection, partitions, onDone))
+    clock.after(SLICE_PAUSE_MS, () => this.#walk(walk))
+  }
+
+  #walkOnWhenSynced(walk: Walk): void {
+    this.#deps.partitions.whenReady(walk.partition, 'complete', SYNCING_MS_MAX, isReady => {
+      walk.isWhole = isReady
+      this.#deps.clock.defer(() => this.#walk(walk))
+    })
   }
 
   /** Returns the work that it has done. Reading one record counts as 1. */
   #softenIn(partition: number, { hasKey, tags }: Selection): number {
-    const { primary, store, meshClock, topology } = this.#deps
-    if (!topology.isPrimaryOf(partition)) return 1
+    const { primary, store, meshClock } = this.#deps
+    const count = store.countOf(partition, 0)
+    if (count === 0) return 0
     const selected = store.namesIn(partition, 0, tags).filter(hasKey)
     for (const { namespace: cache, key } of selected) {
       const record = store.record(cache, key)
@@ -116,6 +151,6 @@ export class Clears {
       // The walk meets the other versions of the key too, and they may have other tags.
       primary.removeInVersion({ type: 'remove', namespace: cache, key, ...how })
     }
-    return 1 + store.countOf(partition, 0) + selected.length * RECORDS_PER_CHANGE
+    return count + selected.length * RECORDS_PER_CHANGE
   }
 }

@@ -18,7 +18,7 @@ const CHARACTERS_PER_PAGE = 16 * 1024
 const PARTITIONS_PER_PAGE_MAX = 1_024
 
 /** The records of a member that does not answer are left out after this time. */
-const SYNCING_MS_MAX = 1_500
+export const SYNCING_MS_MAX = 1_500
 
 export interface KeyPagesDeps extends Pick<Context, 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store

@@ -235,6 +235,28 @@ describe('a soft clear', () => {
     expect(entries.map(entry => entry?.stale)).toEqual(KEYS.map(() => true))
   })
 
+  it.each(times(8, i => 1140 + i))('misses no key while members are replaced (seed %i)', async seed => {
+    const { t, cache } = await startMesh(seed, { staleIfError: '10m' })
+    const missed: string[] = []
+    const endMs = t.now + 2_000
+    const writeAndClear = async (prefix: string): Promise<void> => {
+      const keys = times(20, i => `${prefix}${i}`)
+      while (t.now < endMs) {
+        await cache(1).setMany(keys.map(key => [key, 0]))
+        await cache(1).clear({ soft: true, prefix })
+        const entries = await Promise.all(keys.map(key => cache(1).getEntry(key, { load: false })))
+        missed.push(...keys.filter((_, i) => entries[i]?.stale === false))
+        await t.sleep(20)
+      }
+    }
+    const replace = (index: number) =>
+      mesh(t, index)
+        .leave()
+        .then(() => t.restart(index))
+    await t.until(Promise.all([...['a:', 'b:', 'c:', 'd:'].map(writeAndClear), replace(0), replace(2)]))
+    expect(missed).toEqual([])
+  })
+
   it('is a normal clear if the cache has no stale window', async () => {
     const { t, cache } = await startMesh(1124, {})
     await t.until(cache(1).getMany(KEYS))
