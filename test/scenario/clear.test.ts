@@ -142,7 +142,7 @@ describe('clear', () => {
     const error = (await errorOf(t, products(t, 1).clear({ timeout: '500ms' }))) as PartialError
     expect(error).toMatchObject({ code: 'ERR_MESH_PARTIAL', retryable: true })
     expect([...error.values].sort()).toEqual(['member-1', 'member-2'])
-    expect(error.message).toContain("1 of 3 members have not confirmed that cache 'products' is cleared: member-0.")
+    expect(error.message).toContain("1 of 3 members have not confirmed that cache 'products' is cleared: member-0[1].")
     expect([...error.errors.values()]).toMatchObject([
       { member: 'member-0', code: 'ERR_MESH_TIMEOUT', outcome: 'unknown' }
     ])

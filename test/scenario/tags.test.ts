@@ -131,7 +131,7 @@ describe('invalidateTag', () => {
     const error = (await errorOf(t, products(t, 1).invalidateTag('red', { timeout: '500ms' }))) as PartialError
     expect(error).toMatchObject({ code: 'ERR_MESH_PARTIAL', cache: 'products', retryable: true })
     expect(error.message).toContain(
-      "1 of 3 members have not confirmed that tag 'red' of cache 'products' is invalidated: member-0."
+      "1 of 3 members have not confirmed that tag 'red' of cache 'products' is invalidated: member-0[1]."
     )
     const all = (await errorOf(t, mesh(t, 1).invalidateTag(['a', 'b'], { timeout: '500ms' }))) as PartialError
     expect(all.message).toContain("that tags 'a', 'b' of all caches are invalidated: member-0.")
