@@ -178,8 +178,7 @@ export interface Cache<V, K extends Key = string> {
    * does not confirm in time, the call fails with ERR_MESH_PARTIAL. The other side of a split follows when the split
    * ends.
    *
-   * With `soft`, the values become stale instead. This may miss keys that move to another member meanwhile, and the
-   * other side of a split.
+   * With `soft`, the values become stale instead. This misses the other side of a split.
    *
    * @example await products.clear({ prefix: 'shoes:' })
    */

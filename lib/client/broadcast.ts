@@ -64,6 +64,8 @@ export class Broadcast {
     const isDone = (member: DataMember): boolean =>
       target.soft ? confirmed.get(processOf(member)) === topology.viewHash() : confirmed.has(processOf(member))
     for (;;) {
+      // The view hash must not lag behind the list of members.
+      topology.applyView()
       if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
       const asked = topology.dataMembers().filter(member => !isDone(member))
       if (asked.length === 0) return
@@ -76,13 +78,12 @@ export class Broadcast {
       )
       const failures = asked.flatMap((member, i) => {
         const result = results[i] as PromiseSettledResult<number | undefined>
-        if (result.status === 'rejected') return [{ id: member.id, error: result.reason as Error }]
-        confirmed.set(processOf(member), result.value)
-        return []
+        if (result.status === 'fulfilled') confirmed.set(processOf(member), result.value)
+        else confirmed.delete(processOf(member))
+        return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
       })
       if (failures.length === 0) continue
-      const others = topology.dataMembers().filter(member => confirmed.has(processOf(member)))
-      const ids = others.map(({ id }) => id).filter(id => !failures.some(failure => failure.id === id))
+      const ids = topology.dataMembers().flatMap(member => (confirmed.has(processOf(member)) ? [member.id] : []))
       throw notConfirmed(topology, definition, target, ids, failures)
     }
   }
