@@ -178,7 +178,7 @@ function viewChanged(modules: Modules, before: View, after: View): void {
   const changes = changesBetween(before, after)
   for (const { id } of changes.departed) {
     if (id === self) continue
-    versions.memberDeparted(id)
+    versions.memberDeparted(id, modules.store)
   }
   partitions.viewChanged(changes.departed.map(({ id }) => id))
   topology.membersChanged.emit(changes)

@@ -20,7 +20,7 @@ interface PlacedCache {
   readonly salt: Salt
   readonly isNumbered: boolean
   /** The versions that were asked for, in that order. */
-  readonly namespaces: string[]
+  namespaces: string[]
   /** Each module that handles a call asks for the partition of its key, so the last answer is kept. */
   lastKey: string | undefined
   lastPartition: number
@@ -48,6 +48,15 @@ export class Partitioner {
   /** All versions of this cache that this member has placed a key of, or was asked for here. */
   versionsOf(namespace: string): readonly string[] {
     return (this.#byNamespace.get(namespace) ?? this.#add(namespace)).namespaces
+  }
+
+  /** The other versions no longer know of this one, until it is asked for again. */
+  forget(namespace: string): void {
+    const cache = this.#byNamespace.get(namespace)
+    if (cache === undefined) return
+    this.#byNamespace.delete(namespace)
+    cache.namespaces = cache.namespaces.filter(version => version !== namespace)
+    if (cache.namespaces.length === 0) this.#byName.delete(withoutVersion(namespace))
   }
 
   #add(namespace: string): PlacedCache {

@@ -49,7 +49,6 @@ export class CacheUsages {
     this.#byId[id] = usage
     // The caller may store nothing in it.
     this.#maybeUnused.push(usage)
-    this.added.emit(name)
     return usage
   }
 

@@ -178,7 +178,7 @@ export class RecordIndex {
     const cost = this.records.costOf(id)
     this.bytes += cost
     usage.bytes += cost
-    usage.records++
+    if (usage.records++ === 0) this.usages.added.emit(usage.name)
     this.#count(id, 1)
     this.#addToOrder(usage, id)
   }

@@ -119,7 +119,7 @@ export class Store {
     return this.#records.heldBytes
   }
 
-  /** Names a cache when it gets its first record or its limit. A listener must not use the store. */
+  /** Names a cache when it gets a record, and had none. A listener must not use the store. */
   get cacheAdded(): Signal<string> {
     return this.#usages.added
   }
@@ -148,6 +148,18 @@ export class Store {
     usage.bytesMax = bytesMax
     this.#evictor.enforceLimit(usage)
     this.#finish()
+  }
+
+  /** Ends the limit of a cache without records. Returns false if it has some. */
+  forgetIfEmpty(namespace: string): boolean {
+    const usage = this.#usages.get(namespace)
+    if (usage === undefined) return true
+    if (usage.records > 0) return false
+    usage.isDeclared = false
+    usage.bytesMax = Number.POSITIVE_INFINITY
+    this.#usages.markEmpty(usage)
+    this.#usages.forgetUnused()
+    return true
   }
 
   /** The namespaces that have records here, limits of their own, or evictions. */

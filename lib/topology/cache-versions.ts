@@ -17,6 +17,7 @@ import type { Links } from '../rpc/links.ts'
 import { DECLARED_MAX, type DeclaredCache } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
 import type { RegionMode } from '../rpc/region-messages.ts'
+import type { Store } from '../store/store.ts'
 import type { CacheCatalog, CacheDefinition } from './cache-definition.ts'
 import type { Runtime } from './runtime.ts'
 import type { Topology } from './topology.ts'
@@ -35,7 +36,7 @@ interface DeclaredVersion {
 }
 
 export interface CacheVersionsDeps extends Pick<Runtime, 'self' | 'clock' | 'tombstoneTtlMs'> {
-  readonly topology: Pick<Topology, 'versionsOf'>
+  readonly topology: Pick<Topology, 'versionsOf' | 'forgetVersion'>
   readonly catalog: CacheCatalog
   readonly links: Links
   readonly outbox: Outbox
@@ -108,14 +109,17 @@ export class CacheVersions {
     return present.sort((a, b) => a.localeCompare(b, 'en', { numeric: true })).at(-1) ?? namespace
   }
 
-  memberDeparted(peer: PeerId): void {
+  /** Each known version costs each clear a tombstone. So one that is out of use and has no record here is forgotten. */
+  memberDeparted(peer: PeerId, store: Pick<Store, 'forgetIfEmpty'>): void {
     const nowMs = this.#deps.clock.monotonic()
     for (const [namespace, version] of this.#declared) {
       const hasCounted = version.members.get(peer) === version.cache
       if (version.members.delete(peer) && version.members.size === 0) version.goneAtMs = nowMs
       const remaining = hasCounted ? [...version.members.values()].at(-1) : undefined
       if (remaining !== undefined) this.#learn(version, remaining)
-      if (this.#isOver(version)) this.#declared.delete(namespace)
+      if (!this.#isOver(version) || !store.forgetIfEmpty(namespace)) continue
+      this.#declared.delete(namespace)
+      this.#deps.topology.forgetVersion(namespace)
     }
   }
 

@@ -175,6 +175,10 @@ export class Topology {
     return this.#partitions.partitioner.versionsOf(namespace)
   }
 
+  forgetVersion(namespace: string): void {
+    this.#partitions.partitioner.forget(namespace)
+  }
+
   primaryOf(partition: number): PeerId | undefined {
     return this.#partitions.table.primary(partition)
   }

@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import { namespaceOf } from '../../lib/topology/cache-definition.ts'
 import { Rows } from './rows.ts'
 import { formed, keyOf, mesh, times } from './story.ts'
 
@@ -39,6 +40,18 @@ async function deploying(size: number, seed: number): Promise<{ t: Cluster; pric
   const t = await formed(size, { seed, start: prices.declare })
   prices.within(t)
   return { t, prices }
+}
+
+/** Member 0 only holds keys, like `cachemesh join`. Member 1 is the application. */
+function withLastingMember(seed: number): Promise<Cluster> {
+  return formed(2, { seed, options: index => ({ tombstoneTtl: '10s', weight: 1 - index }) })
+}
+
+async function deployed(t: Cluster, version: number) {
+  t.restart(1)
+  const cache = mesh(t, 1).cache<string>('products', { ttl: '1h', version })
+  await t.run('15s')
+  return cache
 }
 
 describe('with two versions of a cache', () => {
@@ -83,6 +96,27 @@ describe('with two versions of a cache', () => {
     await t.until(products(t, 0).deleteMany(keys))
     await deploy(1)
     expect(await t.until(products(t, 0).getMany(keys))).toEqual(keys.map(() => undefined))
+  })
+
+  it('a member that outlasts many deploys forgets the versions that nobody declares or stores', async () => {
+    const t = await withLastingMember(832)
+    for (const version of times(12, i => i + 1)) {
+      const cache = await deployed(t, version)
+      await t.until(cache.set('lamp', 'on', { ttl: version === 1 ? '1h' : '1s' }))
+    }
+    const { topology, store } = t.partsOf(0)
+    // Version 11 is still in use, and version 1 has a value.
+    const known = [1, 11, 12].map(version => namespaceOf('products', version))
+    expect(topology.versionsOf(known[2] as string)).toEqual(known)
+    expect(store.namespaces().filter(namespace => namespace.includes('products'))).toEqual(known)
+  })
+
+  it('a delete reaches a version that was forgotten, and is declared again', async () => {
+    const t = await withLastingMember(833)
+    for (const version of [1, 2, 3]) await deployed(t, version)
+    await t.until((await deployed(t, 1)).set('lamp', 'old'))
+    await t.until((await deployed(t, 3)).delete('lamp'))
+    expect(await t.until((await deployed(t, 1)).get('lamp'))).toBeUndefined()
   })
 
   it('a soft invalidateTag leaves a value of the other version alone if it lacks the tag', async () => {

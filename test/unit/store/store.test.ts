@@ -74,6 +74,18 @@ describe('a store with several caches', () => {
     expect(store.put(record('too large', 6_000))).toBe(true)
   })
 
+  it('names a forgotten cache again at its next record, although its evictions have stayed', () => {
+    const store = new Store({ bytesMax: entryBytes(record('s0')), stats: new Stats(), random: seededRandom(1) })
+    const named: string[] = []
+    for (const key of ['s0', 's1']) store.put(record(key))
+    expect(store.forgetIfEmpty('n')).toBe(false)
+    store.drop('n', 's1')
+    expect(store.forgetIfEmpty('n')).toBe(true)
+    store.cacheAdded.on(namespace => named.push(namespace))
+    store.put(record('s2'))
+    expect([named, store.usageOf('n').evictions]).toEqual([['n'], 1])
+  })
+
   it('forgets the names of caches without records', { tags: ['long'] }, () => {
     const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
     // There are fewer numbers for names than this.
