@@ -160,7 +160,7 @@ function connect(modules: Modules): void {
     primary.changes.rowVersions.forget(namespace, key)
   })
   // A record from a peer or from the disk may be the only sign of a version that nobody declares any more.
-  store.cacheAdded.on(namespace => topology.versionsOf(namespace))
+  store.cacheAdded.on(namespace => topology.learnVersion(namespace))
   versions.learned.on(({ namespace, bytesMax }) => store.limit(namespace, bytesMax))
 }
 

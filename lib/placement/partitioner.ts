@@ -11,7 +11,7 @@ export const NUMBERED = '["filter","exists",""]'
 
 /**
  * So many namespaces are kept: several versions of all caches that a process may declare. For any other one, the salt
- * is computed each time, and its versions are unknown.
+ * is computed each time, and the other versions do not know of it.
  */
 export const NAMESPACES_MAX = 16_384
 
@@ -19,7 +19,7 @@ export const NAMESPACES_MAX = 16_384
 interface PlacedCache {
   readonly salt: Salt
   readonly isNumbered: boolean
-  /** The versions that were asked for, in that order. */
+  /** The known versions, in the order in which they were learned. */
   namespaces: string[]
   /** Each module that handles a call asks for the partition of its key, so the last answer is kept. */
   lastKey: string | undefined
@@ -45,12 +45,20 @@ export class Partitioner {
     return cache.lastPartition
   }
 
-  /** All versions of this cache that this member has placed a key of, or was asked for here. */
+  /**
+   * This version of a cache, and all that this member has learned or placed a key of. The question teaches no version.
+   * Otherwise the clears of two regions would pass old versions back and forth for ever.
+   */
   versionsOf(namespace: string): readonly string[] {
-    return (this.#byNamespace.get(namespace) ?? this.#add(namespace)).namespaces
+    const known = this.#byNamespace.get(namespace)
+    return known?.namespaces ?? [...(this.#byName.get(withoutVersion(namespace))?.namespaces ?? []), namespace]
   }
 
-  /** The other versions no longer know of this one, until it is asked for again. */
+  /** From now on, the other versions of the cache know of this one. */
+  learn(namespace: string): void {
+    if (!this.#byNamespace.has(namespace)) this.#add(namespace)
+  }
+
   forget(namespace: string): void {
     const cache = this.#byNamespace.get(namespace)
     if (cache === undefined) return
@@ -64,7 +72,7 @@ export class Partitioner {
     const isNumbered = namespace === NUMBERED
     const salt = cacheSaltOf(namespace, this.salt)
     const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
-    if (this.#byNamespace.size >= NAMESPACES_MAX) return { ...cache, namespaces: [namespace] }
+    if (this.#byNamespace.size >= NAMESPACES_MAX) return cache
     cache.namespaces.push(namespace)
     this.#byNamespace.set(namespace, cache)
     this.#byName.set(name, cache)

@@ -36,7 +36,7 @@ interface DeclaredVersion {
 }
 
 export interface CacheVersionsDeps extends Pick<Runtime, 'self' | 'clock' | 'tombstoneTtlMs'> {
-  readonly topology: Pick<Topology, 'versionsOf' | 'forgetVersion'>
+  readonly topology: Pick<Topology, 'versionsOf' | 'learnVersion' | 'forgetVersion'>
   readonly catalog: CacheCatalog
   readonly links: Links
   readonly outbox: Outbox
@@ -141,8 +141,7 @@ export class CacheVersions {
       // A peer may send any number of names. The catalog limits those of this member.
       if (!isOwn && !this.#declared.has(namespace) && this.#declared.size >= NAMESPACES_MAX) continue
       const version = this.#declared.get(namespace) ?? newVersion()
-      // From now on, the other versions of the cache know of this one.
-      this.#deps.topology.versionsOf(namespace)
+      this.#deps.topology.learnVersion(namespace)
       version.members.set(member, cache)
       version.isLoadable ||= hasLoader || hasStore
       this.#declared.set(namespace, version)

@@ -175,6 +175,10 @@ export class Topology {
     return this.#partitions.partitioner.versionsOf(namespace)
   }
 
+  learnVersion(namespace: string): void {
+    this.#partitions.partitioner.learn(namespace)
+  }
+
   forgetVersion(namespace: string): void {
     this.#partitions.partitioner.forget(namespace)
   }

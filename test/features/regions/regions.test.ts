@@ -5,6 +5,7 @@ import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
+import { namespaceOf } from '../../../lib/topology/cache-definition.ts'
 import { keysOfOnePartition } from '../../placed.ts'
 import { formed, mesh, primaryOfKey, products, times, watch } from '../../scenario/story.ts'
 
@@ -205,6 +206,18 @@ it('a region with another version of a cache hears of a clear and of an invalida
     await t.until(here.flush({ regions: true }))
     expect(await t.until(there.get('p1'))).toBe(row)
   }
+})
+
+it('a clear does not teach a version to another region, or old versions would outlast all deploys', async () => {
+  const t = await formed(2, {
+    seed: 44,
+    start: (member, i) => member.cache('products', { ttl: '1d', version: i + 1, load: () => 1 }),
+    options: index => ({ region: `r${index}` })
+  })
+  await t.until(products(t, 0).clear())
+  await t.until(products(t, 0).flush({ regions: true }))
+  const own = namespaceOf('products', 2)
+  expect(t.partsOf(1).topology.versionsOf(own)).toEqual([own])
 })
 
 it.each([false, true])(
