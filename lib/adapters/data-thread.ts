@@ -5,6 +5,7 @@
  * of them start servers or tracers of their own.
  */
 import { MessageChannel, type MessagePort, parentPort, Worker } from 'node:worker_threads'
+import { unlessAborted } from '../base/async.ts'
 import { type ErrorCode, isMeshError, MeshError } from '../base/errors.ts'
 import type { Answers, Thread } from '../ports/thread.ts'
 
@@ -28,6 +29,9 @@ export function startThread<A extends Answers, News>(onNews: (news: News) => voi
     )
     worker.once('exit', code => resolve(endedBy(`exit code ${code}`)))
   })
+  // A race with `ended` would keep each answer in memory until the thread ends.
+  const end = new AbortController()
+  void ended.then(reason => end.abort(reason))
   const ask = (name: string, options: unknown): Promise<unknown> => {
     const { port1, port2 } = new MessageChannel()
     const answered = new Promise((resolve, reject) => {
@@ -39,9 +43,10 @@ export function startThread<A extends Answers, News>(onNews: (news: News) => voi
     // The thread keeps the process alive. After its end, nobody closes this port.
     port1.unref()
     worker.postMessage({ name, options, port: port2 } satisfies Question, [port2])
-    return Promise.race([answered, ended.then(reason => Promise.reject(reason))])
+    return answered
   }
-  return { ask: ask as Thread<A>['ask'], ended, stop: () => worker.terminate() }
+  const askUnlessEnded: typeof ask = (name, options) => unlessAborted(end.signal, () => ask(name, options))
+  return { ask: askUnlessEnded as Thread<A>['ask'], ended, stop: () => worker.terminate() }
 }
 
 /** In the thread itself: answers the application. */
