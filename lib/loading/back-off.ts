@@ -13,7 +13,7 @@ import { isInRange, rangeOf } from '../codec/keys.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { LoadOutcome } from '../rpc/messages.ts'
 
-/** Each key counts as this many UTF-16 units more than its error. So at most 10,000 keys are remembered. */
+/** Each key counts as this many UTF-16 units at least, besides its error. So at most 10,000 keys are remembered. */
 const KEY_UNITS = 400
 /** UTF-16 units of all remembered keys and errors: at most 8 MB. */
 const UNITS_MAX = 10_000 * KEY_UNITS
@@ -37,7 +37,7 @@ export class LoadBackoffs {
   readonly #clock: Clock
   readonly #failedKeys = new LRUCache<string, FailedKey>({
     maxSize: UNITS_MAX,
-    sizeCalculation: ({ last }) => last.failure.length + KEY_UNITS
+    sizeCalculation: ({ last }, name) => last.failure.length + Math.max(KEY_UNITS, name.length)
   })
 
   constructor(clock: Clock) {

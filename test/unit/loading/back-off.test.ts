@@ -15,3 +15,10 @@ it.each([
   expect(loadBackoffs.size).toBe(keysMax)
   expect(['k0', 'k1', 'last'].map(key => loadBackoffs.of('n', key) !== undefined)).toEqual([true, false, true])
 })
+
+it('long keys count with their length', () => {
+  const loadBackoffs = new LoadBackoffs(new ManualClock())
+  const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'no' } as const
+  for (let i = 0; i < 1_000; i++) loadBackoffs.failed('n', String(i).padEnd(8_000), last, 100)
+  expect(loadBackoffs.size).toBe(499)
+})
