@@ -24,6 +24,8 @@ const KNOWN: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, 
 const STRANGER: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
 /** Commands under way. */
 const PENDING_MAX = 1_024
+/** Keys are remembered until no command is under way. A busy client may never get there by itself. */
+const KEYS_MAX = 16_384
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
 /** Bytes of replies that wait for one before them. */
@@ -116,7 +118,7 @@ export class Connection {
     if (this.#isBehind || (this.#pending === 0 && this.#waiting.length > 0)) return true
     if (this.#pending === 0) return false
     const use = keyUseOf(name, request)
-    if (this.#isAlone || this.#pending >= PENDING_MAX || use === undefined) return true
+    if (this.#isAlone || this.#pending >= PENDING_MAX || this.#keys.size >= KEYS_MAX || use === undefined) return true
     return use.keys.some(key => {
       const isWritten = this.#keys.get(key)
       return isWritten === true || (isWritten === false && use.isWrite)
