@@ -28,6 +28,8 @@ export interface DoorAddress {
 const ONLY_OWNER = 0o177
 const PASSWORD_LENGTH_MIN = 16
 const CLIENTS_MAX = 10_000
+/** After this time without a byte, the system asks the machine of a client. One that is gone would keep its place for ever. */
+const KEEP_ALIVE_MS = 60_000
 
 /** Throws for an address that would be open to others. */
 export function checkAddress({ path, port, host = '127.0.0.1', password, tls, insecure }: DoorAddress): void {
@@ -67,6 +69,7 @@ export async function openDoor(
   // With TLS, a client is a stranger before it has said a word that the door can read.
   server.on('connection', socket => {
     sockets.add(socket)
+    socket.setKeepAlive(true, KEEP_ALIVE_MS)
     socket.on('close', () => sockets.delete(socket))
     if (address.password !== undefined) strangers.enter(socket)
   })

@@ -2,7 +2,7 @@
 import { execFileSync, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { linkSync, mkdtempSync, readFileSync, statSync, writeFileSync } from 'node:fs'
-import { connect, type Socket } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Duplex } from 'node:stream'
@@ -359,6 +359,13 @@ describe('the door', () => {
     const client = new Redis({ port, password: PASSWORD, tls: { ca: tls.cert, servername: 'localhost' } })
     onTestFinished(() => client.disconnect())
     expect(await client.ping()).toBe('PONG')
+  })
+
+  it('lets the system probe silent clients, because their machine may be gone', async () => {
+    const probes = vi.spyOn(Socket.prototype, 'setKeepAlive')
+    const { address } = await opened({ port: 0, password: PASSWORD })
+    await conversation(connect(Number(address.split(':')[1]), '127.0.0.1'), 'QUIT\r\n')
+    expect(probes.mock.calls).toEqual([[true, 60_000]])
   })
 
   it('ends all connections when it closes', async () => {
