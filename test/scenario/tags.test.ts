@@ -134,7 +134,7 @@ describe('invalidateTag', () => {
       "1 of 3 members have not confirmed that tag 'red' of cache 'products' is invalidated: member-0[1]."
     )
     const all = (await errorOf(t, mesh(t, 1).invalidateTag(['a', 'b'], { timeout: '500ms' }))) as PartialError
-    expect(all.message).toContain("that tags 'a', 'b' of all caches are invalidated: member-0.")
+    expect(all.message).toContain("that tags 'a', 'b' of all caches are invalidated: member-0[1].")
     expect(all.cache).toBeUndefined()
     t.resume(0)
     await t.run('40s')
