@@ -91,7 +91,10 @@ describe('the handshake', () => {
   test('is refused for a listener that shows a certificate instead of the key', async () => {
     const server = createServer({ key: KEY, cert: CERTIFICATE, minVersion: 'TLSv1.3' })
     const address = await listen(raw => server.emit('connection', raw))
-    await expect(dial(address, await side())).rejects.toThrow(/certificate/)
+    await expect(dial(address, await side())).rejects.toMatchObject({
+      message: expect.stringMatching(/^another program/),
+      cause: { message: expect.stringMatching(/certificate/) }
+    })
   })
 
   test('is refused if a member in between passes on the proofs of two others', async () => {

@@ -91,8 +91,8 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
     })
     closeAtTlsError(socket)
     await next(socket, 'secureConnect').catch((cause: NodeJS.ErrnoException) => {
-      // A member speaks this TLS, and has no certificate.
-      const isOtherProgram = socket.authorizationError || (cause.code?.startsWith('ERR_SSL_') && !isRefusal(cause))
+      // A member has no certificate. It may refuse with an alert, but it speaks TLS.
+      const isOtherProgram = socket.authorizationError || /^ERR_SSL_(?!.*ALERT)/.test(cause.code ?? '')
       throw isOtherProgram ? new Error(OTHER_PROGRAM, { cause }) : cause
     })
     return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'dialer', privateKey) }
