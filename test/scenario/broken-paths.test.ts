@@ -33,14 +33,14 @@ describe('a broken path between two members', () => {
     expect([...loads.values()]).toEqual(times(10, () => 1))
 
     await t.run('1m')
-    const [a, b, relay] = t.meshes.map(({ id }) => id)
     expect(warnings.map(({ code, message }) => [code, message])).toEqual([
       [
         'CACHEMESH_RELAYED',
-        expect.stringMatching(`${a} .* cannot reach ${b} .* member-1:7700: .* through .* ${relay} `)
+        expect.stringMatching(/member-0\[1\], cannot reach member-1\[2\], .* member-1:7700: .* through member-2\[3\] /)
       ]
     ])
     expect(t.meshes.map(({ members }) => members.length)).toEqual([3, 3, 3])
+    const [, b, relay] = t.meshes.map(({ id }) => id)
     const relays = () => mesh(t, 0).members.map(member => [member.id, member.relay])
     expect(relays().sort()).toEqual(t.meshes.map(({ id }) => [id, id === b ? relay : undefined]))
     expect(await t.until(products.explain(key))).toMatchObject({ primary: b, relay })
