@@ -36,6 +36,19 @@ describe('a client that a newcomer knows only from others', () => {
     expect(idsAt(t, NEW)).toContain('member-2')
     expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
   })
+
+  it('has the time to find a relay, although the other newcomers do not hear it either', async () => {
+    const newcomers = times(10, i => CLIENT + 1 + i)
+    makeClient(CLIENT)
+    const options = (index: number) => ({ weight: index === CLIENT ? 0 : 1 })
+    const t = await formed(13, { seed: 9102, seeds: [OLD], options })
+    for (const index of newcomers) t.crash(index)
+    await t.run('5s')
+    t.cut([CLIENT], newcomers)
+    for (const index of newcomers) t.restart(index)
+    await t.run('10s')
+    expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
+  })
 })
 
 it('a client soon finds the only data member again, which cannot dial it after a restart', async () => {
