@@ -207,7 +207,10 @@ export class FailureDetector {
   /** Asks a few other members whether they hear the peer. So a broken path between two members costs neither its place. */
   #inquire(peerState: PeerState, nowMs: number): void {
     if (!this.#isPresent(peerState)) return this.#checkAbsentPeer(peerState, nowMs)
-    const waitingFor = new Set(this.#memberTable.someLinked(INQUIRY_MEMBERS_MAX, other => other !== peerState))
+    // Two clients have no link.
+    const mayHear = (other: PeerState): boolean =>
+      other !== peerState && (other.addresses.length > 0 || peerState.addresses.length > 0)
+    const waitingFor = new Set(this.#memberTable.someLinked(INQUIRY_MEMBERS_MAX, mayHear))
     for (const other of waitingFor) this.#memberTable.send(other, { type: 'probe', peer: peerState.peer })
     peerState.inquiry = { untilMs: nowMs + INQUIRY_TIMEOUT_MS, waitingFor }
     peerState.lastInquiryAtMs = nowMs

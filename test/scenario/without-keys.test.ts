@@ -1,5 +1,5 @@
 /** Members that hold no keys: clients, members of weight 0, and newcomers that still get their copies. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
 import { makeClient } from './client.ts'
 import { formed, mesh, products, times, weighing, withProducts } from './story.ts'
@@ -34,6 +34,19 @@ describe('a client that a newcomer knows only from others', () => {
     t.restart(NEW)
     await t.run('20s')
     expect(idsAt(t, NEW)).toContain('member-2')
+    expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
+  })
+
+  it('stays without a link to the newcomer, although no other client hears it', async () => {
+    const clients = times(20, i => CLIENT + i)
+    makeClient(...clients)
+    const t = await formed(22, { seed: 9103, seeds: [OLD], options: index => ({ weight: index < CLIENT ? 1 : 0 }) })
+    t.crash(NEW)
+    await t.run('5s')
+    t.cut([CLIENT], [NEW])
+    vi.spyOn(t.network, 'connectThrough').mockRejectedValue(new Error('no relay'))
+    t.restart(NEW)
+    await t.run('15s')
     expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
   })
 
