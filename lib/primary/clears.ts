@@ -55,6 +55,8 @@ interface Selection {
 interface Walk {
   readonly selection: Selection
   readonly viewHash: number
+  /** All waits for syncing partitions end then. A caller in this process has no other deadline. */
+  readonly waitsUntilMs: number
   readonly onDone: () => void
   partition: number
   /** False if a partition was left out, because its records had not come. */
@@ -98,14 +100,15 @@ export class Clears {
       for (const text of texts) this.softened.emit({ kind, namespace, text, stamp, atMs: this.#deps.meshClock.now() })
     const selection = this.#selectionOf(clear)
     this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
-    const { topology } = this.#deps
+    const { clock, topology } = this.#deps
     const onDone = (): void => {
       this.#walks--
       this.#clear({ ...clear, stamp: 0 })
       const hasReachedAll = walk.isWhole && walk.viewHash === topology.viewHash()
       respond({ type: 'cleared', viewHash: hasReachedAll ? walk.viewHash : NOBODY.hash })
     }
-    const walk: Walk = { selection, viewHash: topology.viewHash(), onDone, partition: 0, isWhole: true }
+    const waitsUntilMs = clock.monotonic() + SYNCING_MS_MAX
+    const walk: Walk = { selection, viewHash: topology.viewHash(), waitsUntilMs, onDone, partition: 0, isWhole: true }
     this.#walk(walk)
   }
 
@@ -132,9 +135,11 @@ export class Clears {
   }
 
   #walkOnWhenSynced(walk: Walk): void {
-    this.#deps.partitions.whenReady(walk.partition, 'complete', SYNCING_MS_MAX, isReady => {
+    const { clock, partitions } = this.#deps
+    const leftMs = Math.max(0, walk.waitsUntilMs - clock.monotonic())
+    partitions.whenReady(walk.partition, 'complete', leftMs, isReady => {
       walk.isWhole = isReady
-      this.#deps.clock.defer(() => this.#walk(walk))
+      clock.defer(() => this.#walk(walk))
     })
   }
 

@@ -257,6 +257,22 @@ describe('a soft clear', () => {
     expect(missed).toEqual([])
   })
 
+  it('ends soon after its timeout while the records of a healed split come slowly', async () => {
+    const t = await formed(2, { seed: 1150, options: { transferRate: '64kb' } })
+    const cache = (by: number) => mesh(t, by).cache('pages', { ttl: '1h', staleIfError: '10m' })
+    const [own, other] = [cache(0), cache(1)]
+    t.cut([0], [1])
+    await t.run('5s')
+    await t.until(other.setMany(times(3_000, i => [`page${i}`, 'x'.repeat(1_000)])))
+    Object.assign(t.network.faults, { delayMsMin: 10, delayMsMax: 10 })
+    t.heal()
+    await t.until(mesh(t, 0).ready({ members: 2 }))
+    const beganMs = t.now
+    const error = await errorOf(t, own.clear({ soft: true, timeout: '2s' }))
+    expect(error).toMatchObject({ code: 'ERR_MESH_PARTIAL', retryable: true })
+    expect(t.now - beganMs).toBeLessThan(4_000)
+  })
+
   it('is a normal clear if the cache has no stale window', async () => {
     const { t, cache } = await startMesh(1124, {})
     await t.until(cache(1).getMany(KEYS))
