@@ -180,6 +180,7 @@ function viewChanged(modules: Modules, before: View, after: View): void {
     if (id === self) continue
     versions.memberDeparted(id, modules.store)
   }
+  for (const { id } of changes.returned) versions.memberReturned(id)
   partitions.viewChanged(changes.departed.map(({ id }) => id))
   topology.membersChanged.emit(changes)
   const follow = (): void => {

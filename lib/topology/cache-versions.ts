@@ -47,11 +47,14 @@ export class CacheVersions {
   readonly learned = new Signal<DeclaredCache>()
   readonly #deps: CacheVersionsDeps
   readonly #declared = new Map<string, DeclaredVersion>()
+  /** The declarations of departed peers that still have a link. One that refutes its death does not tell them again. */
+  readonly #suspended = new Map<PeerId, readonly DeclaredCache[]>()
 
   constructor(deps: CacheVersionsDeps) {
     this.#deps = deps
     const { self, catalog, links } = deps
     links.up.on(({ peer }) => this.#tell([peer], catalog.definitions()))
+    links.down.on(peer => this.#suspended.delete(peer))
     links.listen(['declared'], (peer, { caches }) => this.#heard(peer, caches))
     catalog.declared.on(definition => {
       this.#heard(self, [declaredOf(definition)])
@@ -112,6 +115,7 @@ export class CacheVersions {
   /** Each known version costs each clear a tombstone. So one that is out of use and has no record here is forgotten. */
   memberDeparted(peer: PeerId, store: Pick<Store, 'forgetIfEmpty'>): void {
     const nowMs = this.#deps.clock.monotonic()
+    if (this.#deps.links.has(peer)) this.#suspended.set(peer, this.#declaredBy(peer))
     for (const [namespace, version] of this.#declared) {
       const hasCounted = version.members.get(peer) === version.cache
       if (version.members.delete(peer) && version.members.size === 0) version.goneAtMs = nowMs
@@ -121,6 +125,16 @@ export class CacheVersions {
       this.#declared.delete(namespace)
       this.#deps.topology.forgetVersion(namespace)
     }
+  }
+
+  /** The same process is back. */
+  memberReturned(peer: PeerId): void {
+    this.#heard(peer, this.#suspended.get(peer) ?? [])
+    this.#suspended.delete(peer)
+  }
+
+  #declaredBy(peer: PeerId): DeclaredCache[] {
+    return [...this.#declared.values()].flatMap(({ members }) => members.get(peer) ?? [])
   }
 
   #isOver({ members, goneAtMs }: DeclaredVersion): boolean {

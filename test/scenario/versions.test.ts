@@ -119,6 +119,21 @@ describe('with two versions of a cache', () => {
     expect(await t.until((await deployed(t, 1)).get('lamp'))).toBeUndefined()
   })
 
+  it('a version keeps its maxBytes after its only process has refuted its death', async () => {
+    const [APP, OTHER] = [5, 6]
+    const t = await formed(7, { seed: 834, options: index => ({ tombstoneTtl: '10s', weight: index < APP ? 1 : 0 }) })
+    const cache = mesh(t, APP).cache<string>('products', { ttl: '1h', version: 1, maxBytes: '100kb' })
+    await t.run('1s')
+    t.pause(APP)
+    await t.run('3900ms')
+    t.resume(APP)
+    await t.run('15s')
+    expect(mesh(t, APP).stats().deathsRefutedTotal).toBeGreaterThan(0)
+    await t.until(mesh(t, OTHER).leave())
+    await t.until(cache.setMany(times(1_500, i => [`lamp${i}`, 'x'.repeat(1_000)])))
+    expect(times(APP, index => t.partsOf(index).store.bytes).filter(bytes => bytes > 150 * 1024)).toEqual([])
+  })
+
   it('a soft invalidateTag leaves a value of the other version alone if it lacks the tag', async () => {
     const start = (member: Mesh, index: number) =>
       member.cache('products', { ttl: '1h', staleIfError: '1h', version: versionOf(index) })
