@@ -8,7 +8,7 @@
  *
  * Writes take another way, because they must not be made twice (`write.ts`).
  */
-import { pause } from '../base/async.ts'
+import { pause, within } from '../base/async.ts'
 import type { MeshError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
@@ -37,9 +37,10 @@ interface MemberReply {
 
 /** The result is null if the member has departed. */
 export async function askMember<Target extends PeerId | undefined | null>(
-  { clock, client, server, topology }: AskDeps,
+  deps: AskDeps,
   { cache, target, timeoutMs, requestTo }: AskTerms<Target>
 ): Promise<MemberReply | Extract<Target, null>> {
+  const { clock, topology } = deps
   const endMs = clock.monotonic() + timeoutMs
   let error: MeshError | undefined
   for (let refusals = 0; refusals <= REFUSALS_MAX; ) {
@@ -52,11 +53,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
       await topology.change(leftMs)
       continue
     }
-    const request = requestTo(member, leftMs)
-    const reply = await new Promise<Reply | CallFailed>(resolve => {
-      if (member !== topology.self) client.begin(member, request, { timeoutMs: leftMs }, resolve)
-      else server.serveSelf(request, reply => reply.type !== 'waiting' && resolve(reply))
-    })
+    const reply = await replyOf(deps, member, requestTo(member, leftMs), leftMs)
     if (isOverloaded(reply)) {
       error = overloaded(cache, { cache: cache.name, member })
       await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
@@ -69,4 +66,17 @@ export async function askMember<Target extends PeerId | undefined | null>(
     } else return { member, reply }
   }
   throw error ?? unavailable(cache)
+}
+
+async function replyOf(
+  { clock, client, server, topology }: AskDeps,
+  member: PeerId,
+  request: Request,
+  timeoutMs: number
+): Promise<Reply | CallFailed> {
+  if (member !== topology.self) return new Promise(resolve => client.begin(member, request, { timeoutMs }, resolve))
+  const own = new Promise<Reply>(resolve =>
+    server.serveSelf(request, reply => reply.type !== 'waiting' && resolve(reply))
+  )
+  return (await within(clock, timeoutMs, own)) ?? new CallFailed('timeout', true)
 }

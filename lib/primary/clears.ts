@@ -55,7 +55,7 @@ interface Selection {
 interface Walk {
   readonly selection: Selection
   readonly viewHash: number
-  /** All waits for syncing partitions end then. A caller in this process has no other deadline. */
+  /** All waits for syncing partitions end then. */
   readonly waitsUntilMs: number
   readonly onDone: () => void
   partition: number

@@ -273,6 +273,20 @@ describe('a soft clear', () => {
     expect(t.now - beganMs).toBeLessThan(4_000)
   })
 
+  it('ends at its timeout while records come to the member of the caller', async () => {
+    const start: ClusterOptions['start'] = member => void member.cache('products', { ttl: '1h', staleIfError: '10m' })
+    const t = await formed(2, { seed: 1125, start, options: { transferRate: '64kb' } })
+    const cache = (by: number) => mesh(t, by).cache('products')
+    t.cut([0], [1])
+    await t.run('10s')
+    await t.until(cache(0).setMany(KEYS.map(key => [key, 'x'.repeat(10_000)])))
+    t.heal()
+    while (mesh(t, 1).members.length < 2) await t.run('50ms')
+    const clearing = watch(t, cache(1).clear({ soft: true, timeout: '300ms' }))
+    await t.run('310ms')
+    expect(clearing.state).toBe('rejected')
+  })
+
   it('is a normal clear if the cache has no stale window', async () => {
     const { t, cache } = await startMesh(1124, {})
     await t.until(cache(1).getMany(KEYS))
