@@ -48,6 +48,8 @@ export interface ExistsDeps {
 }
 
 const FILL_TIMEOUT_MS = 30_000
+const LOST_MEMBERS =
+  'some were lost, and may go on behind a split. If their machines are gone, start processes until more are here than were lost'
 /** After this many keys, some milliseconds of work, other work gets a turn. */
 const KEYS_PER_TURN = 4_096
 const CHANGES_AT_ONCE = 256
@@ -143,8 +145,7 @@ export class ExistsHandle implements Exists<Key> {
     const endMs = clock.monotonic() + timeoutMs
     while (!filters.isComplete()) {
       topology.checkOpen()
-      if (clock.monotonic() + RETRY_MS > endMs)
-        throw unconfirmed(this.#name, 'some were lost, and may go on behind a split')
+      if (clock.monotonic() + RETRY_MS > endMs) throw unconfirmed(this.#name, LOST_MEMBERS)
       await pause(clock, RETRY_MS)
     }
   }

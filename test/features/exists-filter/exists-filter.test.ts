@@ -375,7 +375,11 @@ it('an exists filter in a split denies no key whose `add` is confirmed, during t
     while (taken < 10) yield existingKey(taken++)
   }
   const rebuild = products(t, inMinority).exists.fill(counted(), { timeout: '2s' })
-  expect(await errorOf(t, rebuild)).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', retryable: true })
+  expect(await errorOf(t, rebuild)).toMatchObject({
+    code: 'ERR_MESH_UNAVAILABLE',
+    retryable: true,
+    message: expect.stringContaining('start processes')
+  })
   expect(taken).toBe(1)
   t.heal()
   for (let i = 0; i < 40; i++) {
