@@ -20,7 +20,7 @@ import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
 import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { countWithKeys, RecentLosses } from './recent-losses.ts'
+import { RecentLosses } from './recent-losses.ts'
 import type { Runtime } from './runtime.ts'
 
 /** Ranks in the table: the primary and up to three backups. */
@@ -74,7 +74,7 @@ export class PartitionMap {
     const hasEnded = (peer: PeerId): boolean => deps.membership.peers.hasEnded(peer)
     this.losses = new RecentLosses({
       ...{ self: deps.self, isDead, isMissing, hasEnded },
-      countMembers: () => countWithKeys(deps.membership.view.present()),
+      countMembers: () => this.table.ids.length,
       nowMs: () => deps.meshClock.now()
     })
     this.partitioner = new Partitioner(deps.mesh)

@@ -40,7 +40,7 @@ export interface RecentLossesDeps {
   readonly isMissing: (peer: PeerId) => boolean
   /** Its process has certainly ended. */
   readonly hasEnded: (peer: PeerId) => boolean
-  /** See `countWithKeys`. */
+  /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
   readonly nowMs: () => number
 }

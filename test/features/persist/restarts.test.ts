@@ -263,6 +263,20 @@ describe('after all processes were killed', () => {
     expect(new Set(outcomes)).toEqual(new Set([2, 'ERR_MESH_UNAVAILABLE']))
   })
 
+  it('a process that still reads its files does not count as back', async () => {
+    const t = await formed(3, { seed: 9488, options: { persist: 'cache' } })
+    const add = (key: string) => mesh(t, 0).counter('hits', { ttl: '1h' }).add(key)
+    await t.until(Promise.all(KEYS.map(add)))
+    await t.run('1s')
+    killAll(t)
+    await startAll(t, [0])
+    t.diskOf(1).delayMs = 9_000
+    await startAll(t, [1])
+    const added = await t.until(Promise.allSettled(KEYS.map(add)))
+    const outcomes = added.map(one => (one.status === 'fulfilled' ? one.value.value : one.reason.code))
+    expect(new Set(outcomes)).toEqual(new Set([2, 'ERR_MESH_UNAVAILABLE']))
+  })
+
   it('members that were back and then leave are not waited for', async () => {
     const t = await onDisks(4, 9487)
     await write(t, 'value')
