@@ -125,7 +125,8 @@ export class ThreadedMember extends LocalMember {
     const leaving = this.#thread.ask('leave', { deadline }).catch(() => undefined)
     const tooLate = pause(this.modules.clock, deadline + CLOSE_MS_MAX).then(() => undefined)
     const handedOver = await Promise.race([leaving, tooLate])
-    await this.#thread.stop()
+    // A thread cannot end while one of its calls of the disk hangs.
+    await Promise.race([this.#thread.stop(), tooLate])
     return handedOver
   }
 

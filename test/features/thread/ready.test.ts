@@ -1,4 +1,4 @@
-/** `ready` of an application with `thread: true`. The first member of a cluster plays its thread. */
+/** `ready` and `leave` of an application with `thread: true`. The first member of a cluster plays its thread. */
 import { expect, it } from 'vitest'
 import { MeshError } from '../../../lib/base/errors.ts'
 import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread/threaded-member.ts'
@@ -30,8 +30,8 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
   }
 }
 
-async function application(t: Cluster, find: DiscoverySource['find']): Promise<ThreadedMember> {
-  const member = newcomer(t, { name: 'test', find }, { thread: threadOf(t) }) as ThreadedMember
+async function application(t: Cluster, find: DiscoverySource['find'], thread = threadOf(t)): Promise<ThreadedMember> {
+  const member = newcomer(t, { name: 'test', find }, { thread }) as ThreadedMember
   await t.until(member.start())
   await t.until(member.startThread(member.modules.settings))
   return member
@@ -55,4 +55,12 @@ it('waits for an address that is silent, because its thread is not the mesh', as
   const member = await application(t, () => [THREAD_ADDRESS, 'member-1:7700'])
   expect((await errorOf(t, member.ready({ timeout: '1s' }))).message).toContain('an address that was named is silent')
   await t.until(member.ready())
+})
+
+it('leaves although its thread cannot end, because its disk hangs', async () => {
+  const t = await formed(2, { seed: 3 })
+  const member = await application(t, () => [THREAD_ADDRESS], { ...threadOf(t), stop: () => new Promise(() => {}) })
+  const leaving = watch(t, member.leave({ deadline: '1s' }))
+  await t.run('5s')
+  expect(leaving.state).toBe('fulfilled')
 })
