@@ -158,11 +158,15 @@ function encodeWith(codec: UserCodec, value: unknown, at: ValueLocation): Uint8A
 }
 
 function decodeWith(codec: UserCodec, body: Uint8Array, at: ValueLocation | undefined): unknown {
+  let value: unknown
   try {
-    return codec.decode(body)
+    value = codec.decode(body)
   } catch (error) {
     throw decodeError(at, 'the codec of the cache has thrown while decoding', SAME_EVERYWHERE, error)
   }
+  // `get` would await it. But `store`, `update` and `getMany` would take it for the value.
+  if (!(value instanceof Promise)) return value
+  throw decodeError(at, "expected a value from the codec's decode, got a Promise", 'return the value, without async')
 }
 
 function unpack(bytes: Uint8Array, at: ValueLocation | undefined, restore: (plain: unknown) => unknown): unknown {

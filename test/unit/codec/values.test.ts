@@ -180,6 +180,11 @@ describe('a codec of the user', () => {
     expect(() => json.encode({ password: 'hunter2' }, AT)).toThrow(/got a string: wrap it in Buffer.from\(\)$/)
   })
 
+  it('is refused if it decodes to a promise', () => {
+    const late = customCodec({ encode: () => Uint8Array.of(1), decode: bytes => Promise.resolve(bytes) })
+    expect(() => late.decode(late.encode(1, AT), AT)).toThrow(/got a Promise/)
+  })
+
   it('fails with its own error as the cause', () => {
     const cause = new Error('no')
     const fail = (): never => {
