@@ -155,6 +155,10 @@ describe('files on a real disk', () => {
     await ended.discard()
   })
 
+  it.skipIf(process.platform !== 'linux')('fail at once where no folder can be made', async () => {
+    await expect(nextProcess('/proc/cache').begin()).rejects.toMatchObject({ code: 'ENOENT' })
+  })
+
   it('are taken over after a long silence, even if a process has their id', async () => {
     const path = await writtenFile()
     const owner = join(path, '..')

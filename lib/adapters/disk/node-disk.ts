@@ -263,16 +263,16 @@ async function lookAt(folder: string, name: string): Promise<Left | undefined> {
   }
 }
 
-/** Like `mkdir` with `recursive`, which reports a read-only disk as ENOENT. */
-async function makeFolder(path: string): Promise<void> {
+/** Like `mkdir` with `recursive`, which reports a read-only disk as ENOENT, and never ends in `/proc`. */
+async function makeFolder(path: string, hasParent = false): Promise<void> {
   try {
     await mkdir(path, { mode: FOLDER_MODE })
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
     if (code === 'EEXIST') return
-    if (code !== 'ENOENT' || dirname(path) === path) throw error
+    if (code !== 'ENOENT' || hasParent || dirname(path) === path) throw error
     await makeFolder(dirname(path))
-    await mkdir(path, { recursive: true, mode: FOLDER_MODE })
+    await makeFolder(path, true)
   }
 }
 
