@@ -6,7 +6,7 @@
  * A source only names addresses. The handshake proves who answers there. Each step has a deadline, and no source can block
  * another one.
  */
-import { whenAborted, within } from '../base/async.ts'
+import { within } from '../base/async.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { DiscoverySource } from '../ports/discovery.ts'
@@ -15,10 +15,8 @@ import { type Address, NoAnswer, type PeerId, type Transport } from '../ports/tr
 import { AloneWarning } from './alone-warning.ts'
 import { KnownAddresses } from './known-addresses.ts'
 import { Refusals, refusalsIn } from './refusals.ts'
-import { expandRange } from './sources.ts'
+import { expandRange, FIND_MS_MAX, findInTime, reasonOf } from './sources.ts'
 
-const FIND_MS_MAX = 2_000
-const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 /** Rounds are frequent while the mesh forms, and rare later. */
 const EARLY_ROUND_EVERY_MS = 1_000
 const EARLY_ROUNDS = 10
@@ -179,24 +177,10 @@ export class Discovery {
   }
 
   /** Undefined if the source has failed or has not answered in time. Then other members may be there. */
-  async #addressesOf(source: DiscoverySource): Promise<readonly Address[] | undefined> {
-    const controller = new AbortController()
-    const disarm = this.#deps.clock.after(FIND_MS_MAX, () => controller.abort(new Error(TOO_SLOW)))
-    // A lookup that outlives this member would keep the process alive.
-    const unsubscribe = whenAborted(this.#stopped.signal, () => controller.abort(new Error('this member has left')))
-    const warn = (code: string, message: string): void => this.#deps.log.warn({ code }, message)
-    const { signal } = controller
-    // A source may ignore the signal, and a plain function does not get it.
-    const aborted = () => new Promise<never>((_, reject) => whenAborted(signal, () => reject(signal.reason)))
-    try {
-      // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
-      const find = async () =>
-        [(await Promise.race([source.find({ signal, warn }), aborted()])) ?? []].flat().map(String)
-      return await this.#reportErrors(source.name, find)
-    } finally {
-      unsubscribe()
-      disarm()
-    }
+  #addressesOf(source: DiscoverySource): Promise<readonly Address[] | undefined> {
+    const { clock, log } = this.#deps
+    const warn = (code: string, message: string): void => log.warn({ code }, message)
+    return this.#reportErrors(source.name, () => findInTime(source, clock, { signal: this.#stopped.signal, warn }))
   }
 
   /** Dials each address and returns the errors of those that failed. */
@@ -246,8 +230,4 @@ export class Discovery {
       `discovery '${what}' failed and will be asked again: ${reasonOf(error)}. ${effect}. If it goes on, check that source, and how busy this machine is.`
     )
   }
-}
-
-function reasonOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
 }

@@ -4,11 +4,15 @@
  *
  * All sources are asked again for as long as the member lives. So two meshes that were started apart find each other.
  */
+import { whenAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { type Discovery, type DiscoverySource, remakeable } from '../ports/discovery.ts'
+import type { Clock } from '../ports/runtime.ts'
 import type { Address } from '../ports/transport.ts'
 
 const RANGE_MAX = 256
+export const FIND_MS_MAX = 2_000
+const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 
 /**
  * Fixed addresses, `host:port` or `host:from-to`, as a list or as a text with commas. One member that answers is enough,
@@ -39,6 +43,28 @@ export function asSource(discovery: Discovery): DiscoverySource {
   return { name: discovery.name || 'function', find: async () => (await discovery()) ?? [] }
 }
 
+/** Rejects if the source fails or is too slow. The signal tells that this member has stopped. */
+export async function findInTime(
+  source: DiscoverySource,
+  clock: Clock,
+  o: Parameters<DiscoverySource['find']>[0]
+): Promise<Address[]> {
+  const controller = new AbortController()
+  const disarm = clock.after(FIND_MS_MAX, () => controller.abort(new Error(TOO_SLOW)))
+  // A lookup that outlives this member would keep the process alive.
+  const unsubscribe = whenAborted(o.signal, () => controller.abort(new Error('this member has left')))
+  const { signal } = controller
+  // A source may ignore the signal, and a plain function does not get it.
+  const aborted = () => new Promise<never>((_, reject) => whenAborted(signal, () => reject(signal.reason)))
+  try {
+    // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
+    return [(await Promise.race([source.find({ ...o, signal }), aborted()])) ?? []].flat().map(String)
+  } finally {
+    unsubscribe()
+    disarm()
+  }
+}
+
 /** Turns `host:7700-7731` into 32 addresses. A plain `host:port` stays as it is. */
 export function expandRange(address: string): Address[] {
   const match = /^(.+):(\d{1,5})(?:-(\d{1,5}))?$/.exec(address)
@@ -52,4 +78,8 @@ export function expandRange(address: string): Address[] {
     )
   }
   return Array.from({ length: to - from + 1 }, (_, i) => `${match[1]}:${from + i}`)
+}
+
+export function reasonOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error)
 }

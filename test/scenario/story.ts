@@ -3,7 +3,7 @@
 import type { Cache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import { meshSettings } from '../../lib/api/mesh-options.ts'
+import { type MeshOptions, meshSettings } from '../../lib/api/mesh-options.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import { FEATURES } from '../../lib/features/features.ts'
@@ -45,6 +45,7 @@ interface Newcomer {
   /** The error of its wall clock. */
   readonly wallSkewMs?: number
   readonly log?: Logger
+  readonly options?: Partial<MeshOptions>
   /** The newcomer is an application with this thread (`thread: true`). */
   readonly thread?: Thread<ThreadAnswers>
 }
@@ -64,7 +65,7 @@ export function newcomer(t: Cluster, source: DiscoverySource, o: Newcomer = {}):
     log
   }
   const environment = { host: 'late', pid: 9, memoryBytes: 2 ** 30, soloBecause: undefined, cutOffBecause: undefined }
-  const options = { name: 'sim', listen: address, insecure: true, discovery: [source] }
+  const options = { name: 'sim', listen: address, insecure: true, discovery: [source], ...o.options }
   const settings = meshSettings(options, { ...environment, defaultDiscovery: () => source })
   if (thread === undefined) return new LocalMember(ports, settings, FEATURES)
   return new ThreadedMember(ports, { ...settings, weight: 0 }, FEATURES, thread)

@@ -6,10 +6,10 @@
  * Contacts are in no view. Nobody pings them, and gossip does not reach them. So a bad path between two regions changes
  * nothing inside of them.
  */
-import { expandRange } from '../../discovery/sources.ts'
+import { expandRange, findInTime, reasonOf } from '../../discovery/sources.ts'
 import type { DiscoverySource } from '../../ports/discovery.ts'
 import type { Cancel } from '../../ports/runtime.ts'
-import type { PeerId, Transport } from '../../ports/transport.ts'
+import { type Address, NobodyListens, type PeerId, type Transport } from '../../ports/transport.ts'
 import type { Context } from '../../topology/context.ts'
 
 const TICK_MS = 2_000
@@ -17,11 +17,14 @@ const TICK_MS = 2_000
 const SILENT_MS_MAX = 5_000
 /** The time between two frames, and that of the way. */
 const AWAKE_MS_MAX = TICK_MS + 500
-const FIND_MS_MAX = 2_000
+/** The failure of a source is logged again after this time. */
+const QUIET_MS = 600_000
+/** The addresses that one search tries. */
+const DIALS_MAX = 32
 /** Twice as long as changes take after a cut. */
 const STEADY_MS = 10_000
 
-export interface ContactsDeps extends Pick<Context, 'clock' | 'random' | 'links' | 'outbox' | 'log'> {
+export interface ContactsDeps extends Pick<Context, 'clock' | 'random' | 'links' | 'outbox' | 'log' | 'throttledLog'> {
   readonly transport: Transport
   /** Where to look for members of each other region. */
   readonly sources: ReadonlyMap<string, readonly DiscoverySource[]>
@@ -33,6 +36,7 @@ export class Contacts {
   readonly #upAtMs = new Map<PeerId, number>()
   #cancelTick: Cancel = () => {}
   #isRunning = false
+  readonly #stopped = new AbortController()
 
   constructor(deps: ContactsDeps) {
     this.#deps = deps
@@ -54,6 +58,7 @@ export class Contacts {
 
   stop(): void {
     this.#isRunning = false
+    this.#stopped.abort()
     this.#cancelTick()
   }
 
@@ -98,28 +103,33 @@ export class Contacts {
   /** Any member will do. So each one picks by chance, and they spread over the region. A dial that hangs blocks no other. */
   async #dialOneIn(region: string): Promise<void> {
     const { random, transport, log } = this.#deps
-    try {
-      const found = await this.#addressesIn(region)
-      const address = found[random.integer(Math.max(1, found.length))]
-      if (address !== undefined) await transport.connect(address, { anew: true })
-    } catch (err) {
-      // The next tick tries again, and `regions.ts` warns if it takes long.
-      log.debug({ err, region }, 'this member has no link to another region')
+    const found = await this.#addressesIn(region)
+    for (let dials = 0; dials < DIALS_MAX && found.length > 0 && this.in(region) === undefined; dials++) {
+      const [address = ''] = found.splice(random.integer(found.length), 1)
+      try {
+        return void (await transport.connect(address, { anew: true }))
+      } catch (err) {
+        // The next tick tries again, and `regions.ts` warns if it takes long.
+        log.debug({ err, region }, 'this member has no link to another region')
+        // Most ports of a range are free, and a region that starts waits only 5 s for a contact.
+        if (!(err instanceof NobodyListens)) return
+      }
     }
   }
 
-  async #addressesIn(region: string): Promise<string[]> {
-    const { clock, sources } = this.#deps
-    const deadline = new AbortController()
-    let cancel: Cancel = () => {}
-    const late = new Promise<never>((_, reject) => {
-      cancel = clock.after(FIND_MS_MAX, () => {
-        deadline.abort()
-        reject(new Error('discovery has not answered in time'))
-      })
-    })
-    const find = async (source: DiscoverySource) => source.find({ signal: deadline.signal })
-    const found = await Promise.race([late, Promise.all((sources.get(region) ?? []).map(find))]).finally(cancel)
-    return found.flat().flatMap(expandRange)
+  /** A source that fails costs only its own addresses. */
+  async #addressesIn(region: string): Promise<Address[]> {
+    const { clock, sources, throttledLog } = this.#deps
+    const find = (source: DiscoverySource): Promise<Address[]> =>
+      findInTime(source, clock, { signal: this.#stopped.signal })
+        .then(found => found.flatMap(expandRange))
+        .catch((err: unknown) => {
+          const what = `discovery '${source.name}' of the region '${region}'`
+          const line = { err, type: what, code: 'CACHEMESH_DISCOVERY', quietMs: QUIET_MS }
+          const message = `${what} failed and will be asked again: ${reasonOf(err)}. If it goes on, check that source.`
+          if (this.#isRunning) throttledLog.warn(line, message)
+          return []
+        })
+    return (await Promise.all((sources.get(region) ?? []).map(find))).flat()
   }
 }
