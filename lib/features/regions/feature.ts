@@ -4,15 +4,17 @@ import type { Feature, Life } from '../../member/feature.ts'
 import { Regions } from './regions.ts'
 
 export function regions(modules: Modules): Feature {
-  const { weight, regions: others } = modules.settings
+  const { weight, region, regions: others } = modules.settings
   // A member without keys has no changes to tell.
   const sources = weight > 0 ? others : new Map()
-  const all = new Regions({ ...modules, sources })
+  const all = new Regions({ ...modules, sources, others: [...others.keys()] })
   const calls = {
     flushRegions: (cache: string, acked: number, timeoutMs: number) => all.flush(cache, acked, timeoutMs)
   }
-  // It still answers other regions, and passes their changes on.
-  if (sources.size === 0) return { calls }
+  if (region === '') return { calls }
+  // It still answers other regions, and passes their changes on. They drop a contact that gives no sign of life.
+  if (sources.size === 0)
+    return { calls, life: { joined: async () => void all.contacts.start(), stop: () => all.stop() } }
   const refusal = (namespace: string) => {
     const untold = all.untold(namespace)
     return untold && ({ type: 'regionUntold', ...untold } as const)

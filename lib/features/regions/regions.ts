@@ -43,6 +43,8 @@ export interface RegionsDeps
   extends ContactsDeps,
     Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut'>,
     Context {
+  /** The names of all other regions. A member without keys has no `sources` for them. */
+  readonly others: readonly string[]
   readonly primary: Primary
   readonly store: Store
   readonly partitions: Partitions
@@ -51,7 +53,7 @@ export interface RegionsDeps
 
 export class Regions implements NewsReader {
   readonly #deps: RegionsDeps
-  readonly #contacts: Contacts
+  readonly contacts: Contacts
   readonly #followers: readonly RegionFollower[]
   readonly #flush: RegionFlush
   readonly #start: RegionStart
@@ -75,12 +77,12 @@ export class Regions implements NewsReader {
       return isStarting()
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
-      this.#followers.every(({ region }) => region === asker || this.#contacts.isSteadyIn(region))
+      deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
     new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
     const contacts = new Contacts(deps)
     const modeOf = (namespace: string): RegionMode | undefined =>
       isCounter(namespace) ? 'none' : deps.versions.regionsOf(namespace)
-    this.#contacts = contacts
+    this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
       region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf, isStarting })
     )
@@ -132,14 +134,14 @@ export class Regions implements NewsReader {
 
   /** Resolves when this member may take partitions. */
   start(): Promise<void> {
-    this.#contacts.start()
+    this.contacts.start()
     this.#tick()
     return this.#start.start()
   }
 
   stop(): void {
     this.#cancelTick()
-    this.#contacts.stop()
+    this.contacts.stop()
   }
 
   /** The age of the oldest change that another region may not have heard of. */
@@ -161,7 +163,7 @@ export class Regions implements NewsReader {
    * may lose some (`foreign-changes.ts`), so that is never certain.
    */
   get knowsOthers(): boolean {
-    const isSteady = this.#followers.every(({ region }) => this.#contacts.isSteadyIn(region))
+    const isSteady = this.#followers.every(({ region }) => this.contacts.isSteadyIn(region))
     return this.#followers.length < 2 && isSteady && this.#start.untold() === undefined
   }
 
@@ -212,7 +214,7 @@ export class Regions implements NewsReader {
     if (!isRecent && (versions.regionsOf(namespace) ?? 'invalidate') === 'invalidate') return undefined
     const regions = isRecent ? [changer] : this.#followers.map(({ region }) => region)
     const contacts = regions.flatMap(region => {
-      const contact = this.#contacts.awakeIn(region)
+      const contact = this.contacts.awakeIn(region)
       return contact === undefined ? [] : [[region, contact] as const]
     })
     const isOutdated = (region: string, value: ForeignValue): boolean => {

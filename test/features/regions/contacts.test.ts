@@ -1,7 +1,7 @@
 /** How a member finds a contact in another region, and keeps it. */
 import { expect, it } from 'vitest'
 import type { Discovery } from '../../../lib/ports/discovery.ts'
-import { formed, newcomer } from '../../scenario/story.ts'
+import { formed, newcomer, products, times } from '../../scenario/story.ts'
 
 /** The first process of eu looks for the other region with these sources, and makes a change. */
 async function started(us: readonly Discovery[]) {
@@ -29,4 +29,29 @@ it('a source of a region that fails or hangs is logged, and the other sources st
     expect.stringMatching(/'broken' of the region 'us' .*no such service/),
     expect.stringMatching(/'hanging' of the region 'us' .*no answer/)
   ])
+})
+
+/** The rows that a member of eu reads, one every 3 s. Its contact in the other region has no keys. */
+async function withKeylessContact(regions: readonly string[]) {
+  const t = await formed(regions.length, {
+    seed: 2,
+    start: member => member.cache('products', { ttl: '1h', regions: 'fetch', load: () => 'of us' }),
+    options: index => ({ region: regions[index] as string, weight: index === 1 ? 0 : 1 })
+  })
+  await t.until(products(t, 0).getMany(times(8, i => `p${i}`)))
+  const options = { region: 'eu', regions: { us: [() => ['member-1:7700']] } }
+  const member = newcomer(t, { name: 'nobody', find: () => [] }, { options })
+  await t.until(member.start())
+  const cache = member.cache('products', { ttl: '1h', regions: 'fetch', load: () => 'of eu' })
+  const rows = new Set<unknown>()
+  for (let i = 0; i < 8; i++, await t.run('3s')) rows.add(await t.until(cache.get(`p${i}`)))
+  return [...rows]
+}
+
+it('a contact without keys stays awake, so its region is asked for each missing row', async () => {
+  expect(await withKeylessContact(['us', 'us'])).toEqual(['of us'])
+})
+
+it('a contact without keys gives no row if it cannot know what a third region has changed', async () => {
+  expect(await withKeylessContact(['us', 'us', 'asia'])).toEqual(['of eu'])
 })
