@@ -2,7 +2,7 @@
  * `warm`: goes through many keys at a given rate, and loads the missing ones. At the origin, loads that callers wait
  * for go first. The keys may be a long stream, because only a few of them are in memory at a time.
  */
-import { pause, unlessAborted } from '../base/async.ts'
+import { orAborted, pause, unlessAborted } from '../base/async.ts'
 import { got, isMeshError, MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Logger } from '../ports/runtime.ts'
@@ -64,7 +64,7 @@ export async function warmUp({ clock, log }: WarmUpDeps, terms: WarmUpTerms): Pr
   const source = iteratorOf(keys)
   try {
     for (;;) {
-      const { done, value } = await unlessAborted(signal, async () => source.next())
+      const { done, value } = await orAborted(signal, async () => source.next())
       if (done === true) break
       checkGoing()
       const waitMs = dueAtMs - clock.monotonic()

@@ -74,19 +74,22 @@ export function whenAborted(signal: AbortSignal, onAbort: () => void): () => voi
   }
 }
 
+/** The result of the work, or a rejection with the reason of the signal if that comes first. The work itself goes on. */
+export function orAborted<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
+  if (signal === undefined) return work()
+  if (signal.aborted) return Promise.reject(signal.reason)
+  return new Promise((resolve, reject) => {
+    const cancel = whenAborted(signal, () => reject(signal.reason))
+    work().then(resolve, reject).finally(cancel)
+  })
+}
+
 /**
- * The result of the work, or a rejection with the reason of the signal if that comes first. The work itself goes on.
- * The caller is counted as long as it waits.
+ * The same, and the caller is counted as long as it waits. So the work must not wait for the application without a
+ * deadline, or the process might never end.
  */
 export function unlessAborted<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
-  if (signal === undefined) return awaited(work())
-  if (signal.aborted) return Promise.reject(signal.reason)
-  return awaited(
-    new Promise((resolve, reject) => {
-      const cancel = whenAborted(signal, () => reject(signal.reason))
-      work().then(resolve, reject).finally(cancel)
-    })
-  )
+  return awaited(orAborted(signal, work))
 }
 
 /**

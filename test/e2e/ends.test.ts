@@ -58,6 +58,10 @@ describe('a mesh alone in its process', () => {
     expect(await runLastCall(call)).toBe(outcome)
   })
 
+  it('does not keep the process alive for a function or a stream of the application that never ends', async () => {
+    expect(await runLastCall('stuck')).toBe('left')
+  })
+
   it('does not keep the process alive for a call in virtual time', async () => {
     expect(await runLastCall('virtual')).toBe('ended')
   })

@@ -26,6 +26,13 @@ const calls: Record<string, () => Promise<unknown>> = {
     await mesh.leave()
     return mesh.state
   },
+  stuck: async () => {
+    const rows = mesh.cache('rows', { ttl: '1h', load: never, exists: { keys: 10 } })
+    const keys = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }
+    void Promise.allSettled([cache.update('lamp', never), rows.warm(keys), rows.exists.fill(keys)])
+    await mesh.leave({ deadline: TIMEOUT_MS })
+    return mesh.state
+  },
   virtual: async () => {
     const { meshes } = cluster(1, { seed: 1 })
     void meshes[0]?.ready({ members: 2 })

@@ -11,7 +11,7 @@
 
 import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeoutMs } from '../../api/call-options.ts'
 import type { Exists } from '../../api/exists.ts'
-import { pause, unlessAborted } from '../../base/async.ts'
+import { awaited, orAborted, pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { LongCalls } from '../../client/long-calls.ts'
 import { encodeKey, type Key } from '../../codec/keys.ts'
@@ -71,7 +71,7 @@ export class ExistsHandle implements Exists<Key> {
     const definition = this.#beginCall('fill', options)
     checkIterable(keys, 'exists.fill', this.#name)
     const timeoutMs = callTimeoutMs(options) ?? FILL_TIMEOUT_MS
-    await unlessAborted(options?.signal, async () => {
+    await orAborted(options?.signal, async () => {
       const beganMs = this.#deps.meshClock.now()
       // The keys that are added meanwhile are only in the records. If one is lost, its partition must stay unfilled.
       const isKept = ({ keptFromMs }: PartitionFilter): boolean => keptFromMs <= beganMs
@@ -146,7 +146,7 @@ export class ExistsHandle implements Exists<Key> {
     while (!filters.isComplete()) {
       topology.checkOpen()
       if (clock.monotonic() + RETRY_MS > endMs) throw unconfirmed(this.#name, LOST_MEMBERS)
-      await pause(clock, RETRY_MS)
+      await awaited(pause(clock, RETRY_MS))
     }
   }
 
