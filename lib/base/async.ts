@@ -27,6 +27,11 @@ export function within<T>(clock: { after(ms: number, fn: () => void): () => void
   })
 }
 
+/** A promise is no value, and the error says so. Nobody awaits it then, and its rejection would end the process. */
+export function disregard(value: unknown): void {
+  if (value instanceof Promise) value.catch(() => {})
+}
+
 /** Asks every few milliseconds, until it is so or the time of the monotonic clock is `untilMs`. */
 export async function waitUntil(clock: Timers, untilMs: number, isSo: () => boolean): Promise<void> {
   while (!isSo() && clock.monotonic() < untilMs)

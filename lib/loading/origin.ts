@@ -10,7 +10,7 @@
  */
 
 import { assert } from '../base/assert.ts'
-import { inThisContext } from '../base/async.ts'
+import { disregard, inThisContext } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { decodeKey, encodeKey, type Key } from '../codec/keys.ts'
 import type { LoadResultName } from '../observe/cache-counters.ts'
@@ -190,6 +190,7 @@ class LoaderCall {
       settleInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
     const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly)).then(
       results => {
+        if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.
         if (!Array.isArray(results) || results.length !== length) return this.#fail(wrongResults(results, length))
         const loadMs = clock.monotonic() - beganMs

@@ -313,3 +313,11 @@ it('the error of a batch tells why its first key failed', async () => {
   const { t, cache } = await meshWithLoadMany(1144, keys => keys.map(() => new Error('the database is down')))
   expect((await errorOf(t, cache(0).getMany(KEYS))).message).toContain('the database is down')
 })
+
+it.each([
+  ['list', keys => keys.map(() => Promise.reject(new Error('down')))],
+  ['Map', keys => new Map(keys.map(key => [key, Promise.reject(new Error('down'))]))]
+] as [string, LoadMany][])('a %s of rejected promises fails the call, and not the process', async (_, loadMany) => {
+  const t = await withProducts(1, 1147, { loadMany, load: () => 'one' } as never)
+  expect(isMeshError(await errorOf(t, products(t, 0).getMany(['a', 'b'])))).toBe(true)
+})
