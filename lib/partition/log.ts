@@ -4,6 +4,8 @@
  * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
  * `verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
+import { disregard } from '../base/async.ts'
+import { got } from '../base/errors.ts'
 import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../codec/tags.ts'
 import { hash52 } from '../placement/hash.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
@@ -34,7 +36,7 @@ export const WAY_MS_MAX = 1_000
 /** A tombstone tells the end of a record to members whose older record is not known here. */
 const NOTICE_MS = 1_000
 
-export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog'> {
+export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'throttledLog'> {
   readonly store: Store
   readonly writeLog: WriteLog
   /** A record of another member was taken in, or was merged with the own one. */
@@ -234,7 +236,7 @@ export class StoreLog implements Log {
 
   /** The value that `merge` of the cache makes of two values that were written apart. */
   #mergedValue(own: StoredRecord, other: StoredRecord): Uint8Array | undefined {
-    const { catalog, meshClock, stats } = this.#deps
+    const { catalog, meshClock, stats, throttledLog } = this.#deps
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
     // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
@@ -253,10 +255,15 @@ export class StoreLog implements Log {
     })
     stats.mergesTotal++
     try {
-      return codec.encode(merge(entryFor(own), entryFor(other)), location)
-    } catch {
-      // The function has thrown or returned a value that cannot be encoded. So the later value stays.
+      const merged = merge(entryFor(own), entryFor(other))
+      disregard(merged)
+      return codec.encode(merged, location)
+    } catch (err) {
       stats.mergesFailedTotal++
+      throttledLog.warn(
+        { err, type: `merges of ${name}`, code: 'CACHEMESH_MERGE' },
+        `the merge of cache '${name}' failed, so the later value stays and the other one is lost: ${err instanceof Error ? err.message : got(err)}`
+      )
       return undefined
     }
   }

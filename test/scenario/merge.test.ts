@@ -169,3 +169,13 @@ describe('two values that meet after a split', () => {
     expect(await entriesAfter([read, change, read], { load: () => row })).toMatchObject([{ value: ['new'] }])
   })
 })
+
+it('a merge that returns a rejected promise is logged, and does not end the process', async () => {
+  const merge = (() => Promise.reject(new Error('no'))) as unknown as Merge
+  const codes: string[] = []
+  await valuesAfterSplit(merge, t => {
+    for (const member of t.meshes) member.on('warning', ({ code }) => codes.push(code))
+    return writeOnBothSides(t)
+  })
+  expect(codes).toContain('CACHEMESH_MERGE')
+})
