@@ -37,6 +37,7 @@ function lifeOf(all: Regions): Life {
     joined: () => all.start().then(() => undefined),
     serving: () => all.told(),
     tableChanged: () => all.handedOver(),
+    needsPrimary: () => all.isLastToTell,
     gauges: () => ({ regionLagMs: all.lagMs, regionPartitionsWaiting: all.waiting }),
     report: () => ({ regions: all.lags }),
     stop: () => all.stop()

@@ -158,6 +158,13 @@ export class Regions implements NewsReader {
     return this.#followers.reduce((sum, { waiting }) => sum + waiting, 0)
   }
 
+  /** All members of this region leave, so no later primary tells the changes that wait. A region that is cut off misses them. */
+  get isLastToTell(): boolean {
+    const isWaiting = ({ region, waiting }: RegionFollower) =>
+      waiting > 0 && this.contacts.awakeIn(region) !== undefined
+    return this.#deps.topology.nextTable().ids.length === 0 && this.#followers.some(isWaiting)
+  }
+
   /**
    * False while another region may have added keys of which this one has not heard. If three regions add keys at once, one
    * may lose some (`foreign-changes.ts`), so that is never certain.

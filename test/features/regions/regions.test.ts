@@ -1013,6 +1013,14 @@ describe('a region whose processes all ended', () => {
     }
   })
 
+  it('has told its last changes, if they ended by leave', async () => {
+    const t = await withCarts(44, ['eu', 'us'])
+    const last = products(t, 0)
+    await t.until(last.setMany(carts, { backupAcks: 0 }))
+    await t.until(mesh(t, 0).leave())
+    expect(await valuesIn(t, 1)).toEqual([['lamp', 'desk']])
+  })
+
   it('starts alone if it can reach no other one', async () => {
     const t = await withCarts(35, twoAndTwo)
     t.cut([0, 1], [2, 3])
