@@ -228,6 +228,7 @@ export class Client {
     this.#latencies.delete(peer)
     // The callback of a call before may have cancelled this one.
     for (const call of this.#callsTo(peer)) if (this.#isOpen(call)) this.#fail(call, 'lost')
+    if (this.#latencies.size === 0) this.#deadlines.removeIdle()
   }
 
   /** Returns a function that tells whether any of the calls that are open now is still open. */

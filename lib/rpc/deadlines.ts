@@ -57,6 +57,11 @@ export class Deadlines<W extends Wait> {
     if (queue.first === undefined && this.#queues.size > IDLE_QUEUES_MAX) this.#remove(queue)
   }
 
+  /** The timer of an empty queue would keep a member that has left in memory. */
+  removeIdle(): void {
+    for (const queue of this.#queues.values()) if (queue.first === undefined) this.#remove(queue)
+  }
+
   #queueOf(timeoutMs: number): Queue {
     let queue = this.#queues.get(timeoutMs)
     if (queue === undefined) {

@@ -98,6 +98,13 @@ describe('a call', () => {
     expect(clock.armed).toBe(0)
   })
 
+  it('leaves no timer behind the last link, because it would keep a member that has left in memory', () => {
+    const { clock, client, ask } = setup()
+    void ask({ timeoutMs: 22_000 })
+    client.linkDown('peer')
+    expect(clock.armed).toBe(0)
+  })
+
   it('does not end twice if another callback cancels it while the link is lost, nor does a new call in its slot', () => {
     const { client, outbox } = setup()
     outbox.open('other', { type: 'waiting' })
