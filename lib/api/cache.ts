@@ -195,8 +195,8 @@ export interface Cache<V, K extends Key = string> {
    * await them first. By default it waits for all `backups` of the cache.
    *
    * If too few have it in time, it fails with ERR_MESH_BACKUPS. It also fails if a member that took a write has
-   * departed, because its backups are not known then. With `regions: true`, it also waits until the other regions have
-   * heard of it, and the error names those that have not.
+   * ended without handing its records over, because its backups are not known then. With `regions: true`, it also waits
+   * until the other regions have heard of it, and the error names those that have not.
    *
    * @example await carts.flush()
    */

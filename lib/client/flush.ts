@@ -5,12 +5,13 @@
  *   A makes a write ─▶ A is noted ─▶ flush ─▶ A: k backups have it        ─▶ A is removed
  *                                          ├▶ A: fewer have it in time    ─▶ too few, and A stays noted
  *                                          └▶ A has departed or restarted ─▶ unknown, and reported once
+ *   A leaves, and has handed all records over ─▶ the remaining members are noted instead
  *
  * Each member waits for all its writes up to now, from all senders. One position in its order of copying is simpler to
  * wait for than single writes. A member that has lost a partition since still answers for its writes there.
  *
  * Not promised: anything about writes without a reply, or with an unknown outcome. Their callers were told so. A
- * departed member may have copied everything in time, but nobody here knows.
+ * lost member may have copied everything in time, but nobody here knows.
  */
 import { BackupsError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -26,7 +27,7 @@ const NAMED_MAX = 16
 /** The time that the reply has to travel back, before this member stops waiting. */
 const RETURN_MS_MAX = 200
 
-export type FlushTrackerDeps = AskDeps & Pick<Context, 'meshClock'>
+export type FlushTrackerDeps = AskDeps & Pick<Context, 'meshClock' | 'links'>
 
 export interface AckCount {
   readonly acked: number
@@ -35,11 +36,14 @@ export interface AckCount {
 
 type Cache = Pick<CacheDefinition, 'name' | 'namespace' | 'backups'>
 
-/** A process that has made writes for this member. Each write notes a new object, so that `flush` sees later ones. */
+/** A process that has made writes for this member. */
 interface PrimaryProcess {
   readonly id: PeerId
   /** Undefined if the member had departed already. */
   readonly instanceId: number | undefined
+  /** Tells a `flush` that more writes came while it waited. */
+  writes: number
+  hasHandedOver: boolean
 }
 
 export class FlushTracker {
@@ -49,6 +53,7 @@ export class FlushTracker {
 
   constructor(deps: FlushTrackerDeps) {
     this.#deps = deps
+    deps.links.listen(['handedOver'], peer => this.#handedOver(peer))
   }
 
   /** The member with this id has made a write for this member. */
@@ -60,9 +65,21 @@ export class FlushTracker {
     }
     const instanceId = this.#deps.topology.instanceIdOf(id)
     const known = primaries.get(id)
-    if (known !== undefined && known.instanceId !== instanceId) primaries.set(`${id} ${known.instanceId}`, known)
-    primaries.set(id, { id, instanceId })
+    if (known !== undefined && known.instanceId === instanceId) return void known.writes++
+    if (known !== undefined) primaries.set(`${id} ${known.instanceId}`, known)
+    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false })
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
+  }
+
+  /** The peer has left, and the other members have all its records (PROTOCOL P6). */
+  #handedOver(peer: PeerId): void {
+    for (const [namespace, primaries] of this.#primaries) {
+      const primary = primaries.get(peer)
+      if (primary === undefined || this.#hasDeparted(primary)) continue
+      primary.hasHandedOver = true
+      primaries.delete(peer)
+      for (const { id } of this.#deps.topology.dataMembers()) this.wrote(namespace, id)
+    }
   }
 
   /** One of them stays, which is enough to make the next flush fail. */
@@ -81,12 +98,13 @@ export class FlushTracker {
     const primaries = this.#primaries.get(cache.namespace)
     if (wanted === 0 || cache.backups === 0) return 0
     if (primaries === undefined) return wanted
-    const asked = [...primaries]
+    const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
     const answers = await Promise.all(asked.map(([, primary]) => this.#ask(cache, primary, backupAcks, timeoutMs)))
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
-    for (const [i, [name, primary]] of asked.entries()) {
+    for (const [i, [name, primary, writes]] of asked.entries()) {
       const answer = answers[i] as AckCount | null
+      if (answer === null && primary.hasHandedOver) continue
       if (answer !== null) acked = Math.min(acked, answer.acked)
       if (answer === null) departed.push(primary.id)
       else if (answer.acked < answer.wanted) {
@@ -94,7 +112,7 @@ export class FlushTracker {
         continue
       }
       // A departed member is reported once. The next flush does not ask about its writes.
-      if (primaries.get(name) === primary) primaries.delete(name)
+      if (primaries.get(name) === primary && primary.writes === writes) primaries.delete(name)
     }
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })

@@ -351,6 +351,7 @@ export class LocalMember implements Mesh {
   async close(): Promise<void> {
     for (const life of this.modules.lives) life.stop?.()
     await this.modules.membership.stop()
+    this.modules.outbox.flushAll()
     // Open calls end now, and do not wait until the sockets have closed.
     const stopping = this.#ports.transport.stop()
     this.modules.links.stop()

@@ -129,10 +129,11 @@ export class Outbox {
   #flushLater(lanes: PeerLanes): void {
     if (lanes.willFlush) return
     lanes.willFlush = true
-    if (this.#peersToFlush.push(lanes) === 1) this.#deps.clock.defer(() => this.#flushAll())
+    if (this.#peersToFlush.push(lanes) === 1) this.#deps.clock.defer(() => this.flushAll())
   }
 
-  #flushAll(): void {
+  /** Gives the waiting frames to the transport, as the end of each turn does. */
+  flushAll(): void {
     const peers = this.#peersToFlush
     this.#peersToFlush = []
     for (const lanes of peers) {

@@ -198,7 +198,9 @@ export const REPLICA_LAYOUTS = {
   flush: { backupAcks: count, untilMs: real },
   flushed: { acked: count, wanted: count },
   /** The sender has given its copies of these partitions up, and has room for them now. */
-  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
+  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') },
+  /** The sender has left, and other members have all its records. */
+  handedOver: {}
 } as const
 
 export type LoggedWrite = Fields<typeof REPLICA_LAYOUTS.fetched>['entries'][number]['writes'][number]

@@ -152,6 +152,26 @@ describe('flush', () => {
     for (const key of KEYS.slice(0, 20)) expect(await t.until(counter.get(key))).toBe(2)
   })
 
+  it('does not fail for a primary that has left and handed its records over', async () => {
+    const t = await startCluster(8236, 3)
+    for (const [leaver, acked] of [
+      [1, 1],
+      [2, 0]
+    ] as const) {
+      await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
+      await t.until(mesh(t, leaver).leave())
+      await t.run('1s')
+      expect(await t.until(products(t, 0).flush())).toEqual({ acked })
+    }
+  })
+
+  it('reports an unknown outcome after a primary has left before its records had moved', async () => {
+    const t = await startCluster(8236, 3)
+    await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
+    await t.until(mesh(t, 1).leave({ deadline: 1 }))
+    expect(await errorOf(t, products(t, 0).flush())).toMatchObject({ outcome: 'unknown', missing: ['member-1'] })
+  })
+
   it('reports an unknown outcome once after a primary has crashed', async () => {
     const t = await startCluster(8237, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
