@@ -18,6 +18,7 @@
  * may store.
  */
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
+import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
@@ -151,6 +152,7 @@ function encodeWith(codec: UserCodec, value: unknown, at: ValueLocation): Uint8A
     throw valueError(at, 'the codec of the cache has thrown while encoding', error)
   }
   if (bytes instanceof Uint8Array) return bytes
+  disregard(bytes)
   // `got` would quote a text, and this one is the value.
   const problem =
     typeof bytes === 'string' ? 'a string: wrap it in Buffer.from()' : `${got(bytes)}: return bytes, without async`
@@ -166,6 +168,7 @@ function decodeWith(codec: UserCodec, body: Uint8Array, at: ValueLocation | unde
   }
   // `get` would await it. But `store`, `update` and `getMany` would take it for the value.
   if (!(value instanceof Promise)) return value
+  disregard(value)
   throw decodeError(at, "expected a value from the codec's decode, got a Promise", 'return the value, without async')
 }
 

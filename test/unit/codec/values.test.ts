@@ -185,6 +185,15 @@ describe('a codec of the user', () => {
     expect(() => late.decode(late.encode(1, AT), AT)).toThrow(/got a Promise/)
   })
 
+  it('does not end the process with a promise that rejects', () => {
+    const rejected = () => Promise.reject(new Error('broken')) as never
+    const bytes = customCodec({ encode: () => Uint8Array.of(1), decode: rejected }).encode(1, AT)
+    const late = customCodec({ encode: rejected, decode: rejected })
+    // An unhandled rejection fails the run.
+    expect(() => late.encode(1, AT)).toThrow(/without async/)
+    expect(() => late.decode(bytes, AT)).toThrow(/without async/)
+  })
+
   it('fails with its own error as the cause', () => {
     const cause = new Error('no')
     const fail = (): never => {
