@@ -15,7 +15,7 @@ import { type Address, NoAnswer, type PeerId, type Transport } from '../ports/tr
 import { AloneWarning } from './alone-warning.ts'
 import { KnownAddresses } from './known-addresses.ts'
 import { Refusals, refusalsIn } from './refusals.ts'
-import { expandRange, FIND_MS_MAX, findInTime, reasonOf } from './sources.ts'
+import { expandEach, FIND_MS_MAX, findInTime, reasonOf } from './sources.ts'
 
 /** Rounds are frequent while the mesh forms, and rare later. */
 const EARLY_ROUND_EVERY_MS = 1_000
@@ -140,7 +140,7 @@ export class Discovery {
     const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
     this.#lastFound = found.map((ofSource, i) => ofSource ?? this.#lastFound[i] ?? [])
     const { named } = this
-    const addresses = named.flatMap(address => this.#expand(address))
+    const addresses = expandEach(named, (error, address) => this.#failed(`address '${address}'`, error))
     const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
     const failed = await this.#dialAll([...new Set(addresses)].filter(isNew))
     if (this.#stopped.signal.aborted) return
@@ -164,16 +164,6 @@ export class Discovery {
     })
     if (others() > 0 || hasAnswered) this.#aloneWarning.reset()
     else this.#aloneWarning.roundOver(beganMs, failed)
-  }
-
-  /** A source may name a range of ports, and the range may be invalid. */
-  #expand(address: Address): readonly Address[] {
-    try {
-      return expandRange(address)
-    } catch (error) {
-      this.#failed(`address '${address}'`, error)
-      return []
-    }
   }
 
   /** Undefined if the source has failed or has not answered in time. Then other members may be there. */

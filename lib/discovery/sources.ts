@@ -80,6 +80,18 @@ export function expandRange(address: string): Address[] {
   return Array.from({ length: to - from + 1 }, (_, i) => `${match[1]}:${from + i}`)
 }
 
+/** Expands the answer of a source. A wrong address is reported, and the others still count. */
+export function expandEach(named: readonly Address[], onWrong: (error: unknown, address: Address) => void): Address[] {
+  return named.flatMap(address => {
+    try {
+      return expandRange(address)
+    } catch (error) {
+      onWrong(error, address)
+      return []
+    }
+  })
+}
+
 export function reasonOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error)
 }

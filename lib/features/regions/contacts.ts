@@ -6,7 +6,7 @@
  * Contacts are in no view. Nobody pings them, and gossip does not reach them. So a bad path between two regions changes
  * nothing inside of them.
  */
-import { expandRange, findInTime, reasonOf } from '../../discovery/sources.ts'
+import { expandEach, findInTime, reasonOf } from '../../discovery/sources.ts'
 import type { DiscoverySource } from '../../ports/discovery.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { type Address, NobodyListens, type PeerId, type Transport } from '../../ports/transport.ts'
@@ -117,19 +117,19 @@ export class Contacts {
     }
   }
 
-  /** A source that fails costs only its own addresses. */
+  /** A source that fails costs only its own addresses, and a wrong address only itself. */
   async #addressesIn(region: string): Promise<Address[]> {
     const { clock, sources, throttledLog } = this.#deps
-    const find = (source: DiscoverySource): Promise<Address[]> =>
-      findInTime(source, clock, { signal: this.#stopped.signal })
-        .then(found => found.flatMap(expandRange))
-        .catch((err: unknown) => {
-          const what = `discovery '${source.name}' of the region '${region}'`
-          const line = { err, type: what, code: 'CACHEMESH_DISCOVERY', quietMs: QUIET_MS }
-          const message = `${what} failed and will be asked again: ${reasonOf(err)}. If it goes on, check that source.`
-          if (this.#isRunning) throttledLog.warn(line, message)
-          return []
-        })
+    const find = async (source: DiscoverySource): Promise<Address[]> => {
+      const failed = (err: unknown): Address[] => {
+        const what = `discovery '${source.name}' of the region '${region}'`
+        const line = { err, type: what, code: 'CACHEMESH_DISCOVERY', quietMs: QUIET_MS }
+        const message = `${what} failed and will be asked again: ${reasonOf(err)}. If it goes on, check that source.`
+        if (this.#isRunning) throttledLog.warn(line, message)
+        return []
+      }
+      return expandEach(await findInTime(source, clock, { signal: this.#stopped.signal }).catch(failed), failed)
+    }
     return (await Promise.all((sources.get(region) ?? []).map(find))).flat()
   }
 }

@@ -31,6 +31,12 @@ it('a source of a region that fails or hangs is logged, and the other sources st
   ])
 })
 
+it('a wrong address of a region is logged, and the other addresses of its source still count', async () => {
+  const { warnings, flush } = await started([() => ['no-port', 'member-0:7700']])
+  await expect(flush()).resolves.toBeDefined()
+  expect(warnings).toEqual([expect.stringContaining("got 'no-port'")])
+})
+
 /** The rows that a member of eu reads, one every 3 s. Its contact in the other region has no keys. */
 async function withKeylessContact(regions: readonly string[]) {
   const t = await formed(regions.length, {
