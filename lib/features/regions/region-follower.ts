@@ -64,6 +64,7 @@ interface PartUnderWay {
   readonly position: number
   readonly history: History
   readonly isComplete: boolean
+  readonly takenMs: number
 }
 
 export interface RegionFollowerDeps
@@ -87,6 +88,8 @@ export class RegionFollower {
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
   readonly #underWay = new Map<number, PartUnderWay>()
+  /** For each of these partitions, the time of the oldest change that the region may lack. */
+  readonly #untoldMs = new Float64Array(PARTITIONS)
   /** Logs that the region gets in several parts: its position and the last one, when the first part left. */
   readonly #paged = new Map<number, { readonly position: number; end: number }>()
   /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
@@ -108,7 +111,7 @@ export class RegionFollower {
   /** When the last message left. */
   #sentMs = 0
   #isScheduled = false
-  /** The last time at which the region had everything. */
+  /** The region has all changes from before this time. */
   #levelMs: number
 
   constructor(deps: RegionFollowerDeps) {
@@ -144,7 +147,6 @@ export class RegionFollower {
   }
 
   #tellAgain(): void {
-    this.#noteIfLevel()
     this.#resets++
     this.#positions.fill(0)
     this.#histories.fill(undefined)
@@ -166,19 +168,23 @@ export class RegionFollower {
 
   /** The age of the oldest change that the region may not have heard of. */
   get lagMs(): number {
-    this.#noteIfLevel()
-    return this.#deps.clock.monotonic() - this.#levelMs
+    const nowMs = this.#deps.clock.monotonic()
+    this.#noteLevel(nowMs)
+    return nowMs - this.#levelMs
   }
 
-  #noteIfLevel(): void {
-    const { clock, contacts, region } = this.#deps
-    if (this.waiting === 0 && contacts.in(region) !== undefined) this.#levelMs = clock.monotonic()
+  /** With steady writes, some change is always on its way. So only the oldest one counts. */
+  #noteLevel(nowMs: number): void {
+    if (this.#deps.contacts.in(this.region) === undefined) return
+    const ofChanges = [...this.#grown, ...this.#underWay.keys()].map(partition => this.#untoldMs[partition] as number)
+    const ofClears = [this.#clears, ...this.#clearsUnderWay].map(({ sinceMs }) => sinceMs)
+    this.#levelMs = Math.min(nowMs, ...ofChanges, ...ofClears)
   }
 
   grown(partition: number): void {
     // The answer to the part under way will show that there is more.
     if (this.#underWay.has(partition)) return
-    this.#noteIfLevel()
+    if (!this.#grown.has(partition)) this.#untoldMs[partition] = this.#deps.clock.monotonic()
     this.#grown.add(partition)
     this.#schedule()
   }
@@ -240,7 +246,6 @@ export class RegionFollower {
     for (const partition of topology.table().partitionsOf(topology.self))
       if (store.lastPosition(partition) > this.#completeUpTo(partition)) this.grown(partition)
     if (this.waiting > 0) this.#schedule()
-    else this.#noteIfLevel()
   }
 
   // ── positions ──
@@ -370,10 +375,13 @@ export class RegionFollower {
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
     const refused = parts.filter((_, place) => held[place] !== true)
-    for (const [place, { part, position, history, isComplete }] of parts.entries()) {
+    for (const [place, { part, position, history, isComplete, takenMs }] of parts.entries()) {
       const { partition } = part
       if (held[place] !== true) continue
-      if (isComplete) this.#paged.delete(partition)
+      if (isComplete) {
+        this.#paged.delete(partition)
+        this.#untoldMs[partition] = takenMs
+      }
       this.#underWay.delete(partition)
       this.#setPosition(partition, position, history)
       if (this.#forgottenIn(partition) === part.forgotten) this.#forgotten.delete(partition)
@@ -414,7 +422,7 @@ export class RegionFollower {
 
   /** Undefined if the region needs to hear nothing of the partition. */
   #partOf(partition: number): PartUnderWay | undefined {
-    const { store, partitions } = this.#deps
+    const { store, partitions, clock } = this.#deps
     const history = partitions.historyOf(partition)
     const after = this.#positionOf(partition)
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
@@ -426,7 +434,7 @@ export class RegionFollower {
     const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
     const part = { partition, forgotten: this.#forgottenIn(partition), changes }
     if (changes.length + part.forgotten.length > 0)
-      return { part, bytes: regionPartBytes(part), position, history, isComplete }
+      return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
     this.#setPosition(partition, position)
     if (isComplete) this.#paged.delete(partition)
     else this.#grown.add(partition)

@@ -72,6 +72,14 @@ describe('two regions', () => {
     }
   )
 
+  it('do not lag while steady writes arrive in time', async () => {
+    const { t } = await twoRegions(62)
+    for (let i = 0; i < 100; i++, await t.run(20)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 6)))
+    const lagMs = Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))
+    expect(lagMs).toBeGreaterThan(0)
+    expect(lagMs).toBeLessThan(5 * NEWS_MS)
+  })
+
   it('have a mesh each', async () => {
     const { t } = await twoRegions(1)
     const seen = [0, 3].map(index =>
