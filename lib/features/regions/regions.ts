@@ -38,6 +38,8 @@ const LAG_MS_MAX = 30_000
 const DECLARED_MS_MAX = 5_000
 /** The application starts by then, whatever the other regions have to tell. */
 const READY_MS_MAX = 10_000
+/** The last changes are told by then. More may wait for ever, if callers go on or the other region has no data member. */
+const LAST_MS_MAX = 5_000
 
 export interface RegionsDeps
   extends ContactsDeps,
@@ -64,6 +66,7 @@ export class Regions implements NewsReader {
   /** The application has declared its caches by then. */
   #declaredByMs = Number.POSITIVE_INFINITY
   #hasAwaitedCaches = false
+  #tellsUntilMs: number | undefined
   #cancelTick: Cancel = () => {}
   #ticks = 0
 
@@ -162,7 +165,10 @@ export class Regions implements NewsReader {
   get isLastToTell(): boolean {
     const isWaiting = ({ region, waiting }: RegionFollower) =>
       waiting > 0 && this.contacts.awakeIn(region) !== undefined
-    return this.#deps.topology.nextTable().ids.length === 0 && this.#followers.some(isWaiting)
+    const { clock, topology } = this.#deps
+    if (topology.nextTable().ids.length > 0 || !this.#followers.some(isWaiting)) return false
+    this.#tellsUntilMs ??= clock.monotonic() + LAST_MS_MAX
+    return clock.monotonic() < this.#tellsUntilMs
   }
 
   /**

@@ -1029,6 +1029,14 @@ describe('a region whose processes all ended', () => {
     expect(await valuesIn(t, 1)).toEqual([['lamp', 'desk']])
   })
 
+  it('has not waited until its deadline for a region without data members', async () => {
+    const t = await formed(2, { seed: 44, options: index => ({ region: index ? 'us' : 'eu', weight: 1 - index }) })
+    await t.until(mesh(t, 0).cache('rows', { ttl: '1h' }).set('k', 1))
+    void mesh(t, 0).leave({ deadline: '5m' })
+    await t.run('6s')
+    expect(mesh(t, 0).state).toBe('left')
+  })
+
   it('starts alone if it can reach no other one', async () => {
     const t = await withCarts(35, twoAndTwo)
     t.cut([0, 1], [2, 3])
