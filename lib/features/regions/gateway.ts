@@ -17,6 +17,7 @@ import type { ForeignChange, ForeignChanges } from './foreign-changes.ts'
 
 /** A backup that has nothing by then is full or dead, and nobody waits for it. */
 const BACKUP_MS_MAX = 1_000
+const NO_VALUE = { type: 'regionValue', value: undefined } as const
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 
@@ -33,7 +34,7 @@ export class Gateway {
 
   constructor(deps: GatewayDeps) {
     this.#deps = deps
-    const { server, links, changes, partitions } = deps
+    const { self, server, client, links, topology, changes, partitions, timeoutMs } = deps
     server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
       for (const tombstone of tombstones) changes.clear(tombstone)
       // Any reply but `regionChanged` makes the other region send the message again.
@@ -45,8 +46,15 @@ export class Gateway {
       return undefined
     })
     server.handle('regionRead', (peer, request, respond) => {
-      if (request.mayLoad || deps.knowsAllBut(links.regionOf(peer))) return readFor(deps, request, respond)
-      respond({ type: 'regionValue', value: undefined })
+      const asker = links.regionOf(peer)
+      if (request.mayLoad || deps.knowsAllBut(asker)) return readFor(deps, request, respond)
+      // A contact without keys has no link to a third region, but the primary may have one.
+      const primary = asker === undefined ? undefined : topology.primaryOfKey(request.namespace, request.key)
+      if (primary === undefined || primary === self) respond(NO_VALUE)
+      else
+        client.begin(primary, request, { timeoutMs }, reply =>
+          respond(reply instanceof CallFailed || reply.type !== 'regionValue' ? NO_VALUE : reply)
+        )
       return undefined
     })
   }

@@ -38,7 +38,7 @@ it('a wrong address of a region is logged, and the other addresses of its source
 })
 
 /** The rows that a member of eu reads, one every 3 s. Its contact in the other region has no keys. */
-async function withKeylessContact(regions: readonly string[]) {
+async function withKeylessContact(regions: readonly string[], isThirdCut = false) {
   const t = await formed(regions.length, {
     seed: 2,
     start: member => member.cache('products', { ttl: '1h', regions: 'fetch', load: () => 'of us' }),
@@ -49,6 +49,8 @@ async function withKeylessContact(regions: readonly string[]) {
   const member = newcomer(t, { name: 'nobody', find: () => [] }, { options })
   await t.until(member.start())
   const cache = member.cache('products', { ttl: '1h', regions: 'fetch', load: () => 'of eu' })
+  if (isThirdCut) t.cut([0, 1], [2])
+  if (regions.length > 2) await t.run('12s')
   const rows = new Set<unknown>()
   for (let i = 0; i < 8; i++, await t.run('3s')) rows.add(await t.until(cache.get(`p${i}`)))
   return [...rows]
@@ -59,5 +61,9 @@ it('a contact without keys stays awake, so its region is asked for each missing 
 })
 
 it('a contact without keys gives no row if it cannot know what a third region has changed', async () => {
-  expect(await withKeylessContact(['us', 'us', 'asia'])).toEqual(['of eu'])
+  expect(await withKeylessContact(['us', 'us', 'asia'], true)).toEqual(['of eu'])
+})
+
+it('a contact without keys gives the row if the primary knows what a third region has changed', async () => {
+  expect(await withKeylessContact(['us', 'us', 'asia'])).toEqual(['of us'])
 })
