@@ -63,6 +63,11 @@ describe('a script', () => {
     expect(JSON.stringify(await run('local t = {} t[1] = t return t'))).toMatch(/^\[{8}/)
   })
 
+  it('does not end the process with long errors', async () => {
+    const errors = await run("local t = {err = ('x'):rep(1000):rep(23000)} return {t, t, t}")
+    expect((errors as Error[]).map(({ message }) => message.length)).toEqual([4_096, 4_096, 4_096])
+  })
+
   it('changes its key in one step', async () => {
     const script =
       "local n = redis.call('incr', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end return {n, redis.call('pttl', KEYS[1]) > 0}"

@@ -5,6 +5,8 @@
 
 /** Tables in tables. A table may contain itself, and each one takes two places of the stack. */
 const DEPTH_MAX = 8
+/** An error or a status becomes a string. One string far beyond the memory of the thread would end the whole process. */
+const MESSAGE_BYTES_MAX = 4_096
 
 /** A value of Lua, in a form that goes from one thread to another. A list ends before its first nil. */
 export type LuaValue =
@@ -93,6 +95,7 @@ end })
 `
 
 const text = (value: string): Uint8Array => Buffer.from(value)
+const messageOf = (bytes: Uint8Array): string => String(Buffer.from(bytes.subarray(0, MESSAGE_BYTES_MAX)))
 
 /** Returns the result of the script, or its error. */
 export function runScript(fengari: Fengari, { source, given }: LuaScript, call: CallCommand): LuaValue {
@@ -127,7 +130,7 @@ class LuaState {
   load(source: Uint8Array, name: string): string | undefined {
     const { lua, lauxlib } = this.#fengari
     if (lauxlib.luaL_loadbufferx(this.#state, source, null, text(`@${name}`), text('t')) === 0) return undefined
-    return String(Buffer.from(lua.lua_tostring(this.#state, -1)))
+    return messageOf(lua.lua_tostring(this.#state, -1))
   }
 
   run(given: NonNullable<LuaScript['given']>): LuaValue {
@@ -140,7 +143,9 @@ class LuaState {
     const hasFailed = lua.lua_pcall(state, 0, 1, 0) !== 0
     const reply = this.#valueAt(-1)
     const isError = reply !== null && typeof reply === 'object' && 'err' in reply
-    return hasFailed && !isError ? { err: `ERR ${reply instanceof Uint8Array ? Buffer.from(reply) : reply}` } : reply
+    if (!hasFailed || isError) return reply
+    if (reply instanceof Uint8Array) return { err: `ERR ${messageOf(reply)}` }
+    return { err: `ERR ${typeof reply === 'number' ? reply : 'the script has failed, and its error is no text'}` }
   }
 
   /** The function behind `redis.call` and `redis.pcall`. */
@@ -201,7 +206,7 @@ class LuaState {
     const state = this.#state
     for (const name of ['err', 'ok'] as const) {
       const isText = lua.lua_getfield(state, at, text(name)) === TYPE.string
-      const found = isText ? String(Buffer.from(this.#wordAt(-1))) : undefined
+      const found = isText ? messageOf(lua.lua_tostring(state, -1)) : undefined
       lua.lua_settop(state, -2)
       if (found !== undefined) return name === 'err' ? { err: found } : { ok: found }
     }
