@@ -131,6 +131,12 @@ describe('a script', () => {
     expect(await redis.exists('half')).toBe(0)
   })
 
+  it('changes nothing if it makes too much text', async () => {
+    const script = "redis.call('set', KEYS[1], 1) return string.rep('x', 2 ^ 30)"
+    await expect(runOn('wordy', script)).rejects.toThrow(/bytes of text/)
+    expect(await redis.exists('wordy')).toBe(0)
+  })
+
   it('is text, and no compiled program', async () => {
     const compiled = await redis.callBuffer('EVAL', 'return string.dump(function() return 1 end)', 0)
     await expect(redis.call('EVAL', compiled as Buffer, 0)).rejects.toThrow(/attempt to load a binary chunk/)

@@ -19,7 +19,8 @@ let textBytes = 0
 
 function count(bytes: number): void {
   textBytes += bytes
-  if (textBytes > TEXT_BYTES_MAX) throw new RangeError('too much text')
+  if (textBytes > TEXT_BYTES_MAX)
+    throw new RangeError(`the script has made more than ${TEXT_BYTES_MAX} bytes of text. It has changed nothing.`)
 }
 
 function countByteArrays(): void {
@@ -58,7 +59,8 @@ function exact(bytes: Uint8Array): Uint8Array {
 function run(fengari: Fengari, script: LuaScript): LuaValue {
   textBytes = 0
   const result = runScript(fengari, script, call)
-  if (textBytes > TEXT_BYTES_MAX) return { err: `ERR the script has made more than ${TEXT_BYTES_MAX} bytes of text` }
+  // The script may have caught the error. This one ends the thread, so the door drops the changes.
+  count(0)
   return result
 }
 
