@@ -116,6 +116,13 @@ describe('a script', () => {
     await expect(redis.eval('return 1', 2, 'a', 'b')).rejects.toThrow(/^CROSSSLOT/)
   })
 
+  it('stores no empty text in place of a missing argument', async () => {
+    await expect(runOn('nil', "return redis.call('set', KEYS[1], ARGV[1])")).rejects.toThrow(
+      /must be strings or integers/
+    )
+    expect(await redis.exists('nil')).toBe(0)
+  })
+
   it('keeps nobody else waiting', async () => {
     const other = new Redis(path)
     const order: string[] = []

@@ -62,6 +62,7 @@ export interface Fengari {
 }
 
 const TYPE = { boolean: 1, number: 3, string: 4, table: 5 } as const
+const NO_WORD = { err: 'ERR Lua redis lib command arguments must be strings or integers' }
 
 /**
  * Scripts of Redis expect these functions. None of them reaches the machine.
@@ -152,16 +153,16 @@ class LuaState {
   #runCommand(): number {
     const { lua } = this.#fengari
     const words = Array.from({ length: lua.lua_gettop(this.#state) }, (_, i) => this.#wordAt(i + 1))
-    this.#push(this.#call(words))
+    this.#push(words.every(word => word !== undefined) ? this.#call(words) : NO_WORD)
     return 1
   }
 
-  #wordAt(at: number): Uint8Array {
+  #wordAt(at: number): Uint8Array | undefined {
     const { lua } = this.#fengari
     const type = lua.lua_type(this.#state, at)
     // Lua would write only 14 digits.
     if (type === TYPE.number) return Buffer.from(String(lua.lua_tonumber(this.#state, at)))
-    return type === TYPE.string ? lua.lua_tostring(this.#state, at) : text('')
+    return type === TYPE.string ? lua.lua_tostring(this.#state, at) : undefined
   }
 
   #push(value: LuaValue): void {
