@@ -31,6 +31,7 @@ describe('a script', () => {
     ['return string.format("%d %.0f", tonumber("7"), 2 ^ 40)', '7 1099511627776'],
     ['return {1 / 0, 0 / 0, 1e30}', Array(3).fill(expect.closeTo(-(2 ** 63), -5))],
     ['return {ok = "größe\\r\\n+b"}', 'größe  +b'],
+    ['return {math.min("10", "9"), math.max("10", 9)}', [9, 10]],
     ['return unpack({"a", "b"})', 'a'],
     ['return redis.status_reply("FINE")', 'FINE']
   ])('%s', async (script, expected) => {

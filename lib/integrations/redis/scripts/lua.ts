@@ -68,6 +68,7 @@ const NO_WORD = { err: 'ERR Lua redis lib command arguments must be strings or i
  * Scripts of Redis expect these functions. None of them reaches the machine.
  *
  * In Redis, all numbers are floats. The integers of `fengari` wrap at 32 bits, so a script gets none from outside.
+ * Arguments are texts, and `math.min` of Lua 5.3 would compare them by their letters.
  */
 const PRELUDE = `
 local run = run_command
@@ -75,6 +76,14 @@ local function floating(fn)
   return function(...) local n = fn(...) return n and n + 0.0 end
 end
 tonumber, math.floor, math.ceil = floating(tonumber), floating(math.floor), floating(math.ceil)
+local function numeric(fn)
+  return function(...)
+    local given = table.pack(...)
+    for i = 1, given.n do given[i] = given[i] + 0.0 end
+    return fn(table.unpack(given))
+  end
+end
+math.min, math.max = numeric(math.min), numeric(math.max)
 unpack = table.unpack
 run_command, load, loadfile, dofile, print, collectgarbage, require = nil
 KEYS, ARGV = {}, {}
