@@ -19,6 +19,7 @@ const CHECK_MS = 50
 const WAITING_MAX = 1_024
 const MEMORY = { maxOldGenerationSizeMb: 32, maxYoungGenerationSizeMb: 8 }
 
+const CLOSED = 'ERR the door has closed'
 const NO_INTERPRETER = 'ERR scripts need the package fengari beside cachemesh. Write: npm install fengari'
 const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
@@ -29,6 +30,7 @@ export class ScriptThread {
   #worker: Promise<Worker> | undefined
   #last: Promise<unknown> = Promise.resolve()
   #waiting = 0
+  #isClosed = false
   /** Ends the script that is running. */
   #stop = (_why: Refusal): void => {}
 
@@ -47,13 +49,15 @@ export class ScriptThread {
   }
 
   async close(): Promise<void> {
-    this.#stop(new Refusal('ERR the door has closed'))
+    this.#isClosed = true
+    this.#stop(new Refusal(CLOSED))
     // A thread that has not started needs no end. The script that wanted it has got the error.
     const worker = await this.#worker?.catch(() => undefined)
     await worker?.terminate()
   }
 
   async #run({ source, given }: LuaScript, call: CallCommand): Promise<LuaValue> {
+    if (this.#isClosed) throw new Refusal(CLOSED)
     this.#worker ??= startWorker(this.#signal)
     const ending = new AbortController()
     this.#stop = why => ending.abort(why)

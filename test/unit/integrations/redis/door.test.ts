@@ -12,6 +12,7 @@ import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { defaultCodec } from '../../../../lib/codec/values.ts'
 import { createMesh } from '../../../../lib/index.ts'
 import { Connection } from '../../../../lib/integrations/redis/connection.ts'
+import { ScriptThread } from '../../../../lib/integrations/redis/scripts/script-thread.ts'
 import type { Databases } from '../../../../lib/integrations/redis/session.ts'
 import { Turns } from '../../../../lib/integrations/redis/turns.ts'
 import { type RedisDoorOptions, redisDoor } from '../../../../lib/integrations/redis.ts'
@@ -366,6 +367,14 @@ describe('the door', () => {
     const { address } = await opened({ port: 0, password: PASSWORD })
     await conversation(connect(Number(address.split(':')[1]), '127.0.0.1'), 'QUIT\r\n')
     expect(probes.mock.calls).toEqual([[true, 60_000]])
+  })
+
+  it('starts no thread for the scripts that wait when it closes', async () => {
+    const thread = new ScriptThread()
+    const waiting = [1, 2].map(() => thread.run({ source: Buffer.from('return 1'), given: undefined }, () => null))
+    const ends = Promise.all(waiting.map(script => script.catch(error => error.message)))
+    await thread.close()
+    expect(await ends).toEqual(Array(2).fill('ERR the door has closed'))
   })
 
   it('ends all connections when it closes', async () => {
