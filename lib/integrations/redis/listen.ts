@@ -18,7 +18,7 @@ export interface DoorAddress {
   readonly host?: string | undefined
   /** Clients send it with `AUTH`, or have it in their URL: `redis://:secret@host:port`. */
   readonly password?: string | undefined
-  /** The certificate and its key, as `tls.createServer` takes them. */
+  /** The certificate and its key, as `tls.createServer` takes them. Only for a `port`. */
   readonly tls?: TlsOptions | undefined
   /** True allows other machines without TLS. Everybody on the way can then read the password. Default false. */
   readonly insecure?: boolean | undefined
@@ -37,6 +37,8 @@ export function checkAddress({ path, port, host = '127.0.0.1', password, tls, in
     throw refusal("either path or port. Write { path: './cache.sock' }, or { port: 6379, password }")
   if (password !== undefined && password.length < PASSWORD_LENGTH_MIN)
     throw refusal(`a password of at least ${PASSWORD_LENGTH_MIN} characters. Make one with: openssl rand -hex 32`)
+  if (path !== undefined && tls !== undefined)
+    throw refusal('a port for tls. A socket file needs none, because only this user can open it. Leave tls out')
   if (port === undefined) return
   if (password === undefined)
     throw refusal('a password, because all users of this machine can reach a port. Write { port: 6379, password }')

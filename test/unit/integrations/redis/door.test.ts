@@ -328,6 +328,7 @@ describe('the door', () => {
   it.each([
     [{}, /either path or port/],
     [{ path: 'a', port: 1 }, /either path or port/],
+    [{ path: 'no/folder', tls: {} }, /a port for tls/],
     [{ port: 0 }, /a password, because all users/],
     [{ port: 0, password: 'short' }, /at least 16 characters/],
     [{ port: 0, password: PASSWORD, host: '0.0.0.0' }, /tls for the host 0\.0\.0\.0.*insecure: true/]
