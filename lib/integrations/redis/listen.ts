@@ -78,8 +78,8 @@ export async function openDoor(
   server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
     // A client may end its side before its commands have run.
     socket.allowHalfOpen = true
-    // The event 'close' follows.
-    socket.on('error', () => {})
+    // After an error of TLS, Node leaves the socket open.
+    socket.on('error', () => socket.destroy())
     onSocket(socket, () => strangers.admit(socket))
   })
   await listen(server, address)

@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Duplex } from 'node:stream'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { connect as connectTls } from 'node:tls'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { defaultCodec } from '../../../../lib/codec/values.ts'
@@ -350,7 +351,7 @@ describe('the door', () => {
     expect(await client.set('long', 'x'.repeat(100_000))).toBe('OK')
   })
 
-  it('speaks TLS to other machines', async ({ skip }) => {
+  it('speaks TLS to other machines, and ends a connection that breaks it', async ({ skip }) => {
     if (spawnSync('openssl', ['version']).error !== undefined) return skip('openssl is not installed')
     const [key, cert] = ['key.pem', 'cert.pem'].map(name => join(folder, name)) as [string, string]
     const made = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key, '-out', cert]
@@ -361,6 +362,12 @@ describe('the door', () => {
     const client = new Redis({ port, password: PASSWORD, tls: { ca: tls.cert, servername: 'localhost' } })
     onTestFinished(() => client.disconnect())
     expect(await client.ping()).toBe('PONG')
+    const wire = connect(port)
+    const broken = connectTls({ socket: wire, ca: tls.cert, servername: 'localhost' }).on('error', () => {})
+    broken.write(`AUTH "${PASSWORD}"\r\n`)
+    await once(broken, 'data')
+    wire.write('these bytes are not encrypted')
+    await vi.waitUntil(async () => (await client.info()).includes('connected_clients:1\r'), 600_000)
   })
 
   it('lets the system probe silent clients, because their machine may be gone', async () => {
