@@ -73,7 +73,6 @@ export class Connection {
     )
     this.#requests = new RequestReader(this.#session.isAuthenticated ? KNOWN : STRANGER)
     databases.clients.add(this.#session)
-    socket.setNoDelay()
     socket.on('data', piece => {
       if (this.#session.isLeaving) return
       this.#requests.push(piece)

@@ -78,6 +78,8 @@ export async function openDoor(
   server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
     // A client may end its side before its commands have run.
     socket.allowHalfOpen = true
+    // Otherwise the second reply to a pipeline waits 40 ms, until the client confirms the first one.
+    socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
     onSocket(socket, () => strangers.admit(socket))

@@ -1,6 +1,6 @@
 import { once } from 'node:events'
 import { mkdtempSync } from 'node:fs'
-import { connect } from 'node:net'
+import { connect, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
@@ -129,6 +129,16 @@ it('a port is open only to those who know that it has no password', async () => 
   const open = await memcachedDoor(mesh, { port: 0, insecure: true, name: 'redis' })
   expect(open.address).toMatch(/^127\.0\.0\.1:\d+$/)
   await open.close()
+})
+
+it('a port sends each reply at once', async () => {
+  const atOnce = vi.spyOn(Socket.prototype, 'setNoDelay')
+  const open = await memcachedDoor(mesh, { port: 0, insecure: true, name: 'redis' })
+  onTestFinished(() => open.close())
+  await connect(Number(open.address.split(':')[1]), '127.0.0.1')
+    .end('version\r\n')
+    .toArray()
+  expect(atOnce.mock.calls).toEqual([[]])
 })
 
 it('lines and blocks are the same, however the stream is divided', async () => {
