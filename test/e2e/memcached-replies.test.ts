@@ -30,6 +30,7 @@ class Client {
     const key = line.split(' ')[1] as string
     // The door may give a value a new token when its time changes.
     if (line.startsWith('touch')) this.#tokens.delete(key)
+    if (line.startsWith('gat')) this.#tokens.delete(line.split(' ')[2] as string)
     // The reply to `version` is the end of all others.
     this.#socket.write(`${line.replace('#', this.#tokens.get(key) ?? '1')}\r\nversion\r\n`, 'latin1')
     this.#text = ''
@@ -65,6 +66,8 @@ function randomLine(dice: Dice): string {
     case 'decr':
       return `${name} ${key} ${dice.pick(['1', '7', '18446744073709551615', '-1', 'x'])}${quiet}`
     case 'touch':
+      if (dice.chance(0.5))
+        return `${dice.pick(['gat', 'gats'])} ${dice.pick(TIMES)} ${dice.pick([writtenKey, `${writtenKey} none`, ''])}`
       return `touch ${key} ${dice.pick(TIMES)}${quiet}`
     case 'delete':
       return `delete ${key}${quiet}`

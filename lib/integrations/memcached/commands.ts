@@ -19,6 +19,9 @@ interface Item {
 /** The line has one character for each byte, and so has the reply. */
 type Command = (cache: Database, line: readonly string[], data: Buffer) => Promise<string>
 
+const VERSION = '1.6.18'
+const WRONG_TIME = 'CLIENT_ERROR invalid exptime argument'
+const TIME = /^-?\d{1,10}$/
 const WRONG_FORMAT = 'CLIENT_ERROR bad command line format'
 const NOT_A_NUMBER = 'CLIENT_ERROR cannot increment or decrement non-numeric value'
 const TOO_LARGE = 'SERVER_ERROR object too large for cache'
@@ -34,6 +37,8 @@ type Row = readonly [least: number, most: number, run: Command]
 const COMMANDS: ReadonlyMap<string, Row> = new Map([
   ['get', [1, KEYS_MAX, read]],
   ['gets', [1, KEYS_MAX, read]],
+  ['gat', [1, KEYS_MAX + 1, readAndTouch]],
+  ['gats', [1, KEYS_MAX + 1, readAndTouch]],
   ['set', [4, 4, write]],
   ['add', [4, 4, write]],
   ['replace', [4, 4, write]],
@@ -43,7 +48,8 @@ const COMMANDS: ReadonlyMap<string, Row> = new Map([
   ['touch', [2, 2, touch]],
   ['delete', [1, 2, remove]],
   ['flush_all', [0, 1, flush]],
-  ['version', [0, 0, async () => 'VERSION 1.6.18']]
+  ['version', [0, 0, async () => `VERSION ${VERSION}`]],
+  ['stats', [0, 0, stats]]
 ])
 
 /** These commands are refused, and a value follows them. Each has the length of its value in this word. */
@@ -58,7 +64,7 @@ export async function answer(cache: Database, text: string, input: Input): Promi
   if (!COMMANDS.has(line[0] ?? '') && text.includes('HTTP/')) return undefined
   const [least = 0, , run] = COMMANDS.get(line[0] ?? '') ?? []
   // A key may have this name too.
-  const isQuiet = line.at(-1) === 'noreply' && line.length > least + 1 && run !== read
+  const isQuiet = line.at(-1) === 'noreply' && line.length > least + 1 && run !== read && run !== readAndTouch
   if (isQuiet) line.pop()
   const reply = await replyTo(cache, line, input)
   return isQuiet ? NOTHING : Buffer.from(`${reply}\r\n`, 'latin1')
@@ -183,10 +189,42 @@ async function flush(cache: Database, [, delay = '0']: readonly string[]): Promi
 }
 
 async function touch(cache: Database, [, word, time = '']: readonly string[]): Promise<string> {
-  if (!/^-?\d{1,10}$/.test(time)) return 'CLIENT_ERROR invalid exptime argument'
+  if (!TIME.test(time)) return WRONG_TIME
   const [key, ms] = [keyIn(word), endOf(time) - Date.now()]
   const existed = ms > 0 ? cache.touch(key, ms === Number.POSITIVE_INFINITY ? 'forever' : `${ms}ms`) : cache.delete(key)
   return (await existed) ? 'TOUCHED' : 'NOT_FOUND'
+}
+
+/** `gat` and `gats`. A new time may change the token, so the read comes last, unless that time is over. */
+async function readAndTouch(cache: Database, [name, time = '', ...names]: readonly string[]): Promise<string> {
+  if (!TIME.test(time)) return WRONG_TIME
+  const get = () => read(cache, [name === 'gats' ? 'gets' : 'get', ...names])
+  const last = endOf(time) > Date.now() ? undefined : await get()
+  const turns = new Turns()
+  for (const word of names) {
+    await touch(cache, ['touch', word, time])
+    if (turns.isOver) await turns.next()
+  }
+  return last ?? get()
+}
+
+/** The numbers of this process. A health check should not wait for other members. */
+async function stats(cache: Database): Promise<string> {
+  const { reads, writes, evictions, bytes } = cache.stats()
+  const hits = reads.local + reads.primary + reads.backup
+  const facts = {
+    pid: process.pid,
+    uptime: Math.floor(process.uptime()),
+    time: Math.floor(Date.now() / 1_000),
+    version: VERSION,
+    cmd_get: hits + reads.miss,
+    cmd_set: writes,
+    get_hits: hits,
+    get_misses: reads.miss,
+    evictions,
+    bytes
+  }
+  return [...Object.entries(facts).map(([name, value]) => `STAT ${name} ${value}`), 'END'].join('\r\n')
 }
 
 function keyIn(word = ''): StoredKey {

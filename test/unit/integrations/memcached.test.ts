@@ -66,6 +66,21 @@ it('a client that ends behind its last command loses none of them', async () => 
   await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
+it('gats gives a value a new time, and a token that cas takes', async () => {
+  const reply = await talk('set session 0 9000 1 noreply\r\na\r\ngats 1000 session noreply\r\n')
+  const [, token] = /^VALUE session 0 1 (\d+)\r\na\r\nEND\r\n$/.exec(reply) ?? []
+  expect(await mesh.cache('redis').apply('session', 'TTL')).toBeLessThanOrEqual(1_000)
+  expect(await talk(`cas session 0 0 1 ${token}\r\nb\r\n`)).toBe('STORED\r\n')
+})
+
+it('stats counts hits and misses', async () => {
+  const own = await memcachedDoor(mesh, { path: join(folder, 'stats.sock'), name: 'stats' })
+  onTestFinished(() => own.close())
+  expect(await talk('set a 0 0 0\r\n\r\nget a b c\r\nstats\r\n', own)).toMatch(
+    /\nSTAT pid \d+\r\n.*STAT cmd_set 1\r\nSTAT get_hits 1\r\nSTAT get_misses 2\r\n.*\nEND\r\n$/s
+  )
+})
+
 it('a delete may have a delay of 0, and no other one', async () => {
   expect(await talk('set old 0 0 0 noreply\r\n\r\ndelete old 5\r\ndelete old 0\r\n')).toMatch(
     /^CLIENT_ERROR .*\r\nDELETED\r\n$/
