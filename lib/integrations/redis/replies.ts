@@ -7,6 +7,9 @@
  */
 import { isMeshError } from '../../index.ts'
 
+/** An error may quote an argument. One with millions of line ends would hold up the process for seconds. */
+const LINE_LENGTH_MAX = 8_192
+
 /** A short text without a length, like `OK`. */
 export class Status {
   readonly text: string
@@ -147,7 +150,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
 
 /** A line end in the text would begin another reply. */
 function lineOf(text: string): string {
-  return `${Buffer.from(text.replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
+  return `${Buffer.from(text.slice(0, LINE_LENGTH_MAX).replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }
 
 function partsOf(opening: string, parts: readonly Reply[], protocol: Protocol): string {

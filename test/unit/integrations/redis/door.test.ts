@@ -50,6 +50,10 @@ async function conversation(socket: Socket, text: string): Promise<string> {
 const talk = (text: string): Promise<string> => conversation(connect(door.address), `${text}QUIT\r\n`)
 
 describe('a client', () => {
+  it('gets only the start of a long argument back in an error', async () => {
+    await expect(redis.call('CLIENT', '\n'.repeat(20_000))).rejects.toHaveProperty('message.length', 8_191)
+  })
+
   it('gets the time that a value has left, which is not decoded for that', async () => {
     await redis.set('large', 'text', 'EX', 1_000)
     const decode = vi.spyOn(defaultCodec, 'decode')
@@ -289,7 +293,6 @@ describe('a client that asks for too much', () => {
     const keysOf = (i: number): string => Array.from({ length: 1_024 }, (_, j) => `${i}.${j}`).join(' ')
     const commands = Array.from({ length: 40 }, (_, i) => `MGET ${keysOf(i)}\r\n`)
     const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })
-    Object.assign(socket, { setNoDelay: () => {} })
     vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(false)
     const databases = { at: () => cache, clients: new Set() } as unknown as Databases
     new Connection(socket as Socket, databases, () => {})
