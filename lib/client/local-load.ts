@@ -14,7 +14,6 @@
  * process is slow or new (`rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
  * origin.
  */
-import { inThisContext } from '../base/async.ts'
 import type { Primary } from '../primary/primary.ts'
 import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
@@ -38,7 +37,6 @@ interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
 export class LocalLoad extends Wait {
   readonly #read: OpenRead
   readonly #deps: LocalLoadDeps
-  /** Begins the load, in the async context of the caller whose loader it is. */
   readonly #load: () => void
   #hasBegun = false
   /** So many parts of that time are left, each of this length. */
@@ -53,8 +51,7 @@ export class LocalLoad extends Wait {
     super()
     this.#read = read
     this.#deps = deps
-    const load = (): void => this.#loadHere()
-    this.#load = read.request.mode === 'lease' ? inThisContext<void>(load) : load
+    this.#load = read.inCallersContext<void>(() => this.#loadHere())
   }
 
   /** The mesh is asked now. Undefined if no loader may replace its answer. */

@@ -75,6 +75,11 @@ export interface OpenRead {
   /** Notes where the read is asked now, and how to withdraw it there. */
   askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void
   withdraw(): void
+  /**
+   * For callbacks that may lead to a load here. The caller's own loader needs the async context of the caller, and so
+   * does a trace. Timers and links have that of another request, or none.
+   */
+  inCallersContext<T>(work: (value: T) => void): (value: T) => void
   /** The answer in a reply of this member. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
   answered(answer: Answer | FailedLoad | undefined): void

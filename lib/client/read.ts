@@ -65,7 +65,10 @@ const VIEW_SYNC_MS_MAX = 20
 const CHANGE_WAIT_MS_MAX = 500
 
 export interface ReadDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs'> {
+  extends Pick<
+    Context,
+    'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs' | 'tracing'
+  > {
   readonly primary: Primary
   readonly leasedLoads: LeasedLoads
   readonly backups: Backups
@@ -164,6 +167,11 @@ export class Read implements OpenRead {
     this.#withdraw?.()
   }
 
+  inCallersContext<T>(work: (value: T) => void): (value: T) => void {
+    const { mode } = this.request
+    return mode === 'lease' || (mode === 'load' && this.#deps.tracing.load.isHeard) ? inThisContext(work) : work
+  }
+
   // ── the next step ──
 
   /** Each way through the diagram ends the read, or comes back to here. */
@@ -248,9 +256,7 @@ export class Read implements OpenRead {
     // Looked up again, because another member may have become primary while backups were asked.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary)) return this.#waitForLink()
-    const replied = (reply: Reply): void => this.#replied(primary, reply)
-    // The caller's own loader needs the async context of the caller.
-    const onReply = this.request.mode === 'lease' ? inThisContext(replied) : replied
+    const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#replied(primary, reply))
     if (primary === topology.self) this.#askSelf(onReply)
     else this.#askPeer(primary, onReply)
   }
@@ -264,7 +270,7 @@ export class Read implements OpenRead {
     this.askedAt(ASKED_HERE, cancel)
   }
 
-  #askPeer(primary: PeerId, onReply: (reply: Reply) => void): void {
+  #askPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
     const { request } = this
     const { client, backups } = this.#deps
     let cancelHedge: Cancel | undefined
@@ -282,9 +288,7 @@ export class Read implements OpenRead {
     const terms = { timeoutMs: this.attemptMs, loadMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request), terms, reply => {
       cancelHedge?.()
-      if (isOverloaded(reply)) this.#waitForRoom(primary)
-      else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
-      else onReply(reply)
+      onReply(reply)
     })
     const cancel = (): void => {
       cancelHedge?.()
@@ -293,9 +297,11 @@ export class Read implements OpenRead {
     this.askedAt(call.departure, cancel, call)
   }
 
-  #replied(primary: PeerId, reply: Reply): void {
+  #replied(primary: PeerId, reply: Reply | CallFailed): void {
     try {
-      if (reply.type === 'notPrimary') this.#misrouted(primary)
+      if (isOverloaded(reply)) this.#waitForRoom(primary)
+      else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
+      else if (reply.type === 'notPrimary') this.#misrouted(primary)
       else if (reply.type === 'lease') this.#loadUnderLease(primary, reply)
       else this.answered(this.answerIn(reply, primary))
     } catch (error) {

@@ -50,6 +50,15 @@ it('a loader of `getOrSet` runs in the async context of its caller, whichever me
   }
 })
 
+it('a loader of `getOrSet` keeps the async context of its caller if the primary crashes', async () => {
+  const t = await withProducts(3, 605)
+  const requests = new AsyncLocalStorage<string>()
+  const key = keyOf(t, 1)
+  const read = requests.run('own', () => products<string | undefined>(t, 0).getOrSet(key, () => requests.getStore()))
+  t.crash(1)
+  expect(await requests.run('other', () => t.until(read))).toBe('own')
+})
+
 describe('getMany', () => {
   it('returns the values in the order of the keys, even if a key comes twice', async () => {
     const { t } = await startWithSlowLoader(610)

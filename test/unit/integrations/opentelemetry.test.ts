@@ -6,6 +6,7 @@ import { afterAll, beforeEach, expect, it, onTestFinished } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { traceWithOpenTelemetry } from '../../../lib/integrations/opentelemetry.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
+import { formed, keyOf, mesh } from '../../scenario/story.ts'
 
 const spans = new InMemorySpanExporter()
 const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] })
@@ -77,4 +78,16 @@ it('names no key by default, also not in an error', async () => {
     { 'exception.type': 'RangeError' },
     { 'exception.type': 'ERR_MESH_LOAD' }
   ])
+})
+
+it.each([
+  ['has no loader', (_: Cluster) => {}],
+  ['does not answer', (t: Cluster) => t.pause(1)]
+])('makes a load here a child of its read, if the primary %s', async (_, disturb) => {
+  const t = await formed(2, { seed: 4 })
+  const products = mesh(t, 0).cache('products', { ttl: '1h', load: async key => key })
+  disturb(t)
+  await t.until(products.get(keyOf(t, 1)))
+  const parents = spansNamed('cachemesh.load').map(load => load.parentSpanContext?.spanId)
+  expect(parents).toEqual([spansNamed('cache.get')[0]?.spanContext().spanId])
 })
