@@ -112,6 +112,7 @@ export class Client {
     const { tracing, outbox } = this.#deps
     const trace = tracing.call.isHeard ? this.#trace(peer, request, onEnd) : undefined
     const call = new OpenCall(this.#nextId(), peer, request.type, terms, trace?.onEnd ?? onEnd, latency)
+    call.endTrace = trace?.end
     // The peer gets it just before the request.
     if (trace?.traceparent !== undefined)
       outbox.post(peer, call.id, { type: 'traceparent', text: trace.traceparent.slice(0, TRACEPARENT_MAX) })
@@ -136,7 +137,7 @@ export class Client {
     peer: PeerId,
     request: Request,
     onEnd: OnEnd
-  ): { readonly onEnd: OnEnd; readonly traceparent?: string | undefined } {
+  ): { readonly onEnd: OnEnd; readonly end: () => void; readonly traceparent?: string | undefined } {
     const context: TraceContext = { request: request.type, member: peer }
     let ended: () => void = () => {}
     void this.#deps.tracing.call.trace(
@@ -148,6 +149,7 @@ export class Client {
     )
     return {
       traceparent: context.traceparent,
+      end: ended,
       onEnd: result => {
         if (result instanceof CallFailed) context.error = new Error(`call ${result.end}`)
         ended()
@@ -284,6 +286,7 @@ export class Client {
     this.#deadlines.clear(call)
     this.#openCalls.delete(call.id)
     call.latency.openCalls--
+    call.endTrace?.()
   }
 }
 
@@ -309,6 +312,8 @@ export class OpenCall extends Wait {
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
   measuredFromMs = 0
+  /** A call that is cancelled, or that ends with a part, never calls `onEnd`. */
+  endTrace: (() => void) | undefined
   #seenHitId: number
 
   constructor(id: number, peer: PeerId, type: Request['type'], terms: CallTerms, onEnd: OnEnd, latency: PeerLatency) {

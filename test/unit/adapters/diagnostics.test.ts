@@ -1,8 +1,9 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { tracingChannel } from 'node:diagnostics_channel'
-import { afterEach, describe, expect, it } from 'vitest'
+import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
 import { nodeTracing } from '../../../lib/adapters/diagnostics.ts'
 import type { TraceContext, Within } from '../../../lib/ports/tracing.ts'
+import { keyOf, products, withProducts } from '../../scenario/story.ts'
 
 const EVENTS = ['start', 'end', 'asyncStart', 'asyncEnd', 'error'] as const
 const channel = tracingChannel('cachemesh.get')
@@ -60,4 +61,20 @@ describe('a tracing channel', () => {
     })
     expect(await nodeTracing.get.trace({}, async () => spans.getStore())).toBe('span')
   })
+})
+
+it('tells the end of each call, also of a write and of a read that is given up', async () => {
+  const t = await withProducts(2, 4)
+  const open = new Set<TraceContext>()
+  const calls = tracingChannel('cachemesh.call')
+  const listeners = { start: (call: object) => open.add(call), asyncEnd: (call: object) => open.delete(call) } as never
+  calls.subscribe(listeners)
+  onTestFinished(() => void calls.unsubscribe(listeners))
+  await t.until(products(t, 0).set(keyOf(t, 1), 'v'))
+  const aborter = new AbortController()
+  const read = products(t, 0).get(keyOf(t, 1), { signal: aborter.signal })
+  aborter.abort()
+  await expect(t.until(read)).rejects.toThrow()
+  await t.run('1s')
+  expect([...open].map(({ request }) => request)).toEqual([])
 })
