@@ -91,3 +91,21 @@ it.each([
   const parents = spansNamed('cachemesh.load').map(load => load.parentSpanContext?.spanId)
   expect(parents).toEqual([spansNamed('cache.get')[0]?.spanContext().spanId])
 })
+
+it('has a span for each way to read and write', async () => {
+  const t = await formed(1, { seed: 4 })
+  const carts = mesh(t, 0).cache<number>('carts', { ttl: '1h' })
+  const spansOf = async (call: Promise<unknown>) => {
+    await t.until(call)
+    const names = spans.getFinishedSpans().map(({ name }) => name)
+    spans.reset()
+    return names
+  }
+  expect(await spansOf(carts.getOrSet('a', () => 1))).toEqual(['cachemesh.load', 'cache.get'])
+  expect(await spansOf(carts.getOrSetMany(['a'], () => [1]))).toEqual(['cache.get'])
+  expect(await spansOf(carts.getEntry('a'))).toEqual(['cache.get'])
+  expect(await spansOf(carts.update('a', () => 2))).toEqual(['cache.get', 'cache.put'])
+  expect(await spansOf(carts.setMany([['a', 3]]))).toEqual(['cache.put'])
+  expect(await spansOf(carts.invalidate('a'))).toEqual(['cache.remove'])
+  expect(await spansOf(carts.deleteMany(['a', 'b']))).toEqual(['cache.remove'])
+})
