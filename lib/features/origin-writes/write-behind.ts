@@ -369,26 +369,33 @@ export function startStore(
     const store = definition.store as StoreFunction
     await store(key, value, { signal: aborter.signal, version: versionText(write) })
   }
-  const failed = new Promise<MeshError | undefined>(resolve => {
-    const end = (error: MeshError | undefined): void => {
-      disarm()
-      aborter.signal.removeEventListener('abort', onAbort)
-      resolve(error)
-    }
-    const onAbort = (): void => end(abortedError(definition, aborter.signal.reason))
-    const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
-    aborter.signal.addEventListener('abort', onAbort, { once: true })
-    const settled = (error: MeshError | undefined): void => (aborter.signal.aborted ? onLateEnd?.() : end(error))
-    traced(deps.tracing.store, () => ({ cache: definition.name, key: String(decodeKey(write.key)) }), call).then(
-      () => settled(undefined),
-      (cause: unknown) => settled(failedError(definition, cause))
-    )
-  })
+  const { signal } = aborter
+  const callInTime = () =>
+    new Promise<void>((resolve, reject) => {
+      const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
+      const end = (settle: () => void): void => {
+        disarm()
+        signal.removeEventListener('abort', onAbort)
+        settle()
+      }
+      const onAbort = (): void => end(() => reject(signal.reason))
+      signal.addEventListener('abort', onAbort, { once: true })
+      const settled = (settle: () => void): void => (signal.aborted ? onLateEnd?.() : end(settle))
+      call().then(
+        () => settled(resolve),
+        (cause: unknown) => settled(() => reject(cause))
+      )
+    })
+  const context = () => ({ cache: definition.name, key: String(decodeKey(write.key)) })
   return {
-    failed: failed.then(error => {
-      if (error !== undefined) deps.stats.storesFailedTotal++
-      return error
-    }),
+    failed: traced(deps.tracing.store, context, callInTime).then(
+      () => undefined,
+      (cause: unknown) => {
+        deps.stats.storesFailedTotal++
+        const wasAborted = signal.aborted && cause === signal.reason
+        return wasAborted ? abortedError(definition, signal.reason) : failedError(definition, cause)
+      }
+    ),
     abort: () => aborter.abort(new Error('this member leaves and does not wait for the origin any more'))
   }
 }

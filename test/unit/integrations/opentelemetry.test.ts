@@ -109,3 +109,10 @@ it('has a span for each way to read and write', async () => {
   expect(await spansOf(carts.invalidate('a'))).toEqual(['cache.remove'])
   expect(await spansOf(carts.deleteMany(['a', 'b']))).toEqual(['cache.remove'])
 })
+
+it('ends the span of a store that never settles', async () => {
+  const t = await formed(1, { seed: 4 })
+  const rows = mesh(t, 0).cache('rows', { ttl: '1h', store: () => new Promise<void>(() => {}) })
+  await expect(t.until(rows.set('a', 1))).rejects.toMatchObject({ code: 'ERR_MESH_STORE' })
+  expect(spansNamed('cachemesh.store').map(({ status }) => status.code)).toEqual([2])
+})
