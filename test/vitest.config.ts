@@ -52,7 +52,7 @@ export default defineConfig({
     sequence: { sequencer: WaitingFirst },
     includeTaskLocation: true,
     globalSetup: 'test/temporary-folder.ts',
-    setupFiles: ['test/property-seed.ts', 'test/equal-bytes.ts'],
+    setupFiles: ['test/property-seed.ts', 'test/equality.ts'],
     tags: [{ name: 'long', description: 'not part of `npm test`, but of `npm run test:all`' }],
     // A test that hangs ends after this time. No test depends on it.
     testTimeout: 600_000,

@@ -26,6 +26,8 @@ beforeAll(async () => {
 
 afterAll(() => processes.end())
 
+const saying = (pattern: RegExp): unknown => expect.stringMatching(pattern)
+
 describe('cachemesh', () => {
   it('members lists both, and not itself', async () => {
     const table = await done('members')
@@ -42,7 +44,11 @@ describe('cachemesh', () => {
     const entry = JSON.parse(await done('get', 'plain', '["user",42]', '--json'))
     expect(entry).toMatchObject({ value: { price: 30 }, stale: false, tags: [] })
     await done('delete', 'plain', '["user",42]')
-    expect(await run('get', 'plain', '["user",42]')).toMatchObject({ code: 1, out: '', err: /has no value for/ })
+    expect(await run('get', 'plain', '["user",42]')).toMatchObject({
+      code: 1,
+      out: '',
+      err: saying(/has no value for/)
+    })
     expect(await run('delete', 'plain', '["user",42]')).toMatchObject({ code: 1, out: '' })
   })
 
@@ -86,8 +92,11 @@ describe('cachemesh', () => {
     const ended = once(child, 'exit')
     child.kill('SIGINT')
     expect(await ended).toEqual([0, null])
-    expect(await run('redis', '--door', '127.0.0.1:0')).toMatchObject({ code: 2, err: /CACHEMESH_REDIS_PASSWORD/ })
-    expect(await run('memcached', '--door', '127.0.0.1:0')).toMatchObject({ code: 2, err: /has no password/ })
+    expect(await run('redis', '--door', '127.0.0.1:0')).toMatchObject({
+      code: 2,
+      err: saying(/CACHEMESH_REDIS_PASSWORD/)
+    })
+    expect(await run('memcached', '--door', '127.0.0.1:0')).toMatchObject({ code: 2, err: saying(/has no password/) })
   })
 
   it('page prints the word that all processes with the same secret know', async () => {
@@ -154,7 +163,7 @@ describe('cachemesh', () => {
     writeFileSync(file, `${SECRET}\n`)
     const args = ['members', '--mesh', 'vault', '--seeds', await addressOf(member)]
     expect(await done(...args, '--secret-file', file)).toContain(`[${member.pid}]`)
-    expect(await run(...args)).toMatchObject({ code: 1, err: /another secret, or none/ })
+    expect(await run(...args)).toMatchObject({ code: 1, err: saying(/another secret, or none/) })
   })
 })
 
@@ -164,7 +173,7 @@ describe('a mistake gets one line that says what to do', () => {
     [['set', 'plain', 'lamp', 'new', '--ttl', '1h']],
     [['members', '--secret-file', 'missing']]
   ])('%j', async args => {
-    expect(await run(...args)).toMatchObject({ code: 2, out: '', err: /^cachemesh: .{20,}\n$/ })
+    expect(await run(...args)).toMatchObject({ code: 2, out: '', err: saying(/^cachemesh: .{20,}\n$/) })
   })
 
   it('also if no member knows the cache', async () => {
@@ -182,8 +191,8 @@ describe('a mistake gets one line that says what to do', () => {
       run('members', '--mesh', 'shopp'),
       run('members', '--seeds', unused)
     ])
-    expect(nobodyHere).toMatchObject({ code: 1, err: /^cachemesh: .*mesh 'shopp'.*--mesh.*\n$/ })
-    expect(nobodyThere).toMatchObject({ code: 1, err: /^cachemesh: .*nobody listens there.*\n$/ })
+    expect(nobodyHere).toMatchObject({ code: 1, err: saying(/^cachemesh: .*mesh 'shopp'.*--mesh.*\n$/) })
+    expect(nobodyThere).toMatchObject({ code: 1, err: saying(/^cachemesh: .*nobody listens there.*\n$/) })
     expect(nobodyThere.err).toContain(unused)
   })
 })
