@@ -99,6 +99,17 @@ describe('cachemesh', () => {
     expect(await run('memcached', '--door', '127.0.0.1:0')).toMatchObject({ code: 2, err: saying(/has no password/) })
   })
 
+  it('a door refuses its clients while fewer members are here than --min-members', async () => {
+    const path = join(processes.dir, 'few.sock')
+    const args = [PROGRAM, 'redis', '--mesh', 'few', '--door', path, '--min-members', '2']
+    const child = spawn(process.execPath, args, { env: environment() })
+    onTestFinished(() => void child.kill('SIGKILL'))
+    await until('the door is open', () => existsSync(path) || child.exitCode !== null)
+    const client = new Redis(path, { retryStrategy: null })
+    await expect(client.set('lock', 'mine', 'NX')).rejects.toThrow(/^TRYAGAIN .*minMembers/)
+    client.disconnect()
+  })
+
   it('page prints the word that all processes with the same secret know', async () => {
     const wordFor = async (...args: string[]): Promise<string> => JSON.parse(await done('page', '--json', ...args)).word
     const file = join(processes.dir, 'page-secret')
@@ -170,6 +181,7 @@ describe('cachemesh', () => {
 describe('a mistake gets one line that says what to do', () => {
   it.each([
     [['top', '--interval', '5']],
+    [['redis', '--min-members', 'most']],
     [['set', 'plain', 'lamp', 'new', '--ttl', '1h']],
     [['members', '--secret-file', 'missing']]
   ])('%j', async args => {

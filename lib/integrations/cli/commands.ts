@@ -29,6 +29,8 @@ export interface Command {
 export const MESH = ['mesh', 'seeds', 'secret-file', 'insecure'] as const
 /** Every command that asks something takes these. */
 const ASKING = ['timeout', 'json', ...MESH] as const
+/** Every command that runs a member by itself takes these. */
+const JOINING = ['listen', 'announce', 'memory', 'region', 'regions', ...MESH] as const
 
 const KEYS = `A key is text. If it begins with [ or ", it is read as JSON: '["user",42]' is a list key.`
 
@@ -143,7 +145,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   join: {
     summary: 'Run a member by itself, which holds keys until Ctrl-C.',
     arguments: [],
-    options: ['listen', 'announce', 'memory', 'region', 'regions', ...MESH],
+    options: JOINING,
     details:
       'Values then outlive a restart of your whole application. On several machines it needs --listen and --seeds.',
     examples: [
@@ -156,7 +158,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   redis: {
     summary: 'Run a member by itself that Redis clients can use.',
     arguments: [],
-    options: ['door', 'listen', 'announce', 'memory', 'region', 'regions', ...MESH],
+    options: ['door', 'min-members', ...JOINING],
     details:
       "Programs in other languages share the cache 'redis' with your application. A port needs a password in CACHEMESH_REDIS_PASSWORD.",
     examples: ['cachemesh redis --mesh shop', 'cachemesh redis --mesh shop --door 127.0.0.1:6379'],
@@ -165,7 +167,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   memcached: {
     summary: 'Run a member by itself that Memcached clients can use.',
     arguments: [],
-    options: ['door', 'listen', 'announce', 'memory', 'region', 'regions', ...MESH],
+    options: ['door', 'min-members', ...JOINING],
     details:
       "Programs in other languages share the cache 'memcached' with your application. The door is a socket file, because Memcached has no password.",
     examples: ['cachemesh memcached --mesh shop', 'cachemesh memcached --mesh shop --door /srv/shop/memcached.sock'],

@@ -3,11 +3,13 @@
  * application. It has no loaders.
  */
 import { type Bytes, type Logger, type Mesh, type MeshOptions, seeds } from '../../index.ts'
+import { wholeNumber } from './arguments.ts'
 import { type Call, textLines, WrongUsage } from './call.ts'
 import { joinMesh, sourceOf } from './connect.ts'
 import { interruption, pause } from './interrupt.ts'
 
 const DAY_MS = 86_400_000
+const MIN_MEMBERS_MAX = 1_024
 /** This member may be the only one with a large cache. A second Ctrl-C or a service manager ends the wait earlier. */
 const LEAVE_DEADLINE = '5m'
 
@@ -34,7 +36,8 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
   const say = (text: string): void => call.show({ lines: textLines([text]), json: text })
   const tell = (_: object, message: string): void => say(message)
   const log: Logger = { debug: () => {}, info: tell, warn: tell, error: tell }
-  const { listen, announce, memory, region, regions } = call.options
+  const { listen, announce, memory, region, regions, 'min-members': least = '1' } = call.options
+  const minMembers = wholeNumber('min-members', least, 1, MIN_MEMBERS_MAX)
   const places = { listen, region, regions: regions === undefined ? undefined : regionsIn(regions) }
   // Others may hand keys over while this member still joins.
   const interrupted = interruption()
@@ -43,6 +46,7 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
     ...places,
     announce: announce?.split(','),
     memory: memory as Bytes | undefined,
+    minMembers,
     log
   })
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')

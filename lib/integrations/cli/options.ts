@@ -53,6 +53,11 @@ export const OPTIONS = {
     value: '<size>',
     help: 'The most that this member stores, like 512mb. Default: up to 256mb.'
   },
+  'min-members': {
+    type: 'string',
+    value: '<number>',
+    help: 'Refuse clients while fewer members are here, as in a split. Default: 1.'
+  },
   region: { type: 'string', value: '<name>', help: 'The region of this member. Needed if the mesh has regions.' },
   regions: {
     type: 'string',
