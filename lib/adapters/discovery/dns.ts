@@ -11,6 +11,7 @@
  *
  * Not promised:
  * - Names from the hosts file.
+ * - Answers that take more than a second. By then, the second try has replaced the first.
  * - Weights and priorities of SRV records. Every member is to be found, and none is preferred.
  * - More than 256 addresses. They are the first ones in sorted order, so all members get the same. Members that know
  *   different parts of a large mesh could stay two meshes.
