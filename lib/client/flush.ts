@@ -98,13 +98,17 @@ export class FlushTracker {
     const primaries = this.#primaries.get(cache.namespace)
     if (wanted === 0 || cache.backups === 0) return 0
     if (primaries === undefined) return wanted
+    const { clock } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
     const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
     const answers = await Promise.all(asked.map(([, primary]) => this.#ask(cache, primary, backupAcks, timeoutMs)))
+    // The members that have its records now were noted meanwhile, and nobody has asked them yet.
+    if (asked.some(([, primary]) => primary.hasHandedOver))
+      return this.flush(cache, backupAcks, endMs - clock.monotonic())
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
     for (const [i, [name, primary, writes]] of asked.entries()) {
       const answer = answers[i] as AckCount | null
-      if (answer === null && primary.hasHandedOver) continue
       if (answer !== null) acked = Math.min(acked, answer.acked)
       if (answer === null) departed.push(primary.id)
       else if (answer.acked < answer.wanted) {

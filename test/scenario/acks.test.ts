@@ -165,6 +165,18 @@ describe('flush', () => {
     }
   })
 
+  it('asks the remaining members if a primary hands its records over while it waits', async () => {
+    const t = await startCluster(8236, 2)
+    await t.until(products(t, 0).set(keysHeldBy(t, 1, 1, 0)[0] as string, 1))
+    const left = watch(t, mesh(t, 1).leave())
+    while (t.partsOf(1).store.size > 0) await t.run(1)
+    t.pause(0)
+    await t.until(left.promise)
+    const flushed = products(t, 0).flush()
+    t.resume(0)
+    expect(await t.until(flushed)).toEqual({ acked: 0 })
+  })
+
   it('reports an unknown outcome after a primary has left before its records had moved', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
