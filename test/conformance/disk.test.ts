@@ -108,6 +108,11 @@ describe('files on a real disk', () => {
     await expect(found()).rejects.toThrow('another program or release has written them')
   })
 
+  it('are read beside the log file of another program', async () => {
+    await writeFile(join(await writtenFile(), '../backup.log'), 'a line of text')
+    expect(await found()).toHaveLength(10)
+  })
+
   it('are not taken twice by processes of other containers, which start at the same time', async () => {
     const path = await writtenFile()
     const owner = join(path, '..')

@@ -191,7 +191,7 @@ class NodeDisk implements Disk {
   async #logs(): Promise<string[]> {
     const names = await readdir(this.#own)
     return names
-      .filter(name => name.endsWith('.log'))
+      .filter(name => /^\d+\.log$/.test(name))
       .sort()
       .map(name => join(this.#own, name))
   }
