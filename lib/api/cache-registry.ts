@@ -6,7 +6,7 @@ import { got, MeshError } from '../base/errors.ts'
 import type { KeyPart } from '../codec/keys.ts'
 import { CacheCounters, type CacheStats, totalsOf } from '../observe/cache-counters.ts'
 import type { CallTotals } from '../observe/stats.ts'
-import { directly } from '../ports/tracing.ts'
+import { directly, noTracing } from '../ports/tracing.ts'
 import {
   type CacheDefinition,
   cacheNameOf,
@@ -52,10 +52,10 @@ export class CacheRegistry {
     this.#deps = deps
   }
 
-  /** Declares a cache for the records of a feature. The application does not see it. */
+  /** Declares a cache for the records of a feature. The application does not see it, nor do its traces. */
   hidden(definition: CacheDefinition): CacheHandle {
     this.#deps.catalog.declare(definition)
-    return new CacheHandle(definition, this.#deps)
+    return new CacheHandle(definition, { ...this.#deps, tracing: noTracing })
   }
 
   cache(name: string, options: CacheOptions<never, never> | undefined): CacheHandle {

@@ -116,3 +116,10 @@ it('ends the span of a store that never settles', async () => {
   await expect(t.until(rows.set('a', 1))).rejects.toMatchObject({ code: 'ERR_MESH_STORE' })
   expect(spansNamed('cachemesh.store').map(({ status }) => status.code)).toEqual([2])
 })
+
+it('has no spans for the records of an exists filter', async () => {
+  const t = await formed(1, { seed: 4 })
+  const rows = mesh(t, 0).cache('rows', { ttl: '1h', load: () => 1, exists: { keys: 100 } })
+  await t.until(rows.exists.add('a'))
+  expect(spans.getFinishedSpans()).toEqual([])
+})
