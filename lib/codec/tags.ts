@@ -2,6 +2,7 @@
  * Tags of a value: short texts that invalidate many values at once. Members send and store them as opaque bytes, and
  * decode them only where their texts are needed.
  */
+import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { isWellFormed, utf8Bytes } from './text.ts'
 
@@ -20,6 +21,7 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 export function encodeTags(tags: unknown, name: string): Uint8Array {
   if (tags === undefined) return NO_TAGS
   if (!Array.isArray(tags) || tags.length > TAGS_MAX || !tags.every(isTag)) {
+    disregard(tags)
     throw new MeshError(
       'ERR_MESH_OPTION',
       `Expected ${name} to be at most ${TAGS_MAX} texts of 1 to ${TAG_BYTES_MAX} bytes each, got ${got(tags)}. Write tags: ['user:42'].`

@@ -344,3 +344,8 @@ it('a result that found nothing keeps the tags of its call', async () => {
   await t.until(products(t, 1).invalidateTag('red'))
   expect(await read('new')).toBe('new')
 })
+
+it('a promise of tags that rejects fails the call, and not the process', async () => {
+  const t = await withProducts(1, 1148, { tags: () => Promise.reject(new Error('down')) } as never)
+  expect(await errorOf(t, products(t, 0).set('a', 'one'))).toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
