@@ -35,7 +35,7 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
-  readonly primary: Pick<Primary, 'removeInVersion' | 'loads'>
+  readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derivedSince'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record'>
@@ -44,7 +44,7 @@ export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'serve
 type Clear = MessageOf<'clear'>
 type Respond = (reply: Reply) => void
 
-/** The records that become stale. */
+/** The records that a clear concerns. */
 interface Selection {
   readonly hasKey: (name: RecordKey) => boolean
   /** A record needs one of them. Undefined if its tags do not count. */
@@ -75,6 +75,7 @@ export class Clears {
       if (clear.stamp > 0 && clear.soft) this.#soften(clear, respond)
       else {
         this.#clear(clear)
+        if (clear.stamp > 0) this.#removeDerived(clear)
         respond({ type: 'cleared', viewHash: deps.topology.viewHash() })
       }
       return undefined
@@ -89,6 +90,13 @@ export class Clears {
         // The first round of a clear only asks for the clock of this member.
         if (stamp > 0) store.addRangeTombstone({ kind, namespace: version, text, stamp, atMs: meshClock.now() })
       }
+  }
+
+  /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (PROTOCOL T4). */
+  #removeDerived(clear: Clear): void {
+    const { primary, topology } = this.#deps
+    for (const partition of primary.derivedSince(clear.stamp))
+      if (topology.isPrimaryOf(partition)) this.#removeIn(partition, this.#selectionOf(clear), false)
   }
 
   #soften(clear: Clear, respond: Respond): void {
@@ -128,7 +136,7 @@ export class Clears {
       if (partition === PARTITIONS) return walk.onDone()
       if (!topology.isPrimaryOf(partition)) continue
       // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
-      if (!partitions.isSyncing(partition)) recordsSeen += this.#softenIn(partition, walk.selection)
+      if (!partitions.isSyncing(partition)) recordsSeen += this.#removeIn(partition, walk.selection, true)
       else if (walk.isWhole) return this.#walkOnWhenSynced(walk)
     }
     clock.after(SLICE_PAUSE_MS, () => this.#walk(walk))
@@ -144,7 +152,7 @@ export class Clears {
   }
 
   /** Returns the work that it has done. Reading one record counts as 1. */
-  #softenIn(partition: number, { hasKey, tags }: Selection): number {
+  #removeIn(partition: number, { hasKey, tags }: Selection, soft: boolean): number {
     const { primary, store, meshClock } = this.#deps
     const count = store.countOf(partition, 0)
     if (count === 0) return 0
@@ -152,7 +160,7 @@ export class Clears {
     for (const { namespace: cache, key } of selected) {
       const record = store.record(cache, key)
       if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) continue
-      const how = { soft: true, row: '', backups: record.backups, backupAcks: 0, ...CACHE_ONLY }
+      const how = { soft, row: '', backups: record.backups, backupAcks: 0, ...CACHE_ONLY }
       // The walk meets the other versions of the key too, and they may have other tags.
       primary.removeInVersion({ type: 'remove', namespace: cache, key, ...how })
     }

@@ -7,6 +7,7 @@ import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Partitions } from '../partition/partitions.ts'
+import { PARTITIONS } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CACHE_ONLY, type Change, type ChangeOf, type ChangeResult, OUTRIGHT, type Reply } from '../rpc/messages.ts'
 import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
@@ -39,6 +40,8 @@ export class Primary {
   readonly #deps: PrimaryDeps
   readonly loads: Loads
   readonly changes: Changes
+  /** By partition: the last version of a value that was made from an earlier one. */
+  #derivedStamps: Float64Array | undefined
 
   constructor(deps: PrimaryDeps) {
     this.#deps = deps
@@ -173,7 +176,23 @@ export class Primary {
     const others = this.#deps.versions.othersOf(change.namespace)
     const existed = others.length > 0 && this.#changesRow(change, record) && this.#removeFrom(others, change, mark)
     if (record !== undefined) this.#announce(record)
+    if (change.type !== 'write') this.#noteDerived(record)
     return existed && reply.type === 'removed' ? { ...reply, existed } : reply
+  }
+
+  #noteDerived(record: StoredRecord | undefined): void {
+    if (record?.kind !== 'value') return
+    this.#derivedStamps ??= new Float64Array(PARTITIONS)
+    this.#derivedStamps[record.partition] = record.stamp
+  }
+
+  /** The partitions in which an old value may have got a version above `stamp`. */
+  derivedSince(stamp: number): number[] {
+    const found: number[] = []
+    const stamps = this.#derivedStamps ?? []
+    for (let partition = 0; partition < stamps.length; partition++)
+      if ((stamps[partition] as number) > stamp) found.push(partition)
+    return found
   }
 
   /** Whether the values of other versions of the cache are old now (PROTOCOL T8). */
@@ -215,6 +234,7 @@ export class Primary {
   removeInVersion(remove: ChangeOf<'remove'>, mark = OWN_CHANGE): boolean {
     const { reply, record } = this.changes.remove(remove, mark)
     if (record !== undefined) this.#announce(record)
+    this.#noteDerived(record)
     return reply.existed
   }
 

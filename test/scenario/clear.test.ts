@@ -5,7 +5,7 @@ import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
-import { errorOf, keyOf, mesh, replicasOf, times, watch, weighing, withProducts } from './story.ts'
+import { errorOf, keyOf, keysOf, mesh, replicasOf, times, watch, weighing, withProducts } from './story.ts'
 
 const products = (t: Cluster, index: number): Cache<unknown, Key> => mesh(t, index).cache<unknown, Key>('products')
 
@@ -84,6 +84,19 @@ describe('clear', () => {
     expect(late.value).toBe(3)
     expect(await t.until(products(t, 0).get(key))).toBe(3)
     expect(await t.until(products(t, 0).get(['apart', 1]))).toBe(unaffected.value)
+  })
+
+  it('drops values that get a new version while it is on its way', async () => {
+    const t = await withProducts(3, 1)
+    const keys = keysOf(t, 1, 40)
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
+    const clearing = products(t, 0).clear()
+    for (const key of keys) {
+      await t.until(products(t, 1).touch(key, '30m'))
+      await t.run(0.2)
+    }
+    await t.until(clearing)
+    expect(await listKeys(t, products(t, 0).keys())).toEqual([])
   })
 
   it('does not ask members of weight 0', async () => {
