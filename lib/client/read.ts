@@ -54,6 +54,7 @@ import {
   type ReadRequest,
   requestOf,
   type SessionVersions,
+  STORED,
   storedAnswer
 } from './read-request.ts'
 
@@ -399,20 +400,19 @@ export class Read implements OpenRead {
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
     this.askedAt(ASKED_HERE, undefined)
-    this.#loadedAnswer(primary, lease, done).then(
+    this.#loadedAnswer(lease, done).then(
       answer => this.answered(answer),
       (error: unknown) => this.#meshFailed(error)
     )
   }
 
   async #loadedAnswer(
-    primary: PeerId,
     { lease, previous }: MessageOf<'lease'>,
     done: Promise<LoadResult>
   ): Promise<Answer | FailedLoad> {
     const result = await done
     const mayBeStale = result.code !== 'value' && this.request.freshness === 'usual' && previous !== undefined
-    const stale = mayBeStale ? await this.#storedAt(primary) : undefined
+    const stale = mayBeStale ? await this.#storedNow() : undefined
     if (stale !== undefined) return stale
     const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)
     const tags = result.keep?.tags ?? NO_TAGS
@@ -421,10 +421,9 @@ export class Read implements OpenRead {
 
   /** After `softTimeout`, the callers get the stale value. The load goes on. */
   #limitLoad(): void {
-    const { clock, stats, topology } = this.#deps
+    const { clock, stats } = this.#deps
     const answerStale = async (): Promise<void> => {
-      const primary = topology.primaryOf(this.partition)
-      const found = primary === undefined ? undefined : await this.#storedAt(primary)
+      const found = await this.#storedNow()
       if (found?.stale !== true || this.isOver) return
       stats.softTimeoutsTotal++
       this.answered(found)
@@ -433,16 +432,17 @@ export class Read implements OpenRead {
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())
   }
 
-  /** The value that the primary has now, even a stale one. The value that came with a lease may be deleted by now. */
-  async #storedAt(primary: PeerId): Promise<Answer | undefined> {
-    const { client, topology } = this.#deps
-    const request = requestOf({ ...this.request, mode: 'stored' })
-    const reply = await new Promise<Reply | CallFailed>(resolve => {
-      if (primary === topology.self) this.#deps.primary.read(primary, request, resolve)
-      else client.begin(primary, request, { timeoutMs: this.#deps.timeoutMs }, resolve)
+  /**
+   * The value that is stored now, even a stale one. The value that came with a lease may be deleted by now. This is a read
+   * of its own, because the primary may be lost.
+   */
+  #storedNow(): Promise<Answer | undefined> {
+    const read = new Read({ ...this.request, ...STORED }, this.partition, this.#deps, () => {})
+    return new Promise(resolve => {
+      // Without a stored value, the callers get the result of the load, even if it is a failure.
+      read.callers.push({ resolve, reject: () => resolve(undefined), clearLimits: undefined, isWaiting: true })
+      read.begin()
     })
-    // Without a stored value, the callers get the result of the load, even if it is a failure.
-    return !(reply instanceof CallFailed) && reply.type === 'hit' ? this.#storedIn(reply, primary) : undefined
   }
 
   // ── the end ──

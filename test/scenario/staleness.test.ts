@@ -191,6 +191,15 @@ describe('softTimeout', () => {
     expect([await get(key), origin.calls]).toEqual([2, 2])
   })
 
+  it('returns the stale value of a backup while the primary hangs', async () => {
+    const { t, origin, get, key } = await startMesh(917, { staleIfError: '1m', softTimeout: '200ms' })
+    await get(key)
+    await t.run('11s')
+    origin.ms = 1_000
+    t.pause(0)
+    expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
+  })
+
   it('has no effect if there is no stale value', async () => {
     const { origin, get, key } = await startMesh(916, { softTimeout: '50ms' })
     origin.ms = 300
