@@ -19,7 +19,8 @@ import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
 import type { Context } from '../topology/context.ts'
 import { isNoAnswer } from './call-errors.ts'
-import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
+import type { Backups } from './failover.ts'
+import { type Answer, type FailedLoad, type OpenRead, type SessionVersions, STORED } from './read-request.ts'
 
 /**
  * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
@@ -29,6 +30,7 @@ const WAIT_PARTS = 4
 
 interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly primary: Pick<Primary, 'loads'>
+  readonly backups: Pick<Backups, 'findHere'>
   readonly sessionVersions: SessionVersions
   readonly localLoads: Deadlines<LocalLoad>
 }
@@ -73,7 +75,7 @@ export class LocalLoad extends Wait {
     if (!isNoAnswer(error)) return false
     this.#hasMeshFailed = true
     if (this.#failure === undefined) this.#begin()
-    else this.#read.answered(this.#failure)
+    else this.#read.answered(this.#staleHere() ?? this.#failure)
     return true
   }
 
@@ -131,9 +133,16 @@ export class LocalLoad extends Wait {
     const hasFailed = answer !== undefined && 'failed' in answer
     if (hasFailed && !this.#hasMeshFailed) this.#failure = answer
     else {
-      this.#read.answered(answer)
+      this.#read.answered(hasFailed ? (this.#staleHere() ?? answer) : answer)
       // Otherwise the primary would load the value for nobody.
       this.#read.withdraw()
     }
+  }
+
+  /** The mesh and the loader have failed. This member may be a backup of the key, and have a stale value. */
+  #staleHere(): Answer | undefined {
+    const { request, partition, attemptMs } = this.#read
+    if (request.freshness !== 'usual') return undefined
+    return this.#deps.backups.findHere({ request: { ...request, ...STORED }, partition, attemptMs })
   }
 }

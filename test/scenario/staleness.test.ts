@@ -132,6 +132,15 @@ describe('staleIfError', () => {
     expect((await errorOf(t, products(t, 1).get(key))).code).toBe('ERR_MESH_LOAD')
   })
 
+  it('returns the stale value in the process of the backup, just after the primary has crashed', async () => {
+    const { t, origin, get, key } = await startMesh(914, { staleIfError: '1m' })
+    await get(key)
+    await t.run('11s')
+    Object.assign(origin, { down: true, ms: 0 })
+    t.crash(0)
+    expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
+  })
+
   it('never returns a deleted value, even if the load fails', async () => {
     const { t, origin, get, key } = await startMesh(912, { staleIfError: '1m', errorBackoff: 0 })
     await get(key)
