@@ -158,10 +158,11 @@ export function getOrSetOptionsOf(
   if (options?.load === false) return { ...STORED, freshness }
   const ttlMsNow = ttlMsOf(definition, withRemainingTtl(options, clock))
   const expiresAt = options?.expiresAt
-  const ttlMs = expiresAt === undefined ? ttlMsNow : () => expiresAt - clock.wall()
+  const givenTtlMs = options?.ttl === undefined ? undefined : () => ttlMsNow
+  const ownTtlMs = expiresAt === undefined ? givenTtlMs : () => expiresAt - clock.wall()
   // The caller may change its array before the load ends.
   const tags = Array.isArray(options?.tags) ? [...options.tags] : options?.tags
-  return { mode: 'lease', freshness, loader: { load, loadMany, ttlMs, tags } }
+  return { mode: 'lease', freshness, loader: { load, loadMany, ownTtlMs, tags } }
 }
 
 /** Throws for a call that needs a loader if the cache has none. */

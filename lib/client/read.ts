@@ -503,5 +503,5 @@ function sourceOf(answer: Answer | FailedLoad | undefined): ReadSource {
 function notHedged(): void {}
 
 function noLoader(definition: CacheDefinition): Loader {
-  return { load: () => Promise.reject(unavailable(definition)), loadMany: undefined, ttlMs: 0 }
+  return { load: () => Promise.reject(unavailable(definition)), loadMany: undefined }
 }

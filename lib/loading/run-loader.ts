@@ -51,8 +51,8 @@ export interface Loader {
   readonly load: CacheDefinition['load']
   /** It replaces `load`, and loads the key together with others that are missing at the same time. */
   readonly loadMany: CacheDefinition['loadMany']
-  /** A function tells the time that is left when the load ends, for a value with a fixed end. */
-  readonly ttlMs: number | (() => number)
+  /** The TTL that the caller chose. It is asked when the load ends, because the value may have a fixed end. */
+  readonly ownTtlMs?: (() => number) | undefined
   /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
   readonly tags?: readonly string[] | undefined
 }
@@ -175,9 +175,9 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Cho
         `The loader of cache '${definition.name}' returned a value of ${bytes.length} bytes. Other members can get at most ${HANDED_OUT_BYTES_MAX}. Load a smaller value.`
       )
     }
-    const keepMs = negative
-      ? Math.min(chosen.ttlMs ?? definition.negativeTtlMs, definition.negativeTtlMs)
-      : (chosen.ttlMs ?? (typeof loader.ttlMs === 'number' ? loader.ttlMs : loader.ttlMs()))
+    const askedMs = chosen.ttlMs ?? loader.ownTtlMs?.()
+    const { negativeTtlMs } = definition
+    const keepMs = negative ? Math.min(askedMs ?? negativeTtlMs, negativeTtlMs) : (askedMs ?? definition.ttlMs)
     // The function `tags` of the cache expects a value. A negative result is never answered stale.
     const tags = tagsOf(definition, run.key, value, chosen.tags ?? loader.tags ?? (negative ? [] : undefined))
     return {

@@ -63,6 +63,14 @@ describe('a ttl', () => {
     expect(calls).toBe(5)
   })
 
+  it('passed to getOrSet also limits how long a missing row is remembered', async () => {
+    const t = await formed(1, { seed: 506 })
+    const cache = mesh(t, 0).cache('plain', { ttl: '1h' })
+    await t.until(cache.getOrSet('key', () => null, { ttl: '1s' }))
+    await t.run('1100ms')
+    expect(await t.until(cache.getOrSet('key', () => 'found', { ttl: '1s' }))).toBe('found')
+  })
+
   it('passed to getOrSet also holds at a primary that has not declared the cache', async () => {
     const t = await formed(2, {
       seed: 505,
