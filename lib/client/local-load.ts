@@ -19,8 +19,7 @@ import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
 import type { Context } from '../topology/context.ts'
 import { isNoAnswer } from './call-errors.ts'
-import type { Backups } from './failover.ts'
-import { type Answer, type FailedLoad, type OpenRead, type SessionVersions, STORED } from './read-request.ts'
+import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
 
 /**
  * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
@@ -30,7 +29,6 @@ const WAIT_PARTS = 4
 
 interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
   readonly primary: Pick<Primary, 'loads'>
-  readonly backups: Pick<Backups, 'findHere'>
   readonly sessionVersions: SessionVersions
   readonly localLoads: Deadlines<LocalLoad>
 }
@@ -47,7 +45,7 @@ export class LocalLoad extends Wait {
   #withdraw: (() => void) | undefined
   /** The load has failed, but the mesh may still answer. */
   #failure: FailedLoad | undefined
-  #hasMeshFailed = false
+  hasMeshFailed = false
 
   private constructor(read: OpenRead, deps: LocalLoadDeps) {
     super()
@@ -73,9 +71,9 @@ export class LocalLoad extends Wait {
   /** The mesh has failed the read. True if this load decides what the callers get. */
   beginAfter(error: unknown): boolean {
     if (!isNoAnswer(error)) return false
-    this.#hasMeshFailed = true
+    this.hasMeshFailed = true
     if (this.#failure === undefined) this.#begin()
-    else this.#read.answered(this.#staleHere() ?? this.#failure)
+    else this.#read.answered(this.#failure)
     return true
   }
 
@@ -131,18 +129,11 @@ export class LocalLoad extends Wait {
 
   #loaded(answer: Answer | FailedLoad | undefined): void {
     const hasFailed = answer !== undefined && 'failed' in answer
-    if (hasFailed && !this.#hasMeshFailed) this.#failure = answer
+    if (hasFailed && !this.hasMeshFailed) this.#failure = answer
     else {
-      this.#read.answered(hasFailed ? (this.#staleHere() ?? answer) : answer)
+      this.#read.answered(answer)
       // Otherwise the primary would load the value for nobody.
       this.#read.withdraw()
     }
-  }
-
-  /** The mesh and the loader have failed. This member may be a backup of the key, and have a stale value. */
-  #staleHere(): Answer | undefined {
-    const { request, partition, attemptMs } = this.#read
-    if (request.freshness !== 'usual') return undefined
-    return this.#deps.backups.findHere({ request: { ...request, ...STORED }, partition, attemptMs })
   }
 }

@@ -32,7 +32,7 @@ import { CallFailed, type OpenCall, type Slowness } from '../rpc/client.ts'
 import type { Deadlines } from '../rpc/deadlines.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Departure } from '../rpc/outbox.ts'
-import type { CacheDefinition } from '../topology/cache-definition.ts'
+import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import {
   callError,
@@ -400,23 +400,13 @@ export class Read implements OpenRead {
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
     this.askedAt(ASKED_HERE, undefined)
-    this.#loadedAnswer(lease, done).then(
-      answer => this.answered(answer),
-      (error: unknown) => this.#meshFailed(error)
-    )
-  }
-
-  async #loadedAnswer(
-    { lease, previous }: MessageOf<'lease'>,
-    done: Promise<LoadResult>
-  ): Promise<Answer | FailedLoad> {
-    const result = await done
-    const mayBeStale = result.code !== 'value' && this.request.freshness === 'usual' && previous !== undefined
-    const stale = mayBeStale ? await this.#storedNow() : undefined
-    if (stale !== undefined) return stale
-    const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)
-    const tags = result.keep?.tags ?? NO_TAGS
-    return answerOf(result, { stamp: lease, negative: result.negative, expiresAtMs, tags })
+    done
+      .then(result => {
+        const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)
+        const tags = result.keep?.tags ?? NO_TAGS
+        this.answered(answerOf(result, { stamp: lease.lease, negative: result.negative, expiresAtMs, tags }))
+      })
+      .catch((error: unknown) => this.#meshFailed(error))
   }
 
   /** After `softTimeout`, the callers get the stale value. The load goes on. */
@@ -432,12 +422,10 @@ export class Read implements OpenRead {
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())
   }
 
-  /**
-   * The value that is stored now, even a stale one. The value that came with a lease may be deleted by now. This is a read
-   * of its own, because the primary may be lost.
-   */
+  /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
   #storedNow(): Promise<Answer | undefined> {
-    const read = new Read({ ...this.request, ...STORED }, this.partition, this.#deps, () => {})
+    const where = this.#localLoad?.hasMeshFailed === true ? ({ isLocal: true } as const) : undefined
+    const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
       // Without a stored value, the callers get the result of the load, even if it is a failure.
       read.callers.push({ resolve, reject: () => resolve(undefined), clearLimits: undefined, isWaiting: true })
@@ -448,12 +436,20 @@ export class Read implements OpenRead {
   // ── the end ──
 
   answered(answer: Answer | FailedLoad | undefined): void {
-    const { definition, key } = this.request
+    if (answer !== undefined && 'failed' in answer) return void this.#loadFailed(answer)
     this.#count(sourceOf(answer))
-    if (answer !== undefined && 'failed' in answer) {
-      // Each caller gets its own error, so that none shares a stack or a field.
-      this.#end(caller => caller.reject(loadErrorOf(answer.failed, definition, key)))
-    } else this.#end(caller => caller.resolve(answer))
+    this.#end(caller => caller.resolve(answer))
+  }
+
+  /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */
+  async #loadFailed({ failed }: FailedLoad): Promise<void> {
+    const { definition, key, freshness } = this.request
+    this.#localLoad?.readEnded()
+    const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
+    if (stale !== undefined) return this.answered(stale)
+    this.#count('failed')
+    // Each caller gets its own error, so that none shares a stack or a field.
+    this.#end(caller => caller.reject(loadErrorOf(failed, definition, key)))
   }
 
   #failed(error: unknown): void {
@@ -493,9 +489,8 @@ export class Read implements OpenRead {
   }
 }
 
-function sourceOf(answer: Answer | FailedLoad | undefined): ReadSource {
+function sourceOf(answer: Answer | undefined): ReadSource {
   if (answer === undefined) return 'miss'
-  if ('failed' in answer) return 'failed'
   return answer.stale ? 'stale' : answer.from
 }
 

@@ -141,6 +141,17 @@ describe('staleIfError', () => {
     expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
   })
 
+  it('returns the stale value if the primary hands the key over during the load', async () => {
+    const { t, origin, get, key } = await startMesh(918, { staleIfError: '1m' })
+    await get(key)
+    await t.run('11s')
+    Object.assign(origin, { down: true, ms: 2_000 })
+    const waiting = watch(t, products(t, 1).get(key))
+    await t.run('10ms')
+    await t.until(mesh(t, 0).leave())
+    expect(await t.until(waiting.promise)).toBe(1)
+  })
+
   it('never returns a deleted value, even if the load fails', async () => {
     const { t, origin, get, key } = await startMesh(912, { staleIfError: '1m', errorBackoff: 0 })
     await get(key)
