@@ -417,6 +417,8 @@ export class Read implements OpenRead {
       if (found?.stale !== true || this.isOver) return
       stats.softTimeoutsTotal++
       this.answered(found)
+      // Otherwise the calls that wait for a hanging origin would leave no room for others.
+      this.withdraw()
     }
     if (this.request.freshness === 'usual')
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())

@@ -327,6 +327,8 @@ export class Loads {
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || load.background || load.holder !== undefined) return
     if (singleFlight.byLease(load.stamp) !== load) return
+    // The callers may have taken the stale value after `softTimeout`.
+    if (this.#results.previous(load.namespace, load.key)?.stale === true) return
     stats.loadsAbortedTotal++
     this.#note(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)

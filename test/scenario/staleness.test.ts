@@ -220,6 +220,16 @@ describe('softTimeout', () => {
     expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
   })
 
+  it('leaves no call open, however long the load takes', async () => {
+    const { t, origin, get, key } = await startMesh(919, { staleIfError: '1m', softTimeout: '50ms' })
+    await get(key)
+    await t.run('11s')
+    origin.ms = 5_000
+    expect([await get(key), await get(key, 2)]).toEqual([1, 1])
+    await t.run('10ms')
+    expect(await t.until(products(t, 1).explain(key))).toMatchObject({ fill: { waiters: 0 } })
+  })
+
   it('has no effect if there is no stale value', async () => {
     const { origin, get, key } = await startMesh(916, { softTimeout: '50ms' })
     origin.ms = 300
