@@ -50,8 +50,8 @@ export interface KeepOptions extends CallOptions {
   /** How long this value is fresh. If it is loaded, `jitter` shortens that. Default the `ttl` of the cache. */
   ttl?: Duration | 'forever' | undefined
   /**
-   * When this value ends, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. A time that has passed
-   * deletes the value. `jitter` may end a loaded value sooner.
+   * When the TTL of this value ends, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. Stale windows
+   * begin then. A time that has passed deletes the value. `jitter` may end a loaded value sooner.
    */
   expiresAt?: number | undefined
   /** `invalidateTag` drops all values with the same tag. Default the result of the `tags` option of the cache. */
