@@ -429,22 +429,34 @@ it('changes that were made while all processes left are there too', async () => 
   expect(await countOf(t, 'new', confirmed)).toBe(confirmed.length)
 })
 
-it.each([1, 3].flatMap(size => [0, 3, 5, 30].map(afterMs => [size, afterMs] as const)))(
-  'a clear that resolves while all %i processes leave lasts (after %i ms)',
-  async (size, afterMs) => {
+describe.each([1, 3])('while all %i processes leave', size => {
+  async function withSlowDisks(): Promise<Cluster> {
     const t = await onDisks(size, 9419)
     await write(t, 'old')
     for (const index of t.meshes.keys()) t.diskOf(index).delayMs = 50
+    return t
+  }
+
+  it('a clear that has begun before lasts', async () => {
+    const t = await withSlowDisks()
+    const cleared = products(t, 0).clear()
+    // Only its own process knows of the clear, and waits for it.
+    const leaving = t.meshes.map((member, index) => (index === 0 ? member.leave() : cleared.then(() => member.leave())))
+    await t.until(Promise.all([cleared, ...leaving]))
+    await startAll(t)
+    expect(await countOf(t, 'old')).toBe(0)
+  })
+
+  it.each([0, 3, 5, 30])('a clear fails if it begins after %i ms, because no disk would get it', async afterMs => {
+    const t = await withSlowDisks()
     const leaving = t.meshes.map(member => member.leave())
     await t.run(afterMs)
     const cleared = watch(t, products(t, 0).clear())
     await t.until(Promise.all(leaving))
     await t.run('1s')
-    await startAll(t)
-    if (cleared.state === 'fulfilled') expect(await countOf(t, 'old')).toBe(0)
-    else expect(cleared.state).toBe('rejected')
-  }
-)
+    expect(cleared.state).toBe('rejected')
+  })
+})
 
 it.each([9456, 9458, 9461])(
   'no process evicts while all leave, though none has room for all values (%i)',
