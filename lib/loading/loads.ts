@@ -208,8 +208,8 @@ export class Loads {
     if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
     if (this.#askOutside(load)) return
     const [waiter] = load.waiters
-    if (waiter === undefined) this.#deps.singleFlight.end(load)
-    else if (waiter.mode === 'load' && definition?.load !== undefined) this.#loadHere(load, definition)
+    if ((waiter?.mode ?? load.lastMode) === 'load' && definition?.load !== undefined) this.#loadHere(load, definition)
+    else if (waiter === undefined) this.#deps.singleFlight.end(load)
     else this.#leaseTo(load, waiter)
   }
 
@@ -327,6 +327,7 @@ export class Loads {
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || load.background || load.holder !== undefined) return
     if (singleFlight.byLease(load.stamp) !== load) return
+    load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
     stats.loadsAbortedTotal++

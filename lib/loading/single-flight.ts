@@ -52,6 +52,8 @@ export class PendingLoad {
   readonly staleTags: string[] = []
   /** False if the key was changed or has moved. */
   isOpen = true
+  /** The mode of the last waiter that has gone. A load may find its worker after that, if it has asked another region. */
+  lastMode: Waiter['mode'] | undefined
   /** Stops the timer of the lease, the loader, or the wait for another load. */
   stop: () => void = () => {}
   /** A caller waits for the load now, so it goes ahead of refreshes. */

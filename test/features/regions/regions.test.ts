@@ -421,6 +421,17 @@ describe('a region that asks another one', () => {
     expect(await t.until(products(t, 3).get('late'))).toBe(1)
   })
 
+  it('replaces a stale value if softTimeout ends before the answer', async () => {
+    const options = { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' } as const
+    const { t, write, read } = await twoRegions(63, options)
+    await read(0)
+    write(KEYS, 2)
+    await t.run('3s')
+    expect(await read(0)).toEqual([1])
+    await t.run('500ms')
+    expect(await read(0)).toEqual([2])
+  })
+
   /** The database of us is a replica. While it lags behind, `replica` has its rows. */
   async function withReplica(seed: number) {
     const rows = new Map(KEYS.map(key => [key, 1]))
