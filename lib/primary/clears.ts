@@ -15,12 +15,14 @@
  */
 import { Signal } from '../base/signal.ts'
 import { isInRange, rangeOf } from '../codec/keys.ts'
+import { hasOneOf } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { NOBODY } from '../membership/view.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
+import type { StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
@@ -94,9 +96,13 @@ export class Clears {
 
   /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (PROTOCOL T4). */
   #removeDerived(clear: Clear): void {
-    const { primary, topology } = this.#deps
-    for (const partition of primary.derivedSince(clear.stamp))
-      if (topology.isPrimaryOf(partition)) this.#removeIn(partition, this.#selectionOf(clear), false)
+    const { primary, store, topology } = this.#deps
+    const { hasKey, tags } = this.#selectionOf(clear)
+    for (const { namespace, key, stamp } of primary.derivedSince(clear.stamp).filter(hasKey)) {
+      const record = store.record(namespace, key)
+      if (record?.stamp !== stamp || !topology.isPrimaryOf(record.partition)) continue
+      if (tags === undefined || hasOneOf(record.lifetime?.tags, tags)) this.#remove(record, false)
+    }
   }
 
   #soften(clear: Clear, respond: Respond): void {
@@ -136,7 +142,7 @@ export class Clears {
       if (partition === PARTITIONS) return walk.onDone()
       if (!topology.isPrimaryOf(partition)) continue
       // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
-      if (!partitions.isSyncing(partition)) recordsSeen += this.#removeIn(partition, walk.selection, true)
+      if (!partitions.isSyncing(partition)) recordsSeen += this.#softenIn(partition, walk.selection)
       else if (walk.isWhole) return this.#walkOnWhenSynced(walk)
     }
     clock.after(SLICE_PAUSE_MS, () => this.#walk(walk))
@@ -152,18 +158,20 @@ export class Clears {
   }
 
   /** Returns the work that it has done. Reading one record counts as 1. */
-  #removeIn(partition: number, { hasKey, tags }: Selection, soft: boolean): number {
-    const { primary, store, meshClock } = this.#deps
+  #softenIn(partition: number, { hasKey, tags }: Selection): number {
+    const { store } = this.#deps
     const count = store.countOf(partition, 0)
     if (count === 0) return 0
     const selected = store.namesIn(partition, 0, tags).filter(hasKey)
-    for (const { namespace: cache, key } of selected) {
-      const record = store.record(cache, key)
-      if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) continue
-      const how = { soft, row: '', backups: record.backups, backupAcks: 0, ...CACHE_ONLY }
-      // The walk meets the other versions of the key too, and they may have other tags.
-      primary.removeInVersion({ type: 'remove', namespace: cache, key, ...how })
-    }
+    for (const { namespace, key } of selected) this.#remove(store.record(namespace, key), true)
     return count + selected.length * RECORDS_PER_CHANGE
+  }
+
+  #remove(record: StoredRecord | undefined, soft: boolean): void {
+    const { primary, meshClock } = this.#deps
+    if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) return
+    const { namespace, key, backups } = record
+    // The clear meets the other versions of the key too, and they may have other tags.
+    primary.removeInVersion({ type: 'remove', namespace, key, soft, row: '', backups, backupAcks: 0, ...CACHE_ONLY })
   }
 }

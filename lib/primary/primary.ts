@@ -7,7 +7,6 @@ import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Partitions } from '../partition/partitions.ts'
-import { PARTITIONS } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CACHE_ONLY, type Change, type ChangeOf, type ChangeResult, OUTRIGHT, type Reply } from '../rpc/messages.ts'
 import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
@@ -19,6 +18,12 @@ import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
 const NO_BYTES = new Uint8Array(0)
 /** A read of a missing key waits this long for the records of other members, or while its partition moves. */
 const SYNCING_MS_MAX = 500
+/** The size of one list of derived values. It has room for about 10,000 with short keys. */
+const DERIVED_BYTES_MAX = 1024 * 1024
+const DERIVED_OVERHEAD_BYTES = 80
+
+/** A value that was made from an earlier one. */
+type Derived = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
@@ -40,8 +45,9 @@ export class Primary {
   readonly #deps: PrimaryDeps
   readonly loads: Loads
   readonly changes: Changes
-  /** By partition: the last version of a value that was made from an earlier one. */
-  #derivedStamps: Float64Array | undefined
+  /** The latest ones, in the order of their versions. A full list replaces the one before it. */
+  #derived: [full: Derived[], latest: Derived[]] = [[], []]
+  #derivedBytes = 0
 
   constructor(deps: PrimaryDeps) {
     this.#deps = deps
@@ -173,26 +179,29 @@ export class Primary {
   /** Makes a change in one turn, and tells others of it. */
   perform(change: Change, mark = OWN_CHANGE): ChangeResult {
     const { reply, record } = this.changes.make(change, mark)
+    if (change.type !== 'write') this.#noteDerived(record)
     const others = this.#deps.versions.othersOf(change.namespace)
     const existed = others.length > 0 && this.#changesRow(change, record) && this.#removeFrom(others, change, mark)
     if (record !== undefined) this.#announce(record)
-    if (change.type !== 'write') this.#noteDerived(record)
     return existed && reply.type === 'removed' ? { ...reply, existed } : reply
   }
 
   #noteDerived(record: StoredRecord | undefined): void {
-    if (record?.kind !== 'value') return
-    this.#derivedStamps ??= new Float64Array(PARTITIONS)
-    this.#derivedStamps[record.partition] = record.stamp
+    const latest = this.#derived[1]
+    // A `touch` may keep the version.
+    if (record?.kind !== 'value' || record.stamp <= (latest.at(-1)?.stamp ?? 0)) return
+    const { namespace, key, stamp } = record
+    if (this.#derivedBytes > DERIVED_BYTES_MAX) {
+      this.#derived = [latest, []]
+      this.#derivedBytes = 0
+    }
+    this.#derived[1].push({ namespace, key, stamp })
+    this.#derivedBytes += key.length + DERIVED_OVERHEAD_BYTES
   }
 
-  /** The partitions in which an old value may have got a version above `stamp`. */
-  derivedSince(stamp: number): number[] {
-    const found: number[] = []
-    const stamps = this.#derivedStamps ?? []
-    for (let partition = 0; partition < stamps.length; partition++)
-      if ((stamps[partition] as number) > stamp) found.push(partition)
-    return found
+  /** The old values that may have got a version above `stamp`. */
+  derivedSince(stamp: number): Derived[] {
+    return this.#derived.flatMap(list => list.slice(list.findLastIndex(derived => derived.stamp <= stamp) + 1))
   }
 
   /** Whether the values of other versions of the cache are old now (PROTOCOL T8). */

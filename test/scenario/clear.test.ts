@@ -4,8 +4,20 @@ import type { PartialError } from '../../lib/base/errors.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
+import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy } from './copied.ts'
-import { errorOf, keyOf, keysOf, mesh, replicasOf, times, watch, weighing, withProducts } from './story.ts'
+import {
+  errorOf,
+  keyOf,
+  keysOf,
+  mesh,
+  primaryOfKey,
+  replicasOf,
+  times,
+  watch,
+  weighing,
+  withProducts
+} from './story.ts'
 
 const products = (t: Cluster, index: number): Cache<unknown, Key> => mesh(t, index).cache<unknown, Key>('products')
 
@@ -97,6 +109,20 @@ describe('clear', () => {
     }
     await t.until(clearing)
     expect(await listKeys(t, products(t, 0).keys())).toEqual([])
+  })
+
+  it('drops such a value if another one of its partition keeps its version', async () => {
+    const t = await withProducts(3, 1)
+    const [lifted, other] = keysOfOnePartition(mesh(t, 0).name, 'products', 2) as [string, string]
+    const primary = primaryOfKey(t, lifted)
+    const here = products(t, primary)
+    for (let waitMs = 0; waitMs < 5; waitMs += 0.5) {
+      await t.until(here.setMany([lifted, other].map(key => [key, 'old'])))
+      const clearing = products(t, (primary + 1) % 3).clear()
+      await t.run(waitMs)
+      await t.until(Promise.all([here.touch(lifted, '30m'), here.touch(other, '2h'), clearing]))
+      expect(await t.until(here.get(lifted))).toBeUndefined()
+    }
   })
 
   it('does not ask members of weight 0', async () => {
