@@ -113,6 +113,8 @@ export class Read implements OpenRead {
   /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
   #localLoad: LocalLoad | undefined
   #cancelSoftTimeout: Cancel | undefined
+  /** The callers have got the stale value, and a new one is still wanted. */
+  #hasSoftTimedOut = false
   /** This member loads the value, or waits for the load as the primary. */
   #isLoadingHere = false
   /** The frame of the request. */
@@ -396,7 +398,7 @@ export class Read implements OpenRead {
 
   /** Loads the value here for the primary. The primary gets the result too, but the callers do not wait for that. */
   #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
-    if (this.isOver) return this.#deps.leasedLoads.decline({ ...lease, primary })
+    if (this.isOver && !this.#hasSoftTimedOut) return this.#deps.leasedLoads.decline({ ...lease, primary })
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
     this.askedAt(ASKED_HERE, undefined)
@@ -416,9 +418,11 @@ export class Read implements OpenRead {
       const found = await this.#storedNow()
       if (found?.stale !== true || this.isOver) return
       stats.softTimeoutsTotal++
+      this.#hasSoftTimedOut = true
       this.answered(found)
-      // Otherwise the calls that wait for a hanging origin would leave no room for others.
-      this.withdraw()
+      // Calls that wait for a hanging origin would leave no room for others. But a slow primary may still grant a lease.
+      if (this.#call?.waits === 0) clock.after(this.attemptMs, () => this.withdraw())
+      else this.withdraw()
     }
     if (this.request.freshness === 'usual')
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())

@@ -220,6 +220,18 @@ describe('softTimeout', () => {
     expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
   })
 
+  it('loads under a lease that comes after the stale value of a backup', async () => {
+    const options = { ttl: '10s', staleIfError: '1m', softTimeout: '20ms' } as const
+    const t = await withProducts(2, 920, options, { faults: { delayMsMin: 20, delayMsMax: 21 } })
+    const key = keyOf(t, 0)
+    const get = (row: number) => t.until(products(t, 1).getOrSet(key, () => row))
+    await get(1)
+    await t.run('11s')
+    expect(await get(2)).toBe(1)
+    await t.run('1s')
+    expect(await get(3)).toBe(2)
+  })
+
   it('leaves no call open, however long the load takes', async () => {
     const { t, origin, get, key } = await startMesh(919, { staleIfError: '1m', softTimeout: '50ms' })
     await get(key)
