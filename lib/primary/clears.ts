@@ -37,7 +37,7 @@ const RECORDS_PER_CHANGE = 16
 const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
-  readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derivedSince'>
+  readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
   readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record'>
@@ -78,6 +78,7 @@ export class Clears {
       else {
         this.#clear(clear)
         if (clear.stamp > 0) this.#removeDerived(clear)
+        else if (!clear.soft) deps.primary.derived.clearBegan(deps.meshClock.now())
         respond({ type: 'cleared', viewHash: deps.topology.viewHash() })
       }
       return undefined
@@ -98,7 +99,7 @@ export class Clears {
   #removeDerived(clear: Clear): void {
     const { primary, store, topology } = this.#deps
     const { hasKey, tags } = this.#selectionOf(clear)
-    for (const { namespace, key, stamp } of primary.derivedSince(clear.stamp).filter(hasKey)) {
+    for (const { namespace, key, stamp } of primary.derived.since(clear.stamp).filter(hasKey)) {
       const record = store.record(namespace, key)
       if (record?.stamp !== stamp || !topology.isPrimaryOf(record.partition)) continue
       if (tags === undefined || hasOneOf(record.lifetime?.tags, tags)) this.#remove(record, false)

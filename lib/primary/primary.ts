@@ -14,16 +14,11 @@ import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
+import { DerivedValues } from './derived-values.ts'
 
 const NO_BYTES = new Uint8Array(0)
 /** A read of a missing key waits this long for the records of other members, or while its partition moves. */
 const SYNCING_MS_MAX = 500
-/** The size of one list of derived values. It has room for about 10,000 with short keys. */
-const DERIVED_BYTES_MAX = 1024 * 1024
-const DERIVED_OVERHEAD_BYTES = 80
-
-/** A value that was made from an earlier one. */
-type Derived = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
@@ -45,9 +40,7 @@ export class Primary {
   readonly #deps: PrimaryDeps
   readonly loads: Loads
   readonly changes: Changes
-  /** The latest ones, in the order of their versions. A full list replaces the one before it. */
-  #derived: [full: Derived[], latest: Derived[]] = [[], []]
-  #derivedBytes = 0
+  readonly derived = new DerivedValues()
 
   constructor(deps: PrimaryDeps) {
     this.#deps = deps
@@ -179,29 +172,11 @@ export class Primary {
   /** Makes a change in one turn, and tells others of it. */
   perform(change: Change, mark = OWN_CHANGE): ChangeResult {
     const { reply, record } = this.changes.make(change, mark)
-    if (change.type !== 'write') this.#noteDerived(record)
+    if (change.type !== 'write') this.derived.note(record)
     const others = this.#deps.versions.othersOf(change.namespace)
     const existed = others.length > 0 && this.#changesRow(change, record) && this.#removeFrom(others, change, mark)
     if (record !== undefined) this.#announce(record)
     return existed && reply.type === 'removed' ? { ...reply, existed } : reply
-  }
-
-  #noteDerived(record: StoredRecord | undefined): void {
-    const latest = this.#derived[1]
-    // A `touch` may keep the version.
-    if (record?.kind !== 'value' || record.stamp <= (latest.at(-1)?.stamp ?? 0)) return
-    const { namespace, key, stamp } = record
-    if (this.#derivedBytes > DERIVED_BYTES_MAX) {
-      this.#derived = [latest, []]
-      this.#derivedBytes = 0
-    }
-    this.#derived[1].push({ namespace, key, stamp })
-    this.#derivedBytes += key.length + DERIVED_OVERHEAD_BYTES
-  }
-
-  /** The old values that may have got a version above `stamp`. */
-  derivedSince(stamp: number): Derived[] {
-    return this.#derived.flatMap(list => list.slice(list.findLastIndex(derived => derived.stamp <= stamp) + 1))
   }
 
   /** Whether the values of other versions of the cache are old now (PROTOCOL T8). */
@@ -243,7 +218,7 @@ export class Primary {
   removeInVersion(remove: ChangeOf<'remove'>, mark = OWN_CHANGE): boolean {
     const { reply, record } = this.changes.remove(remove, mark)
     if (record !== undefined) this.#announce(record)
-    this.#noteDerived(record)
+    this.derived.note(record)
     return reply.existed
   }
 
