@@ -247,8 +247,8 @@ export class Followers<P extends OwnLog> {
     const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
     const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
     const evicted = gone.listedSince(sent)
-    // The last entries may have ended meanwhile. Then the follower still has to hear that nothing more comes.
-    const hasNews = entries.length > 0 || gone.last.position > sent || end !== NO_END
+    // The last entries may have ended meanwhile. Then the follower still has to confirm their positions.
+    const hasNews = this.#last > sent || gone.last.position > sent || end !== NO_END
     if (start === undefined && !hasNews) return undefined
     const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
     other.start = undefined

@@ -46,6 +46,17 @@ describe('a write that waits for a backup', () => {
     }
   })
 
+  it('resolves if its value ends before it is sent', async () => {
+    const t = await startCluster(8259, 2, { backupAcks: 1 })
+    const key = keyOf(t, 0)
+    // The backup follows the partition from now on.
+    await t.until(products(t, 0).set(key, 1, { ttl: '10ms' }))
+    await t.run('1s')
+    const write = products(t, 0).set(key, 2, { expiresAt: 1 })
+    expect(products(t, 0).peek(key)).toBeUndefined()
+    await expect(t.until(write)).resolves.toBeTypeOf('string')
+  })
+
   it('survives a crash of its primary, even if that one was the first to take partitions', async () => {
     for (const seed of times(12, i => 8_260 + i)) {
       const start = (member: Mesh): unknown => member.cache<number>('products', { ttl: '1h', backupAcks: 1 })
