@@ -28,7 +28,6 @@
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import type { Expiry } from '../../store/lifetime.ts'
 import type { Context } from '../../topology/context.ts'
 import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 
@@ -37,15 +36,11 @@ const TOKENS_MAX = 65_536
 /** No token is open for longer. */
 const LIFE_MS_MAX = 60 * 60_000
 
-export interface FencingToken {
-  /** The expiry of the value that a comparison replaces. The new value may take it over. */
-  readonly kept: Expiry | undefined
-}
-
 /** The open tokens of one key. `stamp` is the version of the first one. */
 interface KeyTokens extends OpenWrite {
   readonly kind: 'shared' | 'exclusive'
-  readonly open: Map<number, FencingToken & { readonly disarm: Cancel }>
+  /** By their numbers, with the function that ends their timers. */
+  readonly open: Map<number, Cancel>
   isContested: boolean
 }
 
@@ -82,7 +77,7 @@ export class FencingTokens {
   }
 
   /** Call it only if `isBusy` is false. Returns the number of the token. */
-  open(write: OpenWrite & Pick<KeyTokens, 'kind'>, kept: Expiry | undefined, lifeMs: number): number {
+  open(write: OpenWrite & Pick<KeyTokens, 'kind'>, lifeMs: number): number {
     const name = rowName(write.namespace, write.key)
     const tokens: KeyTokens = this.#byKey.get(name) ?? { ...write, open: new Map(), isContested: false }
     this.#byKey.set(name, tokens)
@@ -91,18 +86,18 @@ export class FencingTokens {
       this.#abandon(tokens, number)
     )
     tokens.isContested = tokens.open.size > 0
-    tokens.open.set(number, { kept, disarm })
+    tokens.open.set(number, disarm)
     this.#size++
     return number
   }
 
-  /** A writer returns its token. The result is undefined if the value must not be cached. */
-  close(namespace: string, key: string, number: number): FencingToken | undefined {
+  /** A writer returns its token. False if the value must not be cached. */
+  close(namespace: string, key: string, number: number): boolean {
     const tokens = this.#byKey.get(rowName(namespace, key))
-    if (tokens === undefined) return undefined
-    const token = this.#remove(tokens, number)
-    tokens.isContested ||= token === undefined
-    return tokens.isContested ? undefined : token
+    if (tokens === undefined) return false
+    tokens.isContested ||= !tokens.open.has(number)
+    this.#remove(tokens, number)
+    return !tokens.isContested
   }
 
   /** A write has ended, and may have gone to another primary. So its issuer need not wait for the token any more. */
@@ -125,7 +120,7 @@ export class FencingTokens {
   }
 
   stop(): void {
-    for (const { open } of this.#byKey.values()) for (const { disarm } of open.values()) disarm()
+    for (const { open } of this.#byKey.values()) for (const disarm of open.values()) disarm()
   }
 
   /** The token stays until the primary has dropped the value. Otherwise a comparison could build on that value. */
@@ -134,15 +129,14 @@ export class FencingTokens {
     void Promise.resolve(this.#deps.onAbandoned(tokens)).then(() => this.#remove(tokens, number))
   }
 
-  #remove(tokens: KeyTokens, number: number): FencingToken | undefined {
-    const token = tokens.open.get(number)
-    if (token === undefined) return undefined
-    token.disarm()
+  #remove(tokens: KeyTokens, number: number): void {
+    const disarm = tokens.open.get(number)
+    if (disarm === undefined) return
+    disarm()
     this.#size--
     tokens.open.delete(number)
-    if (tokens.open.size > 0) return token
+    if (tokens.open.size > 0) return
     this.#byKey.delete(rowName(tokens.namespace, tokens.key))
     this.#deps.moved.tell(tokens, 0)
-    return token
   }
 }

@@ -100,13 +100,14 @@ export class OriginChanges implements ChangeRules {
   /** The versions of a comparison were compared when its token was issued. */
   #through(write: StorableWrite): Made {
     const { namespace, key } = write
-    const token = this.#tokens.close(namespace, key, write.fencingToken)
+    const isGood = this.#tokens.close(namespace, key, write.fencingToken)
     if (write.type === 'remove') return this.#changes.remove(write)
     const { bytes, ttlMs, keep } = write
-    const kept = write.type === 'compareAndSet' && write.keepTtl ? token?.kept : undefined
+    // The value may have been touched while `store` ran. If it has ended, the new one ends at once: `ttlMs` is 0.
+    const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined
     const expiry = kept === undefined ? expiryFrom(this.#deps.meshClock.now(), ttlMs, keep) : expiryWithTags(kept, keep)
     // The origin has the value already. So even one that is too large is not refused.
-    const canStay = token !== undefined && this.#changes.excess(namespace, key, bytes, expiry) === undefined
+    const canStay = isGood && this.#changes.excess(namespace, key, bytes, expiry) === undefined
     const record = canStay ? this.#changes.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
     const made = { stamp: record.stamp }
     return {
@@ -129,7 +130,7 @@ export class OriginChanges implements ChangeRules {
     if (exclusive && (found?.stamp ?? 0) !== request.expectedStamp) return refused('differs')
     const [partition, stamp] = [topology.partitionOf(namespace, key), meshClock.stamp()]
     const write = { namespace, key, partition, stamp, kind: exclusive ? 'exclusive' : 'shared' } as const
-    const fencingToken = this.#tokens.open(write, found && expiryWithTags(found), lifeMs)
+    const fencingToken = this.#tokens.open(write, lifeMs)
     return { ...reply, state: 'open', fencingToken, stamp }
   }
 

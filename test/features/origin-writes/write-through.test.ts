@@ -380,6 +380,18 @@ describe('compareAndSet or update', () => {
     expect(origin.valuesOf(key)).toEqual([1])
   })
 
+  it('keeps the TTL of a touch that comes while its store runs', async () => {
+    const { t, origin } = await startMesh(2091)
+    await t.until(products(t, 1).set('k', 1, { ttl: '10s' }))
+    origin.beforeMs = () => 100
+    const update = products(t, 1).update('k', () => 2)
+    await t.run('50ms')
+    expect(await t.until(products(t, 2).touch('k', '1h'))).toBe(true)
+    await t.until(update)
+    await t.run('20s')
+    expect(await cached(t, 'k')).toBe(2)
+  })
+
   it('keeps the running TTL', async () => {
     const { t } = await startMesh(2034)
     const version = await t.until(products(t, 1).set('k', 1, { ttl: '10s' }))
@@ -656,7 +668,7 @@ describe('a cache with write-through', () => {
   it('would end with such values without fencing tokens', async () => {
     const { close } = FencingTokens.prototype
     const spy = vi.spyOn(FencingTokens.prototype, 'close').mockImplementation(function (this: FencingTokens, ...args) {
-      return close.apply(this, args) ?? { kept: undefined }
+      return close.apply(this, args) || true
     })
     const wrong: string[] = []
     for (let seed = 2100; seed < 2112 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))
