@@ -242,10 +242,12 @@ export class Read implements OpenRead {
 
   /**
    * No backup has a value, and the primary that would load it cannot be reached. So the read fails, and this process
-   * loads. A read with the caller's own loader waits on, because a new primary would let only one process load.
+   * loads. A read with the caller's own loader waits on, because a new primary would let only one process load. So does
+   * one that may not load here.
    */
   #isWaitPointless(): boolean {
     if (this.#failover?.isAbsentEverywhere !== true || this.request.mode !== 'load') return false
+    if (this.#localLoad === undefined) return false
     const primary = this.#deps.topology.primaryOf(this.partition)
     return primary !== undefined && !this.#deps.topology.isReachable(primary)
   }

@@ -392,6 +392,16 @@ describe('compareAndSet or update', () => {
     expect(await cached(t, 'k')).toBe(2)
   })
 
+  it('with null waits for the next primary, if its own crashes after the token', async () => {
+    const { t, origin } = await startMesh(2092, { members: 2 })
+    const key = keyOf(t, 1)
+    const made = products(t, 0).compareAndSet(key, null, 'first')
+    while (origin.loads === 0) await t.world.run(0.1)
+    t.crash(1)
+    expect(await t.until(made)).not.toBe(false)
+    expect(origin.valuesOf(key)).toEqual(['first'])
+  })
+
   it('keeps the running TTL', async () => {
     const { t } = await startMesh(2034)
     const version = await t.until(products(t, 1).set('k', 1, { ttl: '10s' }))
