@@ -333,6 +333,8 @@ export class Followers<P extends OwnLog> {
   /** The position that this follower has confirmed. Undefined if it does not follow now. */
   heldOf(id: PeerId): number | 'room' | undefined {
     const other = this.find(id)
+    // The records may have ended. Then an empty replica lacks nothing, and is never called.
+    if (other === undefined && !this.has(this.#rankOf(id))) return this.#last
     if (other?.hasNoRoom === true) return 'room'
     return other?.phase === 'following' ? other.held : undefined
   }

@@ -65,6 +65,16 @@ it('a write that waits for a dead backup gets the next one without delay', async
   expect(writing.state).toBe('fulfilled')
 })
 
+it('a repeated write resolves at the next primary, although its value has ended', async () => {
+  const t = await withProducts(3, 9_111, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
+  const write = products(t, 0).set(key, 1, { ttl: '5ms', backupAcks: 1 })
+  // The backup has heard of the write, and the primary has not replied.
+  await t.run(25)
+  t.crash(2)
+  await expect(t.until(write)).resolves.toBeTypeOf('string')
+})
+
 it('the slices share one epoch, so later questions about them share a message', async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
