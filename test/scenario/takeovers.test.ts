@@ -1,5 +1,6 @@
 /** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
 import { expect, it, vi } from 'vitest'
+import { FollowerStream } from '../../lib/partition/follower-stream.ts'
 import { Followers } from '../../lib/partition/followers.ts'
 import { Inquiries } from '../../lib/partition/inquiries.ts'
 import { Partition } from '../../lib/partition/partition.ts'
@@ -73,6 +74,25 @@ it('a repeated write resolves at the next primary, although its value has ended'
   await t.run(25)
   t.crash(2)
   await expect(t.until(write)).resolves.toBeTypeOf('string')
+})
+
+it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
+  const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
+  const keys = keysHeldBy(t, 2, 2, 1) as [string, string]
+  await t.until(products(t, 2).setMany(keys.map(key => [key, 'old'])))
+  await t.run('1s')
+  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  await t.until(products(t, 2).setMany(keys.map(key => [key, 'new'])))
+  watch(t, mesh(t, 2).leave())
+  await untilSyncing(t, 1)
+  t.pause(2)
+  note.mockRestore()
+  const changes = Promise.all([products(t, 1).touch(keys[0], '1m'), products(t, 1).delete(keys[1], { soft: true })])
+  await t.run('1s')
+  t.resume(2)
+  await t.until(changes)
+  await t.run('1s')
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(['new', 'new'])
 })
 
 it('the slices share one epoch, so later questions about them share a message', async () => {
