@@ -69,8 +69,9 @@ export class Broadcast {
       if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
       const asked = topology.dataMembers().filter(member => !isDone(member))
       if (asked.length === 0) return
-      // A member that fails here fails in the second round too, and is reported there.
-      await Promise.allSettled(asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2)))
+      const clocks = await Promise.allSettled(
+        asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
+      )
       const stamp = this.#deps.meshClock.stamp()
       if (!target.soft) this.#clearHere(definition, target, stamp)
       const results = await Promise.allSettled(
@@ -78,7 +79,9 @@ export class Broadcast {
       )
       const failures = asked.flatMap((member, i) => {
         const result = results[i] as PromiseSettledResult<number | undefined>
-        if (result.status === 'fulfilled') confirmed.set(processOf(member), result.value)
+        // A member that has missed the first round may have old values above the stamp. So it is asked again.
+        const isWhole = result.status === 'fulfilled' && clocks[i]?.status === 'fulfilled'
+        if (isWhole) confirmed.set(processOf(member), result.value)
         else confirmed.delete(processOf(member))
         return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
       })

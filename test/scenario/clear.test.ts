@@ -125,6 +125,20 @@ describe('clear', () => {
     }
   })
 
+  it('drops such a value if its primary answers only the second round in time', async () => {
+    const t = await withProducts(3, 1)
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).set(key, 'old'))
+    t.pause(0)
+    const touch = products(t, 1).touch(key, '30m')
+    await t.run('5ms')
+    const clearing = products(t, 1).clear({ timeout: '1s' })
+    await t.run('700ms')
+    t.resume(0)
+    await t.until(Promise.all([touch, clearing]))
+    expect(await t.until(products(t, 1).get(key))).toBeUndefined()
+  })
+
   it('does not ask members of weight 0', async () => {
     // They hold no records, and two of them may be unable to reach each other.
     const t = await withProducts(3, 1209, {}, { options: weighing([0, 0, 1]) })
