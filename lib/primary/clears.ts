@@ -61,7 +61,7 @@ interface Walk {
   readonly waitsUntilMs: number
   readonly onDone: () => void
   partition: number
-  /** False if a partition was left out, because its records had not come. */
+  /** False if a partition was left out, because its records had not come, or this member stood still. */
   isWhole: boolean
 }
 
@@ -138,6 +138,11 @@ export class Clears {
 
   #walk(walk: Walk): void {
     const { clock, topology, partitions } = this.#deps
+    // After a stall, others may have changed these keys. The caller asks again if it still waits.
+    if (!topology.isCertain()) {
+      walk.isWhole = false
+      return walk.onDone()
+    }
     for (let recordsSeen = 0; recordsSeen < RECORDS_PER_SLICE; walk.partition++) {
       const { partition } = walk
       if (partition === PARTITIONS) return walk.onDone()

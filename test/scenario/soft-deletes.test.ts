@@ -7,7 +7,7 @@ import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
-import { errorOf, formed, keyOf, mesh, primaryOfKey, times, watch } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, times, watch } from './story.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
 
@@ -285,6 +285,20 @@ describe('a soft clear', () => {
     const clearing = watch(t, cache(1).clear({ soft: true, timeout: '300ms' }))
     await t.run('310ms')
     expect(clearing.state).toBe('rejected')
+  })
+
+  it('brings no deleted value back if a member stands still between two slices', async () => {
+    const { t, cache } = await startMesh(1160, { staleWhileRevalidate: '1h' })
+    const keys = keysOf(t, 0, 300)
+    await t.until(cache(0).setMany(keys.map(key => [key, 1])))
+    const clearing = cache(1).clear({ soft: true })
+    while (keys.every(key => cache(0).peek(key) === 1)) await t.run(0.2)
+    t.pause(0)
+    await t.until(clearing)
+    await t.until(cache(1).deleteMany(keys))
+    t.resume(0)
+    await t.run('2s')
+    expect(await t.until(cache(1).getMany(keys, { load: false }))).not.toContain(1)
   })
 
   it('is a normal clear if the cache has no stale window', async () => {
