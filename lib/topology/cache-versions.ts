@@ -94,6 +94,10 @@ export class CacheVersions {
     return this.declared(namespace)?.regions
   }
 
+  hasStore(namespace: string, member: PeerId): boolean {
+    return this.#declared.get(namespace)?.members.get(member)?.hasStore === true
+  }
+
   /** The members that can load a value of this cache. */
   loadersOf(namespace: string): readonly PeerId[] {
     return this.membersThat(namespace, cache => cache.hasLoader)

@@ -39,7 +39,10 @@ const BUSY_PAUSE_MS_MAX = 100
 const DIFFERS: MessageOf<'compared'> = { type: 'compared', done: false, stamp: 0 }
 
 export interface OriginWritesDeps
-  extends Pick<Context, 'clock' | 'random' | 'stats' | 'topology' | 'tracing' | 'throttledLog' | 'timeoutMs'> {
+  extends Pick<
+    Context,
+    'clock' | 'random' | 'stats' | 'topology' | 'tracing' | 'throttledLog' | 'timeoutMs' | 'versions'
+  > {
   readonly reads: Pick<Reads, 'read'>
   readonly tokens: Pick<FencingTokens, 'end'>
   readonly writeClient: WriteClient
@@ -62,13 +65,20 @@ export class OriginWrites {
     const { clock, writeClient } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
-    if (definition.writeBehind === undefined || expectsNoRow(write)) return this.#through(definition, write, leftMs)
+    if (definition.writeBehind === undefined || expectsNoRow(write) || !this.#mayHaveQueue(write))
+      return this.#through(definition, write, leftMs)
     const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
     const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
       const reply = await writeClient.run(definition, queued, leftMs())
       return reply.type === 'keyBusy' ? undefined : reply
     })
     return reply.type === 'noQueue' ? this.#through(definition, write, leftMs) : (reply as ReplyTo<W>)
+  }
+
+  /** A primary without a `store` is not asked. If it crashed before its refusal, the outcome would be unknown. */
+  #mayHaveQueue({ namespace, key }: Write): boolean {
+    const primary = this.#deps.topology.primaryOfKey(namespace, key)
+    return primary === undefined || this.#deps.versions.hasStore(namespace, primary)
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {

@@ -3,9 +3,11 @@ import { describe, expect, it, vi } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
+import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
 import { WriteHandler } from '../../../lib/primary/write-handler.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { keysHeldBy } from '../../scenario/copied.ts'
 import { Rows } from '../../scenario/rows.ts'
 import {
   errorOf,
@@ -172,6 +174,42 @@ describe('write-behind', () => {
     await t.run('1s')
     const repeated = keys.filter(key => primaryOfKey(t, key) === 2)
     expect(new Set(repeated.map(key => origin.valuesOf(key).join()))).toEqual(new Set(['1,2']))
+  })
+
+  it('stores a write whose primary has died, if no primary has a queue', async () => {
+    const { t, origin } = await startMesh(3095, { withoutStore: [1, 2] })
+    const key = keysHeldBy(t, 1, 1, 2)[0] as string
+    t.cutOneWay([1], [0])
+    const writing = products(t, 0).set(key, 1)
+    await t.run('50ms')
+    t.crash(1)
+    await t.until(writing)
+    expect(origin.valuesOf(key)).toEqual([1])
+  })
+
+  it('stores a write whose primary has died, when the key is free at the next one', async () => {
+    const { t, origin } = await startMesh(3096)
+    const key = keysHeldBy(t, 1, 1, 2)[0] as string
+    t.pause(1)
+    const writing = products(t, 0).set(key, 1)
+    await t.run('50ms')
+    const isBusy = vi.spyOn(FencingTokens.prototype, 'isBusy').mockReturnValueOnce(true)
+    t.crash(1)
+    await t.until(writing).finally(() => isBusy.mockRestore())
+    await t.run('1s')
+    expect(origin.valuesOf(key)).toEqual([1])
+  })
+
+  it('says why the outcome is unknown, if only the dead primary had a queue', async () => {
+    const { t, origin } = await startMesh(3097, { withoutStore: [2] })
+    t.pause(1)
+    const writing = products(t, 0).set(keysHeldBy(t, 1, 1, 2)[0] as string, 1)
+    await t.run('50ms')
+    t.crash(1)
+    expect((await errorOf(t, writing)).message).toContain(
+      'has not confirmed the write, and the primary has refused the next try'
+    )
+    expect(origin.calls).toBe(0)
   })
 
   it('deletes once, however late it stores', async () => {
