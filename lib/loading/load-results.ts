@@ -38,7 +38,7 @@ export interface LoadResultsDeps
   readonly singleFlight: SingleFlight
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
-  readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver'>
+  readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess'>
   readonly partitions: { isTaken(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
@@ -116,19 +116,26 @@ export class LoadResults {
     return tombstone !== undefined || hasOneOf(keep?.tags, staleTags)
   }
 
-  /** If the origin has no row any more, the old value must end, even with a `negativeTtl` of 0. */
-  #isStorable({ namespace, key }: PendingLoad, { code, ttlMs, negative }: LoadResult): boolean {
-    return code === 'value' && (ttlMs > 0 || (ttlMs === 0 && negative && this.#stored(namespace, key) !== undefined))
+  /** A result without a TTL still ends the old value: one that is too large, or a missing row with a `negativeTtl` of 0. */
+  #isStorable({ namespace, key }: PendingLoad, { code, ttlMs }: LoadResult): boolean {
+    return code === 'value' && (ttlMs > 0 || (ttlMs === 0 && this.#stored(namespace, key) !== undefined))
   }
 
   /** Undefined if the store refuses the record. */
   #store(load: PendingLoad, result: LoadResult): StoredRecord | undefined {
+    const { store, meshClock } = this.#deps
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
-    const expiry = expiryFrom(this.#deps.meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
+    const expiry = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     const value = { kind: 'value', bytes, negative, isNews: false, backups } as const
     const record = { namespace, key, partition, stamp, ...value, ...expiry }
+    if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
+      // An empty record that is over at once ends the old value at the backups too.
+      const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }
+      if (this.#stored(namespace, key) !== undefined) this.#deps.keep({ ...record, ...ended })
+      return undefined
+    }
     if (!this.#deps.keep(record)) return undefined
     emitFill(this.#deps.cacheEvents, load, result)
     return record

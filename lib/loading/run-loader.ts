@@ -27,8 +27,8 @@ import {
 import type { Runtime } from '../topology/runtime.ts'
 
 /**
- * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, a negative result still ends the
- * old value.
+ * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still ends the old
+ * value.
  */
 export interface LoadResult extends LoadOutcome {
   readonly ttlMs: number

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { MeshError } from '../../lib/base/errors.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from './story.ts'
@@ -60,6 +61,20 @@ describe('values', () => {
     expect(await t.until(mesh(t, 2).cache('pages').get(key))).toHaveLength(5_000)
     expect(calls).toBe(2)
     expect(mesh(t, 0).stats()).toMatchObject({ valuesTooLargeTotal: 2, records: 0, memoryBytes: 0 })
+  })
+
+  it.each(['maxValueBytes', 'maxBytes'])('from a loader end the old value if they are over %s', async limit => {
+    let row = 'old'
+    const t = await withProducts(2, 407, { [limit]: '2kb', staleWhileRevalidate: '1h', load: () => row })
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).get(key))
+    await t.run('1s')
+    row = 'x'.repeat(3_000)
+    await t.until((products(t, 1) as LoadingCache<unknown>).refresh(key))
+    expect(await t.until(products(t, 1).get(key))).toBe(row)
+    await t.run('100ms')
+    t.crash(0)
+    expect(await t.until(products(t, 1).get(key))).toBe(row)
   })
 
   it('over maxValueBytes cause one warning a minute, however often they are loaded', async () => {
