@@ -399,7 +399,9 @@ export class LocalMember implements Mesh {
       isServing: () => topology.state === 'ready' && membership.self.weight > 0,
       isSyncing: () => partitions.syncing > 0
     })
-    partitions.lost.on(record => warning.writeLost(cacheNameOf(record.namespace), record))
+    partitions.lost.on(({ record, isApart }) => {
+      if (isApart) warning.writeLost(cacheNameOf(record.namespace), record)
+    })
     return warning
   }
 

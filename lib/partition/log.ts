@@ -41,8 +41,8 @@ export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'cat
   readonly writeLog: WriteLog
   /** A record of another member was taken in, or was merged with the own one. */
   readonly onMerged: (record: StoredRecord) => void
-  /** Both sides of a split have written the key, and this write has lost. Each log of the other side may tell it again. */
-  readonly onLost: (record: StoredRecord) => void
+  /** This write has lost against the record of another log. `isApart`: both sides of a split have written the key. */
+  readonly onLost: (record: StoredRecord, isApart: boolean) => void
   /** The own record of this key was replaced. */
   readonly onReplaced: (record: StoredRecord) => void
   /** The primary has no such record any more. */
@@ -156,7 +156,7 @@ export class StoreLog implements Log {
       const isLater = record.stamp > other.record.stamp
       // An older value was written before the split, and the other side has not known it.
       const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
-      if (lost.isNews && lost.stamp >= sinceStamp) onLost(lost)
+      if (lost.isNews) onLost(lost, lost.stamp >= sinceStamp)
       if (isLater) return this.#keepOver(record, other)
     }
     if (record !== undefined) this.#forgetLost(record, terms.since)

@@ -243,10 +243,14 @@ export class Changes {
 
   /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */
   setAside(namespace: string, key: string): void {
-    const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
+    const { store } = this.#deps
     const change = store.isUntold(namespace, key) ? store.record(namespace, key) : undefined
-    if (change === undefined) return
-    const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + key }
+    if (change !== undefined) this.keepAside(change)
+  }
+
+  keepAside(change: StoredRecord): void {
+    const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
+    const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + change.key }
     // `put` would refuse it under a range tombstone.
     store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
     partitions.changed(record)

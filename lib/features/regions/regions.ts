@@ -15,7 +15,7 @@ import type { Primary } from '../../primary/primary.ts'
 import { CHANGES_MAX, type RegionMode } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import type { StoredRecord } from '../../store/record.ts'
+import { ASIDE, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
@@ -105,9 +105,18 @@ export class Regions implements NewsReader {
     partitions.logGrown.on(record => {
       for (const follower of followers) follower.grown(record.partition)
     })
+    partitions.lost.on(({ record }) => this.#lost(record))
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))
     links.listen(['regionPositions'], (_, notice) => this.#followerOf(notice.region)?.heard(notice))
+  }
+
+  /** The record that has won may be no news, such as a loaded value. With copies, some region tells it (PROTOCOL R3). */
+  #lost(change: StoredRecord): void {
+    const { store, versions, primary } = this.#deps
+    const { namespace, key, stamp } = change
+    if (!this.#isShared(namespace) || versions.regionsOf(namespace) === 'copy' || key.startsWith(ASIDE)) return
+    if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
 
   #cleared(tombstone: RangeTombstone): void {

@@ -1,13 +1,14 @@
 /** Two regions of three members each, 80 ms apart. Each has a mesh of its own, and both read the same database. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
+import { FollowerStream } from '../../../lib/partition/follower-stream.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { namespaceOf } from '../../../lib/topology/cache-definition.ts'
 import { keysOfOnePartition } from '../../placed.ts'
-import { formed, mesh, primaryOfKey, products, times, watch } from '../../scenario/story.ts'
+import { formed, keyOf, mesh, primaryOfKey, products, times, watch } from '../../scenario/story.ts'
 
 const EU = [0, 1, 2]
 const US = [3, 4, 5]
@@ -395,6 +396,25 @@ describe('a cut between two regions', () => {
     t.heal()
     await t.run('5s')
     expect(await read(3)).toEqual([2])
+  })
+
+  it('loses no change that reaches the next primary after the news of an earlier one', async () => {
+    const { t } = await twoRegions(8)
+    const key = keyOf(t, 2)
+    t.cut(EU, US)
+    await t.until(products(t, 3).set(key, 'earlier'))
+    await t.run('1s')
+    const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+    await t.until(products(t, 2).set(key, 'later'))
+    watch(t, mesh(t, 2).leave())
+    while (primaryOfKey(t, key) === 2) await t.world.run(0.5)
+    t.pause(2)
+    note.mockRestore()
+    t.heal()
+    await t.run('2400ms')
+    t.resume(2)
+    await t.run('5s')
+    expect(await t.until(products(t, 3).get(key, { load: false }))).toBeUndefined()
   })
 
   it('is told to the operator, once', async () => {
