@@ -138,7 +138,7 @@ export interface Cache<V, K extends Key = string> {
   /**
    * Runs several commands of `apply` on one key. They take effect together, or not at all. `work` gets a function that
    * runs a command on a copy of the value, and returns its reply. If the value changes meanwhile, `work` runs again. So
-   * it must do nothing else.
+   * it must do nothing else. A `touch` that keeps the version is no change, so use the command `EXPIRE` for such keys.
    *
    * @example await hits.transaction(ip, run => (run('INCR') === 1 ? run('EXPIRE', 60) : 0))
    */
