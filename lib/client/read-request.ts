@@ -24,7 +24,7 @@ export interface ReadRequest {
   readonly loader: Loader | undefined
   /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
   readonly isExact?: true
-  /** The mesh is not asked, because its value cannot be decoded here, or it has just failed the read. */
+  /** The mesh is not asked. Either its value cannot be decoded here, or it has just given no answer. */
   readonly isLocal?: true
   /** Given if the answer may be kept near (`messages.ts`). */
   readonly nearReads?: number

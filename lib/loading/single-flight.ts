@@ -52,7 +52,7 @@ export class PendingLoad {
   readonly staleTags: string[] = []
   /** False if the key was changed or has moved. */
   isOpen = true
-  /** The mode of the last waiter that has gone. A load may find its worker after that, if it has asked another region. */
+  /** The mode of the last waiter that has left. It says who loads, if another region answers only after that. */
   lastMode: Waiter['mode'] | undefined
   /** Stops the timer of the lease, the loader, or the wait for another load. */
   stop: () => void = () => {}

@@ -4,6 +4,8 @@
  *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it ends (PROTOCOL F3)
  *   soft clear ─▶ tell running loads ─▶ a soft delete for each key, in slices ─▶ reply after the last one
  *
+ * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
+ *
  * A range tombstone cannot make values stale, because each one needs a version and an expiry of its own (PROTOCOL T6).
  * So this member goes through its records in slices, and serves other requests in between. Values that are written or
  * loaded meanwhile may become stale too.
