@@ -27,7 +27,7 @@ const NAMED_MAX = 16
 /** The time that the reply has to travel back, before this member stops waiting. */
 const RETURN_MS_MAX = 200
 
-export type FlushTrackerDeps = AskDeps & Pick<Context, 'meshClock' | 'links'>
+export type FlushTrackerDeps = AskDeps & Pick<Context, 'meshClock'>
 
 export interface AckCount {
   readonly acked: number
@@ -53,7 +53,6 @@ export class FlushTracker {
 
   constructor(deps: FlushTrackerDeps) {
     this.#deps = deps
-    deps.links.listen(['handedOver'], peer => this.#handedOver(peer))
   }
 
   /** The member with this id has made a write for this member. */
@@ -72,7 +71,7 @@ export class FlushTracker {
   }
 
   /** The peer has left, and the other members have all its records (PROTOCOL P6). */
-  #handedOver(peer: PeerId): void {
+  handedOver(peer: PeerId): void {
     for (const [namespace, primaries] of this.#primaries) {
       const primary = primaries.get(peer)
       if (primary === undefined || this.#hasDeparted(primary)) continue

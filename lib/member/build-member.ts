@@ -119,7 +119,7 @@ function buildApi(serving: Serving) {
     random: serving.random.fork('updates'),
     shortTtls: new ShortTtls(serving.log)
   })
-  return { caches, reads, writeClient, longCalls, clears }
+  return { caches, reads, writeClient, flushTracker, longCalls, clears }
 }
 
 /** Connects each signal with the modules that must know of it. */
@@ -150,6 +150,12 @@ function connect(modules: Modules): void {
     primary.loads.linkDown(peer)
     permits.linkDown(peer)
     partitions.linkDown(peer)
+  })
+  links.listen(['handedOver'], peer => {
+    modules.flushTracker.handedOver(peer)
+    // The goodbye of the peer may have come in this turn too.
+    topology.applyView()
+    topology.losses.handedOver(peer)
   })
   links.refused.on(peer => membership.linkRefused(peer))
   client.unanswered.on(peer => membership.unanswered(peer))

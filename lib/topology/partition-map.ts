@@ -69,11 +69,13 @@ export class PartitionMap {
 
   constructor(deps: PartitionMapDeps) {
     this.#deps = deps
-    const isDead = (peer: PeerId): boolean => deps.membership.view.get(peer)?.status === 'dead'
-    const isMissing = (peer: PeerId): boolean => isDead(peer) || deps.membership.peers.isSuspect(peer)
-    const hasEnded = (peer: PeerId): boolean => deps.membership.peers.hasEnded(peer)
+    const { membership } = deps
+    const statusOf = (peer: PeerId) => membership.view.get(peer)?.status
     this.losses = new RecentLosses({
-      ...{ self: deps.self, isDead, isMissing, hasEnded },
+      self: deps.self,
+      isGone: peer => statusOf(peer) === 'dead' || (statusOf(peer) === 'left' && !membership.peers.isLinked(peer)),
+      isSuspect: peer => membership.peers.isSuspect(peer),
+      hasEnded: peer => statusOf(peer) === 'left' || membership.peers.hasEnded(peer),
       countMembers: () => this.table.ids.length,
       nowMs: () => deps.meshClock.now()
     })

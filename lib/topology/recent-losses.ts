@@ -12,6 +12,9 @@
  * refused until one of the replicas is back. The crash of one member makes no key with a backup unknown. If the hosts of
  * all replicas refuse a connection, the processes have ended. Then nothing comes back, and the key is absent.
  *
+ * A member that leaves counts as lost too, unless it says that others have all its records. A primary that hangs makes no
+ * new copies, so the leaving backup may take the only other one with it.
+ *
  * A member that stalled, and then gets no answer from the others, is probably the one that was left behind. It counts
  * itself as lost too, because others may have replaced its records.
  *
@@ -28,17 +31,17 @@ import { stampOf } from '../store/version.ts'
 
 /** Losses that are further apart do not count together. By then the remaining replicas have made new backups. */
 const TOGETHER_MS = 10_000
-/** Only the first and the last of many losses in a row matter. */
-const TABLES_MAX = 8
 /** A restarted switch or firewall is back by then. A member that is still missing has most likely crashed. */
 const UNKNOWN_MS_MAX = 60_000
+const NEVER = Number.NEGATIVE_INFINITY
 
 export interface RecentLossesDeps {
   readonly self: PeerId
-  readonly isDead: (peer: PeerId) => boolean
-  /** True if the peer is dead or suspected. A second lost member may not count as dead yet. */
-  readonly isMissing: (peer: PeerId) => boolean
-  /** Its process has certainly ended. */
+  /** True if the peer is dead, or has left and has no link any more. */
+  readonly isGone: (peer: PeerId) => boolean
+  /** A second lost member may not count as dead yet. */
+  readonly isSuspect: (peer: PeerId) => boolean
+  /** Its process has left, or has certainly ended. */
   readonly hasEnded: (peer: PeerId) => boolean
   /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
@@ -56,36 +59,46 @@ export interface Wanted {
   readonly isPersisted: boolean
 }
 
+interface Departure {
+  /** The last table with the member. It names the holders of each key at that time. */
+  readonly table: PartitionTable
+  readonly atMs: number
+}
+
 export class RecentLosses {
   readonly #deps: RecentLossesDeps
-  /** The partition tables before the losses. In between, a key may have got new holders, which are lost too now. */
-  #tables: readonly PartitionTable[] = []
-  #lastMs = Number.NEGATIVE_INFINITY
+  /** The data members that have lately departed with their records. */
+  readonly #departures = new Map<PeerId, Departure>()
+  #leftBehindMs = NEVER
   /** Others may have replaced older versions than this without this member. 0 if they cannot have. */
   leftBehindStamp = 0
   /** The members before the end of all, and when this one came back from its disk. */
-  #before = { members: 0, backMs: Number.NEGATIVE_INFINITY }
+  #before = { members: 0, backMs: NEVER }
 
   constructor(deps: RecentLossesDeps) {
     this.#deps = deps
   }
 
   tableChanged(before: PartitionTable, after: PartitionTable): void {
-    const { isDead, nowMs } = this.#deps
     // A member that joins tells this one what it has missed.
     if (after.ids.some(id => !before.has(id))) this.caughtUp()
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
-    if (!before.ids.some(isDead)) return
-    const [first = before, ...later] = nowMs() - this.#lastMs > TOGETHER_MS ? [] : this.#tables
-    this.#tables = [...new Set([first, ...later.slice(2 - TABLES_MAX), before])]
-    this.#lastMs = nowMs()
+    const nowMs = this.#deps.nowMs()
+    for (const [id, { atMs }] of this.#departures)
+      if (nowMs - atMs > TOGETHER_MS + UNKNOWN_MS_MAX) this.#departures.delete(id)
+    for (const id of before.ids) if (!after.has(id)) this.#departures.set(id, { table: before, atMs: nowMs })
+  }
+
+  /** The peer has left, and other members have all its records. */
+  handedOver(peer: PeerId): void {
+    this.#departures.delete(peer)
   }
 
   /** This member stalled, and no other has told it what it has missed. */
   leftBehind(): void {
-    this.#lastMs = this.#deps.nowMs()
-    this.leftBehindStamp = stampOf(this.#lastMs)
+    this.#leftBehindMs = this.#deps.nowMs()
+    this.leftBehindStamp = stampOf(this.#leftBehindMs)
   }
 
   /** This member came back from its disk. Before the end of all, the mesh had so many members. */
@@ -100,17 +113,15 @@ export class RecentLosses {
 
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
   mayBeReplaced(stamp: number): boolean {
-    return stamp < this.leftBehindStamp && this.#leftMs(UNKNOWN_MS_MAX) > 0
+    return stamp < this.leftBehindStamp && this.#leftMs(UNKNOWN_MS_MAX, this.#leftBehindMs) > 0
   }
 
   /** How long the value of a key stays unknown, or 0 if it is known. */
   unknownMs({ partition, backups, stamp, lifeMs, isPersisted }: Wanted): number {
     const ms = Math.min(UNKNOWN_MS_MAX, lifeMs)
-    if (stamp > 0) return this.mayBeReplaced(stamp) ? this.#leftMs(ms) : 0
-    const lostMs = this.#areHoldersLost(partition, backups) ? this.#leftMs(ms) : 0
-    return isPersisted && this.#areHoldersAway(backups)
-      ? Math.max(lostMs, this.#leftMs(ms, this.#before.backMs))
-      : lostMs
+    if (stamp > 0) return this.mayBeReplaced(stamp) ? this.#leftMs(ms, this.#leftBehindMs) : 0
+    const awaySinceMs = isPersisted && this.#areHoldersAway(backups) ? this.#before.backMs : NEVER
+    return this.#leftMs(ms, Math.max(this.#holdersLostAtMs(partition, backups), awaySinceMs))
   }
 
   /** Among so many missing members may be all that held the key. */
@@ -118,17 +129,28 @@ export class RecentLosses {
     return this.#before.members - this.#deps.countMembers() > backups
   }
 
-  /** A cache without backups loses values with each crash, so only being left behind counts there. */
-  #areHoldersLost(partition: number, backups: number): boolean {
-    const isLeftBehind = this.leftBehindStamp > 0
-    if (backups === 0 && !isLeftBehind) return false
-    const { self, isMissing, hasEnded } = this.#deps
-    const isLost = (id: PeerId): boolean => (id === self ? isLeftBehind : isMissing(id))
-    const holders = this.#tables.map(table => table.replicas(partition).slice(0, backups + 1))
-    return holders.some(ids => ids.every(isLost) && !ids.every(hasEnded))
+  /** When the last holder was lost, if all were lost together and one of them may come back. */
+  #holdersLostAtMs(partition: number, backups: number): number {
+    // A cache without backups loses values with each crash, so only being left behind counts there.
+    if (backups === 0 && this.leftBehindStamp === 0) return NEVER
+    let latestMs = NEVER
+    for (const { table, atMs } of this.#departures.values()) {
+      const holders = table.replicas(partition).slice(0, backups + 1)
+      const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
+      if (lastMs - atMs <= TOGETHER_MS && !holders.every(this.#deps.hasEnded)) latestMs = Math.max(latestMs, lastMs)
+    }
+    return latestMs
   }
 
-  #leftMs(ms: number, sinceMs = this.#lastMs): number {
+  /** Infinity if the member is not lost. */
+  #lostAtMs(id: PeerId): number {
+    const { self, isGone, isSuspect, nowMs } = this.#deps
+    if (id === self) return this.leftBehindStamp > 0 ? this.#leftBehindMs : Number.POSITIVE_INFINITY
+    if (isGone(id)) return this.#departures.get(id)?.atMs ?? Number.POSITIVE_INFINITY
+    return isSuspect(id) ? nowMs() : Number.POSITIVE_INFINITY
+  }
+
+  #leftMs(ms: number, sinceMs: number): number {
     return Math.max(0, sinceMs + ms - this.#deps.nowMs())
   }
 }

@@ -138,6 +138,41 @@ it('updates are refused if two machines are lost at once, but only for keys that
   expect((await t.until(count())).every(({ status }) => status === 'fulfilled')).toBe(true)
 })
 
+it('updates stay refused if a third member is lost later, and the keys of that one are not refused', async () => {
+  const t = await startWithLists(6, 1)
+  const holders = rankedMembers(t)
+  const keys = times(400, i => `new-${i}`)
+  const lost = keys.filter(key => (holders(key)[0] as number) > 3 && (holders(key)[1] as number) > 3)
+  expect(lost.length).toBeGreaterThan(5)
+  t.cut([4, 5], [0, 1, 2, 3])
+  await t.run('20s')
+  t.losePower(3)
+  await t.run('8s')
+  expect(await refusedKeys(t, keys)).toEqual(lost)
+})
+
+it('a list survives an update while its primary hangs, and its backup has left without a successor', async () => {
+  const t = await startWithLists(3, 1)
+  const key = KEYS.find(key => rankedMembers(t)(key).join() === '1,2,0') as string
+  t.pause(1)
+  await t.until(mesh(t, 2).leave({ deadline: '1s' }))
+  await t.run('5s')
+  const addBolt = () => lists(t, 0).update(key, now => [...(now ?? []), 'bolt'])
+  expect(await errorOf(t, addBolt())).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE', retryable: true })
+  t.resume(1)
+  await t.run('2s')
+  expect(await t.until(addBolt())).toEqual(['first', 'bolt'])
+})
+
+it('no update is refused if a machine is lost just after a member has handed its records over', async () => {
+  const t = await startWithLists(3, 1)
+  await t.until(mesh(t, 2).leave())
+  t.losePower(1)
+  await t.run('6s')
+  const keys = times(200, i => `new-${i}`)
+  expect(await refusedKeys(t, keys)).toEqual([])
+})
+
 it('no update is refused after two processes were killed, because they cannot come back with a value', async () => {
   const t = await startWithLists(5, 1)
   t.crash(3)

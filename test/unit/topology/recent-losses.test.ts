@@ -7,28 +7,29 @@ const held = (...ids: string[]): PartitionTable =>
   ({ ids, has: (id: string) => ids.includes(id), replicas: () => ids }) as unknown as PartitionTable
 
 /** Members that are `lost`. The processes of those that have `ended` will not come back. */
-function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>): RecentLosses {
-  const isLost = (id: string): boolean => lost.has(id)
+function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
+  const isGone = (id: string): boolean => lost.has(id)
+  const isSuspect = (id: string): boolean => suspects.has(id)
   const hasEnded = (id: string): boolean => ended.has(id)
-  const deps = { self: 'us', isDead: isLost, isMissing: isLost, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
+  const deps = { self: 'us', isGone, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
   return new RecentLosses(deps)
 }
 
 const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
 
 it('a key is unknown while its last replica is lost, unless all of its replicas have certainly ended', () => {
-  const [lost, ended] = [new Set(['a']), new Set<string>()]
-  const losses = lossesOf(lost, ended)
+  const [lost, ended, suspects] = [new Set(['a']), new Set<string>(), new Set<string>()]
+  const losses = lossesOf(lost, ended, suspects)
   losses.tableChanged(held('a', 'b', 'us'), held('us', 'b'))
   expect(losses.unknownMs(WANTED)).toBe(0)
-  lost.add('b')
+  suspects.add('b')
   expect(losses.unknownMs(WANTED)).toBe(60_000)
   ended.add('a')
   expect(losses.unknownMs(WANTED)).toBe(60_000)
   ended.add('b')
   expect(losses.unknownMs(WANTED)).toBe(0)
   ended.clear()
-  lost.delete('b')
+  suspects.delete('b')
   expect(losses.unknownMs(WANTED)).toBe(0)
 })
 
