@@ -39,7 +39,7 @@ export interface LoadResultsDeps
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess'>
-  readonly partitions: { isTaken(partition: number): boolean }
+  readonly partitions: { isTaken(partition: number): boolean; isSyncing(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
   readonly loadRules: LoadRules
@@ -91,12 +91,11 @@ export class LoadResults {
 
   /** Stores the result if the load is still open, and answers the waiters. */
   finish(load: PendingLoad, result: LoadResult): boolean {
-    const { stats, singleFlight, partitions, keyHistory } = this.#deps
+    const { stats, singleFlight, keyHistory } = this.#deps
     const wasOpen = load.isOpen
     singleFlight.end(load)
     this.#updateBackoff(load, wasOpen, result)
-    // Before its epoch has begun, this member may still get another log. So it stores nothing.
-    const hasNoPrimary = wasOpen && (load.isLocal || !partitions.isTaken(load.partition))
+    const hasNoPrimary = wasOpen && (load.isLocal || !this.#mayStore(load))
     keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
     const isInvalidated = this.#isInvalidated(load, result)
     let stored: StoredRecord | undefined
@@ -108,6 +107,12 @@ export class LoadResults {
     }
     this.#answer(load, result, stored)
     return stored !== undefined
+  }
+
+  /** This member may still get another log before its epoch has begun, and a missing value until the syncing ends. */
+  #mayStore({ partition, reason }: PendingLoad): boolean {
+    const { partitions } = this.#deps
+    return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isTaken(partition)
   }
 
   #isInvalidated({ namespace, key, stamp, staleTags }: PendingLoad, { code, keep }: LoadResult): boolean {
@@ -183,11 +188,11 @@ export class LoadResults {
    * it has no newer record.
    */
   finishWithLocalResult(load: PendingLoad): boolean {
-    const { singleFlight, keyHistory, store, partitions } = this.#deps
+    const { singleFlight, keyHistory, store } = this.#deps
     const { namespace, key } = load
     const known = load.isOpen && load.reason === 'miss' ? this.#localResultOf(namespace, key) : undefined
     if (known === undefined) return false
-    if (partitions.isTaken(load.partition)) this.forgetLocalResult(namespace, key)
+    if (this.#mayStore(load)) this.forgetLocalResult(namespace, key)
     const isOver = store.stampOf(namespace, key) >= known.stamp
     if (isOver || store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
       return false

@@ -95,6 +95,23 @@ it('a touch and a soft delete wait for a newer value that the silent previous pr
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(['new', 'new'])
 })
 
+it('a load does not replace a value that the silent previous primary still has', async () => {
+  const t = await withProducts(3, 9_113, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 1) as [string]
+  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  await t.until(products(t, 2).set(key, 'written'))
+  watch(t, mesh(t, 2).leave())
+  await untilSyncing(t, 1)
+  t.pause(2)
+  note.mockRestore()
+  const load = vi.fn(() => 'loaded')
+  for (let read = 0; read < 3; read++) expect(await t.until(products(t, 1).getOrSet(key, load))).toBe('loaded')
+  expect(load).toHaveBeenCalledTimes(1)
+  t.resume(2)
+  await t.run('1s')
+  expect(await t.until(products(t, 1).get(key))).toBe('written')
+})
+
 it('the slices share one epoch, so later questions about them share a message', async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
