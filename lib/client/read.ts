@@ -113,8 +113,6 @@ export class Read implements OpenRead {
   /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
   #localLoad: LocalLoad | undefined
   #cancelSoftTimeout: Cancel | undefined
-  /** The callers have got the stale value, and a new one is still wanted. */
-  #hasSoftTimedOut = false
   /** This member loads the value, or waits for the load as the primary. */
   #isLoadingHere = false
   /** The frame of the request. */
@@ -398,9 +396,8 @@ export class Read implements OpenRead {
     return this.#deps.leasedLoads.begin({ primary, lease, instanceId }, run)
   }
 
-  /** Loads the value here for the primary. The primary gets the result too, but the callers do not wait for that. */
+  /** Loads the value here for the primary, even if the callers have a stale one already. They do not wait for the primary. */
   #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
-    if (this.isOver && !this.#hasSoftTimedOut) return this.#deps.leasedLoads.decline({ ...lease, primary })
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
     this.askedAt(ASKED_HERE, undefined)
@@ -420,7 +417,6 @@ export class Read implements OpenRead {
       const found = await this.#storedNow()
       if (found?.stale !== true || this.isOver) return
       stats.softTimeoutsTotal++
-      this.#hasSoftTimedOut = true
       this.answered(found)
       // Calls that wait for a hanging origin would leave no room for others. But a slow primary may still grant a lease.
       if (this.#call?.waits === 0) clock.after(this.attemptMs, () => this.withdraw())

@@ -56,7 +56,7 @@ export class LeasedLoads {
   }
 
   /** Gives an unused lease back. */
-  decline({ primary, lease, instanceId }: Lease): undefined {
+  #decline({ primary, lease, instanceId }: Lease): void {
     const { self, loads, outbox } = this.#deps
     const notice = { type: 'releaseLease', lease, instanceId } as const
     if (primary === self) loads.leaseReleased(primary, notice)
@@ -69,7 +69,7 @@ export class LeasedLoads {
     const reply = await this.#deps.client.ask(primary, result, { timeoutMs: RESULT_MS_MAX })
     if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
     // The primary is overloaded. So another caller may load.
-    this.decline({ primary, lease: result.lease, instanceId: result.instanceId })
+    this.#decline({ primary, lease: result.lease, instanceId: result.instanceId })
     return false
   }
 }
