@@ -64,6 +64,8 @@ export const TIMEOUT_FACTOR = 2.5
 const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
+/** More calls without callers would leave no room for others while the origin hangs. */
+const STAYING_MAX = 1_024
 
 export interface ReadDeps
   extends Pick<
@@ -77,6 +79,8 @@ export interface ReadDeps
   readonly budget: HedgeBudget
   readonly near: Pick<NearCaches, 'answered'>
   readonly localLoads: Deadlines<LocalLoad>
+  /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
+  readonly staying: Set<Read>
 }
 
 /** A caller that waits for a read. Each one keeps its own deadline and signal. */
@@ -418,12 +422,23 @@ export class Read implements OpenRead {
       if (found?.stale !== true || this.isOver) return
       stats.softTimeoutsTotal++
       this.answered(found)
-      // Calls that wait for a hanging origin would leave no room for others. But a slow primary may still grant a lease.
-      if (this.#call?.waits === 0) clock.after(this.attemptMs, () => this.withdraw())
-      else this.withdraw()
+      this.#stayForLease()
     }
     if (this.request.freshness === 'usual')
       this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())
+  }
+
+  /** A primary grants its lease late if it is slow, or if it asks other regions first (PROTOCOL F5). */
+  #stayForLease(): void {
+    const { clock, staying } = this.#deps
+    const { regions } = this.request.definition
+    const mayBeLate = this.#call?.waits === 0 || regions === 'fetch' || regions === 'copy'
+    if (!mayBeLate || staying.size >= STAYING_MAX) return this.withdraw()
+    staying.add(this)
+    clock.after(this.attemptMs, () => {
+      staying.delete(this)
+      this.withdraw()
+    })
   }
 
   /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */

@@ -42,8 +42,8 @@ export class Reads {
   readonly #onOver = (read: Read): void => this.#readEnded(read)
   #callers = 0
 
-  constructor(deps: Omit<ReadDeps, 'localLoads'>) {
-    this.#deps = { ...deps, localLoads: new Deadlines(deps.clock, load => load.partOver()) }
+  constructor(deps: Omit<ReadDeps, 'localLoads' | 'staying'>) {
+    this.#deps = { ...deps, localLoads: new Deadlines(deps.clock, load => load.partOver()), staying: new Set() }
   }
 
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */

@@ -452,6 +452,34 @@ describe('a region that asks another one', () => {
     expect(await read(0)).toEqual([2])
   })
 
+  it.each([0, 1])('lets getOrSet of member %i replace a stale value after softTimeout', async by => {
+    const { t } = await twoRegions(64, { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' })
+    const key = keyOf(t, 0)
+    const get = (row: number) => t.until(products(t, by).getOrSet(key, () => row))
+    await get(1)
+    await t.run('3s')
+    expect(await get(2)).toBe(1)
+    await t.run('500ms')
+    expect(await get(3)).toBe(2)
+  })
+
+  it('keeps few calls open after softTimeout, and not for long', async () => {
+    const { t } = await twoRegions(65, { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' })
+    const key = keyOf(t, 0)
+    const waiters = async () => (await t.until(products(t, 1).explain(key))).fill?.waiters
+    const hangs = () => t.sleep('9s')
+    await t.until(products(t, 1).getOrSet(key, () => 1))
+    await t.run('3s')
+    for (let i = 0; i < 2_000; i++) {
+      watch(t, products(t, 1).getOrSet(key, hangs))
+      await t.world.run(0.1)
+    }
+    await t.run('100ms')
+    expect(await waiters()).toBeLessThanOrEqual(1_024)
+    await t.run('2s')
+    expect(await waiters()).toBe(1)
+  })
+
   /** The database of us is a replica. While it lags behind, `replica` has its rows. */
   async function withReplica(seed: number) {
     const rows = new Map(KEYS.map(key => [key, 1]))
