@@ -185,7 +185,7 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Cho
       bytes,
       failure: '',
       negative,
-      ttlMs: fits(deps, definition, bytes) ? jittered(deps, definition, keepMs) : 0,
+      ttlMs: fits(deps, definition, bytes) ? jittered(deps, definition, keepMs) : Math.min(0, keepMs),
       keep: keepTermsOf(negative ? undefined : definition, tags),
       backups: definition.backups,
       loadMs

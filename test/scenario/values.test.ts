@@ -77,6 +77,17 @@ describe('values', () => {
     expect(await t.until(products(t, 1).get(key))).toBe(row)
   })
 
+  it('over maxValueBytes leave the old value after store(false)', async () => {
+    const load = (_key: string, { store }: LoadContext): string => {
+      store(false)
+      return 'x'.repeat(3_000)
+    }
+    const t = await withProducts(1, 408, { maxValueBytes: '2kb', load })
+    await t.until(products(t, 0).set('a', 'old'))
+    await t.until((products(t, 0) as LoadingCache<unknown>).refresh('a'))
+    expect(await t.until(products(t, 0).get('a'))).toBe('old')
+  })
+
   it('over maxValueBytes cause one warning a minute, however often they are loaded', async () => {
     const t = await formed(1, { seed: 406 })
     const pages = mesh(t, 0).cache('pages', { ttl: '1h', maxValueBytes: 100, load: () => 'x'.repeat(200) })
