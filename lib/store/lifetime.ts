@@ -134,7 +134,7 @@ export function expiryWithTags({ expiresAtMs, lifetime }: Expiring, terms?: Life
 }
 
 /** A lifetime that has the same effect as none. */
-function plainLifetime(expiresAtMs: number): Lifetime {
+export function plainLifetime(expiresAtMs: number): Lifetime {
   return {
     freshUntilMs: expiresAtMs,
     revalidateUntilMs: expiresAtMs,

@@ -29,7 +29,7 @@ import { Signal } from '../base/signal.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Random } from '../ports/runtime.ts'
 import type { CacheUsage } from './cache-usage.ts'
-import { shadowOf, withShadow } from './lifetime.ts'
+import { plainLifetime, shadowOf, withShadow } from './lifetime.ts'
 import { Evictor, type NewsReader, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
@@ -133,9 +133,12 @@ export class Store {
     this.#evictor.newsReader = reader
   }
 
-  /** Undefined if the record can fit. */
-  excess(namespace: string, record: Pick<StoredRecord, 'key' | 'bytes' | 'lifetime'>): Excess | undefined {
-    const recordBytes = entryBytes(record)
+  /** Undefined if the record can fit. A lifetime always counts, because the record may get one for its shadow. */
+  excess(
+    namespace: string,
+    { key, bytes, lifetime }: Pick<StoredRecord, 'key' | 'bytes' | 'lifetime'>
+  ): Excess | undefined {
+    const recordBytes = entryBytes({ key, bytes, lifetime: lifetime ?? plainLifetime(0) })
     const recordBytesMax = this.#recordBytesMax(this.#usages.get(namespace))
     return recordBytes > recordBytesMax ? { recordBytes, recordBytesMax } : undefined
   }

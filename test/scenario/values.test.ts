@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { MeshError } from '../../lib/base/errors.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
-import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, orOurError, products, times, withProducts } from './story.ts'
 
 describe('values', () => {
   it('come back unchanged in every member, even if they are falsy', async () => {
@@ -86,6 +86,17 @@ describe('values', () => {
     await t.until(products(t, 0).set('a', 'old'))
     await t.until((products(t, 0) as LoadingCache<unknown>).refresh('a'))
     expect(await t.until(products(t, 0).get('a'))).toBe('old')
+  })
+
+  it('just below maxBytes replace a value with a longer ttl, or are refused', async () => {
+    const t = await withProducts(1, 409, { maxBytes: '2kb' })
+    const cache = products(t, 0)
+    for (let size = 1_880; size < 2_050; size += 10) {
+      const value = 'x'.repeat(size)
+      await t.until(cache.set('a', 'old'))
+      const version = await t.until(orOurError(cache.set('a', value, { ttl: '1m' })))
+      expect(await t.until(cache.get('a')), `${size} bytes`).toBe(version === undefined ? 'old' : value)
+    }
   })
 
   it('over maxValueBytes cause one warning a minute, however often they are loaded', async () => {
