@@ -238,12 +238,12 @@ export class StoreLog implements Log {
   #mergedValue(own: StoredRecord, other: StoredRecord): Uint8Array | undefined {
     const { catalog, meshClock, stats, throttledLog } = this.#deps
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
-    // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
-    if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
     const { merge, codec, name, load } = catalog.definition(own.namespace) ?? {}
-    if (merge === undefined || codec === undefined || name === undefined) return undefined
     // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
     if ([own, other].some(({ negative, isNews }) => negative || (load !== undefined && !isNews))) return undefined
+    // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
+    if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
+    if (merge === undefined || codec === undefined || name === undefined) return undefined
     const location = { cache: name, key: own.key }
     const entryFor = ({ bytes, lifetime, ...rest }: StoredRecord): CacheEntry<unknown> => ({
       value: codec.decode(bytes, location),
