@@ -116,6 +116,14 @@ export class RecentLosses {
     return stamp < this.leftBehindStamp && this.#leftMs(UNKNOWN_MS_MAX, this.#leftBehindMs) > 0
   }
 
+  /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
+  isAnyCutOff(): boolean {
+    const { isGone, hasEnded } = this.#deps
+    for (const [id, { atMs }] of this.#departures)
+      if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+    return false
+  }
+
   /** How long the value of a key stays unknown, or 0 if it is known. */
   unknownMs({ partition, backups, stamp, lifeMs, isPersisted }: Wanted): number {
     const ms = Math.min(UNKNOWN_MS_MAX, lifeMs)

@@ -25,6 +25,17 @@ export interface Question {
   readonly onEnd: (result: LoadResult | undefined) => void
 }
 
+/**
+ * This region may be split, so the other side may have changed a row. A value that travels now could be old, and would be
+ * kept for its whole TTL. So each region loads by itself (PROTOCOL R6). Copies have no origin, and travel all the same.
+ */
+export function mustLoadAlone(
+  { topology, versions }: Pick<Context, 'topology' | 'versions'>,
+  namespace: string
+): boolean {
+  return (topology.isAnySilent() || topology.losses.isAnyCutOff()) && versions.regionsOf(namespace) !== 'copy'
+}
+
 /** Asks one contact after the other. */
 export function askInTurn(
   deps: Pick<Context, 'client' | 'versions'>,

@@ -12,7 +12,7 @@ import type { MessageOf } from '../../rpc/messages.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
-import { type AnswerDeps, readFor } from './ask.ts'
+import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
 import type { ForeignChange, ForeignChanges } from './foreign-changes.ts'
 
 /** A backup that has nothing by then is full or dead, and nobody waits for it. */
@@ -21,7 +21,7 @@ const NO_VALUE = { type: 'regionValue', value: undefined } as const
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 
-export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
+export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs' | 'versions'> {
   readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isTaken' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
@@ -46,6 +46,7 @@ export class Gateway {
       return undefined
     })
     server.handle('regionRead', (peer, request, respond) => {
+      if (mustLoadAlone(deps, request.namespace)) return void respond(NO_VALUE)
       const asker = links.regionOf(peer)
       if (request.mayLoad || deps.knowsAllBut(asker)) return readFor(deps, request, respond)
       // A contact without keys has no link to a third region, but the primary may have one.

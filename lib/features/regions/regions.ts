@@ -21,7 +21,7 @@ import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
 import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import { askInTurn, type ForeignValue } from './ask.ts'
+import { askInTurn, type ForeignValue, mustLoadAlone } from './ask.ts'
 import { Contacts, type ContactsDeps } from './contacts.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
@@ -226,7 +226,7 @@ export class Regions implements NewsReader {
    * load it itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
-    if (!this.#isShared(namespace)) return undefined
+    if (!this.#isShared(namespace) || mustLoadAlone(this.#deps, namespace)) return undefined
     const { store, meshClock, versions } = this.#deps
     const record = store.record(namespace, key)
     const stamp = record?.stamp ?? 0

@@ -432,6 +432,22 @@ describe('a cut between two regions', () => {
   })
 })
 
+it('a row that both sides of a split have loaded does not replace a write of the other region', async () => {
+  const { t, read } = await twoRegions(68)
+  t.cut(EU, US)
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  await read(0)
+  await read(1)
+  await t.until(products(t, 3).setMany(KEYS.map(key => [key, 2])))
+  t.heal()
+  t.cut(EU, US)
+  await t.run('10s')
+  t.heal()
+  await t.run('30s')
+  expect(await t.until(products(t, 3).getMany(KEYS, { load: false }))).toEqual(KEYS.map(() => 2))
+})
+
 describe('a region that asks another one', () => {
   it('keeps a missing row for negativeTtl only, without stale windows', async () => {
     const { t, rows } = await twoRegions(60, { regions: 'fetch', negativeTtl: '2s', staleWhileRevalidate: '1h' })
@@ -478,6 +494,33 @@ describe('a region that asks another one', () => {
     expect(await waiters()).toBeLessThanOrEqual(1_024)
     await t.run('2s')
     expect(await waiters()).toBe(1)
+  })
+
+  it('fetches no row during a split that its other side has deleted', async () => {
+    const { t, write, read } = await twoRegions(66, { regions: 'fetch' })
+    await read(3)
+    t.cut([0], [1, 2, ...US])
+    await t.run('8s')
+    write(KEYS, 2)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    await read(1)
+    t.heal()
+    await t.run('30s')
+    expect([await read(0), await read(3)]).toEqual([[2], [2]])
+  })
+
+  it('gets no row from the side of a split that has missed its change', async () => {
+    const { t, write, read } = await twoRegions(67, { regions: 'fetch' })
+    await read(0)
+    t.cut([0], [1, 2])
+    await t.run('8s')
+    write(KEYS, 2)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    await t.run('1s')
+    for (const index of US) await read(index)
+    t.heal()
+    await t.run('30s')
+    expect(await read(3)).toEqual([2])
   })
 
   /** The database of us is a replica. While it lags behind, `replica` has its rows. */
