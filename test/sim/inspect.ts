@@ -100,5 +100,5 @@ export function partitionOfKey(cache: CacheName, key: string): number {
 }
 
 function namespaceFor(cache: CacheName, version = 1): string {
-  return cache === 'hits' || cache === 'visits' ? counterNamespaceOf(cache) : namespaceOf(cache, version)
+  return ['hits', 'visits', 'likes'].includes(cache) ? counterNamespaceOf(cache) : namespaceOf(cache, version)
 }

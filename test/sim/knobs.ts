@@ -84,6 +84,10 @@ export interface Knobs {
   readonly newIds: boolean
   /** Clients update caches with a `store` (`ledger.ts`), if members only join and leave. */
   readonly stores: boolean
+  /** The shop gives old values new versions, while they are cleared or their primary leaves. */
+  readonly renewals: boolean
+  /** The primary of such a value may stand still for less than a second. */
+  readonly stalls: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -140,7 +144,9 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     lostMinute: random.float() < 0.1,
     wrongClocks: quarter(),
     newIds: half(),
-    stores: half()
+    stores: half(),
+    renewals: half(),
+    stalls: half() || half()
   }
 }
 
@@ -164,7 +170,8 @@ export function machineOf(index: number, { hosts }: Pick<Knobs, 'hosts'>): numbe
 export function isPeaceful(knobs: Knobs): boolean {
   const { crash, split, oneWay, pause, loss, lostLinks, powerLoss, brokenPaths, slowLoops, lateWrites } = knobs
   const isCutOff = split || oneWay || loss || lostLinks || brokenPaths
-  return !(isCutOff || crash || powerLoss || pause || slowLoops || lateWrites)
+  const hasStalls = knobs.shop && knobs.renewals && knobs.stalls
+  return !(isCutOff || hasStalls || crash || powerLoss || pause || slowLoops || lateWrites)
 }
 
 export const ZONES = 2

@@ -188,16 +188,19 @@ class Simulation {
       { workload: this.#random, callers: callerRandom },
       this.#calls
     )
-    this.#shop = new Shop(this.#knobs, this.#cluster, callerRandom.fork('shop'), this.#calls)
     this.#trouble = new Trouble(this.#knobs, this.#cluster, this.#random, this.#losses, {
       disturb: () => this.#disturb(),
-      memberLeaves: id => this.#tellCheckers(checker => checker.memberLeaves?.(id, this.#cluster.now)),
+      memberLeaves: (id, index) => {
+        this.#tellCheckers(checker => checker.memberLeaves?.(id, this.#cluster.now))
+        void this.#shop.writeUntilHandover(index)
+      },
       memberDied: index => {
         this.#stableAt = NOT_KNOWN
         this.#paths.sample()
         this.#tellCheckers(checker => checker.memberDied?.(index))
       }
     })
+    this.#shop = new Shop(this.#knobs, this.#cluster, callerRandom.fork('shop'), this.#calls, this.#trouble)
   }
 
   async play(): Promise<void> {
@@ -390,6 +393,7 @@ class Simulation {
   }
 
   #isViewShared(): boolean {
+    if (this.#trouble.isStalled) return false
     const live = this.#liveIndices()
     return live.every(index => {
       const { membership, topology } = this.#cluster.partsOf(index)

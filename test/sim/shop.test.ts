@@ -8,12 +8,21 @@ import { SessionVersions } from '../../lib/client/read-request.ts'
 import { Reads } from '../../lib/client/reads.ts'
 import { Partitions } from '../../lib/partition/partitions.ts'
 import { BackupReads } from '../../lib/primary/backup-reads.ts'
+import { DerivedValues } from '../../lib/primary/derived-values.ts'
+import { WriteHandler } from '../../lib/primary/write-handler.ts'
 import { Store } from '../../lib/store/store.ts'
 import { Topology } from '../../lib/topology/topology.ts'
 import { plant } from '../plant.ts'
 import { expectFound } from './planted.ts'
 
 const SHOP = { shop: true, copies: true }
+const RENEWALS = { shop: true, renewals: true }
+const STALLS_IN_DEPLOYS = { ...RENEWALS, stalls: true, leave: true, rolling: true, members: 4 }
+
+/** A bug cannot be planted in the private method that goes through the partitions, so it is planted in what that one asks. */
+function isInSoftClear(): boolean {
+  return new Error('who asks').stack?.includes('#walk') === true
+}
 
 describe('the checkers find', { tags: ['long'] }, () => {
   it('a read that sometimes fails and does not load', async () => {
@@ -56,6 +65,45 @@ describe('the checkers find', { tags: ['long'] }, () => {
       return this.stampOf(namespace, key) === stamp || follow.call(this, change, nowMs)
     })
     await expectFound(/^a touch lasts/, { shop: true, rolling: true })
+  })
+
+  it('a clear that leaves the values that were renewed meanwhile', async () => {
+    plant(DerivedValues.prototype, 'since', () => [])
+    await expectFound(/^old values stay gone/, RENEWALS)
+  })
+
+  it('a touch or a soft delete that does not wait for newer records', async () => {
+    const { handle } = WriteHandler.prototype
+    const { isSyncing, whenReady } = Partitions.prototype
+    let isRenewal = false
+    plant(WriteHandler.prototype, 'handle', function (this: WriteHandler, signed, respond) {
+      isRenewal = signed.change.type === 'touch' || signed.change.type === 'remove'
+      handle.call(this, signed, respond)
+      isRenewal = false
+    })
+    plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
+      return isRenewal ? !this.isTaken(partition) : isSyncing.call(this, partition)
+    })
+    plant(Partitions.prototype, 'whenReady', function (this: Partitions, partition, until, ...rest) {
+      return whenReady.call(this, partition, isRenewal ? 'taken' : until, ...rest)
+    })
+    await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
+  })
+
+  it('a soft clear that does not wait for newer records', async () => {
+    const { isSyncing } = Partitions.prototype
+    plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
+      return isSyncing.call(this, partition) && !isInSoftClear()
+    })
+    await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
+  })
+
+  it('a soft clear that goes on after its member has stood still', async () => {
+    const { isCertain } = Topology.prototype
+    plant(Topology.prototype, 'isCertain', function (this: Topology) {
+      return isCertain.call(this) || isInSoftClear()
+    })
+    await expectFound(/^old values stay gone/, { ...RENEWALS, lateWrites: true })
   })
 
   it('a backup that answers with an older version than its reader has seen', async () => {

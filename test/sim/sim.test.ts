@@ -23,7 +23,7 @@ import { runSeed } from './run.ts'
 const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
   ...{ crash: false, split: false, oneWay: false, pause: false, loss: false },
   ...{ powerLoss: false, brokenPaths: false, slowLoops: false, lostLinks: false, lateWrites: false },
-  ...{ stoppedClocks: false, lostMinute: false, wrongClocks: false, pressure: false }
+  ...{ stoppedClocks: false, lostMinute: false, wrongClocks: false, pressure: false, stalls: false }
 }
 
 describe('the simulator', () => {

@@ -21,6 +21,9 @@ const CRITICAL_CRASH_EVERY_MS = 4_000
 /** Others need about three seconds to declare a member dead. The write is given up after five. */
 const LATE_WRITE_MS_MIN = 3_500
 export const LATE_WRITE_MS_MAX = 6_000
+/** A new primary begins without a member that is silent for 250 ms. Nobody suspects that member yet. */
+const STALL_MS_MIN = 300
+const STALL_MS_MAX = 900
 /** A broken path lasts at least one to two times this long. */
 const BROKEN_PATH_MS = 6_000
 const TURN_MS_MIN = 5
@@ -33,7 +36,7 @@ export const PAGE_MS = 20
 export interface TroubleHooks {
   /** Views may change from now on. */
   disturb(): void
-  memberLeaves(id: string): void
+  memberLeaves(id: string, index: number): void
   memberDied(index: number): void
 }
 
@@ -46,6 +49,7 @@ export class Trouble {
   readonly #machineRandom: Random
   readonly #writerRandom: Random
   readonly #clockRandom: Random
+  readonly #stallRandom: Random
   readonly #losses: Losses
   readonly #hooks: TroubleHooks
   #faults = 0
@@ -53,6 +57,7 @@ export class Trouble {
   #crashedAtMs = 0
   /** Members that are leaving, and whose process still runs. */
   readonly #leaving = new Set<number>()
+  readonly #stalled = new Set<number>()
   #healNotBeforeMs = 0
   #isOver = false
   /** The end of the last separation (`losses.ts`). Infinity during one. */
@@ -66,6 +71,7 @@ export class Trouble {
     this.#machineRandom = random.fork('machines')
     this.#writerRandom = random.fork('writers')
     this.#clockRandom = random.fork('clocks')
+    this.#stallRandom = random.fork('stalls')
     this.#losses = losses
     this.#hooks = hooks
   }
@@ -132,11 +138,34 @@ export class Trouble {
   pauseWriter({ kind, cache, key, member }: Pick<ClientCall, 'kind' | 'cache' | 'key' | 'member'>): void {
     if (!this.#knobs.lateWrites || kind === 'get' || key === '' || this.isSeparated) return
     if (primaryOfKey(this.#cluster, { cache, key, member }) !== member || this.#writerRandom.float() > 0.1) return
+    this.hang(member, true)
+  }
+
+  /** Stops a member until the others have taken over its keys. */
+  hang(member: number, mayStopClocks = false): void {
+    if (this.#isOver || this.isSeparated) return
     const asleepMs = LATE_WRITE_MS_MIN + this.#writerRandom.float() * (LATE_WRITE_MS_MAX - LATE_WRITE_MS_MIN)
-    this.#pause(member)
+    this.#pause(member, mayStopClocks)
     this.#healNotBeforeMs = this.#cluster.now + asleepMs
     this.#separationBegan()
     void this.#cluster.sleep(asleepMs).then(() => this.endFaults())
+  }
+
+  /** Stops a member for a moment. That may cost no record, so `losses.ts` is not told. */
+  stall(member: number): void {
+    if (!this.#knobs.stalls || this.#isOver || this.isSeparated || !this.#cluster.canReach(member, member)) return
+    this.#cluster.pause(member)
+    this.#stalled.add(member)
+    this.#hooks.disturb()
+    void this.#cluster.sleep(STALL_MS_MIN + this.#stallRandom.float() * (STALL_MS_MAX - STALL_MS_MIN)).then(() => {
+      if (this.#stalled.delete(member)) this.#cluster.resume(member)
+      this.#hooks.disturb()
+    })
+  }
+
+  /** True while a member stands still for a moment. */
+  get isStalled(): boolean {
+    return this.#stalled.size > 0
   }
 
   /** Kills a process. Its records are lost with it. */
@@ -196,8 +225,11 @@ export class Trouble {
     }
   }
 
-  #pause(member: number): void {
-    this.#cluster.pause(member, { withClocks: this.#knobs.stoppedClocks && this.#clockRandom.float() < 0.5 })
+  #pause(member: number, mayStopClocks = true): void {
+    this.#stalled.delete(member)
+    this.#cluster.pause(member, {
+      withClocks: mayStopClocks && this.#knobs.stoppedClocks && this.#clockRandom.float() < 0.5
+    })
   }
 
   #breakPath(member: number): void {
@@ -277,7 +309,7 @@ export class Trouble {
     // After a split, this member may not have found the others again.
     const isAlone = mesh.members.length < 2
     this.#leaving.add(member)
-    this.#hooks.memberLeaves(mesh.id)
+    this.#hooks.memberLeaves(mesh.id, member)
     this.#hooks.disturb()
     await mesh.leave()
     if (this.#cluster.meshes[member] !== mesh || !this.#cluster.isAlive(member)) return

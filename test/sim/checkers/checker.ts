@@ -33,7 +33,7 @@ export type CacheName =
 
 type LedgerCache = 'orders' | 'drafts'
 
-export type ShopCache = 'pages' | 'carts' | 'wishes' | 'sessions' | 'visits'
+export type ShopCache = 'pages' | 'carts' | 'wishes' | 'sessions' | 'visits' | 'offers' | 'likes'
 
 /**
  * A call that has ended. A failed call has no `value`. The trace hash covers the names of these fields, so a new name
@@ -58,7 +58,7 @@ export interface ClientCall extends Span {
   readonly key: string
   readonly member: number
   readonly value?: number | undefined
-  /** The value of a write. For a delete in `loaded`, the lowest row that later reads may return. */
+  /** The value of a write. For a delete in `loaded` or in the shop, the lowest value that later reads may return. */
   readonly wrote?: number
   readonly version?: string
   /** The version that `compareAndSet` compared with. */

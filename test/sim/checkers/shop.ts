@@ -2,7 +2,7 @@ import type { Knobs } from '../knobs.ts'
 import type { Paths } from '../paths.ts'
 import { SHORT_TOMBSTONE_MS } from '../trouble.ts'
 import { confirmedBackups, nameOf } from './changes.ts'
-import { type Checker, type ClientCall, type MeshHistory, type ShopValue, Violation } from './checker.ts'
+import { type Checker, type ClientCall, type MeshHistory, type ShopValue, TAKING_MS_MAX, Violation } from './checker.ts'
 
 /** All backups have a change within this time. */
 const SPREAD_MS = 1_000
@@ -11,7 +11,9 @@ const PROMISES = {
   carts: 'nothing unseen is replaced',
   visits: 'nothing unseen is replaced',
   wishes: 'a merge keeps both',
-  sessions: 'a touch lasts'
+  sessions: 'a touch lasts',
+  offers: 'old values stay gone',
+  likes: 'old values stay gone'
 } as const
 
 interface Acked extends ClientCall {
@@ -21,7 +23,7 @@ interface Acked extends ClientCall {
 /**
  * The shop finds all its data at the end. A member never replaces a value that it has not seen, so carts and counters
  * keep each acknowledged change. Wish lists are merged, so they keep the changes of both sides of a split. Prolonged
- * sessions do not end.
+ * sessions do not end. An offer that was replaced or cleared does not come back, although others have renewed it.
  *
  * Some changes may be lost:
  *
@@ -31,6 +33,7 @@ interface Acked extends ClientCall {
  * - A member may stand still before it has copied a change. That is like a crash, unless a backup has acknowledged the change.
  * - With `minMembers`, no such change is lost if all backups have confirmed it.
  * - Wish lists may lose them too, unless there was only one split and its sides did not change.
+ * - A value that is renewed during a clear may survive if its key moves at that moment.
  */
 export function shopKeepsAll(
   history: MeshHistory,
@@ -39,6 +42,7 @@ export function shopKeepsAll(
 ): Checker {
   const changes = new Map<string, Acked[]>()
   const { losses } = history
+  let viewChangedMs = 0
 
   /** One side of a split may not have the change. */
   const mayBeReplaced = ({ beganMs, endedMs }: ClientCall): boolean =>
@@ -59,8 +63,12 @@ export function shopKeepsAll(
   }
 
   return {
+    viewChanged: () => {
+      viewChangedMs = history.nowMs()
+    },
     callEnded: call => {
       if (!(call.cache in PROMISES) || call.failed !== undefined || call.isThere === false) return
+      if (call.kind === 'delete' && viewChangedMs > call.beganMs - TAKING_MS_MAX) return
       const changesOfKey = changes.get(nameOf(call)) ?? []
       changes.set(nameOf(call), [...changesOfKey, { ...call, acked: confirmedBackups(call, history) }])
     },
@@ -81,6 +89,8 @@ export function shopKeepsAll(
 
 function lostOf({ cache, value }: ShopValue, expected: readonly Acked[]): readonly Acked[] {
   if (cache === 'sessions') return value === undefined ? expected : []
+  if (cache === 'offers' || cache === 'likes')
+    return value ? expected.filter(({ wrote = 0 }) => Number(value) < wrote) : []
   if (cache === 'visits') return expected.slice(Number(value))
   return expected.filter(({ wrote }) => !((value ?? []) as unknown[]).includes(wrote))
 }
