@@ -22,6 +22,7 @@ import type { LoadBackoffs } from '../loading/back-off.ts'
 import { NOBODY } from '../membership/view.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import { PARTITIONS } from '../placement/hash.ts'
+import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -40,9 +41,9 @@ const SLICE_PAUSE_MS = 1
 
 export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady'>
+  readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady' | 'confirm'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
-  readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record'>
+  readonly store: Pick<Store, 'addRangeTombstone' | 'namesIn' | 'countOf' | 'record' | 'lastPosition'>
 }
 
 type Clear = MessageOf<'clear'>
@@ -79,9 +80,8 @@ export class Clears {
       if (clear.stamp > 0 && clear.soft) this.#soften(clear, respond)
       else {
         this.#clear(clear)
-        if (clear.stamp > 0) this.#removeDerived(clear)
-        else if (!clear.soft) deps.primary.derived.clearBegan(deps.meshClock.now())
-        respond({ type: 'cleared', viewHash: deps.topology.viewHash() })
+        if (clear.stamp === 0 && !clear.soft) deps.primary.derived.clearBegan(deps.meshClock.now())
+        this.#confirm(clear.stamp > 0 ? this.#removeDerived(clear) : [], respond)
       }
       return undefined
     })
@@ -98,14 +98,34 @@ export class Clears {
   }
 
   /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (PROTOCOL T4). */
-  #removeDerived(clear: Clear): void {
+  #removeDerived(clear: Clear): StoredRecord[] {
     const { primary, store, topology } = this.#deps
     const { hasKey, tags } = this.#selectionOf(clear)
+    const removed: StoredRecord[] = []
     for (const { namespace, key, stamp } of primary.derived.since(clear.stamp).filter(hasKey)) {
       const record = store.record(namespace, key)
       if (record?.stamp !== stamp || !topology.isPrimaryOf(record.partition)) continue
-      if (tags === undefined || hasOneOf(record.lifetime?.tags, tags)) this.#remove(record, false)
+      if (tags !== undefined && !hasOneOf(record.lifetime?.tags, tags)) continue
+      this.#remove(record, false)
+      removed.push(record)
     }
+    return removed
+  }
+
+  /** Replies when the backups have these deletes. The range tombstone does not cover their copies of the values. */
+  #confirm(removed: readonly StoredRecord[], respond: Respond): void {
+    const { partitions, store, topology } = this.#deps
+    let open = removed.length + 1
+    // A backup that stays silent does not confirm the clear either.
+    const onEnd = (): void => {
+      if (--open === 0) respond({ type: 'cleared', viewHash: topology.viewHash() })
+    }
+    if (removed.length > 0) respond({ type: 'waiting' })
+    for (const { partition, namespace, key, backups } of removed) {
+      const write = { namespace, key, backups, backupAcks: ACKS_ALL, position: store.lastPosition(partition) }
+      partitions.confirm(partition, write, SYNCING_MS_MAX, onEnd, () => {})
+    }
+    onEnd()
   }
 
   #soften(clear: Clear, respond: Respond): void {

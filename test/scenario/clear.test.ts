@@ -111,6 +111,25 @@ describe('clear', () => {
     expect(await listKeys(t, products(t, 0).keys())).toEqual([])
   })
 
+  it('drops such a value at its backup too, before it resolves', async () => {
+    for (let seed = 1; seed <= 6; seed++) {
+      const t = await withProducts(3, seed)
+      const keys = keysOf(t, 0, 40)
+      await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
+      await t.run('1s')
+      void products(t, 1)
+        .clear()
+        .then(() => t.crash(0))
+      for (const key of keys) {
+        if (t.isAlive(0)) watch(t, products(t, 0).touch(key, '30m'))
+        await t.run(0.3)
+      }
+      await t.run('3s')
+      expect(t.isAlive(0)).toBe(false)
+      expect(await listKeys(t, products(t, 1).keys())).toEqual([])
+    }
+  })
+
   it('drops such a value if another one of its partition keeps its version', async () => {
     const t = await withProducts(3, 1)
     const [lifted, other] = keysOfOnePartition(mesh(t, 0).name, 'products', 2) as [string, string]
