@@ -65,7 +65,7 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
     bytesPerSecond: settings.transferBytesPerSecond,
-    allowsWeight: weight => lives.every(life => life.allowsWeight?.(weight) !== false)
+    allowsWeight: () => lives.every(life => life.allowsWeight?.() !== false)
   })
 
   // Near copies, and the limit for calls of the origin.

@@ -35,8 +35,8 @@ export interface Life {
   viewChanged?(view: View): void
   /** Partitions have other primaries, and have begun to move. */
   tableChanged?(): void
-  /** False while no member may take this weight (PROTOCOL P5). A member that leaves takes 0. */
-  allowsWeight?(weight: number): boolean
+  /** False while no member may take another weight (PROTOCOL P5). */
+  allowsWeight?(): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
   /** The member begins to leave, and still serves. */

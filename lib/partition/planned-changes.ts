@@ -28,7 +28,7 @@ export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'cl
   readonly store: Pick<Store, 'heldPartitions'>
   readonly partitionAt: (number: number) => Partition
   /** The features of this member may delay a planned change (`member/feature.ts`). */
-  readonly allowsWeight: (weight: number) => boolean
+  readonly allowsWeight: () => boolean
 }
 
 export class PlannedChanges {
@@ -48,15 +48,17 @@ export class PlannedChanges {
   }
 
   async #answerWhenPrepared(): Promise<void> {
-    const { clock, allowsWeight } = this.#deps
+    const { clock, topology } = this.#deps
     this.#isWatching = true
     const untilMs = clock.monotonic() + KEEP_MS_MAX
     let isReady = this.#isPrepared()
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
+    // A newcomer has no link to a member that has left. It would miss the last records and open writes of that one.
+    const hasLeaver = topology.leavers().length > 0
     for (const [respond, weight] of this.#askers)
-      respond({ type: 'prepared', isReady: isReady && allowsWeight(weight) })
+      respond({ type: 'prepared', isReady: isReady && (weight === 0 || !hasLeaver) })
     this.#askers.clear()
   }
 
@@ -126,7 +128,7 @@ export class PlannedChanges {
     const { topology, store, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>
       !topology.isPrimaryOf(number) || partitionAt(number).followers.isPrepared()
-    return allowsWeight(0) && store.heldPartitions().every(isPrepared)
+    return allowsWeight() && store.heldPartitions().every(isPrepared)
   }
 }
 

@@ -112,6 +112,38 @@ it('a load does not replace a value that the silent previous primary still has',
   expect(await t.until(products(t, 1).get(key))).toBe('written')
 })
 
+/** Member 2 leaves, and stands still with the last write of the key. Member 3 starts then, and will be its primary. */
+async function joinBehindSilentLeaver(seed: number) {
+  const t = await withProducts(4, seed, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 3, 2) as [string]
+  await t.until(mesh(t, 3).leave())
+  await t.until(products(t, 2).set(key, 'old'))
+  await t.run('3s')
+  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  await t.until(products(t, 2).set(key, 'new'))
+  watch(t, mesh(t, 2).leave())
+  await untilSyncing(t, 1)
+  t.pause(2)
+  note.mockRestore()
+  t.restart(3)
+  return { t, key }
+}
+
+it('a newcomer does not update an old value while a silent member that leaves has a newer one', async () => {
+  const { t, key } = await joinBehindSilentLeaver(9_114)
+  await t.run('1500ms')
+  const updating = products(t, 1).update(key, now => `${now}, updated`)
+  await t.run('500ms')
+  t.resume(2)
+  expect(await t.until(updating)).toBe('new, updated')
+})
+
+it('a newcomer takes its keys although a member that leaves never answers again', async () => {
+  const { t } = await joinBehindSilentLeaver(9_115)
+  await t.run('8s')
+  expect(t.partsOf(3).membership.self.weight).toBe(1)
+})
+
 it('the slices share one epoch, so later questions about them share a message', async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())

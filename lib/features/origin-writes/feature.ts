@@ -37,8 +37,6 @@ export function originWrites(modules: Modules): Feature {
         behind.tableChanged()
         tokens.tableChanged()
       },
-      // A newcomer has no link to a member that has left, and would not hear of its writes.
-      allowsWeight: weight => weight === 0 || !moved.hasLeaver,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       needsPrimary: () => !tokens.isEmpty && topology.members().every(({ nextWeight }) => nextWeight === 0),
       resigned: async () => {

@@ -88,12 +88,6 @@ export class MovedWrites {
     return waiters && (() => waiters.delete(onChange))
   }
 
-  /** A member that has left still holds writes. */
-  get hasLeaver(): boolean {
-    const leavers = this.#deps.topology.leavers()
-    return leavers.some(leaver => [...this.#heard.values()].some(({ byHolder }) => byHolder.has(leaver)))
-  }
-
   wakeAll(): void {
     for (const { waiters } of this.#heard.values()) release(waiters)
   }
