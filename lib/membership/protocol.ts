@@ -43,7 +43,7 @@ export type MembershipEvent =
   | { type: 'unanswered'; peer: PeerId }
   | { type: 'message'; peer: PeerId; message: MembershipMessage }
   | { type: 'gossip'; teller: PeerId; records: readonly MemberFields[] }
-  /** `foundOther`: another member has answered at an address. `hasEnded`: the peer's own host has refused. */
+  /** `foundOther`: another member has answered at an address. `hasEnded`: each address has refused, or has another member. */
   | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasEnded: boolean }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }
@@ -328,7 +328,7 @@ export class Protocol {
   ): void {
     this.#reconnects.dialFailed(peerState, nowMs)
     if (peerState.isLinked) return
-    peerState.hasEnded ||= hasEnded || foundOther
+    peerState.hasEnded ||= hasEnded
     if (this.view.get(peerState.peer) === undefined) return this.#reconnects.forget(peerState.peer)
     // Another member has this address now, so there is nothing left to dial.
     if (foundOther) peerState.addresses = []

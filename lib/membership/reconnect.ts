@@ -98,7 +98,8 @@ export class Reconnects {
     const known = this.#memberTable.view.get(peerState.peer)
     const hasDeparted = known === undefined || !isPresent(known)
     if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {
-      this.forget(peerState.peer)
+      // Without its state, a killed process would count as cut off as soon as its successor has the address.
+      if (known?.status !== 'dead' || !peerState.hasEnded) this.forget(peerState.peer)
       return false
     }
     // Another member has met the peer again, while this one still dials it rarely.

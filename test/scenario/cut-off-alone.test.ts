@@ -6,7 +6,7 @@ import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { rankedMembers } from './copied.ts'
-import { errorOf, mesh, orOurError, times } from './story.ts'
+import { errorOf, mesh, orOurError, times, withProducts } from './story.ts'
 
 const KEYS = times(40, i => `key-${i}`)
 
@@ -178,6 +178,16 @@ it('no update is refused after two processes were killed, because they cannot co
   t.crash(3)
   t.crash(4)
   await t.run('1s')
+  const keys = times(200, i => `new-${i}`)
+  expect(await refusedKeys(t, keys)).toEqual([])
+})
+
+it('no update is refused after two killed processes have got successors at their addresses', async () => {
+  const t = await withProducts(5, 1, {}, { newIds: true })
+  await t.run('5s')
+  t.restart(3)
+  t.restart(4)
+  await t.run('8s')
   const keys = times(200, i => `new-${i}`)
   expect(await refusedKeys(t, keys)).toEqual([])
 })

@@ -534,7 +534,8 @@ describe('a region that asks another one', () => {
         member.cache('products', { ttl: '1d', load, tags: () => ['all'] })
       },
       options: index => ({ region: EU.includes(index) ? 'eu' : 'us' }),
-      faults: { betweenRegionsMs: 80 }
+      faults: { betweenRegionsMs: 80 },
+      newIds: true
     })
     const read = (index: number) => t.until(products(t, index).getMany(KEYS))
     const change = (row: number): void => {
@@ -557,6 +558,16 @@ describe('a region that asks another one', () => {
     replica.clear()
     await t.run('15s')
     expect(new Set(await read(4))).toEqual(new Set([2]))
+  })
+
+  it('loads no old row from a replica after a killed process has got a successor', async () => {
+    const { t, read, change } = await withReplica(69)
+    t.restart(2)
+    await t.run('10s')
+    change(2)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    await t.run(NEWS_MS)
+    expect(new Set(await read(3))).toEqual(new Set([2]))
   })
 
   it('does not wait for a region that asks back, if both have changed and loaded a key', async () => {

@@ -145,7 +145,7 @@ describe('a dial', () => {
     const t = TestMember.linkedTo('z')
     t.pass(1_200, () => t.heard('z'))
     t.linkDown('z')
-    t.dialFailed('z', { foundOther: true })
+    t.dialFailed('z', { foundOther: true, hasEnded: true })
     expect(t.status('z')).toBe('dead')
     const more = (ms: number): number => {
       let dials = 0
