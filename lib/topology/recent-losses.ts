@@ -84,10 +84,15 @@ export class RecentLosses {
     if (after.ids.some(id => !before.has(id))) this.caughtUp()
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
-    const nowMs = this.#deps.nowMs()
+    const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
+    for (const id of before.ids) if (!after.has(id)) departures.set(id, { table: before, atMs })
+  }
+
+  /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
+  #recent(): Map<PeerId, Departure> {
     for (const [id, { atMs }] of this.#departures)
-      if (nowMs - atMs > TOGETHER_MS + UNKNOWN_MS_MAX) this.#departures.delete(id)
-    for (const id of before.ids) if (!after.has(id)) this.#departures.set(id, { table: before, atMs: nowMs })
+      if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, atMs) === 0) this.#departures.delete(id)
+    return this.#departures
   }
 
   /** The peer has left, and other members have all its records. */
@@ -119,7 +124,7 @@ export class RecentLosses {
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
   isAnyCutOff(): boolean {
     const { isGone, hasEnded } = this.#deps
-    for (const [id, { atMs }] of this.#departures)
+    for (const [id, { atMs }] of this.#recent())
       if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
     return false
   }
@@ -142,7 +147,7 @@ export class RecentLosses {
     // A cache without backups loses values with each crash, so only being left behind counts there.
     if (backups === 0 && this.leftBehindStamp === 0) return NEVER
     let latestMs = NEVER
-    for (const { table, atMs } of this.#departures.values()) {
+    for (const { table, atMs } of this.#recent().values()) {
       const holders = table.replicas(partition).slice(0, backups + 1)
       const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
       if (lastMs - atMs <= TOGETHER_MS && !holders.every(this.#deps.hasEnded)) latestMs = Math.max(latestMs, lastMs)

@@ -1,4 +1,4 @@
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import type { PartitionTable } from '../../../lib/placement/partition-table.ts'
 import { RecentLosses } from '../../../lib/topology/recent-losses.ts'
 
@@ -40,4 +40,17 @@ it('a key is unknown if a member that has got it between two losses is lost, and
   lost.add('c')
   losses.tableChanged(held('b', 'c', 'us'), held('us'))
   expect(losses.unknownMs(WANTED)).toBe(60_000)
+})
+
+it('a table is dropped when its departure is over, even if no other table follows', () => {
+  let nowMs = 0
+  const [yes, no] = [() => true, () => false]
+  const deps = { self: 'us', isGone: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
+  const losses = new RecentLosses(deps)
+  const before = held('a', 'b', 'us')
+  losses.tableChanged(before, held('us'))
+  nowMs = 120_000
+  const replicas = vi.spyOn(before, 'replicas')
+  expect(losses.unknownMs(WANTED)).toBe(0)
+  expect(replicas).not.toHaveBeenCalled()
 })
