@@ -60,8 +60,8 @@ export interface Wanted {
 }
 
 interface Departure {
-  /** The last table with the member. It names the holders of each key at that time. */
-  readonly table: PartitionTable
+  /** The last table with the member names the holders of each key. If it was back only briefly, the first one counts too. */
+  readonly tables: readonly PartitionTable[]
   readonly atMs: number
 }
 
@@ -85,7 +85,11 @@ export class RecentLosses {
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
-    for (const id of before.ids) if (!after.has(id)) departures.set(id, { table: before, atMs })
+    for (const id of before.ids.filter(id => !after.has(id))) {
+      const earlier = departures.get(id)
+      const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
+      departures.set(id, { tables: [...first, before], atMs })
+    }
   }
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
@@ -147,11 +151,12 @@ export class RecentLosses {
     // A cache without backups loses values with each crash, so only being left behind counts there.
     if (backups === 0 && this.leftBehindStamp === 0) return NEVER
     let latestMs = NEVER
-    for (const { table, atMs } of this.#recent().values()) {
-      const holders = table.replicas(partition).slice(0, backups + 1)
-      const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
-      if (lastMs - atMs <= TOGETHER_MS && !holders.every(this.#deps.hasEnded)) latestMs = Math.max(latestMs, lastMs)
-    }
+    for (const { tables, atMs } of this.#recent().values())
+      for (const table of tables) {
+        const holders = table.replicas(partition).slice(0, backups + 1)
+        const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
+        if (lastMs - atMs <= TOGETHER_MS && !holders.every(this.#deps.hasEnded)) latestMs = Math.max(latestMs, lastMs)
+      }
     return latestMs
   }
 

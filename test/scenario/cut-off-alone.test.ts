@@ -151,6 +151,23 @@ it('updates stay refused if a third member is lost later, and the keys of that o
   expect(await refusedKeys(t, keys)).toEqual(lost)
 })
 
+it('updates stay refused if one of two lost members is back too briefly to be copied', async () => {
+  const t = await startWithLists(6, 1)
+  const holders = rankedMembers(t)
+  const keys = times(400, i => `new-${i}`).filter(key => holders(key).slice(0, 2).sort().join() === '4,5')
+  expect(keys.length).toBeGreaterThan(5)
+  t.cut([5], [0, 1, 2, 3, 4])
+  await t.run('1s')
+  t.losePower(4)
+  await t.run('5s')
+  t.heal()
+  while (mesh(t, 0).members.length < 5) await t.run('20ms')
+  await t.run('100ms')
+  t.cut([5], [0, 1, 2, 3])
+  await t.run('8s')
+  expect(await refusedKeys(t, keys)).toEqual(keys)
+})
+
 it('a list survives an update while its primary hangs, and its backup has left without a successor', async () => {
   const t = await startWithLists(3, 1)
   const key = KEYS.find(key => rankedMembers(t)(key).join() === '1,2,0') as string
