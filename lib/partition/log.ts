@@ -204,7 +204,7 @@ export class StoreLog implements Log {
     const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
     const bytes = tags && this.#mergedValue(own, other)
     if (tags === undefined || bytes === undefined) return undefined
-    const { store, writeLog, meshClock } = this.#deps
+    const { store, writeLog, meshClock, onMerged } = this.#deps
     const [shorter, longer] = freshUntil(other) > freshUntil(own) ? [own, other] : [other, own]
     const expiry = expiryWithTags(longer, { ...PLAIN_TERMS, tags })
     const later = own.stamp > other.stamp ? own : other
@@ -212,10 +212,15 @@ export class StoreLog implements Log {
       Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + WAY_MS_MAX >= expiry.expiresAtMs
     // Three regions that merge at once would answer each new version with another one, for ever.
     if (isNothingNew && writes.length === 0) return undefined
-    const merged = this.#put(store.shadowed({ ...own, bytes, isNews: true, ...expiry }, shorter))
+    // Equal loaded or touched values only get the longer lifetime. A new version would replace a write of another region.
+    const isNews = [own, other].some(record => record.isNews || Buffer.compare(bytes, record.bytes) !== 0)
+    const stamp = isNews ? meshClock.stamp() : later.stamp
+    const merged = store.shadowed({ ...own, bytes, isNews, stamp, ...expiry }, shorter)
+    const isStored = store.put(merged)
+    if (isStored) onMerged(merged)
     const position = store.positionOf(own.namespace, own.key)
     for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
-    return merged
+    return isStored ? merged : undefined
   }
 
   /** The result of a merge has a new version, so it would undo a clear or a soft delete. */
@@ -223,15 +228,6 @@ export class StoreLog implements Log {
     const { store, meshClock } = this.#deps
     const isFresh = record.kind === 'value' && freshUntil(record) > meshClock.now()
     return isFresh && store.tombstoneOver(record, record.stamp) === undefined
-  }
-
-  /** Stores a new version, as if it were written here. */
-  #put(record: StoredRecord): StoredRecord | undefined {
-    const { store, meshClock, onMerged } = this.#deps
-    const written = { ...record, stamp: meshClock.stamp() }
-    if (!store.put(written)) return undefined
-    onMerged(written)
-    return written
   }
 
   /** The value that `merge` of the cache makes of two values that were written apart. */

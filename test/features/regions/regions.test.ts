@@ -432,13 +432,15 @@ describe('a cut between two regions', () => {
   })
 })
 
-it('a row that both sides of a split have loaded does not replace a write of the other region', async () => {
-  const { t, read } = await twoRegions(68)
+it.each([
+  ['a loader', {}],
+  ['getOrSet', { load: undefined }]
+])('a row that %s has loaded on both sides of a split replaces no write of the other region', async (_, options) => {
+  const { t } = await twoRegions(68, options)
   t.cut(EU, US)
   t.cut([0], [1, 2])
   await t.run('8s')
-  await read(0)
-  await read(1)
+  for (const index of [0, 1]) await t.until(Promise.all(KEYS.map(key => products(t, index).getOrSet(key, () => 1))))
   await t.until(products(t, 3).setMany(KEYS.map(key => [key, 2])))
   t.heal()
   t.cut(EU, US)
