@@ -55,8 +55,8 @@ export class PlannedChanges {
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    // A newcomer has no link to a member that has left. It would miss the last records and open writes of that one.
-    const hasLeaver = topology.leavers().length > 0
+    // A newcomer has no link to a data member that has left. It would miss the last records and open writes of that one.
+    const hasLeaver = topology.leavers().some(id => topology.recordOf(id)?.weight !== 0)
     for (const [respond, weight] of this.#askers)
       respond({ type: 'prepared', isReady: isReady && (weight === 0 || !hasLeaver) })
     this.#askers.clear()

@@ -144,6 +144,21 @@ it('a newcomer takes its keys although a member that leaves never answers again'
   expect(t.partsOf(3).membership.self.weight).toBe(1)
 })
 
+it('a newcomer does not wait for a member without keys that leaves slowly', async () => {
+  const t = await withProducts(3, 9_116, {}, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
+  await t.until(mesh(t, 2).leave())
+  watch(
+    t,
+    products(t, 1).getOrSet('slow', () => t.sleep('9s'))
+  )
+  await t.run('100ms')
+  watch(t, mesh(t, 1).leave())
+  await t.run('100ms')
+  t.restart(2)
+  await t.run('2s')
+  expect(t.partsOf(2).membership.self.weight).toBe(1)
+})
+
 it('the slices share one epoch, so later questions about them share a message', async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
