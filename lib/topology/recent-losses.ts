@@ -67,7 +67,7 @@ interface Departure {
 
 export class RecentLosses {
   readonly #deps: RecentLossesDeps
-  /** The data members that have lately departed with their records. */
+  /** The data members that have departed with their records in the last 70 s. */
   readonly #departures = new Map<PeerId, Departure>()
   #leftBehindMs = NEVER
   /** Others may have replaced older versions than this without this member. 0 if they cannot have. */
