@@ -76,17 +76,22 @@ it('a repeated write resolves at the next primary, although its value has ended'
   await expect(t.until(write)).resolves.toBeTypeOf('string')
 })
 
+/** Member 2 writes values that no backup gets. Then it leaves, and stands still while member 1 takes its keys. */
+async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: string): Promise<void> {
+  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  await t.until(products(t, 2).setMany(keys.map(key => [key, value])))
+  watch(t, mesh(t, 2).leave())
+  await untilSyncing(t, 1)
+  t.pause(2)
+  note.mockRestore()
+}
+
 it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
   const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
   const keys = keysHeldBy(t, 2, 2, 1) as [string, string]
   await t.until(products(t, 2).setMany(keys.map(key => [key, 'old'])))
   await t.run('1s')
-  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
-  await t.until(products(t, 2).setMany(keys.map(key => [key, 'new'])))
-  watch(t, mesh(t, 2).leave())
-  await untilSyncing(t, 1)
-  t.pause(2)
-  note.mockRestore()
+  await writeLeaveAndStall(t, keys, 'new')
   const changes = Promise.all([products(t, 1).touch(keys[0], '1m'), products(t, 1).delete(keys[1], { soft: true })])
   await t.run('1s')
   t.resume(2)
@@ -98,12 +103,7 @@ it('a touch and a soft delete wait for a newer value that the silent previous pr
 it('a load does not replace a value that the silent previous primary still has', async () => {
   const t = await withProducts(3, 9_113, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 1) as [string]
-  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
-  await t.until(products(t, 2).set(key, 'written'))
-  watch(t, mesh(t, 2).leave())
-  await untilSyncing(t, 1)
-  t.pause(2)
-  note.mockRestore()
+  await writeLeaveAndStall(t, [key], 'written')
   const load = vi.fn(() => 'loaded')
   for (let read = 0; read < 3; read++) expect(await t.until(products(t, 1).getOrSet(key, load))).toBe('loaded')
   expect(load).toHaveBeenCalledTimes(1)
@@ -119,12 +119,7 @@ async function joinBehindSilentLeaver(seed: number) {
   await t.until(mesh(t, 3).leave())
   await t.until(products(t, 2).set(key, 'old'))
   await t.run('3s')
-  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
-  await t.until(products(t, 2).set(key, 'new'))
-  watch(t, mesh(t, 2).leave())
-  await untilSyncing(t, 1)
-  t.pause(2)
-  note.mockRestore()
+  await writeLeaveAndStall(t, [key], 'new')
   t.restart(3)
   return { t, key }
 }
