@@ -64,7 +64,7 @@ export const TIMEOUT_FACTOR = 2.5
 const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
-/** More calls without callers would leave no room for others while the origin hangs. */
+/** Calls that stay open after `softTimeout`. While the origin hangs, more of them would leave no room for other calls. */
 const STAYING_MAX = 1_024
 
 export interface ReadDeps

@@ -109,7 +109,10 @@ export class LoadResults {
     return stored !== undefined
   }
 
-  /** This member may still get another log before its epoch has begun, and a missing value until the syncing ends. */
+  /**
+   * Before its epoch has begun, this member may still get another log. So it stores nothing. While it is syncing, a key that
+   * a read has missed may still arrive from another member. The loaded value must not replace it (PROTOCOL F4).
+   */
   #mayStore({ partition, reason }: PendingLoad): boolean {
     const { partitions } = this.#deps
     return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isTaken(partition)

@@ -133,7 +133,7 @@ export class Store {
     this.#evictor.newsReader = reader
   }
 
-  /** Undefined if the record can fit. A lifetime always counts, because the record may get one for its shadow. */
+  /** Undefined if the record can fit. The bytes of a lifetime always count, because a shadow needs them later. */
   excess(
     namespace: string,
     { key, bytes, lifetime }: Pick<StoredRecord, 'key' | 'bytes' | 'lifetime'>

@@ -26,8 +26,8 @@ export interface Question {
 }
 
 /**
- * This region may be split, so the other side may have changed a row. A value that travels now could be old, and would be
- * kept for its whole TTL. So each region loads by itself (PROTOCOL R6). Copies have no origin, and travel all the same.
+ * True while this region may be split (PROTOCOL R6). The other side may have changed the row, and an old value would stay
+ * for its whole TTL. So this region neither asks nor answers others. Caches with `'copy'` have no origin, and still do.
  */
 export function mustLoadAlone(
   { topology, versions }: Pick<Context, 'topology' | 'versions'>,
