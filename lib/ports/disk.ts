@@ -20,10 +20,9 @@ export interface Disk {
   readonly folder: string
   /**
    * The frames that another process has left, or undefined if there are none. `waitMs`: how long to wait for a process that
-   * may still run. The caller ends the iteration before its next call. Otherwise a file stays open. A frame is valid until
-   * the caller asks for the next one.
+   * may still run.
    */
-  open(waitMs: number): Promise<AsyncIterable<Uint8Array> | undefined>
+  open(waitMs: number): Promise<LeftFrames | undefined>
   /** Room for more files. */
   freeBytes(): Promise<number>
   /** Begins the next file. All later frames go there. */
@@ -37,6 +36,16 @@ export interface Disk {
   discard(options?: { readonly setAside: boolean }): Promise<void>
   /** Notes that this process has ended, so that another one can take over its files at once. */
   close(): Promise<void>
+}
+
+/**
+ * The caller ends each iteration before its next call. Otherwise a file stays open. A frame is valid until the caller asks
+ * for the next one.
+ */
+export interface LeftFrames {
+  readonly all: AsyncIterable<Uint8Array>
+  /** Only the frames since the last `begin`. */
+  readonly latest: AsyncIterable<Uint8Array>
 }
 
 /** Files that cannot be read, or were written by a later release. */

@@ -52,10 +52,10 @@ export class SimDisk {
     const left = this.#files
     let own: File = { frames: [], syncedFrames: 0 }
     let isReading = false
-    const frames = async function* (): AsyncIterable<Uint8Array> {
+    const frames = async function* (files: readonly File[]): AsyncIterable<Uint8Array> {
       isReading = true
       try {
-        for (const file of left)
+        for (const file of files)
           for (const frame of file.frames) {
             await after(READ_MS_MAX, () => {})
             const lent = new Uint8Array(frame)
@@ -82,7 +82,7 @@ export class SimDisk {
       freeBytes: async () => this.#freeBytes,
       open: async () => {
         await after(WRITE_MS_MAX, () => {})
-        return left.length === 0 ? undefined : frames()
+        return left.length === 0 ? undefined : { all: frames(left), latest: frames(left.slice(-1)) }
       },
       begin: () =>
         after(WRITE_MS_MAX, () => {

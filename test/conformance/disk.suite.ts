@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { type Disk, FilesTaken } from '../../lib/ports/disk.ts'
+import { type Disk, FilesTaken, type LeftFrames } from '../../lib/ports/disk.ts'
 import type { Settle } from './settle.ts'
 import { during } from './settle.ts'
 
@@ -39,11 +39,11 @@ export function diskSuite(name: string, makeWorld: () => Promise<DiskWorld>): vo
     }
 
     /** The frames that the next process finds. */
-    async function found(): Promise<string[] | undefined> {
+    async function found(which: keyof LeftFrames = 'all'): Promise<string[] | undefined> {
       const left = await done(world.nextProcess().open(WAIT_MS))
       if (left === undefined) return undefined
       const texts: string[] = []
-      const frames = left[Symbol.asyncIterator]()
+      const frames = left[which][Symbol.asyncIterator]()
       for (let next = await done(frames.next()); next.done !== true; next = await done(frames.next()))
         texts.push(new TextDecoder().decode(next.value))
       return texts
@@ -68,6 +68,12 @@ export function diskSuite(name: string, makeWorld: () => Promise<DiskWorld>): vo
       const second = await begun()
       await append(second, 'c')
       expect(await found()).toEqual(['a', 'b', 'c'])
+    })
+
+    test('2: the frames of the latest file may be read alone', async () => {
+      await append(await begun(), 'a')
+      await append(await begun(), 'b', 'c')
+      expect(await found('latest')).toEqual(['b', 'c'])
     })
 
     test('3: frames of a disk that was closed survive', async () => {

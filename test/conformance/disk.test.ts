@@ -61,7 +61,7 @@ describe('files on a real disk', () => {
   async function found(disk: Disk = nextProcess(folder), waitMs = 0): Promise<string[]> {
     const frames: string[] = []
     const left = await disk.open(waitMs)
-    for await (const frame of left ?? []) frames.push(Buffer.from(frame).toString())
+    for await (const frame of left?.all ?? []) frames.push(Buffer.from(frame).toString())
     return frames
   }
 

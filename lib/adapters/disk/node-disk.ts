@@ -18,7 +18,7 @@ import { lstat, mkdir, open, readdir, rename, rm, stat, statfs, utimes, writeFil
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { DamagedFile, type Disk, FilesTaken } from '../../ports/disk.ts'
+import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
 import { pidNamespace } from '../environment.ts'
 import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
 
@@ -61,7 +61,7 @@ class NodeDisk implements Disk {
     this.#own = join(folder, `${PLACE}.${pid}.${startOf(pid) ?? ''}-${Math.random().toString(36).slice(2)}`)
   }
 
-  async open(waitMs: number): Promise<AsyncIterable<Uint8Array> | undefined> {
+  async open(waitMs: number): Promise<LeftFrames | undefined> {
     await this.#makeFolder()
     for (const beganMs = performance.now(); ; await sleep(LOOK_EVERY_MS)) {
       const waitedMs = performance.now() - beganMs
@@ -167,11 +167,11 @@ class NodeDisk implements Disk {
     return utimes(path, now, now)
   }
 
-  async #frames(): Promise<AsyncIterable<Uint8Array> | undefined> {
+  async #frames(): Promise<LeftFrames | undefined> {
     const paths = await this.#logs()
     if (paths.length === 0) return undefined
     this.#number = Number(/(\d+)\.log$/.exec(paths.at(-1) as string)?.[1])
-    return this.#framesOf(paths)
+    return { all: this.#framesOf(paths), latest: this.#framesOf(paths.slice(-1)) }
   }
 
   async *#framesOf(paths: readonly string[]): AsyncIterable<Uint8Array> {

@@ -14,7 +14,7 @@ import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
-import { DamagedFile, type Disk } from '../../ports/disk.ts'
+import { DamagedFile, type Disk, type LeftFrames } from '../../ports/disk.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import type { Store } from '../../store/store.ts'
 import { isCounter } from '../../topology/cache-definition.ts'
@@ -155,11 +155,11 @@ export class Persistence {
   }
 
   /** Undefined if the files do not count. */
-  async #read(left: AsyncIterable<Uint8Array>): Promise<Restored | undefined> {
+  async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
     const { disk, log } = this.#deps
     const replay = new Replay(this.#deps)
     try {
-      const restored = await this.#replay(left, replay)
+      const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
       if (restored !== undefined) {
         await replay.end(restored.last.atMs)
         this.#know(replay)
@@ -179,15 +179,32 @@ export class Persistence {
     return undefined
   }
 
+  /** Older files may be large, and only their end may show that they are void. Primaries wait while they are read (D3). */
+  async #isOfPresentMesh(latest: AsyncIterable<Uint8Array>): Promise<boolean> {
+    const { topology } = this.#deps
+    if (!topology.isServed()) return false
+    for await (const bytes of this.#eachInTime(latest)) {
+      // The first frames may be from before the members had agreed on the time.
+      const frame = readDiskFrame(bytes)
+      if (frame.servesSinceMs <= topology.servesSinceMs()) return this.#namesPresentMesh(frame)
+    }
+    return false
+  }
+
+  #namesPresentMesh({ servesSinceMs }: DiskFrame): boolean {
+    const { topology } = this.#deps
+    // Without a mesh that serves, both may be `Infinity`.
+    return topology.isServed() && servesSinceMs === topology.servesSinceMs()
+  }
+
   /** Undefined if the mesh has gone on without this member. */
   async #replay(left: AsyncIterable<Uint8Array>, replay: Replay): Promise<Restored | undefined> {
-    const { clock, topology } = this.#deps
+    const { clock } = this.#deps
     let restored: Restored | undefined
     for await (const frame of this.#eachInTime(left)) {
       const last = readDiskFrame(frame)
       if (last.placement !== this.#placement) throw new DamagedFile('they belong to another mesh')
-      // Without a mesh that serves, both may be `Infinity`.
-      if (topology.isServed() && last.servesSinceMs === topology.servesSinceMs()) return undefined
+      if (this.#namesPresentMesh(last)) return undefined
       replay.apply(last)
       restored = { last, bytes: (restored?.bytes ?? 0) + frame.length, frames: (restored?.frames ?? 0) + 1 }
       // Reading a file gives no turn to others.

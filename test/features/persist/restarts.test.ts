@@ -516,6 +516,20 @@ it('the files of a process are void if the mesh has gone on without it', async (
   expect(await countOf(t, 'value', keys)).toBe(0)
 })
 
+it('a process that crashes soon after a start of all does not read its older files again', async () => {
+  const t = await onDisks(3, 9413)
+  await write(t, 'value')
+  // Each of these seconds is a frame.
+  await t.run('60s')
+  killAll(t)
+  await startAll(t)
+  t.crash(0)
+  t.diskOf(0).delayMs = 500
+  await startAll(t, [0])
+  await t.run('8s')
+  expect(mesh(t, 1).members.map(({ weight }) => weight)).toEqual([1, 1, 1])
+})
+
 it('files count, even if a process without files starts first, and takes up the time at which the old mesh began', async () => {
   const t = await onDisks(3, 9412)
   const beganMs = t.now
