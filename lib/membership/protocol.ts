@@ -117,8 +117,11 @@ export class Protocol {
     const { peerStates, self } = this.#memberTable
     let heard = self.addresses.length > 0 ? 1 : 0
     if (this.#viewSync.isInDoubt) return heard
-    for (const { id } of view.listening())
-      if (id !== self.id && (peerStates.get(id)?.acceptedAtMs ?? Number.NEGATIVE_INFINITY) > nowMs - LEASE_MS) heard++
+    for (const { id } of view.listening()) {
+      const peerState = id === self.id ? undefined : peerStates.get(id)
+      // The successor of a process that has ended may be here already, with a new id.
+      if (peerState?.hasEnded === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
+    }
     return heard
   }
 

@@ -68,6 +68,20 @@ describe('minMembers', () => {
     expect(await t.until(mesh(t, 4).cache('products').getMany(keys))).toEqual(times(20, i => i))
   })
 
+  it('counts a process once that starts again on the smaller side', async () => {
+    const t = await formed(5, { seed: 2, newIds: true, options: { minMembers: 3 } })
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('3s')
+    t.restart(1)
+    const outcomes = new Set<unknown>()
+    for (let i = 0; i < 100; i++) {
+      const [read] = await t.until(Promise.allSettled([mesh(t, 0).cache('products', { ttl: '1h' }).get('k')]))
+      outcomes.add(read.status === 'rejected' ? read.reason.code : 'served')
+      await t.run(20)
+    }
+    expect([...outcomes]).toEqual(['ERR_MESH_MIN_MEMBERS'])
+  })
+
   it('makes a member unready as long as it refuses calls', async () => {
     const t = await startFive(4)
     const member = mesh(t, 0)
