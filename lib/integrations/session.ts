@@ -8,7 +8,7 @@
  */
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
-import { type Duration, type Mesh, MeshError } from '../index.ts'
+import { type Cache, type Duration, type Mesh, MeshError } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
 import { inTurn } from './in-turn.ts'
@@ -41,10 +41,18 @@ export interface SessionStore {
   clear(callback?: Done): void
 }
 
+/** `apply` stores the text as bytes. */
+type Json = string | Buffer
+
 interface StoredSession {
   readonly cookie?: { expires?: Date | string | null }
   readonly __fastifySessionMetadata?: { readonly generation?: string }
 }
+
+type CreateSession = (request: object, stored: object) => { readonly id: string }
+
+/** The sessions that `express-session` has read from a store, with their ids. */
+const restored = new WeakMap<object, string>()
 
 /**
  * `Store` is the class that the store extends: `session.Store` for `express-session`, which needs its methods, and
@@ -58,25 +66,26 @@ export function sessionStore<Base extends EventEmitter>(
   checkMesh(mesh)
   if (typeof Store?.prototype?.on !== 'function') throw notStore(Store)
   // A near copy would keep a session alive for a moment after the user has logged out.
-  const sessions = mesh.cache<string>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
+  const sessions = mesh.cache<Json>(name, { ttl, backups: 1, backupAcks: 1, near: false, regions: 'copy' })
 
   const store: SessionStore = {
     get: (id, callback) =>
       answer(callback, async () => {
         const entry = await sessions.getEntry(id)
-        return entry && withExpiry(JSON.parse(entry.value), entry.expiresAt)
+        return entry && withExpiry(parse(entry.value), entry.expiresAt)
       }),
     set: (id, session, callback) =>
       answer(callback, async () => {
         const lifetime = lifetimeOf(session, ttl)
         if (lifetime === 0) await sessions.delete(id)
+        else if (restored.get(session) === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
         else await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
       }),
     compareAndSet: (id, generation, session, callback) =>
       answer(callback, async () => {
         const [text, lifetime] = [JSON.stringify(session), lifetimeOf(session, ttl)]
-        const replace = (stored: string | undefined): string => {
-          if (stored !== undefined && generationOf(id, JSON.parse(stored)) === generation) return text
+        const replace = (stored: Json | undefined): string => {
+          if (stored !== undefined && generationOf(id, parse(stored)) === generation) return text
           throw Object.assign(new Error('The session was ended or regenerated meanwhile.'), { code: 'ENOENT' })
         }
         const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
@@ -99,13 +108,36 @@ export function sessionStore<Base extends EventEmitter>(
     all: callback =>
       answer(callback, async () => {
         const all: [string, unknown][] = []
-        for await (const [id, text] of sessions.entries()) all.push([id, JSON.parse(text)])
+        for await (const [id, text] of sessions.entries()) all.push([id, parse(text)])
         return Object.fromEntries(all)
       }),
     length: callback => answer(callback, () => sessions.size()),
     clear: callback => answer(callback, () => sessions.clear())
   }
-  return Object.assign(new (Store as new () => Base)(), store)
+  return Object.assign(notingRestored(new (Store as new () => Base)()), store)
+}
+
+/** `express-session` makes each session that it has read with `createSession`. It saves new ones with the same `set`. */
+function notingRestored<Base extends object>(base: Base & { createSession?: CreateSession }): Base {
+  const create = base.createSession?.bind(base)
+  if (create === undefined) return base
+  base.createSession = (request, stored) => {
+    const session = create(request, stored)
+    restored.set(session, session.id)
+    return session
+  }
+  return base
+}
+
+/** A request may end after a logout. Its save must not bring the session back. */
+function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSession): Promise<unknown> {
+  const leftMs = leftMsOf(session)
+  const lifetime = Number.isNaN(leftMs) ? [] : ['PX', Math.max(1, leftMs)]
+  return sessions.apply(id, 'SET', JSON.stringify(session), 'XX', ...lifetime)
+}
+
+function parse(json: Json): StoredSession {
+  return JSON.parse(String(json))
 }
 
 /** An error that the callback throws is thrown outside of the promise, as the frameworks expect. */
@@ -114,11 +146,14 @@ function answer(callback: Answer | Done | undefined, work: () => Promise<unknown
 }
 
 /** A cookie whose time is no date counts as one without a time. The framework reports it when it writes the cookie. */
-function lifetimeOf({ cookie }: StoredSession, ttl: Duration): Duration | 'forever' {
-  const expiresAt = cookie?.expires ? new Date(cookie.expires).getTime() : Number.NaN
-  if (Number.isNaN(expiresAt)) return ttl
-  const leftMs = expiresAt - Date.now()
+function lifetimeOf(session: StoredSession, ttl: Duration): Duration | 'forever' {
+  const leftMs = leftMsOf(session)
+  if (Number.isNaN(leftMs)) return ttl
   return leftMs > 0 ? exactTtl(leftMs) : 0
+}
+
+function leftMsOf({ cookie }: StoredSession): number {
+  return cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : Number.NaN
 }
 
 function tooManySaves(cache: string): MeshError {

@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net'
 import fastifyCookie from '@fastify/cookie'
 import fastifySession from '@fastify/session'
 import express from 'express'
-import session from 'express-session'
+import session, { type Session } from 'express-session'
 import fastify from 'fastify'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh, type Mesh } from '../../../lib/index.ts'
@@ -159,6 +159,39 @@ describe('sessionStore', () => {
     await call(t, done => first.set('b', { cookie: {} }, done))
     await call(t, done => second.clear(done))
     expect(await call(t, done => first.length(done))).toBe(0)
+  })
+
+  it('does not let a request of express-session that ends after the logout bring its session back', async () => {
+    const { t, stores } = await startStores(39)
+    const [first, second] = stores as Two
+    const read = (id: string) => call<Session>(t, done => (first as unknown as session.Store).load(id, done as never))
+    const save = (opened: Session, user: string) => call(t, done => Object.assign(opened, { user }).save(done))
+    await call(t, done => first.set('a', { cookie: { expires: inMs(60_000), originalMaxAge: 60_000 } }, done))
+    await call(t, done => first.set('b', { cookie: {} }, done))
+    const [early, late] = [await read('a'), await read('a')]
+    await save(early, 'Ann')
+    await save(await read('b'), 'Bob ☕')
+    expect(await call(t, done => second.all(done))).toMatchObject({ a: { user: 'Ann' }, b: { user: 'Bob ☕' } })
+    await call(t, done => second.destroy('a', done))
+    await save(late, 'Ann')
+    expect(await call(t, done => second.get('a', done))).toBeUndefined()
+  })
+
+  it('gives a changed session of express-session a copy, and the time of its cookie', async () => {
+    const { t, stores } = await startStores(40)
+    const [first, second] = stores as Two
+    const ids = Array.from({ length: 20 }, (_, i) => `session-${i}`)
+    for (const id of ids) {
+      await call(t, done => first.set(id, { cookie: {} }, done))
+      const opened = await call<Session>(t, done => (first as unknown as session.Store).load(id, done as never))
+      opened.cookie.maxAge = 60_000
+      await call(t, done => opened.save(done))
+    }
+    t.crash(0)
+    await t.run('50s')
+    for (const id of ids) expect(await call(t, done => second.get(id, done))).toHaveProperty('cookie.originalMaxAge')
+    await t.run('20s')
+    expect(await call(t, done => second.length(done))).toBe(0)
   })
 
   it('saves for @fastify/session only over the generation that the request has read', async () => {
