@@ -84,9 +84,13 @@ export function sessionStore<Base extends EventEmitter>(
     compareAndSet: (id, generation, session, callback) =>
       answer(callback, async () => {
         const [text, lifetime] = [JSON.stringify(session), lifetimeOf(session, ttl)]
-        const replace = (stored: Json | undefined): string => {
-          if (stored !== undefined && generationOf(id, parse(stored)) === generation) return text
-          throw Object.assign(new Error('The session was ended or regenerated meanwhile.'), { code: 'ENOENT' })
+        let isSame = false
+        const replace = (json: Json | undefined): string | undefined => {
+          const stored = json === undefined ? undefined : parse(json)
+          if (stored === undefined || generationOf(id, stored) !== generation)
+            throw Object.assign(new Error('The session was ended or regenerated meanwhile.'), { code: 'ENOENT' })
+          isSame = lifetime !== 0 && contentOf(stored) === contentOf(parse(text))
+          return isSame ? undefined : text
         }
         const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
         // Fastify saves in each request, and a page may send a hundred at once.
@@ -95,6 +99,8 @@ export function sessionStore<Base extends EventEmitter>(
           if (performance.now() > untilMs) throw tooManySaves(name)
           await sessions.update(id, replace, options).catch(unlessWritten)
         })
+        // A write would win over an earlier logout in another region, or on the other side of a split. A touch does not.
+        if (isSame) await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
     touch: (id, session, callback) =>
@@ -159,6 +165,12 @@ function leftMsOf({ cookie }: StoredSession): number {
 function tooManySaves(cache: string): MeshError {
   const text = `A session was not saved, because its earlier saves took over ${TURN_MS_MAX} ms. Check the health of the mesh, and try again.`
   return new MeshError('ERR_MESH_OVERLOADED', text, { cache })
+}
+
+/** The text of a session without the times that each request moves. */
+function contentOf(session: StoredSession): string {
+  const cookie = { ...session.cookie, expires: Boolean(session.cookie?.expires), originalExpires: undefined }
+  return JSON.stringify({ ...session, cookie })
 }
 
 function generationOf(id: string, session: StoredSession): string {

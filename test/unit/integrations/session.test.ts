@@ -208,6 +208,22 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.get('a', done))).toBeUndefined()
   })
 
+  it('keeps a logout in a split, if @fastify/session has only moved the expiry on the other side', async () => {
+    const { t, stores } = await startStores(41)
+    const [first, second] = stores as Two
+    const ids = Array.from({ length: 20 }, (_, i) => `session-${i}`)
+    const until = (ms: number) => ({ user: 'Ann', cookie: { expires: inMs(ms), originalExpires: inMs(ms - 1) } })
+    for (const id of ids) await call(t, done => first.set(id, until(600_000), done))
+    t.cut([0], [1, 2])
+    await t.run('8s')
+    const [kept, ...ended] = ids as [string, ...string[]]
+    for (const id of ended) await call(t, done => first.destroy(id, done))
+    for (const id of ids) await call(t, done => second.compareAndSet(id, id, until(3_600_000), done))
+    t.heal()
+    await t.run('20m')
+    expect(Object.keys(await call<object>(t, done => second.all(done)))).toEqual([kept])
+  })
+
   it('saves one session for many requests at once, and repeats no save', async () => {
     const { t, stores } = await startStores(37)
     const [first] = stores as Two
