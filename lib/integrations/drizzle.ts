@@ -68,7 +68,9 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
       `Expected strategy to be 'explicit' or 'all', got ${String(strategy)}. Leave it out for 'explicit'.`
     )
   const results = mesh.cache<unknown>(name, cacheOptions)
-  const changes = mesh.cache<true | string>(`${name}:changes`, { ttl: commitWithin, near: false })
+  // Queries in other regions need the marks too.
+  const regions = cacheOptions.regions === false ? false : 'copy'
+  const changes = mesh.cache<true | string>(`${name}:changes`, { ttl: commitWithin, near: false, regions })
   const orReport = <T>(call: Promise<T>): Promise<T | undefined> =>
     call.catch(error => {
       onError(error)

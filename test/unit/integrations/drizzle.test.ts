@@ -23,8 +23,13 @@ interface Host {
  * Two hosts with one database, and the statements that reach it. `beforeWrite` runs before each change. A select takes
  * the first of `delays`.
  */
-async function twoHosts(seed: number, options: Partial<DrizzleOptions> = {}, beforeWrite = async () => {}) {
-  const t = cluster(2, { seed })
+async function twoHosts(
+  seed: number,
+  options: Partial<DrizzleOptions> = {},
+  beforeWrite = async () => {},
+  meshOptions = (_index: number) => ({})
+) {
+  const t = cluster(2, { seed, options: meshOptions })
   await t.run('3s')
   const database = new Database()
   database.run('CREATE TABLE products (id INTEGER PRIMARY KEY, name TEXT)')
@@ -107,6 +112,19 @@ describe('drizzleCache', () => {
     await t.run('1s')
     expect([...lists, await run(t, list())].map(rows => rows.length)).toEqual([1, 2, 2])
     expect(sent).toEqual(['select', 'insert', 'select'])
+  })
+
+  it('does not store a result in one region whose table has changed in another one meanwhile', async () => {
+    const { t, delays, here, there } = await twoHosts(24, {}, undefined, index => ({ region: `region-${index}` }))
+    const list = () => Promise.resolve(here.db.select().from(products).$withCache({ tag: 'menu' }))
+    await t.run('10s')
+    delays.push('20s')
+    const old = list()
+    await t.run('1s')
+    await run(t, there.db.insert(products).values({ name: 'milk' }))
+    expect(await run(t, old)).toHaveLength(1)
+    await t.run('1s')
+    expect(await run(t, list())).toHaveLength(2)
   })
 
   it('stores results again when the time for the commit is over', async () => {
