@@ -194,6 +194,16 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.length(done))).toBe(0)
   })
 
+  it('refuses a session of express-session that has grown over 1 MB', async () => {
+    const t = cluster(1, { seed: 42, options: { memory: '100mb' } })
+    await t.run('3s')
+    const store = sessionStore(t.meshes[0] as Mesh, session.Store)
+    await call(t, done => (store as SessionStore).set('a', { cookie: {} }, done))
+    const opened = await call<Session>(t, done => store.load('a', done as never))
+    const saving = call(t, done => Object.assign(opened, { user: 'x'.repeat(2 ** 20) }).save(done))
+    await expect(saving).rejects.toMatchObject({ code: 'ERR_MESH_VALUE_TOO_LARGE' })
+  })
+
   it('saves for @fastify/session only over the generation that the request has read', async () => {
     const { t, stores } = await startStores(36)
     const [first, second] = stores as Two
