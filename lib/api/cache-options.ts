@@ -137,7 +137,7 @@ export const CACHE_OPTIONS = {
   })),
   /** A circuit breaker for the whole mesh, which stops calling an origin that fails. Default false. */
   breaker: option(false as boolean | GivenOptions<typeof BREAKER_OPTIONS>, circuitBreaker),
-  /** `set` refuses a larger value. A larger loaded value is returned and not stored. At most '14mb'. Default '1mb'. */
+  /** Writes refuse a larger value, also `apply`. A larger loaded value is returned and not stored. At most '14mb'. Default '1mb'. */
   maxValueBytes: option('1mb' as Bytes, (given, what) => ({ valueBytesMax: valueBytesMax(given, what) })),
   /**
    * The most that one member stores of this cache. Copies for other members count, but are not evicted for it. So with

@@ -16,8 +16,6 @@ import { unlessWritten } from './unless-written.ts'
 
 /** A save waits this long for earlier saves of its session. Each of them may take the whole timeout of a write. */
 const TURN_MS_MAX = 10_000
-/** The default of `maxValueBytes`. */
-const BYTES_MAX = 1024 ** 2
 
 export interface SessionOptions {
   /** The name of the cache in the mesh. Default 'sessions'. */
@@ -140,8 +138,6 @@ function notingRestored<Base extends object>(base: Base & { createSession?: Crea
 /** A request may end after a logout. Its save must not bring the session back. */
 function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSession): Promise<unknown> {
   const [text, leftMs] = [JSON.stringify(session), leftMsOf(session)]
-  // `set` refuses such a session, and `apply` would store it.
-  if (Buffer.byteLength(text) > BYTES_MAX) return sessions.set(id, text)
   const lifetime = Number.isNaN(leftMs) ? [] : ['PX', Math.max(1, leftMs)]
   return sessions.apply(id, 'SET', text, 'XX', ...lifetime)
 }

@@ -10,6 +10,7 @@ import { defaultCodec } from '../../codec/values.ts'
 import type { ChangeOf } from '../../rpc/messages.ts'
 import { type CacheDefinition, keepTermsOf } from '../../topology/cache-definition.ts'
 import { COMMAND_NAMES } from './commands.ts'
+import { VALUE_TOO_LARGE } from './outcome.ts'
 
 /** A message carries no more, and names the length of each argument. */
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
@@ -77,14 +78,22 @@ function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array 
 }
 
 /** The cause has the words of Redis, for clients that look at them. */
-export function refusedCommand({ name }: CacheDefinition, key: Key, command: string, refusal: string): MeshError {
+export function refusedCommand(
+  { name, valueBytesMax }: CacheDefinition,
+  key: Key,
+  command: string,
+  refusal: string
+): MeshError {
+  const details = { cache: name, key: String(key), cause: new Error(refusal) }
+  if (refusal === VALUE_TOO_LARGE)
+    return new MeshError(
+      'ERR_MESH_VALUE_TOO_LARGE',
+      `Expected a value of at most ${valueBytesMax} bytes, and ${command} would make a larger one. Nothing was changed. Raise maxValueBytes of cache '${name}', or use several keys.`,
+      details
+    )
   return new MeshError(
     'ERR_MESH_VALUE',
     `The value in cache '${name}' or an argument does not suit ${command}, and nothing was changed: ${refusal}.`,
-    {
-      cache: name,
-      key: String(key),
-      cause: new Error(refusal)
-    }
+    details
   )
 }

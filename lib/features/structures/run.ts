@@ -18,7 +18,8 @@ import {
   REPLY_BYTES_MAX,
   REPLY_TOO_LONG,
   Refusal,
-  type Terms
+  type Terms,
+  VALUE_TOO_LARGE
 } from './outcome.ts'
 import { changeParts, copyOf, isEmpty, kindOf, mayGetTooLarge } from './parts.ts'
 import { reorder } from './sorted-sets.ts'
@@ -90,6 +91,9 @@ export function run(
     if (bytes.length > REPLY_BYTES_MAX) throw new Refusal(REPLY_TOO_LONG)
     const after =
       typeof change === 'object' ? written(change, held, before?.live, terms) : { change, live: before?.live }
+    // A member with a higher limit may have written the value. It must still be able to shrink.
+    const bytesMax = Math.max(terms.bytesMax, held?.bytes.length ?? 0)
+    if (typeof after.change === 'object' && after.change.bytes.length > bytesMax) throw new Refusal(VALUE_TOO_LARGE)
     return { reply: bytes, refusal: '', ...after }
   } catch (error) {
     // The bytes of a value may belong to the codec of an application, and a structure may be too large for any value.

@@ -166,6 +166,24 @@ describe('apply', () => {
     expect((await errorOf(t, stock(t, 1).apply('new', 'SETRANGE', 2 ** 40, 'x'))).message).toMatch(/exceeds maximum/)
   })
 
+  it('lets no value grow beyond maxValueBytes', async () => {
+    const t = await withProducts(2, 1414, { maxValueBytes: '1kb' })
+    const [cache, part] = [stock(t, 1), 'x'.repeat(600)]
+    await t.until(cache.apply('list', 'RPUSH', part))
+    for (const grow of [() => cache.apply('list', 'RPUSH', part), () => cache.apply('text', 'SET', part + part)])
+      expect((await errorOf(t, grow())).code).toBe('ERR_MESH_VALUE_TOO_LARGE')
+    expect(await t.until(Promise.all([cache.apply('list', 'LLEN'), cache.has('text')]))).toEqual([1, false])
+  })
+
+  it('shrinks a value that a member with a higher maxValueBytes has written', async () => {
+    const t = await formed(2, { seed: 1415 })
+    const part = 'x'.repeat(600)
+    await t.until(mesh(t, 0).cache('lists', { ttl: '1h' }).apply('list', 'RPUSH', part, part, part))
+    const small = mesh(t, 1).cache('lists', { ttl: '1h', maxValueBytes: '1kb' })
+    await t.until(small.apply('list', 'LPOP'))
+    expect(await t.until(small.apply('list', 'LLEN'))).toBe(2)
+  })
+
   it('refuses caches whose values it cannot make', async () => {
     const t = await formed(1, { seed: 1407 })
     const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
