@@ -8,7 +8,7 @@
 import { MeshError } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs, ttlMs } from '../base/units.ts'
 import type { Key } from '../codec/keys.ts'
-import { customCodec, defaultCodec, type UserCodec } from '../codec/values.ts'
+import { customCodec, defaultCodec, type UserCodec, VALUE_BYTES_MAX } from '../codec/values.ts'
 import { CacheCounters } from '../observe/cache-counters.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import { REGION_MODES, type RegionMode } from '../rpc/region-messages.ts'
@@ -32,8 +32,6 @@ const NEAR_FOR_HOT_KEYS = Object.freeze({ maxEntries: 128, maxBytes: 1024 ** 2, 
 /** More than any origin can serve at once. */
 const WHOLE_MAX = 1_000_000
 const NEGATIVE_TTL_MS = 5_000
-/** A larger value would hold up other messages on the same link. */
-const VALUE_BYTES_MAX = 14 * 1024 ** 2
 
 type Fn = (...args: never[]) => unknown
 type Context = CheckContext<CacheDefinition>

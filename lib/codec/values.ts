@@ -24,6 +24,9 @@ import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
 import { checkPlain, fromPlain, toPlain } from './rich-types.ts'
 
+/** A larger value would hold up other messages on the same link, or not fit into a message at all. */
+export const VALUE_BYTES_MAX = 14 * 1024 ** 2
+
 /** The place of a value, for errors: a key of a cache, or a topic. */
 type ValueLocation = { readonly cache: string; readonly key: string } | { readonly topic: string }
 

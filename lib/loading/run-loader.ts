@@ -11,7 +11,7 @@ import { decodeFailure, encodeFailure } from '../codec/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
 import { cutText } from '../codec/text.ts'
-import { Undecodable } from '../codec/values.ts'
+import { Undecodable, VALUE_BYTES_MAX } from '../codec/values.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../rpc/messages.ts'
 import type { LifetimeTerms } from '../store/lifetime.ts'
@@ -66,12 +66,6 @@ export interface LoadRun {
   readonly reason: LoadReason
   readonly previous: PreviousValue | undefined
 }
-
-/**
- * Such a value fits into a frame. Callers in this process have the same limit, so the place of the loader does not
- * matter.
- */
-const HANDED_OUT_BYTES_MAX = 14 * 1024 * 1024
 
 class LateLoad extends Error {}
 
@@ -169,10 +163,11 @@ export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Cho
   const negative = value === null || value === undefined
   try {
     const bytes = definition.codec.encode(value, { cache: definition.name, key: String(run.key), allowUndefined: true })
-    if (bytes.length > HANDED_OUT_BYTES_MAX) {
+    // Callers in this process have the same limit, so the place of the loader does not matter.
+    if (bytes.length > VALUE_BYTES_MAX) {
       return refused(
         'ERR_MESH_VALUE_TOO_LARGE',
-        `The loader of cache '${definition.name}' returned a value of ${bytes.length} bytes. Other members can get at most ${HANDED_OUT_BYTES_MAX}. Load a smaller value.`
+        `The loader of cache '${definition.name}' returned a value of ${bytes.length} bytes. Other members can get at most ${VALUE_BYTES_MAX}. Load a smaller value.`
       )
     }
     const askedMs = chosen.ttlMs ?? loader.ownTtlMs?.()

@@ -7,6 +7,7 @@
 import { disregard } from '../base/async.ts'
 import { got } from '../base/errors.ts'
 import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../codec/tags.ts'
+import { VALUE_BYTES_MAX } from '../codec/values.ts'
 import { hash52 } from '../placement/hash.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
 import { expiryWithTags, freshUntil, PLAIN_TERMS } from '../store/lifetime.ts'
@@ -253,7 +254,9 @@ export class StoreLog implements Log {
     try {
       const merged = merge(entryFor(own), entryFor(other))
       disregard(merged)
-      return codec.encode(merged, location)
+      const bytes = codec.encode(merged, location)
+      if (bytes.length <= VALUE_BYTES_MAX) return bytes
+      throw new Error(`its result has ${bytes.length} bytes, and a value may have ${VALUE_BYTES_MAX}`)
     } catch (err) {
       stats.mergesFailedTotal++
       throttledLog.warn(

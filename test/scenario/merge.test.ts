@@ -179,3 +179,16 @@ it('a merge that returns a rejected promise is logged, and does not end the proc
   })
   expect(codes).toContain('CACHEMESH_MERGE')
 })
+
+it('a merge whose result fits into no message leaves the later value, with its backup', async () => {
+  const merge = (a: { value: string }, b: { value: string }): string => a.value + b.value
+  const start = (member: Mesh): unknown => member.cache('pages', { ttl: '1h', maxValueBytes: '14mb', merge })
+  const t = await formed(2, { seed: 8402, start, options: { memory: '200mb' } })
+  t.cut([0], [1])
+  await t.run('10s')
+  for (const index of [0, 1]) await t.until(mesh(t, index).cache('pages').set('k', String(index).repeat(8e6)))
+  t.heal()
+  await t.run('15s')
+  const page = await t.until(mesh(t, 0).cache<string>('pages').get('k'))
+  expect([page?.length, t.meshes.map(member => member.stats().partitionsWithoutBackup)]).toEqual([8e6, [0, 0]])
+})
