@@ -181,12 +181,12 @@ export class Changes {
     const before = found === undefined ? 0 : decodeCount(found.bytes)
     const expiry = found === undefined ? this.#expiryIn(ttlMs) : expiryWithTags(found)
     const { expiresAtMs } = expiry
-    if (!isExact(before + by)) return only({ type: 'added', done: false, value: before, expiresAtMs })
+    if (!isExact(before + by)) return only({ type: 'added', done: false, value: before, expiresAtMs, stamp: 0 })
     const bytes = encodeCount(before + by)
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
     const record = this.put(request, 'value', bytes, expiry)
-    return { reply: { type: 'added', done: true, value: before + by, expiresAtMs }, record }
+    return { reply: { type: 'added', done: true, value: before + by, expiresAtMs, stamp: record.stamp }, record }
   }
 
   /** The value of a key, unless it is only known to be missing. */

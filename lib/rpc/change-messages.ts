@@ -98,10 +98,14 @@ export const MADE_LAYOUTS = {
   compared: { done: flag, stamp: real },
   touched: { existed: flag },
   /** `done` is false if the sum could not be exact any more. */
-  added: { done: flag, value: real, expiresAtMs: real },
-  /** `reply` is an encoded value. A `refusal` is in the words of Redis, and nothing was changed. */
+  added: { done: flag, value: real, expiresAtMs: real, stamp: real },
+  /**
+   * `reply` is an encoded value. A `refusal` is in the words of Redis, and nothing was changed. `stamp` is the version that
+   * the command has written or read, or 0.
+   */
   applied: {
     effect: oneOf('none', 'written', 'deleted'),
+    stamp: real,
     reply: valueBytes,
     refusal: text(REFUSAL_BYTES_MAX, 'refusal')
   }

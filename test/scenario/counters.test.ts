@@ -1,7 +1,9 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Counter } from '../../lib/api/counter.ts'
+import { FollowerStream } from '../../lib/partition/follower-stream.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, formed, mesh, times } from './story.ts'
+import { loseLinksTo } from './copied.ts'
+import { errorOf, formed, mesh, times, watch } from './story.ts'
 
 const hits = (t: Cluster, index: number, ttl: '1m' | 'forever' = '1m'): Counter =>
   mesh(t, index).counter('hits', { ttl })
@@ -15,6 +17,21 @@ describe('a counter', () => {
     for (const index of [0, 1, 2]) expect(await t.until(hits(t, index).get('k'))).toBe(300)
     await t.until(hits(t, 2).reset('k'))
     expect(await t.until(hits(t, 0).get('k'))).toBe(0)
+  })
+
+  it('gets no lower count from a backup than its own add has returned', async () => {
+    const t = await formed(3, { seed: 1299 })
+    const addToAll = () => t.until(Promise.all(times(30, i => hits(t, 1).add([i]))))
+    await addToAll()
+    await t.run('1s')
+    // The backups hear nothing of the second add.
+    vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+    await addToAll()
+    loseLinksTo(t, 0)
+    await t.run(5)
+    const reads = times(30, i => watch(t, hits(t, 1).get([i])))
+    await t.run('100ms')
+    expect(new Set(reads.map(({ value, state }) => value ?? state))).toEqual(new Set([2, 'pending']))
   })
 
   it('adds negative numbers and fractions too', async () => {

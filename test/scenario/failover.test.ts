@@ -239,6 +239,17 @@ describe('a member that has seen a value', () => {
     expect(stores).toHaveLength(5)
   })
 
+  it('gets no older value from a backup than a command has written or read', async () => {
+    const { t, key, get } = await meshWithBackups(335, [1])
+    await t.until(products(t, 3).apply(key, 'SET', 'v2'))
+    await t.until(products(t, 4).apply(key, 'GET'))
+    loseLinksTo(t, 0)
+    await t.run(5)
+    const reads = [2, 3, 4].map(get)
+    await t.run('100ms')
+    expect(reads.map(({ value, state }) => value?.value ?? state)).toEqual(['v1', 'pending', 'pending'])
+  })
+
   it('gets the value from a backup that is as new', async () => {
     const { t, stores, key, get } = await meshWithBackups(332, [1])
     await t.until(products<string>(t, 3).set(key, 'v2'))

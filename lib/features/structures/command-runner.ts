@@ -29,18 +29,22 @@ export class CommandRunner {
     const held = found && { bytes: found.bytes, expiresAt: wallOf(freshUntil(found)), live }
     const terms = { now: wallOf(meshClock.now()), bytesMax, random }
     const { reply, refusal, change, live: after } = run(command, given, held, terms)
-    const replyFor = (effect: MessageOf<'applied'>['effect']) => ({ type: 'applied', effect, reply, refusal }) as const
+    const replyFor = (effect: MessageOf<'applied'>['effect'], stamp: number) =>
+      ({ type: 'applied', effect, stamp, reply, refusal }) as const
     if (change === undefined) {
       if (found !== undefined) this.#liveValues.keep(found, found.stamp, after, found.bytes)
-      return only(replyFor('none'))
+      return only(replyFor('none', found?.stamp ?? 0))
     }
-    if (change === 'delete') return { reply: replyFor('deleted'), record: changes.delete(request) }
+    if (change === 'delete') {
+      const tombstone = changes.delete(request)
+      return { reply: replyFor('deleted', tombstone.stamp), record: tombstone }
+    }
     const expiry = this.#expiryAfter(request, change, found)
     const excess = changes.excess(namespace, key, change.bytes, expiry)
     if (excess !== undefined) return only(excess)
     const record = changes.put(request, 'value', change.bytes, expiry)
     this.#liveValues.keep(request, record.stamp, after, change.bytes)
-    return { reply: replyFor('written'), record }
+    return { reply: replyFor('written', record.stamp), record }
   }
 
   /** A command that changes only the lifetime keeps the tags. */

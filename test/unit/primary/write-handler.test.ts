@@ -40,8 +40,8 @@ beforeEach(() => {
       perform: change => {
         performed.push(change)
         if (change.type === 'apply')
-          return { type: 'applied', effect: 'written', reply: new Uint8Array(30_000), refusal: '' }
-        return { type: 'added', done: true, value: performed.length, expiresAtMs: 1 }
+          return { type: 'applied', effect: 'written', stamp: 1, reply: new Uint8Array(30_000), refusal: '' }
+        return { type: 'added', done: true, value: performed.length, expiresAtMs: 1, stamp: 1 }
       }
     }),
     versions: fake({ isPersisted: () => false }),
