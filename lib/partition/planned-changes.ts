@@ -33,15 +33,15 @@ export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'cl
 
 export class PlannedChanges {
   readonly #deps: PlannedChangesDeps
-  /** The members that wait for an answer, and their next weight. */
-  readonly #askers = new Map<Respond, number>()
+  /** The members that wait for an answer. */
+  readonly #askers = new Set<Respond>()
   #isWatching = false
 
   constructor(deps: PlannedChangesDeps) {
     this.#deps = deps
     deps.server.handle('prepare', (peer, { weight }, respond) => {
       if (deps.topology.recordOf(peer)?.nextWeight !== weight) return void respond({ type: 'notPrimary' })
-      this.#askers.set(respond, weight)
+      this.#askers.add(respond)
       if (!this.#isWatching) void this.#answerWhenPrepared()
       return () => this.#askers.delete(respond)
     })
@@ -55,10 +55,8 @@ export class PlannedChanges {
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    // A newcomer has no link to a data member that has left. It would miss the last records and open writes of that one.
-    const hasLeaver = topology.leavers().some(id => topology.recordOf(id)?.weight !== 0)
-    for (const [respond, weight] of this.#askers)
-      respond({ type: 'prepared', isReady: isReady && (weight === 0 || !hasLeaver) })
+    const leavers = topology.leavers().filter(id => topology.recordOf(id)?.weight !== 0)
+    for (const respond of this.#askers) respond({ type: 'prepared', isReady, leavers })
     this.#askers.clear()
   }
 
@@ -118,7 +116,9 @@ export class PlannedChanges {
       client.begin(peer, request, { timeoutMs }, reply => {
         const answer = reply instanceof CallFailed ? undefined : reply
         if (answer?.type === 'notPrimary') void topology.syncViewWith(peer)
-        resolve(answer?.type === 'prepared' ? answer.isReady : undefined)
+        if (answer?.type !== 'prepared') return resolve(undefined)
+        // Without a link to a member that has left, a newcomer would miss its last records and open writes.
+        resolve(answer.isReady && (request.weight === 0 || answer.leavers.every(id => topology.isReachable(id))))
       })
     })
   }

@@ -30,6 +30,8 @@ import {
 
 /** Records in one batch or page. The sender ends it earlier if they have many bytes. */
 const RECORDS_MAX = 4_096
+/** A view has no more members. */
+const LEAVERS_MAX = 4_096
 /** The records of one partition. So many prints have 8 MB. */
 const PRINTS_MAX = 2 ** 20
 /** Partitions in one message. */
@@ -193,7 +195,8 @@ export const REPLICA_LAYOUTS = {
    * next, and tells whether all copies are there.
    */
   prepare: { weight },
-  prepared: { isReady: flag },
+  /** `leavers` are the data members that have left, and still have a link to the sender. */
+  prepared: { isReady: flag, leavers: listOf(peerText, LEAVERS_MAX, 'leavers') },
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
   flush: { backupAcks: count, untilMs: real },
   flushed: { acked: count, wanted: count },

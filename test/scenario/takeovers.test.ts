@@ -154,6 +154,41 @@ it('a newcomer does not wait for a member without keys that leaves slowly', asyn
   expect(t.partsOf(2).membership.self.weight).toBe(1)
 })
 
+it('a newcomer does not wait for a member that has begun to leave after they were linked', async () => {
+  const t = await withProducts(4, 9_117)
+  await t.until(mesh(t, 3).leave())
+  const leaveSlowly = (index: number): void => {
+    watch(
+      t,
+      products(t, index).getOrSet(`slow-${index}`, () => t.sleep('20s'))
+    )
+    watch(t, mesh(t, index).leave())
+  }
+  leaveSlowly(1)
+  await t.run('1s')
+  t.restart(3)
+  await t.run('3s')
+  leaveSlowly(2)
+  await t.run('2s')
+  expect([mesh(t, 1).state, mesh(t, 2).state]).toEqual(['left', 'leaving'])
+  expect(t.partsOf(3).membership.self.weight).toBe(1)
+})
+
+it('two newcomers fetch the rest from the last member, which has left before all copies were there', async () => {
+  const t = await withProducts(3, 9_118)
+  await t.until(Promise.all([mesh(t, 1).leave(), mesh(t, 2).leave()]))
+  const keys = times(20, i => `key-${i}`)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
+  const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  t.restart(1)
+  t.restart(2)
+  await t.run('500ms')
+  await t.until(mesh(t, 0).leave({ deadline: '10s' }))
+  note.mockRestore()
+  await t.run('2s')
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys)
+})
+
 it('the slices share one epoch, so later questions about them share a message', async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
