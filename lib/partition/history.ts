@@ -26,6 +26,8 @@ export interface NewEpoch extends Epoch {
 interface EpochStart extends NewEpoch {
   /** The epoch began with the log up to this position. */
   readonly from: number
+  /** It began at a backup that lacked the records with fewer backups than this. 0 if it lacked none that have a backup. */
+  readonly lacksBelow: number
 }
 
 export type History = readonly EpochStart[]
@@ -68,12 +70,12 @@ export function hasFollowed({ history, upTo }: Course, epoch: Epoch): boolean {
 /** A member takes thousands of empty partitions with one epoch, so their logs share one history. */
 const historiesOfEmptyLogs = new WeakMap<NewEpoch, History>()
 
-export function withEpoch({ history, upTo }: Course, epoch: NewEpoch): History {
+export function withEpoch({ history, upTo }: Course, epoch: NewEpoch, lacksBelow = 0): History {
   const { stamp, member, apartFrom } = epoch
   if (upTo > 0) {
-    return [...reached({ history, upTo }), { stamp, member, apartFrom, from: upTo }].slice(-EPOCHS_MAX)
+    return [...reached({ history, upTo }), { stamp, member, apartFrom, from: upTo, lacksBelow }].slice(-EPOCHS_MAX)
   }
-  const known = historiesOfEmptyLogs.get(epoch) ?? [{ stamp, member, apartFrom, from: 0 }]
+  const known = historiesOfEmptyLogs.get(epoch) ?? [{ stamp, member, apartFrom, from: 0, lacksBelow: 0 }]
   historiesOfEmptyLogs.set(epoch, known)
   return known
 }
@@ -92,6 +94,13 @@ export function knownUpTo(own: Course, other: Course): number {
   const [i, j] = lastCommonEpoch(own, other)
   if (i < 0) return 0
   return j === other.history.length - 1 ? endOf(own, i) : Math.min(endOf(own, i), endOf(other, j))
+}
+
+/** This log may lack records before the fork with fewer backups than the result. 0 if the other log may have outdated ones. */
+export function lackedAtFork(own: Course, other: Course): number {
+  const [i, j] = lastCommonEpoch(own, other)
+  const next = i < 0 ? undefined : own.history[i + 1]
+  return next !== undefined && next.from <= endOf(other, j) ? next.lacksBelow : 0
 }
 
 /** Since when the other side has written without knowing this log, if it shares nothing with it. Otherwise 0. */

@@ -47,6 +47,7 @@ import {
   isBefore,
   isSameEpoch,
   knownUpTo,
+  lackedAtFork,
   lastEpoch,
   type NewEpoch,
   NO_EPOCH,
@@ -295,6 +296,7 @@ export class Partition {
     const state = other.state as LogState
     const { history, upTo, last, depth, gone, stamp } = state
     const terms = { since: other.since, ...apart(state, this.state()), held: prints && new Set(prints) }
+    const lacked = lackedAtFork(this.state(), state)
     const own = this.#entriesAfter(other.since)
     const goneHere = goneSince(this.gone.last, other.since)
     log.cut(this.number, other.since)
@@ -312,22 +314,23 @@ export class Partition {
     this.#deps.store.raisePosition(this.number, Math.max(last, upTo))
     if (prints !== undefined) log.dropOthers(this.number, recordsOf(other, prints, other.since))
     other.phase = 'heard'
-    this.#begin([...own, ...outdated], terms, goneHere)
+    this.#begin([...own, ...outdated], terms, goneHere, lacked)
   }
 
-  #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = NOTHING_GONE): void {
+  #begin(apartEntries: readonly Entry[] = NONE, terms = NO_TERMS, goneHere = NOTHING_GONE, lacked = 0): void {
     this.#lacksBelow = Math.max(this.#depth, this.#lacksBelow)
     const course = { history: this.#history, upTo: this.#upTo }
     this.#epochBefore = hasFollowed(course, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(course))
     const held = isBefore(this.#epochBefore, this.#lastForeign) ? this.#dropWithoutBackups() : undefined
     this.#depth = 0
-    this.#history = withEpoch(course, this.epoch)
+    const lacksBelow = Math.max(lacked, this.#lacksBelow > 1 ? this.#lacksBelow : 0)
+    this.#history = withEpoch(course, this.epoch, lacksBelow)
     this.role = 'primary'
     this.isDoubted = false
     this.#mergeAll(apartEntries, terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const gone = joined(goneHere, this.gone.takeCleared())
-    if (this.#lacksBelow > 1 || gone.caches.length > 0 || gone.stamp > 0) this.#noteGone(gone)
+    if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#noteGone(gone)
     this.gone.listFrom(this.#last)
     if (held !== undefined) for (const other of this.followers.all) other.beforeDrop = { held, gone: this.gone.last }
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
@@ -357,17 +360,24 @@ export class Partition {
     const own = this.state()
     other.since = forkOf(own, state)
     other.known = knownUpTo(own, state)
-    const isFromLastPrimary = isSameEpoch(lastEpoch(state.history), this.#epochBefore)
-    const below = isFromLastPrimary && state.depth < this.#lacksBelow ? this.#lacksBelow : 0
+    const lacked = Math.max(lackedAtFork(own, state), this.#isFromLastPrimary(state) ? this.#lacksBelow : 0)
+    const below = state.depth < lacked ? lacked : 0
     if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.followers.giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this, other.id, { after: other.known, below })
   }
 
+  #isFromLastPrimary({ history }: LogState): boolean {
+    return isSameEpoch(lastEpoch(history), this.#epochBefore)
+  }
+
   #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
     // A later loss may be one of these keys.
     const held = beforeDrop?.gone === this.gone.last ? beforeDrop.held : undefined
-    this.#mergeAll(entries, { since, held, ...apart(this.state(), state as LogState) })
+    // A later primary may have changed an older record without backups (PROTOCOL P6).
+    const isLast = this.#isFromLastPrimary(state as LogState)
+    const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
+    this.#mergeAll(current, { since, held, ...apart(this.state(), state as LogState) })
   }
 
   #mergeAll(entries: readonly Entry[], fork: Omit<MergeTerms, 'gone'>): void {
@@ -388,9 +398,9 @@ export class Partition {
 
   /** The other side has dropped records since the fork. They must not live on here. */
   #merged(other: Other, prints: readonly number[] | undefined): void {
-    const { stamp, history, depth } = other.state as LogState
-    if (isSameEpoch(lastEpoch(history), this.#epochBefore)) this.#lacksBelow = Math.min(this.#lacksBelow, depth)
-    this.stamp = Math.max(this.stamp, stamp)
+    const state = other.state as LogState
+    if (this.#isFromLastPrimary(state)) this.#lacksBelow = Math.min(this.#lacksBelow, state.depth)
+    this.stamp = Math.max(this.stamp, state.stamp)
     // Two logs that share nothing may both be right about the other records. A deleted value must not come back.
     const upTo = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
     if (prints !== undefined)

@@ -27,7 +27,7 @@ export function verdictOf(
     if (expiresAtMs > own.record.expiresAtMs) return 'take'
     return own.position > since ? 'keep' : 'renew'
   }
-  if (own.position > since) return 'both'
+  if (own.position > since && other.position > since) return 'both'
   if (stamp > own.record.stamp) return 'take'
   // The other log has lacked this record, and may have got an older one from a third log.
   return other.position > since ? 'renew' : 'keep'

@@ -82,7 +82,11 @@ const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real 
 /** A print stands for the name of a record (`partition/log.ts`). */
 const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
 /** The epochs of a log (`partition/history.ts`). */
-const history = listOf(object({ stamp: real, member: peerText, apartFrom: real, from: real }), 16, 'history')
+const history = listOf(
+  object({ stamp: real, member: peerText, apartFrom: real, from: real, lacksBelow: backups }),
+  16,
+  'history'
+)
 
 /** The records that are gone without a tombstone (`Gone` in `partition/entries.ts`). */
 const gone = object({

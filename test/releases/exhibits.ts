@@ -125,7 +125,7 @@ function gossip(): Sample[] {
 
 function files(): Sample[] {
   const { entries } = fullMessage('fetched') as { entries?: unknown[] }
-  const log = { history: [{ stamp: 1, member: 'a', apartFrom: 2, from: 3 }], upTo: 9, last: 8, depth: 1 }
+  const log = { history: [{ stamp: 1, member: 'a', apartFrom: 2, from: 3, lacksBelow: 2 }], upTo: 9, last: 8, depth: 1 }
   const part = { partition: 4, isWhole: true, dropped: [{ namespace: 'n', key: 'k' }], entries, isComplete: true }
   const parts = [
     {

@@ -299,7 +299,7 @@ export class RegionFollower {
     if (sinceMs < this.#sinceMs) return
     for (const { partition, epoch: stamp, member, position, forgotten } of positions) {
       if (partition >= PARTITIONS) continue
-      const history = [{ stamp, member, apartFrom: 0, from: 0 }]
+      const history = [{ stamp, member, apartFrom: 0, from: 0, lacksBelow: 0 }]
       if (partitions.isTaken(partition)) {
         const known = forkOf(partitions.logOf(partition), { history, upTo: position })
         if (known > this.#positionOf(partition)) this.#setPosition(partition, known)

@@ -57,7 +57,7 @@ test('a backup gets the ids of the writes behind its last complete part only', (
 
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
   const backup = partitionAt('b', emptyLog(), ['a', 'c', 'b'])
-  const history = [{ ...EPOCH, from: 0 }]
+  const history = [{ ...EPOCH, from: 0, lacksBelow: 0 }]
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
   const rest = { ...part, start: undefined, gone: undefined }
   const depthAfter = (change: Partial<Part>): number => {
@@ -77,7 +77,7 @@ test.each([
   const partition = primary(log)
   const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
   partition.changed(log.put(newer, []))
-  const history = [...partition.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1 }]
+  const history = [...partition.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
   if (isLate) partition.late()
 
@@ -150,7 +150,7 @@ test.each([
   expect(log.records.size).toBe(0)
   if (hasLostMore) partition.evicted(log.recordOf('kept', ['later']))
 
-  partition.answered('b', { ...EMPTY_LOG, history: [{ ...between, from: 0 }], upTo: 2, last: 2 })
+  partition.answered('b', { ...EMPTY_LOG, history: [{ ...between, from: 0, lacksBelow: 0 }], upTo: 2, last: 2 })
   const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
   partition.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
   expect([...log.records.keys()]).toEqual(keys)

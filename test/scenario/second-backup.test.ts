@@ -1,0 +1,69 @@
+/** A second backup takes over in a split, and hands the partition on. It has never had the values with one backup (PROTOCOL P7). */
+import { expect, it } from 'vitest'
+import type { Mesh } from '../../lib/api/mesh.ts'
+import { keysOfOnePartition } from '../placed.ts'
+import { formed, mesh } from './story.ts'
+
+const [KEPT, CHANGED, DELETED] = keysOfOnePartition('sim', 'one', 3) as [string, string, string]
+const [UNCOPIED] = keysOfOnePartition('sim', 'none', 1) as [string]
+const [COPIED_TWICE] = keysOfOnePartition('sim', 'two', 1) as [string]
+
+type Four = [number, number, number, number]
+
+function start(member: Mesh): void {
+  member.cache('none', { ttl: '1h', backups: 0 })
+  member.cache<string>('one', { ttl: '1h', backups: 1, merge: (a, b) => `${a.value} and ${b.value}` })
+  member.cache('two', { ttl: '1h', backups: 2 })
+}
+
+/** The two members that rank first join on the side of the second backup. */
+async function joinBesideSecondBackup(seed: number) {
+  const t = await formed(6, { seed, start })
+  const leaveAsPrimary = async (): Promise<number> => {
+    const index = t.meshes.findIndex(member => member.id === t.partsOf(staying()).topology.primaryOf(0))
+    await t.until(mesh(t, index).leave())
+    return index
+  }
+  const staying = (): number => t.meshes.findIndex(({ state }) => state === 'ready')
+  const newcomers = [await leaveAsPrimary(), await leaveAsPrimary()] as const
+  const ids = t.partsOf(staying()).topology.replicasOf(0)
+  const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const cache = (name: string) => mesh(t, second).cache<string>(name)
+  await t.until(cache('none').set(UNCOPIED, 'old'))
+  await t.until(cache('one').setMany([KEPT, CHANGED, DELETED].map(key => [key, 'old'])))
+  await t.until(cache('two').set(COPIED_TWICE, 'old'))
+  await t.run('3s')
+  t.cut([primary, first, third], [second, ...newcomers])
+  await t.run('8s')
+  for (const index of newcomers) t.restart(index)
+  await t.run('5s')
+  await t.until(Promise.all([cache('one').set(CHANGED, 'new'), cache('one').delete(DELETED)]))
+  return { t, cache, primary, first, newcomers }
+}
+
+it('a newcomer gets the older values when the split ends', async () => {
+  const { t, cache } = await joinBesideSecondBackup(9_300)
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
+})
+
+it('it also gets them if it begins again with the longer log of the other side', async () => {
+  const { t, cache, primary, first } = await joinBesideSecondBackup(9_302)
+  t.crash(primary)
+  await t.run('3s')
+  for (let value = 0; value < 30; value++) await t.until(mesh(t, first).cache('two').set(COPIED_TWICE, value))
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
+})
+
+it('an older value without backups does not come with them', async () => {
+  const { t, cache, newcomers } = await joinBesideSecondBackup(9_301)
+  await t.until(cache('none').set(UNCOPIED, 'new'))
+  t.crash(newcomers[0])
+  await t.run('3s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
+})
