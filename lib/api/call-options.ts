@@ -8,7 +8,7 @@ import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
 import { TIMEOUT_FACTOR } from '../client/read.ts'
 import { encodeKey, encodePrefix, type Key, type KeyPart } from '../codec/keys.ts'
 import type { Clock } from '../ports/runtime.ts'
-import type { LifetimeTerms } from '../store/lifetime.ts'
+import { ELAPSED_MS, type LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
 import { type CacheDefinition, keepTermsOf, tagsOf } from '../topology/cache-definition.ts'
 import { acksOf, type BackupAcks, checkNames, checkSignal, timerMs } from './validate.ts'
@@ -259,9 +259,6 @@ export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: K
     { cache: name }
   )
 }
-
-/** A TTL must be above 0. This one adds nothing to a time, so the value has ended even if the clock stands still. */
-const ELAPSED_MS = Number.MIN_VALUE
 
 /** The same options with the TTL that remains until `expiresAt`. */
 export function withRemainingTtl<O extends KeepOptions>(

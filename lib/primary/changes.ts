@@ -9,6 +9,7 @@ import type { Partitions } from '../partition/partitions.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
 import {
+  ELAPSED_MS,
   type Expiry,
   expiryFrom,
   expiryWithTags,
@@ -149,7 +150,7 @@ export class Changes {
     const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = this.put(request, 'value', bytes, expiry)
+    const record = deletesIfEqual(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'compared', done: true, stamp: record.stamp }, record }
   }
 
@@ -255,6 +256,11 @@ export class Changes {
     store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
     partitions.changed(record)
   }
+}
+
+/** A comparison whose new value has ended already is a delete (PROTOCOL T1). A transaction deletes in this way. */
+export function deletesIfEqual(change: Change): boolean {
+  return change.type === 'compareAndSet' && change.ttlMs === ELAPSED_MS && change.origin === 'none'
 }
 
 /** A reply without a record. */

@@ -187,7 +187,9 @@ export class Primary {
       case 'write':
       case 'compareAndSet':
       case 'apply':
-        return changed !== undefined && this.#deps.versions.isLoadable(change.namespace)
+        return (
+          changed !== undefined && (changed.kind === 'tombstone' || this.#deps.versions.isLoadable(change.namespace))
+        )
       case 'originStored':
         return true
       default:

@@ -39,6 +39,9 @@ export interface LifetimeTerms {
 /** Terms that have the same effect as none. */
 export const PLAIN_TERMS: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: NO_TAGS }
 
+/** A TTL must be above 0. This one adds nothing to a time, so the value has ended even if the clock stands still. */
+export const ELAPSED_MS = Number.MIN_VALUE
+
 const SHADOW_OFFSET = 26
 const LIFETIME_BYTES_MIN = 34
 

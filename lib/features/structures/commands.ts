@@ -23,7 +23,8 @@ const MANY = Number.POSITIVE_INFINITY
 const COMMANDS: Readonly<Record<CommandName, Row>> = {
   GET: [0, 0, strings.get],
   EXISTS: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1 })],
-  DEL: [0, 0, (_, held) => (held === undefined ? { reply: 0 } : { reply: 1, change: 'delete' })],
+  // A running load, another version or another region may have a value that is missing here (PROTOCOL T1).
+  DEL: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1, change: 'delete' })],
   TTL: [0, 0, timeLeft(1_000)],
   PTTL: [0, 0, timeLeft(1)],
   INCR: [0, 0, strings.add(() => 1)],
