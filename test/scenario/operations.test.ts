@@ -366,3 +366,10 @@ it.each([['5s'], [5_000], [{ tll: '5s' }]])('a load fails if its loader calls st
   )
   expect(error.message).toContain("Write store({ ttl: '5s' }).")
 })
+
+it('setMany writes more bytes than may wait for one member', async () => {
+  const t = await withProducts(2, 1430, { backups: 0 }, { options: { memory: '200mb' } })
+  const page = new Uint8Array(100_000)
+  await t.until(products(t, 0).setMany(times(1_000, i => [`page-${i}`, page])))
+  expect(await t.until(products(t, 0).size())).toBe(1_000)
+})
