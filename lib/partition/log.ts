@@ -172,7 +172,8 @@ export class StoreLog implements Log {
   /** The record of this key has lost. The writes in it that depend on the old value are made again when they come. */
   #forgetLost(own: StoredRecord, since: number): void {
     const { writeLog } = this.#deps
-    for (const { id, reply } of writeLog.writesOf(own, since)) if (dependsOnTheValue(reply)) writeLog.forget(id, reply)
+    for (const { id, reply } of writeLog.writesOf(own, since, Infinity))
+      if (dependsOnTheValue(reply)) writeLog.forget(id, reply)
   }
 
   /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */

@@ -31,6 +31,7 @@ const TOTAL_MAX = 131_072
 const SWEEP_EVERY_MS = 10_000
 
 const EXPIRED = { type: 'writeExpired' } as const
+const NO_BYTES = new Uint8Array(0)
 
 /** The record that a write has changed, and the position of the change. */
 export interface WrittenRecord {
@@ -114,18 +115,24 @@ export class WriteLog {
 
   /**
    * The writes of this record behind a position, with their replies. They go wherever the record goes. If they are too
-   * many for a message, the latest ones count.
+   * many for a message, the latest ones count. The replies of commands beyond `bytesMax` lose their bytes.
    */
-  writesOf({ partition, namespace, key }: Omit<WrittenRecord, 'position'>, after: number): LoggedWrite[] {
+  writesOf(
+    { partition, namespace, key }: Omit<WrittenRecord, 'position'>,
+    after: number,
+    bytesMax = REPLY_BYTES_MAX
+  ): LoggedWrite[] {
     const found: LoggedWrite[] = []
     let bytes = 0
     for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier) {
       const { id, reply, record } = entry
       if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
       if (!hasChangedKey(reply)) continue
-      if (reply.type === 'applied') bytes += reply.reply.length
-      if (bytes > REPLY_BYTES_MAX || found.length === WRITES_OF_RECORD_MAX) break
-      found.push({ id, reply })
+      if (found.length === WRITES_OF_RECORD_MAX) break
+      const length = reply.type === 'applied' ? reply.reply.length : 0
+      const fits = bytes + length <= bytesMax
+      if (fits) bytes += length
+      found.push({ id, reply: fits || reply.type !== 'applied' ? reply : { ...reply, reply: NO_BYTES } })
     }
     return found.reverse()
   }
@@ -210,7 +217,7 @@ function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]
 
-/** A key may have more open writes at once. Those beyond these limits may be made twice if the primary changes now. */
+/** A key may have more open writes at once. Those beyond this limit may be made twice if the primary changes now. */
 const WRITES_OF_RECORD_MAX = 4_096
 /** A command may return the old value, and its reply goes into one message with the record. */
 const REPLY_BYTES_MAX = 1024 ** 2

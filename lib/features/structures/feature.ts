@@ -12,7 +12,7 @@ import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { CommandRunner } from './command-runner.ts'
-import { applyOf, refusedCommand } from './requests.ts'
+import { applyOf, lostReply, refusedCommand } from './requests.ts'
 import { transact } from './transaction.ts'
 
 export function structures({ clock, meshClock, random, timeoutMs, primary, writeClient }: Modules): Feature {
@@ -24,6 +24,7 @@ export function structures({ clock, meshClock, random, timeoutMs, primary, write
     const { refusal, reply, effect } = await work
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
     if (effect !== 'none') definition.counters.writes++
+    if (reply.length === 0) throw lostReply(definition, key, command)
     return defaultCodec.decode(reply)
   }
   return {

@@ -77,6 +77,15 @@ function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array 
   )
 }
 
+/** The next primary knows the write, but its reply was too large to travel with the record (PROTOCOL Q1). */
+export function lostReply({ name }: CacheDefinition, key: Key, command: string): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `${command} has changed the value in cache '${name}', but its large reply was lost when the primary changed. Read the key before you try again.`,
+    { cache: name, key: String(key), outcome: 'unknown', retryable: false }
+  )
+}
+
 /** The cause has the words of Redis, for clients that look at them. */
 export function refusedCommand(
   { name, valueBytesMax }: CacheDefinition,

@@ -3,7 +3,8 @@ import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CommandName } from '../../../lib/api/commands.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { errorOf, formed, keyOf, keysOf, mesh, products, times, withProducts } from '../../scenario/story.ts'
+import { keysHeldBy } from '../../scenario/copied.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
 
 const stock = (t: Cluster, index: number): Cache<unknown> => products(t, index)
 
@@ -71,6 +72,22 @@ describe('apply', () => {
     t.crash(0)
     expect(String(await t.until(reply))).toBe('first')
     expect(String(await t.until(stock(t, 2).get(key)))).toBe('second')
+  })
+
+  it('makes a call once, even if its reply is too large to travel with the record', async () => {
+    const t = await withProducts(3, 1416)
+    const [key] = keysHeldBy(t, 1, 0, 1) as [string]
+    const value = (i: number): string => String(i).repeat(600_000)
+    await t.until(stock(t, 0).set(key, value(0)))
+    await t.run('1s')
+    t.cutOneWay([0], [2])
+    const calls = times(3, i => watch(t, stock(t, 2).apply(key, 'GETSET', value(i + 1))))
+    await t.run('200ms')
+    t.crash(0)
+    t.heal()
+    await t.run('5s')
+    expect(String(await t.until(stock(t, 1).get(key)))[0]).toBe('3')
+    expect(calls.map(call => call.error ?? String(call.value)[0])).toMatchObject(['0', { outcome: 'unknown' }, '2'])
   })
 
   it('counts again if others went on without the primary that had counted', async () => {
