@@ -90,6 +90,15 @@ describe('apply', () => {
     expect(calls.map(call => call.error ?? String(call.value)[0])).toMatchObject(['0', { outcome: 'unknown' }, '2'])
   })
 
+  it('takes the bytes of its arguments as they are at the call', async () => {
+    const t = await withProducts(2, 1417)
+    const [key, bytes] = [keyOf(t, 0), Buffer.from('a')]
+    const call = stock(t, 1).apply(key, 'SET', bytes)
+    bytes.write('b')
+    await t.until(call)
+    expect(String(await t.until(stock(t, 1).get(key)))).toBe('a')
+  })
+
   it('counts again if others went on without the primary that had counted', async () => {
     const t = await withProducts(3, 1410, { backupAcks: 1 })
     const key = keyOf(t, 0)
