@@ -16,6 +16,7 @@ import { unlessWritten } from './unless-written.ts'
 
 /** A save waits this long for earlier saves of its session. Each of them may take the whole timeout of a write. */
 const TURN_MS_MAX = 10_000
+const DRIFT_MS_MAX = 500
 
 export interface SessionOptions {
   /** The name of the cache in the mesh. Default 'sessions'. */
@@ -45,14 +46,14 @@ export interface SessionStore {
 type Json = string | Buffer
 
 interface StoredSession {
-  readonly cookie?: { expires?: Date | string | null }
+  readonly cookie?: { expires?: Date | string | null; readonly originalMaxAge?: number | null }
   readonly __fastifySessionMetadata?: { readonly generation?: string }
 }
 
-type CreateSession = (request: object, stored: object) => { readonly id: string }
+type CreateSession = (request: object, stored: object) => StoredSession & { readonly id: string }
 
-/** The sessions that `express-session` has read from a store, with their ids. */
-const restored = new WeakMap<object, string>()
+/** The sessions that `express-session` has read from a store, with their ids and their `originalMaxAge` then. */
+const restored = new WeakMap<object, { readonly id: string; readonly maxAgeMs: number }>()
 
 /**
  * `Store` is the class that the store extends: `session.Store` for `express-session`, which needs its methods, and
@@ -78,7 +79,7 @@ export function sessionStore<Base extends EventEmitter>(
       answer(callback, async () => {
         const lifetime = lifetimeOf(session, ttl)
         if (lifetime === 0) await sessions.delete(id)
-        else if (restored.get(session) === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
+        else if (restored.get(session)?.id === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
         else await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
       }),
     compareAndSet: (id, generation, session, callback) =>
@@ -108,6 +109,7 @@ export function sessionStore<Base extends EventEmitter>(
         const lifetime = lifetimeOf(session, ttl)
         // A logout may change nothing but the cookie. Then `express-session` calls `touch`, and not `set`.
         if (lifetime === 0) await sessions.delete(id)
+        else if (hasNewMaxAge(session)) await replaceIfThere(sessions, id, session).catch(unlessWritten)
         // This happens in every request. If the new time is lost in a crash, the session ends a little earlier.
         else await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
@@ -129,7 +131,7 @@ function notingRestored<Base extends object>(base: Base & { createSession?: Crea
   if (create === undefined) return base
   base.createSession = (request, stored) => {
     const session = create(request, stored)
-    restored.set(session, session.id)
+    restored.set(session, { id: session.id, maxAgeMs: maxAgeMsOf(session) })
     return session
   }
   return base
@@ -140,6 +142,16 @@ function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSessio
   const [text, leftMs] = [JSON.stringify(session), leftMsOf(session)]
   const lifetime = Number.isNaN(leftMs) ? [] : ['PX', Math.max(1, leftMs)]
   return sessions.apply(id, 'SET', text, 'XX', ...lifetime)
+}
+
+/** `express-session` does not count this as a change. It computes the number anew in each request, so it may drift. */
+function hasNewMaxAge(session: StoredSession): boolean {
+  const before = restored.get(session)
+  return before !== undefined && Math.abs(maxAgeMsOf(session) - before.maxAgeMs) > DRIFT_MS_MAX
+}
+
+function maxAgeMsOf({ cookie }: StoredSession): number {
+  return cookie?.originalMaxAge || 0
 }
 
 function parse(json: Json): StoredSession {

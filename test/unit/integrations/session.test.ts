@@ -194,6 +194,21 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.length(done))).toBe(0)
   })
 
+  it('keeps the maxAge that a request of express-session has given to an unchanged session', async () => {
+    const { t, stores } = await startStores(43)
+    const [first, second] = stores as Two
+    const read = () => call<Session>(t, done => (first as unknown as session.Store).load('a', done as never))
+    await call(t, done => first.set('a', { cookie: { expires: null, originalMaxAge: null } }, done))
+    const [early, late] = [await read(), await read()]
+    early.cookie.maxAge = 3_600_000
+    await call(t, done => first.touch('a', early, done))
+    expect((await read()).cookie.originalMaxAge).toBeGreaterThan(3_000_000)
+    await call(t, done => second.destroy('a', done))
+    late.cookie.maxAge = 60_000
+    await call(t, done => first.touch('a', late, done))
+    expect(await call(t, done => second.get('a', done))).toBeUndefined()
+  })
+
   it('refuses a session of express-session that has grown over 1 MB', async () => {
     const t = cluster(1, { seed: 42, options: { memory: '100mb' } })
     await t.run('3s')
