@@ -166,10 +166,10 @@ export class Changes {
     const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
     const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
     const reply = { type: 'touched', existed: true } as const
-    if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
-      return { reply, record: this.put(request, 'value', found.bytes, expiry) }
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
+    if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
+      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews }) }
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
     const record = { ...found, ...expiry, isNews, backups: Math.max(found.backups, request.backups) }
     return { reply, record: store.put(record) ? record : undefined }

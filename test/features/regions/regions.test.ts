@@ -118,6 +118,19 @@ describe('two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
+  it('take no shortening touch of an old row for a later write', async () => {
+    const { t, write, read } = await twoRegions(63)
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
+    await t.run('2s')
+    await t.until(Promise.all(KEYS.map(key => products(t, 3).touch(key, '1h'))))
+    t.heal()
+    await t.run('6s')
+    expect([await read(0), await read(3)]).toEqual([[2], [2]])
+  })
+
   it('read whole values while the news arrives', async () => {
     const { t, read } = await twoRegions(25)
     await read(3)
