@@ -267,19 +267,21 @@ function detailOf(at: ValueLocation): { readonly cache?: string; readonly key?: 
   return 'topic' in at ? {} : { cache: at.cache, key: at.key }
 }
 
+const PLAIN_PROTOTYPES: ReadonlySet<unknown> = new Set([Object.prototype, Array.prototype, null])
+
 /**
  * Freezes the objects and arrays in a value, at every depth. Returns true if all of the value is frozen. Only then may
  * callers share it.
  *
  * A frozen Map, Set or Date can still change, and bytes cannot be frozen at all. A value that contains one of them is
- * decoded anew for each caller.
+ * decoded anew for each caller. The same holds for an instance of any other class, because it may have private fields.
  */
 export function freeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
   // An object may be frozen already by its maker, to an unknown depth. Or it is part of a cycle, and was frozen here.
   if (Object.isFrozen(value) || !canBeFrozen(value)) return false
   Object.freeze(value)
-  let isAllFrozen = true
+  let isAllFrozen = PLAIN_PROTOTYPES.has(Object.getPrototypeOf(value))
   for (const part of Object.values(value)) isAllFrozen = freeze(part) && isAllFrozen
   return isAllFrozen
 }

@@ -62,6 +62,20 @@ describe('a near entry', () => {
     expect(c?.value).not.toBe(d?.value)
   })
 
+  it('is copied for each caller if a codec returns an object with private fields', async () => {
+    const codec = {
+      encode: (url: unknown) => Buffer.from(String(url)),
+      decode: (bytes: Uint8Array) => new URL(Buffer.from(bytes).toString())
+    }
+    const { t, key } = await startMesh({ seed: 9004, cache: { codec } })
+    await t.until(products<URL>(t, 0).set(key, new URL('https://shop.example/')))
+    await t.until(products(t, 1).get(key))
+    const own = await t.until(products<URL>(t, 1).get(key))
+    own?.searchParams.set('user', 'ada')
+    const other = await entry(t, 1, key)
+    expect([other?.from, String(other?.value)]).toEqual(['near', 'https://shop.example/'])
+  })
+
   it('counts for the maxBytes of getMany', async () => {
     const { t, key } = await startMesh({ seed: 9005 })
     await t.until(products<string>(t, 0).set(key, 'x'.repeat(600)))
