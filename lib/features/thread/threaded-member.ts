@@ -51,7 +51,7 @@ export interface ThreadNews {
 
 export class ThreadedMember extends LocalMember {
   readonly #thread: Thread<ThreadAnswers>
-  /** Undefined until the thread has joined. */
+  /** Undefined until the thread has joined, and after it has left. */
   #threadHealth: Health | undefined
   #isLeaving = false
 
@@ -127,6 +127,7 @@ export class ThreadedMember extends LocalMember {
     const handedOver = await Promise.race([leaving, tooLate])
     // A thread cannot end while one of its calls of the disk hangs.
     await Promise.race([this.#thread.stop(), tooLate])
+    this.#threadHealth = undefined
     return handedOver
   }
 

@@ -64,3 +64,12 @@ it('leaves although its thread cannot end, because its disk hangs', async () => 
   await t.run('5s')
   expect(leaving.state).toBe('fulfilled')
 })
+
+it('is safe to stop after it has left, whatever its thread has told before', async () => {
+  const t = await formed(1, { seed: 4 })
+  await t.until(mesh(t, 0).cache('products', { ttl: '1h' }).set('lamp', 1))
+  const member = await application(t, () => [THREAD_ADDRESS])
+  expect(member.health().safeToStop.ok).toBe(false)
+  await t.until(member.leave())
+  expect(member.health().safeToStop.ok).toBe(true)
+})
