@@ -6,8 +6,8 @@
  * must not bring them back. For one cache and prefix, only the highest stamp counts. So two members can merge their
  * tombstones in any order and get the same result.
  *
- * An application may invalidate as many tags as its database has rows. So the number of tombstones has a limit. Beyond
- * it, the store chooses the cache with the most of them. The oldest one of this cache becomes a tombstone for the whole
+ * An application may invalidate as many tags as its database has rows. So the tombstones are limited in number and bytes. Beyond
+ * that, the store chooses the cache with the most of them. The oldest one of this cache becomes a tombstone for the whole
  * cache, or for all of its tagged records. This covers more than was asked for, but only older records. If all tombstones
  * are of this kind already, the oldest one is dropped. Both cases are counted (`rangeTombstonesFoldedTotal`). Each
  * tombstone ends after `tombstoneTtl`.
@@ -19,9 +19,14 @@
  */
 import { prefixWithLength } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
+import { utf8Bytes } from '../codec/text.ts'
 import type { Stats } from '../observe/stats.ts'
 
 export const TOMBSTONES_MAX = { prefix: 1_024, tag: 32_768 } as const
+/** All tombstones must fit into one message. The limits are reached only with very long prefixes or names. */
+const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
+/** The bytes of a tombstone in a message, besides its texts. */
+const OVERHEAD_BYTES = 32
 type Scope = keyof typeof TOMBSTONES_MAX
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_MAX = 1_024
@@ -54,10 +59,26 @@ export interface TombstoneTarget {
   readonly lifetime?: { readonly tags: Uint8Array } | undefined
 }
 
+/** Tombstones by their text, and the sum of their bytes. Delete a text before you set it again. */
+class ByText extends Map<string, RangeTombstone> {
+  bytes = 0
+
+  override set(text: string, tombstone: RangeTombstone): this {
+    this.bytes += bytesOf(tombstone)
+    return super.set(text, tombstone)
+  }
+
+  override delete(text: string): boolean {
+    const known = this.get(text)
+    if (known !== undefined) this.bytes -= bytesOf(known)
+    return super.delete(text)
+  }
+}
+
 /** The tombstones of one cache, for prefixes or for tags. */
 interface Group {
   /** In the order of their arrival. */
-  readonly byText: Map<string, RangeTombstone>
+  readonly byText: ByText
   /** The lengths that its texts have had. A key has at most one prefix of each length. */
   readonly lengths: Set<number>
   /** New records are above this stamp, and need no further comparison. */
@@ -130,7 +151,7 @@ export class RangeTombstones {
     if (tombstone.atMs + this.#ttlMs <= nowMs) return
     const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
     const added = this.#store(scope, tombstone)
-    while (this.#countOf(scope) > TOMBSTONES_MAX[scope]) added.push(...this.#widenOldest(scope))
+    while (this.#hasTooMany(scope)) added.push(...this.#widenOldest(scope))
     this.#addedTotal += added.length
     this.#latest.push(...added)
     if (this.#latest.length > 2 * LATEST_MAX) this.#latest = this.#latest.slice(-LATEST_MAX)
@@ -146,7 +167,8 @@ export class RangeTombstones {
   since(addedTotal = Number.NEGATIVE_INFINITY): readonly RangeTombstone[] {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []
-    if (missed <= this.#latest.length) return this.#latest.slice(-missed)
+    const latest = missed <= this.#latest.length ? this.#latest.slice(-missed) : undefined
+    if (latest !== undefined && bytesOfTombstones(latest) <= BYTES_MAX.prefix) return latest
     const groups = [...this.#groups.prefix.values(), ...this.#groups.tag.values()]
     return groups.flatMap(({ byText }) => [...byText.values()])
   }
@@ -162,10 +184,13 @@ export class RangeTombstones {
     if (prefix.size + tag.size === 0) this.highestStamp = 0
   }
 
-  #countOf(scope: Scope): number {
-    let count = 0
-    for (const { byText } of this.#groups[scope].values()) count += byText.size
-    return count
+  #hasTooMany(scope: Scope): boolean {
+    let [count, bytes] = [0, 0]
+    for (const { byText } of this.#groups[scope].values()) {
+      count += byText.size
+      bytes += byText.bytes
+    }
+    return count > TOMBSTONES_MAX[scope] || bytes > BYTES_MAX[scope]
   }
 
   /** Returns the tombstone, unless it covers nothing new. It may still last longer than the one before. */
@@ -201,8 +226,16 @@ export class RangeTombstones {
   }
 }
 
+function bytesOf({ namespace, text }: RangeTombstone): number {
+  return OVERHEAD_BYTES + utf8Bytes(namespace) + utf8Bytes(text)
+}
+
+export function bytesOfTombstones(tombstones: readonly RangeTombstone[]): number {
+  return tombstones.reduce((bytes, tombstone) => bytes + bytesOf(tombstone), 0)
+}
+
 function emptyGroup(): Group {
-  return { byText: new Map(), lengths: new Set(), highestStamp: 0 }
+  return { byText: new ByText(), lengths: new Set(), highestStamp: 0 }
 }
 
 /** Removes the first tombstones, up to one that stays. */
