@@ -1,6 +1,6 @@
 /** Range and tag tombstones reach other members, however many and however long they are (PROTOCOL T5). */
 import { expect, it } from 'vitest'
-import { formed, mesh, times } from './story.ts'
+import { formed, keyOf, mesh, products, times, withProducts } from './story.ts'
 
 const longTags = (round: number): string[] => times(64, i => `${round}.${i}`.padEnd(200, 't'))
 
@@ -14,4 +14,15 @@ it('a member joins although the tombstones would fill more than a message', { ta
   t.restart(1)
   await t.run('5s')
   expect(mesh(t, 1).stats().primaryPartitions).toBeGreaterThan(0)
+})
+
+it('a backup gets a large value right after a burst of invalidated tags', async () => {
+  const t = await withProducts(2, 2, { maxValueBytes: '14mb' }, { options: { memory: '200mb' } })
+  const [cache, key] = [products<Buffer>(t, 0), keyOf(t, 0)]
+  await t.until(cache.set(key, Buffer.alloc(1), { backupAcks: 1 }))
+  await t.until(Promise.all(times(200, round => cache.invalidateTag(longTags(round)))))
+  await t.until(cache.set(key, Buffer.alloc(14e6), { backupAcks: 1 }))
+  t.crash(0)
+  await t.run('5s')
+  expect((await t.until(products<Buffer>(t, 1).get(key)))?.length).toBe(14e6)
 })
