@@ -172,7 +172,8 @@ export class Primary {
   /** Makes a change in one turn, and tells others of it. */
   perform(change: Change, mark = OWN_CHANGE): ChangeResult {
     const { reply, record } = this.changes.make(change, mark)
-    if (change.type !== 'write') this.derived.note(record)
+    // A write-through is as old as its call of `store`.
+    if (change.type !== 'write' || change.origin === 'through') this.derived.note(record)
     const others = this.#deps.versions.othersOf(change.namespace)
     const existed = others.length > 0 && this.#changesRow(change, record) && this.#removeFrom(others, change, mark)
     if (record !== undefined) this.#announce(record)

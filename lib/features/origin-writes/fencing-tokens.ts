@@ -91,6 +91,11 @@ export class FencingTokens {
     return number
   }
 
+  /** The version of the first open token of the key, or 0. */
+  stampOf(namespace: string, key: string): number {
+    return this.#byKey.get(rowName(namespace, key))?.stamp ?? 0
+  }
+
   /** A writer returns its token. False if the value must not be cached. */
   close(namespace: string, key: string, number: number): boolean {
     const tokens = this.#byKey.get(rowName(namespace, key))

@@ -4,9 +4,11 @@
  */
 import type { StorableWrite } from '../../api/feature-calls.ts'
 import { type ChangeRules, type Changes, type Made, only, type Target } from '../../primary/changes.ts'
+import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../../rpc/messages.ts'
 import { expiryFrom, expiryWithTags } from '../../store/lifetime.ts'
+import { RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
@@ -15,9 +17,11 @@ import type { MovedWrites } from './moved-writes.ts'
 import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
 
-export interface OriginChangesDeps extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions'> {
+export interface OriginChangesDeps
+  extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions' | 'tombstoneTtlMs'> {
+  readonly clears: Pick<Clears, 'softened'>
   readonly primary: Primary
-  readonly store: Pick<Store, 'record' | 'put' | 'stampOf'>
+  readonly store: Pick<Store, 'record' | 'put' | 'stampOf' | 'tombstoneOver'>
   readonly behind: WriteBehind
   readonly tokens: FencingTokens
   readonly moved: Pick<MovedWrites, 'stampsOf'>
@@ -29,11 +33,18 @@ export class OriginChanges implements ChangeRules {
   readonly #tokens: FencingTokens
   /** The replies in the write log whose writes this member has queued. */
   readonly #queued = new WeakSet<ChangeResult>()
+  /** The soft clears that have met an open token. The store has no tombstone for them. */
+  readonly #softClears: RangeTombstones
 
   constructor(deps: OriginChangesDeps) {
     this.#deps = deps
     this.#changes = deps.primary.changes
     this.#tokens = deps.tokens
+    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, () => {})
+    deps.clears.softened.on(tombstone => {
+      this.#softClears.expire(tombstone.atMs)
+      if (!deps.tokens.isEmpty) this.#softClears.add(tombstone, tombstone.atMs)
+    })
   }
 
   make(change: Change): Made | undefined {
@@ -100,20 +111,27 @@ export class OriginChanges implements ChangeRules {
   /** The versions of a comparison were compared when its token was issued. */
   #through(write: StorableWrite): Made {
     const { namespace, key } = write
+    const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
     if (write.type === 'remove') return this.#changes.remove(write)
     const { bytes, ttlMs, keep } = write
     // The value may have been touched while `store` ran. If it has ended, the new one ends at once: `ttlMs` is 0.
     const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined
     const expiry = kept === undefined ? expiryFrom(this.#deps.meshClock.now(), ttlMs, keep) : expiryWithTags(kept, keep)
+    const isCleared = this.#isClearedSince(issuedStamp, { namespace, key, lifetime: expiry.lifetime })
     // The origin has the value already. So even one that is too large is not refused.
-    const canStay = isGood && this.#changes.excess(namespace, key, bytes, expiry) === undefined
+    const canStay = isGood && !isCleared && this.#changes.excess(namespace, key, bytes, expiry) === undefined
     const record = canStay ? this.#changes.put(write, 'value', bytes, expiry) : this.#leaveEmpty(write)
     const made = { stamp: record.stamp }
     return {
       reply: write.type === 'write' ? { type: 'written', ...made } : { type: 'compared', done: true, ...made },
       record
     }
+  }
+
+  /** The row may have changed again after the call of `store`, and a clear or a tag has told of that. */
+  #isClearedSince(stamp: number, target: TombstoneTarget): boolean {
+    return [this.#deps.store, this.#softClears].some(clears => clears.tombstoneOver(target, stamp) !== undefined)
   }
 
   /** The version is made before the writer calls the origin, so that a later call has a higher one. */

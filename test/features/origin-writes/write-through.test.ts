@@ -1,5 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
+import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
 import { WriteClient } from '../../../lib/client/write.ts'
@@ -280,6 +281,39 @@ describe('two writes of one key', () => {
     await t.until(products(t, 2).set(key, 'cached only'))
     await t.until(writing)
     expect(await cached(t, key)).toBe('stored')
+  })
+})
+
+describe('a row that changes again before its store has returned', () => {
+  const DROPS: Record<string, (cache: Cache<unknown>, name: string) => Promise<unknown>> = {
+    clear: (cache, prefix) => cache.clear({ prefix }),
+    'soft clear': (cache, prefix) => cache.clear({ prefix, soft: true }),
+    tag: (cache, tag) => cache.invalidateTag(tag),
+    'soft tag': (cache, tag) => cache.invalidateTag(tag, { soft: true })
+  }
+
+  it.each(Object.entries(DROPS))('is loaded after a %s, and other rows stay cached', async (_, drop) => {
+    const { t, origin } = await startMesh(2025, { staleIfError: '1h' })
+    origin.afterMs = () => 300
+    const writing = Promise.all(['lamp', 'desk'].map(key => products(t, 1).set(key, 'old', { tags: [key] })))
+    await t.run('100ms')
+    origin.rows.set('lamp', 'new')
+    await t.until(drop(products(t, 2), 'lamp'))
+    await t.until(writing)
+    expect([await t.until(products(t, 0).get('lamp')), await cached(t, 'desk')]).toEqual(['new', 'old'])
+  })
+
+  it('is loaded if the store returns between the two rounds of a clear', async () => {
+    for (const afterMs of times(12, i => 100 + i)) {
+      const { t, origin } = await startMesh(2026)
+      const key = keyOf(t, 0)
+      origin.afterMs = () => afterMs
+      const writing = products(t, 0).set(key, 'old')
+      await t.run('100ms')
+      origin.rows.set(key, 'new')
+      await t.until(Promise.all([products(t, 2).clear(), writing]))
+      expect(await t.until(products(t, 0).get(key))).toBe('new')
+    }
   })
 })
 
