@@ -113,7 +113,7 @@ export class Changes {
     const expiry = this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = this.put(request, 'value', bytes, expiry, mark)
+    const record = isEndedWrite(request) ? this.delete(request, mark) : this.put(request, 'value', bytes, expiry, mark)
     return { reply: { type: 'written', stamp: record.stamp }, record }
   }
 
@@ -150,7 +150,7 @@ export class Changes {
     const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
     const excess = this.excess(namespace, key, bytes, expiry)
     if (excess !== undefined) return only(excess)
-    const record = deletesIfEqual(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
+    const record = isEndedWrite(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
     return { reply: { type: 'compared', done: true, stamp: record.stamp }, record }
   }
 
@@ -258,9 +258,13 @@ export class Changes {
   }
 }
 
-/** A comparison whose new value has ended already is a delete (PROTOCOL T1). A transaction deletes in this way. */
-export function deletesIfEqual(change: Change): boolean {
-  return change.type === 'compareAndSet' && change.ttlMs === ELAPSED_MS && change.origin === 'none'
+/**
+ * A value that has ended already deletes the one before it (PROTOCOL T1). A transaction deletes in this way. A comparison
+ * that expects no value has nothing to delete.
+ */
+export function isEndedWrite(change: Change): boolean {
+  const mayReplace = change.type === 'write' || (change.type === 'compareAndSet' && change.expectedStamp !== 0)
+  return mayReplace && change.ttlMs === ELAPSED_MS && change.origin === 'none'
 }
 
 /** A reply without a record. */

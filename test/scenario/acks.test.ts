@@ -52,7 +52,7 @@ describe('a write that waits for a backup', () => {
     // The backup follows the partition from now on.
     await t.until(products(t, 0).set(key, 1, { ttl: '10ms' }))
     await t.run('1s')
-    const write = products(t, 0).set(key, 2, { expiresAt: 1 })
+    const write = products(t, 0).compareAndSet(key, null, 2, { expiresAt: 1 })
     expect(products(t, 0).peek(key)).toBeUndefined()
     await expect(t.until(write)).resolves.toBeTypeOf('string')
   })

@@ -1,11 +1,12 @@
-/** A command or a transaction that deletes a value keeps the promises of `delete`. */
+/** A command, a transaction or a write that deletes a value keeps the promises of `delete`. */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import { formed, keyOf, mesh, products, withProducts } from '../../scenario/story.ts'
 
 const WAYS: Record<string, (cache: Cache<unknown>, key: string) => Promise<unknown>> = {
   apply: (cache, key) => cache.apply(key, 'GETDEL'),
-  transaction: (cache, key) => cache.transaction(key, run => run('DEL'))
+  transaction: (cache, key) => cache.transaction(key, run => run('DEL')),
+  'a time that has passed': (cache, key) => cache.set(key, 'over', { expiresAt: 0 })
 }
 
 describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
@@ -37,6 +38,16 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
     await t.run('1s')
     expect(events).toMatchObject([{ key: 'lamp' }])
   })
+})
+
+it('an ended value for a free key deletes nothing, so Memcached clients can ask with it whether a key exists', async () => {
+  const t = await formed(2, { seed: 1424 })
+  const older = mesh(t, 0).cache('carts', { ttl: '1h' })
+  const newer = mesh(t, 1).cache('carts', { ttl: '1h', version: 2 })
+  await t.run('1s')
+  await t.until(newer.set('ada', 'desk'))
+  expect(await t.until(older.compareAndSet('ada', null, '', { expiresAt: 0 }))).not.toBe(false)
+  expect(await t.until(newer.get('ada'))).toBe('desk')
 })
 
 it('DEL of a missing key keeps a running load from being stored', async () => {
