@@ -87,8 +87,14 @@ function inAscii(_, chunks) {
 async function writeTypes(modules) {
   const plugin = dts({ dtsInput: true, emitDtsOnly: true, tsconfig: false, oxc: true })
   const bundle = await rolldown({ ...inputOf(modules, '.d.ts'), plugins: [plugin], checks: { bundlerTimings: false } })
-  for (const dir of [COMMONJS, ESM]) await bundle.write({ dir, format: 'esm', chunkFileNames: 'part-[name].js' })
+  const write = dir => bundle.write({ dir, format: 'esm', chunkFileNames: 'part-[name].js' })
+  await write(COMMONJS)
+  const { output } = await write(ESM)
   await bundle.close()
+  // A part that needs no other package is the same in both formats, so the package has it only once.
+  for (const { fileName, isEntry, imports } of output)
+    if (!isEntry && imports.every(id => id.startsWith('node:')))
+      writeFileSync(join(ESM, fileName), `export * from '../commonjs/${fileName.replace(/d\.ts$/, 'js')}'\n`)
 }
 
 function inputOf(modules, ending) {
