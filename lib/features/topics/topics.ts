@@ -12,8 +12,8 @@
  * in its view. It may have left, but not be dead. The name is not proved: any process with the secret of the mesh can
  * write any publisher into its gossip.
  *
- * Not promised: that a message arrives. One that is overtaken by a later one of its publisher is dropped. A member gets
- * only messages that are published while it listens. Members that have just joined may not be in its view yet.
+ * Not promised: that a message arrives. One that is overtaken by a later one of its publisher and topic is dropped. A
+ * member gets only messages that are published while it listens. Members that have just joined may not be in its view yet.
  */
 
 import { MeshError } from '../../base/errors.ts'
@@ -28,7 +28,7 @@ import type { Context } from '../../topology/context.ts'
 /** The pause after each batch: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
 const PAUSE_MS = 3
 const BYTES_PER_MS = 8 * 1024
-/** Processes whose last batch is remembered. Beyond that, the quietest is forgotten. */
+/** Processes whose last batch of a topic is remembered. Beyond that, the quietest is forgotten. */
 const PUBLISHERS_MAX = 1_024
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
 export const LISTENED_MAX = 128
@@ -44,6 +44,8 @@ type OnMessage = (message: unknown, from: MemberRecord) => unknown
 /** A topic with listeners in this member. */
 interface Listened {
   readonly events: Emitter<Record<string, { readonly bytes: Uint8Array; readonly from: MemberRecord }>>
+  /** The number of the last batch of each process. Gossip may double a batch, or deliver it late. */
+  readonly lastNumbers: Map<string, number>
   readonly stop: Cancel
   listeners: number
 }
@@ -52,8 +54,6 @@ export class Topics {
   readonly #deps: TopicsDeps
   readonly #outgoing = new Outgoing()
   readonly #listened = new Map<string, Listened>()
-  /** The number of the last batch of each process. Gossip may double a batch, or deliver it late. */
-  readonly #lastNumbers = new Map<string, number>()
   #number = 0
   /** Numbers the messages of this member. A new listener does not get those that were published before it. */
   readonly #publishNumbers = new WeakMap<Uint8Array, number>()
@@ -118,7 +118,8 @@ export class Topics {
     }
     const listened: Listened = {
       events: new Emitter(this.#deps.log),
-      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, published)),
+      lastNumbers: new Map(),
+      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, listened, published)),
       listeners: 0
     }
     this.#listened.set(topic, listened)
@@ -144,22 +145,11 @@ export class Topics {
     if (record !== undefined) this.#deliver(topic, messages, record)
   }
 
-  #receive(topic: string, published: Published): void {
+  #receive(topic: string, { lastNumbers }: Listened, published: Published): void {
     const { publisher, instanceId, messages } = published
     const record = this.#deps.topology.recordOf(publisher)
     if (record === undefined || record.instanceId !== instanceId || record.status === 'dead') return
-    if (this.#isNew(published)) this.#deliver(topic, messages, record)
-  }
-
-  /** False if this batch or a later one of the same process has arrived before. */
-  #isNew({ publisher, instanceId, number }: Published): boolean {
-    const name = `${publisher} ${instanceId}`
-    const numbers = this.#lastNumbers
-    if (number <= (numbers.get(name) ?? 0)) return false
-    numbers.delete(name)
-    numbers.set(name, number)
-    if (numbers.size > PUBLISHERS_MAX) numbers.delete(numbers.keys().next().value as string)
-    return true
+    if (isNew(published, lastNumbers)) this.#deliver(topic, messages, record)
   }
 
   /** Listeners run outside any request context. Otherwise they would see that of the first publisher in this turn. */
@@ -186,6 +176,16 @@ export class Topics {
   #gossipOf(topic: string): Gossip<Published> {
     return new Gossip({ name: `topic/${topic}`, write: writePublished, read: readPublished }, this.#deps)
   }
+}
+
+/** False if this batch or a later one of the same process has arrived before. Each topic takes its own paths. */
+function isNew({ publisher, instanceId, number }: Published, lastNumbers: Map<string, number>): boolean {
+  const name = `${publisher} ${instanceId}`
+  if (number <= (lastNumbers.get(name) ?? 0)) return false
+  lastNumbers.delete(name)
+  lastNumbers.set(name, number)
+  if (lastNumbers.size > PUBLISHERS_MAX) lastNumbers.delete(lastNumbers.keys().next().value as string)
+  return true
 }
 
 function topicEvent(topic: string): string {

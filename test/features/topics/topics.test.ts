@@ -337,3 +337,18 @@ it.each([
 function outsider(t: Cluster) {
   return t.network.pubsub(new Process('outsider', 0), 'outsider')
 }
+
+it('a message is not dropped because one of another topic has overtaken it', async () => {
+  const t = await formed(2, { seed: 1490 })
+  const names = times(40, i => `topic-${i}`)
+  const heard: unknown[] = []
+  for (const name of names)
+    mesh(t, 1)
+      .topic(name)
+      .on(message => void heard.push(message))
+  await t.run('2s')
+  for (const name of names) mesh(t, 0).topic(name).publish(name)
+  await t.until(mesh(t, 0).leave())
+  await t.run('1s')
+  expect(new Set(heard)).toEqual(new Set(names))
+})
