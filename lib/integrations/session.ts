@@ -16,6 +16,7 @@ import { unlessWritten } from './unless-written.ts'
 
 /** A save waits this long for earlier saves of its session. Each of them may take the whole timeout of a write. */
 const TURN_MS_MAX = 10_000
+/** `express-session` computes `originalMaxAge` anew in each request, so it drifts. */
 const DRIFT_MS_MAX = 500
 
 export interface SessionOptions {
@@ -100,7 +101,7 @@ export function sessionStore<Base extends EventEmitter>(
           if (performance.now() > untilMs) throw tooManySaves(name)
           await sessions.update(id, replace, options).catch(unlessWritten)
         })
-        // A write would win over an earlier logout in another region, or on the other side of a split. A touch does not.
+        // A write would win over an earlier logout in another region, or behind a split. A later expiry does not.
         if (isSame) await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
     destroy: (id, callback) => answer(callback, () => sessions.delete(id)),
@@ -144,7 +145,7 @@ function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSessio
   return sessions.apply(id, 'SET', text, 'XX', ...lifetime)
 }
 
-/** `express-session` does not count this as a change. It computes the number anew in each request, so it may drift. */
+/** `express-session` does not count this as a change. */
 function hasNewMaxAge(session: StoredSession): boolean {
   const before = restored.get(session)
   return before !== undefined && Math.abs(maxAgeMsOf(session) - before.maxAgeMs) > DRIFT_MS_MAX
