@@ -28,8 +28,8 @@ import type { Context } from '../../topology/context.ts'
 /** The pause after each batch: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
 const PAUSE_MS = 3
 const BYTES_PER_MS = 8 * 1024
-/** Processes whose last batch of a topic is remembered. Beyond that, the quietest is forgotten. */
-const PUBLISHERS_MAX = 1_024
+/** Pairs of a process and a topic whose last batch is remembered. Beyond that, the quietest is forgotten. */
+const LAST_NUMBERS_MAX = 16_384
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
 export const LISTENED_MAX = 128
 
@@ -44,8 +44,6 @@ type OnMessage = (message: unknown, from: MemberRecord) => unknown
 /** A topic with listeners in this member. */
 interface Listened {
   readonly events: Emitter<Record<string, { readonly bytes: Uint8Array; readonly from: MemberRecord }>>
-  /** The number of the last batch of each process. Gossip may double a batch, or deliver it late. */
-  readonly lastNumbers: Map<string, number>
   readonly stop: Cancel
   listeners: number
 }
@@ -54,6 +52,8 @@ export class Topics {
   readonly #deps: TopicsDeps
   readonly #outgoing = new Outgoing()
   readonly #listened = new Map<string, Listened>()
+  /** The number of the last batch of each process and topic. Gossip may double a batch, or deliver it late. */
+  readonly #lastNumbers = new Map<string, number>()
   #number = 0
   /** Numbers the messages of this member. A new listener does not get those that were published before it. */
   readonly #publishNumbers = new WeakMap<Uint8Array, number>()
@@ -118,8 +118,7 @@ export class Topics {
     }
     const listened: Listened = {
       events: new Emitter(this.#deps.log),
-      lastNumbers: new Map(),
-      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, listened, published)),
+      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, published)),
       listeners: 0
     }
     this.#listened.set(topic, listened)
@@ -145,11 +144,11 @@ export class Topics {
     if (record !== undefined) this.#deliver(topic, messages, record)
   }
 
-  #receive(topic: string, { lastNumbers }: Listened, published: Published): void {
+  #receive(topic: string, published: Published): void {
     const { publisher, instanceId, messages } = published
     const record = this.#deps.topology.recordOf(publisher)
     if (record === undefined || record.instanceId !== instanceId || record.status === 'dead') return
-    if (isNew(published, lastNumbers)) this.#deliver(topic, messages, record)
+    if (isNew(topic, published, this.#lastNumbers)) this.#deliver(topic, messages, record)
   }
 
   /** Listeners run outside any request context. Otherwise they would see that of the first publisher in this turn. */
@@ -179,12 +178,12 @@ export class Topics {
 }
 
 /** False if this batch or a later one of the same process has arrived before. Each topic takes its own paths. */
-function isNew({ publisher, instanceId, number }: Published, lastNumbers: Map<string, number>): boolean {
-  const name = `${publisher} ${instanceId}`
+function isNew(topic: string, { publisher, instanceId, number }: Published, lastNumbers: Map<string, number>): boolean {
+  const name = `${publisher} ${instanceId} ${topic}`
   if (number <= (lastNumbers.get(name) ?? 0)) return false
   lastNumbers.delete(name)
   lastNumbers.set(name, number)
-  if (lastNumbers.size > PUBLISHERS_MAX) lastNumbers.delete(lastNumbers.keys().next().value as string)
+  if (lastNumbers.size > LAST_NUMBERS_MAX) lastNumbers.delete(lastNumbers.keys().next().value as string)
   return true
 }
 

@@ -352,3 +352,22 @@ it('a message is not dropped because one of another topic has overtaken it', asy
   await t.run('1s')
   expect(new Set(heard)).toEqual(new Set(names))
 })
+
+it('a listener that begins anew after each message gets no late double', async () => {
+  const t = await formed(2, { seed: 1491 })
+  const [gossip, heard]: [Uint8Array[], unknown[]] = [[], []]
+  outsider(t).subscribe('cachemesh/sim/topic/prices', bytes => gossip.push(bytes))
+  const listenOnce = (): void => {
+    const stop = topic(t, 1).on(message => {
+      heard.push(message)
+      stop()
+      listenOnce()
+    })
+  }
+  listenOnce()
+  topic(t, 0).publish('once')
+  await t.run('3s')
+  outsider(t).publish('cachemesh/sim/topic/prices', gossip[0] as Uint8Array)
+  await t.run('1s')
+  expect(heard).toEqual(['once'])
+})
