@@ -28,6 +28,7 @@ const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
 /** The bytes of a tombstone in a message, besides its texts. */
 const OVERHEAD_BYTES = 32
 type Scope = keyof typeof TOMBSTONES_MAX
+type Measure = 'size' | 'bytes'
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_MAX = 1_024
 
@@ -151,7 +152,8 @@ export class RangeTombstones {
     if (tombstone.atMs + this.#ttlMs <= nowMs) return
     const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
     const added = this.#store(scope, tombstone)
-    while (this.#hasTooMany(scope)) added.push(...this.#widenOldest(scope))
+    while (this.#sumOf(scope, 'bytes') > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
+    while (this.#sumOf(scope, 'size') > TOMBSTONES_MAX[scope]) added.push(...this.#widenOldest(scope, 'size'))
     this.#addedTotal += added.length
     this.#latest.push(...added)
     if (this.#latest.length > 2 * LATEST_MAX) this.#latest = this.#latest.slice(-LATEST_MAX)
@@ -184,13 +186,10 @@ export class RangeTombstones {
     if (prefix.size + tag.size === 0) this.highestStamp = 0
   }
 
-  #hasTooMany(scope: Scope): boolean {
-    let [count, bytes] = [0, 0]
-    for (const { byText } of this.#groups[scope].values()) {
-      count += byText.size
-      bytes += byText.bytes
-    }
-    return count > TOMBSTONES_MAX[scope] || bytes > BYTES_MAX[scope]
+  #sumOf(scope: Scope, measure: Measure): number {
+    let sum = 0
+    for (const { byText } of this.#groups[scope].values()) sum += byText[measure]
+    return sum
   }
 
   /** Returns the tombstone, unless it covers nothing new. It may still last longer than the one before. */
@@ -212,11 +211,11 @@ export class RangeTombstones {
     return stamp > Math.max(known?.stamp ?? 0, whole?.stamp ?? 0) ? [merged] : []
   }
 
-  /** Replaces the oldest tombstone of the cache with the most of them by one for all of its records. */
-  #widenOldest(scope: Scope): RangeTombstone[] {
+  /** Replaces the oldest tombstone of the cache with the most of this measure by one for all of its records. */
+  #widenOldest(scope: Scope, measure: Measure): RangeTombstone[] {
     this.#stats.rangeTombstonesFoldedTotal++
     const groups = this.#groups[scope]
-    const [namespace, { byText }] = [...groups].reduce((a, b) => (b[1].byText.size > a[1].byText.size ? b : a))
+    const [namespace, { byText }] = [...groups].reduce((a, b) => (b[1].byText[measure] > a[1].byText[measure] ? b : a))
     const [first, second] = byText.values()
     const oldest = (first?.text === ALL ? (second ?? first) : first) as RangeTombstone
     byText.delete(oldest.text)

@@ -26,3 +26,12 @@ it('a backup gets a large value right after a burst of invalidated tags', async 
   await t.run('5s')
   expect((await t.until(products<Buffer>(t, 1).get(key)))?.length).toBe(14e6)
 })
+
+it('long prefixes in one cache delete nothing in a cache with more but short ones', async () => {
+  const t = await withProducts(1, 3)
+  const pages = mesh(t, 0).cache('pages', { ttl: '1h' })
+  await t.until(products(t, 0).set('lamp', 1))
+  for (let i = 0; i < 400; i++) await t.until(products(t, 0).clear({ prefix: `user-${i}` }))
+  for (let i = 0; i < 280; i++) await t.until(pages.clear({ prefix: String(i).padEnd(8_000, 'p') }))
+  expect(await t.until(products(t, 0).get('lamp'))).toBe(1)
+})
