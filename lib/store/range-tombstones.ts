@@ -6,11 +6,11 @@
  * must not bring them back. For one cache and prefix, only the highest stamp counts. So two members can merge their
  * tombstones in any order and get the same result.
  *
- * An application may invalidate as many tags as its database has rows. So the tombstones are limited in number and bytes. Beyond
- * that, the store chooses the cache with the most of them. The oldest one of this cache becomes a tombstone for the whole
- * cache, or for all of its tagged records. This covers more than was asked for, but only older records. If all tombstones
- * are of this kind already, the oldest one is dropped. Both cases are counted (`rangeTombstonesFoldedTotal`). Each
- * tombstone ends after `tombstoneTtl`.
+ * An application may invalidate as many tags as its database has rows. So the tombstones are limited in number and bytes.
+ * Beyond a limit, the store chooses the cache that takes most of it. The oldest tombstone of this cache becomes one for the
+ * whole cache, or for all of its tagged records. This covers more than was asked for, but only older records. If all
+ * tombstones are of this kind already, the oldest one is dropped. Both cases are counted (`rangeTombstonesFoldedTotal`).
+ * Each tombstone ends after `tombstoneTtl`.
  *
  * A tombstone does not search for its records. That would be a scan of all records for each one. A covered record stays
  * in memory until a read or the sweep finds it (`sweep.ts`).
@@ -88,7 +88,7 @@ interface Group {
 
 export class RangeTombstones {
   readonly #ttlMs: number
-  readonly #stats: Stats
+  readonly #stats: Pick<Stats, 'rangeTombstonesFoldedTotal'>
   readonly #onAdded: (tombstone: RangeTombstone) => void
   /** By namespace. */
   readonly #groups = { prefix: new Map<string, Group>(), tag: new Map<string, Group>() }
@@ -98,7 +98,11 @@ export class RangeTombstones {
   highestStamp = 0
 
   /** `onAdded` is called for each tombstone that covers something new. */
-  constructor(ttlMs: number, stats: Stats, onAdded: (tombstone: RangeTombstone) => void) {
+  constructor(
+    ttlMs: number,
+    stats: Pick<Stats, 'rangeTombstonesFoldedTotal'>,
+    onAdded: (tombstone: RangeTombstone) => void
+  ) {
     this.#ttlMs = ttlMs
     this.#stats = stats
     this.#onAdded = onAdded

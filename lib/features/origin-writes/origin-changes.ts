@@ -40,7 +40,8 @@ export class OriginChanges implements ChangeRules {
     this.#deps = deps
     this.#changes = deps.primary.changes
     this.#tokens = deps.tokens
-    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, () => {})
+    // Widening these removes no stored value, so it does not count in the numbers of the member.
+    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, { rangeTombstonesFoldedTotal: 0 }, () => {})
     deps.clears.softened.on(tombstone => {
       this.#softClears.expire(tombstone.atMs)
       if (!deps.tokens.isEmpty) this.#softClears.add(tombstone, tombstone.atMs)
