@@ -42,10 +42,10 @@ test('the reader needs no new memory for frames of changing sizes, if they are r
 })
 
 test('the reader allocates memory for the received bytes, not for the announced length', { tags: ['long'] }, () => {
-  const meter = new AllocationMeter()
-  const readers = Array.from({ length: 50 }, () => new FrameReader(2 ** 24, () => {}))
-  const bytes = meter.bytesOf(() => {
-    for (const reader of readers) reader.push(Buffer.concat([header(2 ** 24), Buffer.from('x')]))
+  const count = 50
+  const bytes = new AllocationMeter().knownBytesOf(() => {
+    for (let i = 0; i < count; i++)
+      new FrameReader(2 ** 24, () => {}).push(Buffer.concat([header(2 ** 24), Buffer.from('x')]))
   })
-  expect((bytes ?? Number.NaN) / readers.length).toBeLessThan(64 * 1024)
+  expect(bytes / count).toBeLessThan(64 * 1024)
 })

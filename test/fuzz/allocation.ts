@@ -13,6 +13,7 @@ import { getHeapStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 
 const ALLOCATED_BYTES_MAX = 4 * 1024 ** 2
+const TRIES_MAX = 10
 
 export class AllocationMeter {
   readonly #collect: (options?: { type: 'minor' }) => void
@@ -43,6 +44,16 @@ export class AllocationMeter {
     work()
     const after = used()
     return after.heap < before.heap || after.outside < before.outside ? undefined : sumOf(after) - sumOf(before)
+  }
+
+  /** The same for work that may run again. V8 may free the buffers of earlier tests at any moment. */
+  knownBytesOf(work: () => void): number {
+    for (let tries = 0; tries < TRIES_MAX; tries++) {
+      const bytes = this.bytesOf(work)
+      if (bytes !== undefined) return bytes
+      this.clean()
+    }
+    throw new Error(`the garbage collector ran during each of ${TRIES_MAX} measurements`)
   }
 }
 
