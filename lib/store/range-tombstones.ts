@@ -174,6 +174,7 @@ export class RangeTombstones {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []
     const latest = missed <= this.#latest.length ? this.#latest.slice(-missed) : undefined
+    // Many long ones may have replaced each other, so together they might fit into no message.
     if (latest !== undefined && bytesOfTombstones(latest) <= BYTES_MAX.prefix) return latest
     const groups = [...this.#groups.prefix.values(), ...this.#groups.tag.values()]
     return groups.flatMap(({ byText }) => [...byText.values()])
@@ -215,7 +216,7 @@ export class RangeTombstones {
     return stamp > Math.max(known?.stamp ?? 0, whole?.stamp ?? 0) ? [merged] : []
   }
 
-  /** Replaces the oldest tombstone of the cache with the most of this measure by one for all of its records. */
+  /** Finds the cache that is largest by this measure. Its oldest tombstone becomes one for all of its records. */
   #widenOldest(scope: Scope, measure: Measure): RangeTombstone[] {
     this.#stats.rangeTombstonesFoldedTotal++
     const groups = this.#groups[scope]

@@ -24,6 +24,7 @@ export function structures({ clock, meshClock, random, timeoutMs, primary, write
     const { refusal, reply, effect } = await work
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
     if (effect !== 'none') definition.counters.writes++
+    // An encoded reply is never empty, so the write log has dropped its bytes.
     if (reply.length === 0) throw lostReply(definition, key, command)
     return defaultCodec.decode(reply)
   }

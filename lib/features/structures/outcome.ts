@@ -52,7 +52,7 @@ export const SYNTAX_ERROR = 'ERR syntax error'
 export const WRONG_TYPE = 'WRONGTYPE Operation against a key holding the wrong kind of value'
 /** A message carries no more. */
 export const REPLY_BYTES_MAX = 15 * 1024 ** 2
-export const VALUE_TOO_LARGE = 'ERR the value would be larger than a value may be. Use several keys.'
+export const VALUE_TOO_LARGE = 'ERR the value would be too large. Use several keys.'
 export const REPLY_TOO_LONG = `ERR the reply has more than ${REPLY_BYTES_MAX} bytes. Ask for fewer parts.`
 const NOT_AN_INTEGER = 'ERR value is not an integer or out of range'
 const INTEGER = /^(?:0|-?[1-9]\d{0,18})$/
