@@ -10,6 +10,7 @@ import { type Calls, GAVE_UP } from './calls.ts'
 import type { CacheName, ClientCall } from './checkers/checker.ts'
 import type { Knobs } from './knobs.ts'
 import type { Origin } from './origin.ts'
+import type { Trouble } from './trouble.ts'
 
 /** Clients begin a new counter each time this has passed. So a fault spoils only one counter. */
 const COUNTER_MS = 5_000
@@ -28,6 +29,7 @@ export class Clients {
   readonly #nearRandom: Random
   readonly #tagRandom: Random
   readonly #calls: Calls
+  readonly #trouble: Trouble
   #lastWritten = 0
 
   constructor(
@@ -35,7 +37,8 @@ export class Clients {
     cluster: Cluster,
     origin: Origin,
     randoms: { readonly workload: Random; readonly callers: Random },
-    calls: Calls
+    calls: Calls,
+    trouble: Trouble
   ) {
     this.#knobs = knobs
     this.#cluster = cluster
@@ -46,6 +49,7 @@ export class Clients {
     this.#nearRandom = randoms.callers.fork('near')
     this.#tagRandom = randoms.callers.fork('tags')
     this.#calls = calls
+    this.#trouble = trouble
   }
 
   callSomething(): void {
@@ -105,10 +109,9 @@ export class Clients {
     else this.#getEntry(member, cache, key)
   }
 
-  /** The member may have served a request although its reply is lost with the link. */
   #loseLink(member: number): void {
     const other = this.#random.integer(this.#knobs.members)
-    if (other !== member && this.#cluster.isAlive(other)) this.#cluster.disconnect(other, member)
+    if (other !== member && this.#cluster.isAlive(other)) this.#trouble.loseLink(other, member)
   }
 
   #compareAndSet(member: number, cache: 'guarded' | 'safe' | 'copied', key: string): void {

@@ -181,13 +181,6 @@ class Simulation {
         if (!isOver) this.#trouble.pauseWriter(call)
       }
     })
-    this.#clients = new Clients(
-      this.#knobs,
-      this.#cluster,
-      this.#origin,
-      { workload: this.#random, callers: callerRandom },
-      this.#calls
-    )
     this.#trouble = new Trouble(this.#knobs, this.#cluster, this.#random, this.#losses, {
       disturb: () => this.#disturb(),
       memberLeaves: (id, index) => {
@@ -200,6 +193,14 @@ class Simulation {
         this.#tellCheckers(checker => checker.memberDied?.(index))
       }
     })
+    this.#clients = new Clients(
+      this.#knobs,
+      this.#cluster,
+      this.#origin,
+      { workload: this.#random, callers: callerRandom },
+      this.#calls,
+      this.#trouble
+    )
     this.#shop = new Shop(this.#knobs, this.#cluster, callerRandom.fork('shop'), this.#calls, this.#trouble)
   }
 

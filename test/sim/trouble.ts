@@ -57,6 +57,8 @@ export class Trouble {
   #crashedAtMs = 0
   /** Members that are leaving, and whose process still runs. */
   readonly #leaving = new Set<number>()
+  /** The last time at which each member lost a link. */
+  readonly #linkLostMs = new Map<number, number>()
   readonly #stalled = new Set<number>()
   #healNotBeforeMs = 0
   #isOver = false
@@ -161,6 +163,12 @@ export class Trouble {
       if (this.#stalled.delete(member)) this.#cluster.resume(member)
       this.#hooks.disturb()
     })
+  }
+
+  /** The member may have served a request although its reply is lost with the link. */
+  loseLink(from: number, to: number): void {
+    for (const member of [from, to]) this.#linkLostMs.set(member, this.#cluster.now)
+    this.#cluster.disconnect(from, to)
   }
 
   /** True while a member stands still for a moment. */
@@ -316,7 +324,9 @@ export class Trouble {
     const { now } = this.#cluster
     const wasHeard = !isAlone && !this.#losses.wasSeparated(beganMs, now) && !this.#losses.wasMemberLost(beganMs, now)
     this.#hooks.disturb()
-    if (!wasHeard) this.#losses.memberLost(now)
+    // The others take a member for ended if it has left and has no link (PROTOCOL P3).
+    const hasLostLink = (this.#linkLostMs.get(member) ?? Number.NEGATIVE_INFINITY) >= beganMs
+    if (!wasHeard || hasLostLink) this.#losses.memberLost(now)
     this.#kill(member)
     this.#losses.memberLeft(now, this.#remaining().length)
   }
