@@ -25,6 +25,9 @@ import type { Context } from '../topology/context.ts'
 import { RowVersions } from './row-versions.ts'
 
 const NO_BYTES = new Uint8Array(0)
+/** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
+const TOUCH_SLACK_SHARE = 0.001
+const TOUCH_SLACK_MS_MAX = 1_000
 
 /** A key, and the number of its backups if the request names one. */
 export interface Target {
@@ -164,7 +167,10 @@ export class Changes {
     // A stale value may come from a soft delete, and must not become fresh again.
     if (found === undefined || freshUntil(found) <= meshClock.now()) return only({ type: 'touched', existed: false })
     const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
-    const expiry = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
+    const asked = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
+    const cutMs = found.expiresAtMs - asked.expiresAtMs
+    const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
+    const expiry = isSlight ? expiryWithTags(found) : asked
     const reply = { type: 'touched', existed: true } as const
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)

@@ -249,6 +249,22 @@ describe('sessionStore', () => {
     expect(Object.keys(await call<object>(t, done => second.all(done)))).toEqual([kept])
   })
 
+  it('keeps a logout in a split, if two requests on the other side have overtaken each other', async () => {
+    const { t, stores } = await startStores(41)
+    const [first, second] = stores as Two
+    const ids = Array.from({ length: 20 }, (_, i) => `session-${i}`)
+    const until = (ms: number) => ({ user: 'Ann', cookie: { expires: inMs(ms) } })
+    for (const id of ids) await call(t, done => first.set(id, until(600_000), done))
+    t.cut([0], [1, 2])
+    await t.run('8s')
+    for (const id of ids) await call(t, done => first.destroy(id, done))
+    for (const id of ids)
+      for (const ms of [3_600_000, 3_599_900]) await call(t, done => second.touch(id, until(ms), done))
+    t.heal()
+    await t.run('30s')
+    expect(await call(t, done => second.all(done))).toEqual({})
+  })
+
   it('saves one session for many requests at once, and repeats no save', async () => {
     const { t, stores } = await startStores(37)
     const [first] = stores as Two
