@@ -8,6 +8,7 @@ import type { Cluster } from '../../lib/testing.ts'
 import { type BulkValue, bulkKey, bulkValue, counterOf, KEYS, stockOf, TAG_OF_ALL, tagOf } from './caches.ts'
 import { type Calls, GAVE_UP } from './calls.ts'
 import type { CacheName, ClientCall } from './checkers/checker.ts'
+import { primaryOfKey } from './inspect.ts'
 import type { Knobs } from './knobs.ts'
 import type { Origin } from './origin.ts'
 import type { Trouble } from './trouble.ts'
@@ -139,16 +140,29 @@ export class Clients {
     const key = `c${Math.floor(this.#cluster.now / COUNTER_MS)}`
     const counter = this.#counterAt(member)
     const call = { cache: 'hits', key, member } as const
-    const isRead = this.#random.float() < 0.2
-    if (isRead) this.#calls.run({ ...call, kind: 'count' }, async () => ({ value: await counter.get(key) }))
-    else this.#calls.run({ ...call, kind: 'add' }, async () => ({ value: await counter.add(key) }))
+    const read = () => this.#calls.run({ ...call, kind: 'count' }, async () => ({ value: await counter.get(key) }))
+    const add = () => this.#calls.run({ ...call, kind: 'add' }, async () => ({ value: await counter.add(key) }))
+    const roll = this.#random.float()
+    if (roll < 0.2) void read()
+    else if (roll < 0.7) void add()
+    else
+      void add()
+        .then(() => this.#loseLinkToPrimary(key, member))
+        .then(read)
+  }
+
+  /** The next read goes to a backup, which may lack the last add. */
+  #loseLinkToPrimary(key: string, member: number): void {
+    const { lostLinks, commands } = this.#knobs
+    const primary = primaryOfKey(this.#cluster, { cache: commands ? 'stock' : 'hits', key, member })
+    if (lostLinks && primary !== undefined && primary !== member) this.#trouble.loseLink(member, primary)
   }
 
   #counterAt(member: number): { get(key: string): Promise<number>; add(key: string): Promise<number> } {
     const mesh = this.#cluster.meshes[member] as Mesh
     if (this.#knobs.commands) {
       const stock = stockOf(mesh, this.#knobs)
-      return { get: key => stock.apply(key, 'INCRBY', 0), add: key => stock.apply(key, 'INCR') }
+      return { get: async key => Number((await stock.get(key)) ?? 0), add: key => stock.apply(key, 'INCR') }
     }
     const counter = counterOf(mesh, this.#knobs)
     return { get: key => counter.get(key), add: async key => (await counter.add(key)).value }

@@ -111,4 +111,9 @@ describe('the checkers find', { tags: ['long'] }, () => {
     plant(BackupReads.prototype, 'isOutdated', () => false)
     await expectFound(/^backups go forward/, { copies: true, split: true, oneWay: true, backups: 2 })
   })
+
+  it('a backup that answers with a lower count than its reader has added', async () => {
+    plant(SessionVersions.prototype, 'seen', () => {})
+    await expectFound(/^reads go forward/, { counts: true, commands: true, lostLinks: true, members: 2 })
+  })
 })

@@ -24,6 +24,7 @@ export type CacheName =
   | 'plain'
   | 'guarded'
   | 'hits'
+  | 'stock'
   | 'safe'
   | 'copied'
   | 'near'

@@ -14,7 +14,7 @@ import { Newcomers } from './newcomers.ts'
  * - The writer of a version did not know any other member yet (`newcomers.ts`).
  */
 export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, 'pressure'>): Checker {
-  const seen = new Map<string, ClientCall>()
+  const seen = new Map<string, ClientCall & { readonly version: string }>()
   const newcomers = new Newcomers(history)
   return {
     ...newcomers.hooks,
@@ -23,12 +23,15 @@ export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, '
     },
     callEnded: call => {
       newcomers.callEnded(call)
-      const { version, member, beganMs, endedMs, backups = 0 } = call
-      if (version === undefined || (call.kind !== 'get' && !isWrite(call))) return
+      const { member, beganMs, endedMs, backups = 0 } = call
+      const version = versionOf(call)
+      if (version === undefined) return
       const name = `${member} ${nameOf(call)}`
       const before = seen.get(name)
-      if (before === undefined || (before.version as string) < version) seen.set(name, call)
-      if (before === undefined || call.kind !== 'get' || version >= (before.version as string)) return
+      const isLater = before === undefined || before.version < version
+      // The read of a counter tells its reader no version, so a later read may be older (Q6).
+      if (isLater && call.kind !== 'count') seen.set(name, { ...call, version })
+      if (before === undefined || !['get', 'count'].includes(call.kind) || version >= before.version) return
       if (
         before.endedMs >= beganMs ||
         !isInSyncAgain(history, before.beganMs) ||
@@ -45,6 +48,12 @@ export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, '
       )
     }
   }
+}
+
+/** A count only rises, so it serves as the version of its counter. */
+function versionOf(call: ClientCall): string | undefined {
+  if (call.kind === 'add' || call.kind === 'count') return call.value?.toString().padStart(9, '0')
+  return call.kind === 'get' || isWrite(call) ? call.version : undefined
 }
 
 /**
