@@ -11,18 +11,21 @@
  * Next wants a class for cacheHandler (pages, fetch and images) and an object for cacheHandlers (`use cache`). It
  * imports the default export of a file for both. So this export is a class whose static side is that object.
  */
+import { createHash } from 'node:crypto'
 import { type MeshOptions, sharedMesh } from '../index.ts'
 import { NextMesh } from './next/next-mesh.ts'
 import { type ResponseHandler, responseHandler } from './next/responses.ts'
 import { type UseCacheHandler, useCacheHandler } from './next/use-cache.ts'
 
-/** The options of the mesh. Its name is 'next' by default. */
-export type NextOptions = Partial<MeshOptions>
-
 /** Makes the handler with other options than the default export has. The process joins the mesh at the first request. */
-export function nextCache(options: NextOptions = {}): ResponseHandler & UseCacheHandler {
-  const mesh = new NextMesh(() => sharedMesh({ name: 'next', ...options }))
+export function nextCache(options: MeshOptions): ResponseHandler & UseCacheHandler {
+  const mesh = new NextMesh(() => sharedMesh(options))
   return Object.assign(responseHandler(mesh), useCacheHandler(mesh))
 }
 
-export default nextCache()
+/** With one name for all, staging and production on one machine would answer with each other's data. */
+function nameOf(folder: string): string {
+  return `next-${createHash('sha256').update(folder).digest('hex').slice(0, 8)}`
+}
+
+export default nextCache({ name: nameOf(process.cwd()) })

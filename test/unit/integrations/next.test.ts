@@ -1,7 +1,7 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { afterAll, afterEach, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type Mesh, sharedMesh } from '../../../lib/index.ts'
 import { NextMesh } from '../../../lib/integrations/next/next-mesh.ts'
 import { responseHandler } from '../../../lib/integrations/next/responses.ts'
@@ -38,6 +38,25 @@ it('gives each reader a stream of its own, and keeps the rest of the entry', asy
   const [first, second] = [await handler.get('menu', []), await handler.get('menu', [])]
   expect([await textOf(first), await textOf(second)]).toEqual(['tea', 'tea'])
   expect(first).toMatchObject(rest)
+})
+
+it('shares entries by default only with processes in the same folder', async () => {
+  let imports = 0
+  const handlerIn = async (folder: string): Promise<UseCacheHandler> => {
+    const cwd = vi.spyOn(process, 'cwd').mockReturnValue(folder)
+    // With another query, the module runs again, as in another process.
+    const path = `../../../lib/integrations/next.ts?${++imports}`
+    return (await import(path).finally(() => cwd.mockRestore())).default
+  }
+  onTestFinished(async () => {
+    for (const name of ['next-e7c7ea0b', 'next-33d170f3']) await (await sharedMesh({ name })).leave()
+  })
+  await (await handlerIn('/srv/shop')).set('menu', Promise.resolve(entryOf('tea')))
+  expect(await textOf(await (await handlerIn('/srv/shop')).get('menu', []))).toBe('tea')
+  const staging = await handlerIn('/srv/staging')
+  // A read does not wait for the start of the mesh, but a write does.
+  await staging.set('other', Promise.resolve(entryOf('coffee')))
+  expect(await staging.get('menu', [])).toBeUndefined()
 })
 
 it('waits for an entry that is still rendered', async () => {
