@@ -80,16 +80,22 @@ export function expandRange(address: string): Address[] {
   return Array.from({ length: to - from + 1 }, (_, i) => `${match[1]}:${from + i}`)
 }
 
-/** Expands the answer of a source. A wrong address is reported, and the others still count. */
+/**
+ * Expands the answer of a source. A wrong address is reported, and the others still count.
+ *
+ * The first ports of all ranges come first, because members take the first free one. So the ranges of silent machines
+ * do not use up the time of a start.
+ */
 export function expandEach(named: readonly Address[], onWrong: (error: unknown, address: Address) => void): Address[] {
-  return named.flatMap(address => {
+  const ranked = named.flatMap(address => {
     try {
-      return expandRange(address)
+      return expandRange(address).map((one, rank) => ({ one, rank }))
     } catch (error) {
       onWrong(error, address)
       return []
     }
   })
+  return ranked.sort((a, b) => a.rank - b.rank).map(({ one }) => one)
 }
 
 export function reasonOf(error: unknown): string {
