@@ -67,7 +67,7 @@ export async function findInTime(
 
 /** Turns `host:7700-7731` into 32 addresses. A plain `host:port` stays as it is. */
 export function expandRange(address: string): Address[] {
-  const match = /^(.+):(\d{1,5})(?:-(\d{1,5}))?$/.exec(address)
+  const match = /^([\w.-]+|\[[^\]]+\]):(\d{1,5})(?:-(\d{1,5}))?$/.exec(address)
   const from = Number(match?.[2])
   const to = Number(match?.[3] ?? from)
   if (match === null || from < 1 || to > 65_535 || from > to || to - from >= RANGE_MAX) {
