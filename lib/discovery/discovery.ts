@@ -140,7 +140,7 @@ export class Discovery {
     const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
     this.#lastFound = found.map((ofSource, i) => ofSource ?? this.#lastFound[i] ?? [])
     const { named } = this
-    const addresses = expandEach(named, (error, address) => this.#failed(`address '${address}'`, error))
+    const addresses = expandEach(named, error => this.#failed('address', error))
     const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
     const failed = await this.#dialAll([...new Set(addresses)].filter(isNew))
     if (this.#stopped.signal.aborted) return
@@ -217,7 +217,7 @@ export class Discovery {
         ...{ type: `discovery ${what}, ${others === 0 ? 'alone' : 'linked'}` },
         quietMs: others === 0 ? ALONE_QUIET_MS : LINKED_QUIET_MS
       },
-      `discovery '${what}' failed and will be asked again: ${reasonOf(error)}. ${effect}. If it goes on, check that source, and how busy this machine is.`
+      `discovery '${what}' failed and will be asked again: ${reasonOf(error).replace(/\.$/, '')}. ${effect}. If it goes on, check that source, and how busy this machine is.`
     )
   }
 }

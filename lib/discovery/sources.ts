@@ -86,12 +86,12 @@ export function expandRange(address: string): Address[] {
  * The first ports of all ranges come first, because members take the first free one. So the ranges of silent machines
  * do not use up the time of a start.
  */
-export function expandEach(named: readonly Address[], onWrong: (error: unknown, address: Address) => void): Address[] {
+export function expandEach(named: readonly Address[], onWrong: (error: unknown) => void): Address[] {
   const ranked = named.flatMap(address => {
     try {
       return expandRange(address).map((one, rank) => ({ one, rank }))
     } catch (error) {
-      onWrong(error, address)
+      onWrong(error)
       return []
     }
   })

@@ -131,6 +131,15 @@ describe('a joining member', () => {
     expect(late.stats().discoveryFailuresTotal).toBeGreaterThan(0)
   })
 
+  it('warns once if its discovery names many hosts without their port', async () => {
+    const t = await formed(1, { seed: 9412 })
+    const warned: string[] = []
+    const log = { ...noLog, warn: (_: object, message: string) => void warned.push(message) }
+    await t.until(newcomer(t, { name: 'pods', find: () => times(50, i => `10.0.0.${i}`) }, { log }).start())
+    await t.run('1m')
+    expect(warned).toEqual([expect.stringMatching(/got '10\.0\.0\.0'.*brackets\. This/)])
+  })
+
   it('finds the others although its discovery first names the ports of three silent machines', async () => {
     const t = await formed(2, { seed: 9411, start: declare })
     const connect = t.network.connect.bind(t.network)
