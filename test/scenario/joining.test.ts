@@ -192,6 +192,18 @@ describe('a joining member', () => {
     expect(warned).toEqual([expect.stringMatching(/'slow' failed.*no answer within 2 s.*This member may be alone/)])
   })
 
+  it.each([
+    ['has no prototype', Object.create(null), 'it threw a value without a message'],
+    ['is no error', { message: 'forbidden' }, 'forbidden'],
+    ['has only a code', Object.assign(new AggregateError([]), { code: 'ECONNREFUSED' }), 'ECONNREFUSED']
+  ])('tells the reason if its discovery throws a value that %s', async (_, thrown, reason) => {
+    const t = await formed(1, { seed: 9413 })
+    const warned: string[] = []
+    const log = { ...noLog, warn: (_: object, message: string) => void warned.push(message) }
+    await t.until(newcomer(t, { name: 'odd', find: () => Promise.reject(thrown) }, { log }).start())
+    expect(warned).toEqual([expect.stringContaining(`asked again: ${reason}. This member`)])
+  })
+
   it('starts alone within 6 s if its discovery fails for good, and says so', async () => {
     const t = await formed(2, { seed: 9405, start: declare })
     const warned: string[] = []
