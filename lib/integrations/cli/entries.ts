@@ -14,7 +14,7 @@ export function get(call: Call, cacheName: string, keyArgument: string): Promise
     const entry = await cache.getEntry(key, { load: false, timeout: call.timeoutMs })
     if (entry === undefined) throw noValue(cacheName, keyArgument)
     const { value, version, expiresAt, stale, tags } = entry
-    call.show({ lines: textLines([jsonText(value, 2)]), json: { value, version, expiresAt, stale, tags } })
+    call.show({ lines: textLines(jsonText(value, 2).split('\n')), json: { value, version, expiresAt, stale, tags } })
   })
 }
 

@@ -53,7 +53,7 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
   say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and ends it.`)
   try {
     const service = await open?.(mesh)
-    if (service !== undefined) say(service.text)
+    for (const line of service?.text.split('\n') ?? []) say(line)
     while (!interrupted.aborted) await pause(DAY_MS, interrupted)
     await service?.close()
   } finally {

@@ -34,9 +34,9 @@ export class Terminal {
   }
 }
 
-/** Shows control characters as escapes. Keys and values come from others, and must not control the terminal. */
+/** Shows control characters as escapes. Text of others must not control the terminal, or forge a line. */
 export function harmless(text: string): string {
-  return text.replace(/[^\P{Cc}\n]/gu, character => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`)
+  return text.replace(/\p{Cc}/gu, character => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }
 
 function styled({ text, style }: Line): string {
