@@ -1,5 +1,5 @@
 /** The values of a cache that other processes have declared: `get`, `set` and `delete` for one, and the others for many. */
-import type { PrefixOptions } from '../../index.ts'
+import { isMeshError, type PrefixOptions } from '../../index.ts'
 import { parseKey, parseTtl, parseValue } from './arguments.ts'
 import { type Call, Refused, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
@@ -11,7 +11,7 @@ export function get(call: Call, cacheName: string, keyArgument: string): Promise
   const key = parseKey(keyArgument)
   return withMesh(call, async mesh => {
     const cache = await cacheOf(mesh, cacheName, call)
-    const entry = await cache.getEntry(key, { load: false, timeout: call.timeoutMs })
+    const entry = await cache.getEntry(key, { load: false, timeout: call.timeoutMs }).catch(refuseUndecodable)
     if (entry === undefined) throw noValue(cacheName, keyArgument)
     const { value, version, expiresAt, stale, tags } = entry
     call.show({ lines: textLines(jsonText(value, 2).split('\n')), json: { value, version, expiresAt, stale, tags } })
@@ -71,6 +71,12 @@ export function keys(call: Call, cacheName: string): Promise<void> {
 
 function rangeOf({ options: { prefix }, timeoutMs }: Call): PrefixOptions {
   return prefix === undefined ? { timeout: timeoutMs } : { prefix: parseKey(prefix), timeout: timeoutMs }
+}
+
+/** The advice of the mesh is for a program, which can declare the codec. */
+function refuseUndecodable(cause: unknown): never {
+  if (!isMeshError(cause, 'ERR_MESH_VALUE')) throw cause
+  throw new Refused('This command cannot decode the value. If the cache has its own codec, use explain.', { cause })
 }
 
 function noValue(cacheName: string, keyArgument: string): Refused {
