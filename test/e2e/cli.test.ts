@@ -168,6 +168,18 @@ describe('cachemesh', () => {
     expect([code, out]).toEqual([2, expect.stringContaining('This member has left.')])
   })
 
+  it('looks for the mesh as long as --timeout says', async () => {
+    let dials = 0
+    const port = await freePorts(1)
+    const nobody = createServer(socket => socket.destroy()).on('connection', () => dials++)
+    await once(nobody.listen(port, '127.0.0.1'), 'listening')
+    const answer = run('members', '--mesh', 'late', '--seeds', `127.0.0.1:${port}`, '--timeout', '1m')
+    await Promise.race([answer, until('the mesh has warned that it is alone', () => dials > 4)])
+    await once(nobody.close(), 'close')
+    const { pid } = await processes.member({ name: 'late', listen: `127.0.0.1:${port}` })
+    expect(await answer).toMatchObject({ code: 0, out: expect.stringContaining(`[${pid}]`) })
+  })
+
   it('uses the secret of a file, at an address', async () => {
     const member = await processes.member({ name: 'vault', secret: SECRET })
     const file = join(processes.dir, 'secret')

@@ -48,13 +48,19 @@ async function findMesh(call: Call): Promise<Mesh> {
   const name = meshNameOf(call)
   const named = new Set<string>()
   const search = new AbortController()
-  const giveUp = (why: string): void => search.abort(new Refused(`No member of the mesh '${name}' answers. ${why}`))
-  const timer = setTimeout(() => giveUp(notInTime(call, named)), call.timeoutMs)
+  const giveUp = (text: string): void => search.abort(new Refused(`No member of the mesh '${name}' answers. ${text}`))
+  let why: string | undefined
+  const timer = setTimeout(() => giveUp(why ?? notInTime(call, named)), call.timeoutMs)
   const log: Logger = {
     debug: () => {},
     // A member has joined the view, so somebody has answered. `createMesh` waits for slow members, and not for ever.
     info: () => clearTimeout(timer),
-    warn: line => isAloneWarning(line) && giveUp(unreachable(line.err)),
+    warn: line => {
+      if (!isAloneWarning(line)) return
+      why = unreachable(line.err)
+      // With --timeout, the user waits for a member that is slow or still starts.
+      if (call.options.timeout === undefined) giveUp(why)
+    },
     error: () => {}
   }
   try {
@@ -98,7 +104,7 @@ function unreachable(reasons: unknown): string {
 
 function notInTime({ timeoutMs }: Call, named: ReadonlySet<string>): string {
   const tried = named.size === 0 ? '' : ` at ${[...named].join(', ')}`
-  return `Nothing came back${tried} within ${timeText(timeoutMs)}. Check the addresses and the firewall, or wait longer with --timeout.`
+  return `None was found${tried} within ${timeText(timeoutMs)}. Check the addresses, the secret and the firewall, or wait longer with --timeout.`
 }
 
 function nobodyHere(name: string): Refused {
