@@ -39,7 +39,7 @@ export function healthOf(facts: HealthFacts): Health {
   return {
     live: verdict([[state === 'left', 'This member has left the mesh.']]),
     ready: verdict([
-      [state !== 'ready', `This member is ${state}.`],
+      [state !== 'ready', state === 'left' ? 'This member has left the mesh.' : `This member is ${state}.`],
       [members < minMembers, `It knows ${members} members, and minMembers is ${minMembers}.`],
       [
         refusedBy > 0,
