@@ -50,8 +50,8 @@ type RefusedRead = Pick<MessageOf<'read'>, 'namespace' | 'key' | 'freshness'>
 interface LocalResult {
   readonly result: LoadResult
   readonly stamp: number
-  /** By the monotonic clock. */
-  readonly untilMs: number
+  /** The end of the load, by the monotonic clock. */
+  readonly atMs: number
 }
 
 export class LoadResults {
@@ -159,11 +159,11 @@ export class LoadResults {
     // A result that is used again gets no more time.
     if (result.bytes.length > LOCAL_RESULT_BYTES_MAX || this.#localResults.get(name)?.stamp === stamp) return
     const nowMs = this.#deps.clock.monotonic()
-    for (const [oldest, { untilMs }] of this.#localResults) {
-      if (untilMs > nowMs && this.#localResults.size < LOCAL_RESULTS_MAX) break
+    for (const [oldest, { atMs }] of this.#localResults) {
+      if (nowMs - atMs < LOCAL_RESULT_MS && this.#localResults.size < LOCAL_RESULTS_MAX) break
       this.#localResults.delete(oldest)
     }
-    this.#localResults.set(name, { result, stamp, untilMs: nowMs + LOCAL_RESULT_MS })
+    this.#localResults.set(name, { result, stamp, atMs: nowMs })
   }
 
   /**
@@ -206,10 +206,14 @@ export class LoadResults {
     return true
   }
 
+  /** The result has the rest of its TTL. */
   #localResultOf(namespace: string, key: string): LocalResult | undefined {
     const { clock, meshClock } = this.#deps
     const known = this.#localResults.get(recordName(namespace, key))
-    return known !== undefined && known.untilMs > clock.monotonic() && meshClock.knows(known.stamp) ? known : undefined
+    if (known === undefined || !meshClock.knows(known.stamp)) return undefined
+    const ageMs = clock.monotonic() - known.atMs
+    const ttlMs = known.result.ttlMs - ageMs
+    return ageMs < LOCAL_RESULT_MS && ttlMs > 0 ? { ...known, result: { ...known.result, ttlMs } } : undefined
   }
 
   /** The key was changed, so the result is outdated. */

@@ -3,7 +3,9 @@
  * but a member or its link has a problem.
  */
 import { describe, expect, it } from 'vitest'
+import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import { keyOf, mesh, products, times, type Watched, watch, withProducts } from './story.ts'
 
 const ORIGIN_MS = 5
@@ -104,4 +106,38 @@ it('a process that has deleted a key does not join its own earlier load of it', 
   row = 'new'
   await t.until(products(t, 1).delete(key))
   expect(await t.until((await readWithoutPrimary()).promise)).toBe('new')
+})
+
+describe('while the primary stands still', () => {
+  /** The loader returns the number of its call. Member 1 reads, and has no backup to ask. */
+  async function withoutPrimary(seed: number, ttl: '1h' | '300ms' = '1h') {
+    const reasons: string[] = []
+    const load = (_: string, { reason }: LoadContext) => reasons.push(reason)
+    const t = await withProducts(3, seed, { ttl, jitter: 0, backups: 0, load })
+    await t.run('6s')
+    const key = keyOf(t, 0)
+    t.pause(0)
+    return { t, key, reasons, cache: products(t, 1) as LoadingCache<number> }
+  }
+
+  it('a process does not reuse its own result after the ttl', async () => {
+    const { t, key, cache } = await withoutPrimary(9621, '300ms')
+    expect([await t.until(cache.get(key)), await t.until(cache.get(key))]).toEqual([1, 1])
+    await t.run('300ms')
+    expect(await t.until(cache.get(key))).toBe(2)
+  })
+})
+
+it('a new primary stores its earlier result only for the rest of the ttl', async () => {
+  const t = await withProducts(2, 9625, { ttl: '1500ms', jitter: 0, backups: 0, load: () => 'row' })
+  await t.run('6s')
+  const key = keyOf(t, 0)
+  t.pause(0)
+  await t.until(products(t, 1).get(key))
+  t.crash(0)
+  await t.run('1200ms')
+  await t.until(products(t, 1).get(key))
+  expect([await t.until(products(t, 1).has(key)), mesh(t, 1).stats().loadsTotal]).toEqual([true, 1])
+  await t.run('400ms')
+  expect(await t.until(products(t, 1).has(key))).toBe(false)
 })
