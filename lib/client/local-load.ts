@@ -121,7 +121,8 @@ export class LocalLoad extends Wait {
     const { primary, sessionVersions, topology } = this.#deps
     const seenStamp = sessionVersions.seenStamp(partition)
     // Only a backup may have a stale value.
-    const localRequest = { definition, key, loader, freshness: 'fresh', seenStamp } as const
+    const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
+    const localRequest = { definition, key, loader, freshness, seenStamp } as const
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))
     )

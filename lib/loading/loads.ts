@@ -127,7 +127,7 @@ export class Loads {
     const isShared = latest && this.#results.isShared(namespace, key, latest.stamp, seenStamp)
     const running = isShared ? latest : undefined
     if (running === undefined && this.#results.answerInPause({ namespace, key, freshness }, respond)) return undefined
-    const load = running ?? singleFlight.beginLocal(namespace, key, clock.monotonic())
+    const load = running ?? singleFlight.beginLocal(namespace, key, REASONS[freshness], clock.monotonic())
     const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond })
     if (running === undefined) {
       stats.loadsUnstoredTotal++

@@ -112,9 +112,9 @@ export class SingleFlight {
   }
 
   /** For callers that cannot reach the primary. It closes an earlier such load, which is too old for them. */
-  beginLocal(namespace: string, key: string, nowMs: number): PendingLoad {
+  beginLocal(namespace: string, key: string, reason: LoadReason, nowMs: number): PendingLoad {
     this.#close(this.localLoad(namespace, key))
-    const load = new PendingLoad(namespace, key, NO_PARTITION, 'miss', nowMs)
+    const load = new PendingLoad(namespace, key, NO_PARTITION, reason, nowMs)
     this.#local.set(recordName(namespace, key), load)
     return load
   }

@@ -126,6 +126,13 @@ describe('while the primary stands still', () => {
     await t.run('300ms')
     expect(await t.until(cache.get(key))).toBe(2)
   })
+
+  it('each refresh calls the loader', async () => {
+    const { t, key, cache, reasons } = await withoutPrimary(9622)
+    await t.until(cache.get(key))
+    expect([await t.until(cache.refresh(key)), await t.until(cache.get(key))]).toEqual([2, 2])
+    expect(reasons).toEqual(['miss', 'stale'])
+  })
 })
 
 it('a new primary stores its earlier result only for the rest of the ttl', async () => {
