@@ -116,13 +116,11 @@ export class LocalLoad extends Wait {
 
   #loadHere(): void {
     const { request, partition, isOver } = this.#read
-    const { definition, encodedKey: key, loader } = request
+    const { definition, encodedKey: key, loader, freshness } = request
     if (isOver || loader === undefined) return
     const { primary, sessionVersions, topology } = this.#deps
     const seenStamp = sessionVersions.seenStamp(partition)
-    // Only a backup may have a stale value.
-    const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
-    const localRequest = { definition, key, loader, freshness, seenStamp } as const
+    const localRequest = { definition, key, loader, freshness, seenStamp }
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))
     )

@@ -116,7 +116,9 @@ export class Loads {
    */
   loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock, stats, meshClock } = this.#deps
-    const { definition, key, loader, freshness, seenStamp } = request
+    const { definition, key, loader, seenStamp } = request
+    // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (PROTOCOL F6).
+    const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
     const { namespace } = definition
     const localResult = this.localResult(namespace, key, seenStamp)
     if (localResult !== undefined && freshness !== 'refresh') {

@@ -239,6 +239,18 @@ describe('a member that has seen a value', () => {
     expect(stores).toHaveLength(5)
   })
 
+  it('gets no older value from a backup whose load fails', async () => {
+    const load = () => Promise.reject(new Error('down'))
+    const start = (member: Mesh) => member.cache('products', { ttl: '1h', backups: 2, load })
+    const { t, key, get } = await meshWithBackups(336, [1, 2], start)
+    await t.until(products<string>(t, 3).set(key, 'v2'))
+    loseLinksTo(t, 0)
+    await t.run(5)
+    const read = get(3)
+    await t.run('1s')
+    expect([read.value?.value, read.error]).toMatchObject([undefined, { code: 'ERR_MESH_LOAD' }])
+  })
+
   it('gets no older value from a backup than a command has written or read', async () => {
     const { t, key, get } = await meshWithBackups(335, [1])
     await t.until(products(t, 3).apply(key, 'SET', 'v2'))
