@@ -172,7 +172,7 @@ export class ReadMany {
     const calls: Promise<void>[] = []
     for (const [primary, indexes] of byPrimary) {
       if (primary === undefined) continue
-      if (!(definition.backups > 0 ? topology.isHealthy(primary) : topology.isReachable(primary))) continue
+      if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
       if (primary === topology.self) for (const index of indexes) found[index] = this.#findHere(request, index)
       else
         for (let from = 0; from < indexes.length; from += KEYS_MAX)
@@ -200,8 +200,8 @@ export class ReadMany {
   ): Promise<void> {
     const { client, clock } = this.#deps
     const untilMs = clock.monotonic() + timeoutMs
-    const { definition, encodedKeys, loader, room } = request
-    const { namespace, counters, backups } = definition
+    const { definition, encodedKeys, room } = request
+    const { namespace, counters } = definition
     let next = 0
     const takePart = ({ states, ends, bytes: all }: MessageOf<'found'>): void => {
       for (let i = 0, begin = 0; i < states.length; i++) {
@@ -217,8 +217,7 @@ export class ReadMany {
         else if (state === 'alone') room.expectLarge()
       }
     }
-    // A backup may have the value, or this process may load it.
-    const isPrimaryNeeded = backups === 0 && loader === undefined
+    const isPrimaryNeeded = needsPrimary(request)
     const keys = indexes.map(index => encodedKeys[index] as string)
     const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs - clock.monotonic())
     return new Promise(resolve => {
@@ -241,6 +240,11 @@ export class ReadMany {
       })
     })
   }
+}
+
+/** False if a backup may have the values, or this process may load them. */
+function needsPrimary({ definition, loader }: ManyRequest): boolean {
+  return definition.backups === 0 && loader === undefined
 }
 
 /** A value without room is dropped. The call fails later, when its requests have ended. */

@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
-import { keyOf, mesh, products, times, type Watched, watch, withProducts } from './story.ts'
+import { keyOf, keysOf, mesh, products, times, type Watched, watch, withProducts } from './story.ts'
 
 const ORIGIN_MS = 5
 
@@ -132,6 +132,14 @@ describe('while the primary stands still', () => {
     await t.until(cache.get(key))
     expect([await t.until(cache.refresh(key)), await t.until(cache.get(key))]).toEqual([2, 2])
     expect(reasons).toEqual(['miss', 'stale'])
+  })
+
+  it('getMany does not ask it again, and loads', async () => {
+    const { t, key, cache } = await withoutPrimary(9623)
+    await t.until(cache.getMany([key]))
+    const read = watch(t, cache.getMany(keysOf(t, 0, 2)))
+    await t.run('500ms')
+    expect(read.value).toEqual([1, 2])
   })
 })
 
