@@ -54,9 +54,10 @@ export class LocalLoad extends Wait {
     this.#load = read.inCallersContext<void>(() => this.#loadHere())
   }
 
-  /** The mesh is asked now. Undefined if no loader may replace its answer. */
+  /** The mesh is asked now. Undefined if no loader may replace its answer. `warm` needs a result that is stored. */
   static for(read: OpenRead, deps: LocalLoadDeps): LocalLoad | undefined {
-    if (read.request.isExact === true || read.request.loader === undefined) return undefined
+    const { isExact, loader, freshness } = read.request
+    if (isExact === true || loader === undefined || freshness === 'warm') return undefined
     const localLoad = new LocalLoad(read, deps)
     localLoad.#wait()
     return localLoad

@@ -141,6 +141,15 @@ describe('while the primary stands still', () => {
     await t.run('500ms')
     expect(read.value).toEqual([1, 2])
   })
+
+  it('warm waits for it, because any other load would not be stored', async () => {
+    const { t, key, cache, reasons } = await withoutPrimary(9624)
+    const warmed = watch(t, cache.warm([key]))
+    await t.run('1s')
+    t.resume(0)
+    await t.run('1s')
+    expect([warmed.value?.loaded, await t.until(cache.has(key)), reasons]).toEqual([1, true, ['warm']])
+  })
 })
 
 it('a new primary stores its earlier result only for the rest of the ttl', async () => {
