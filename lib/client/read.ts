@@ -395,12 +395,16 @@ export class Read implements OpenRead {
     { lease, instanceId, reason, previous }: Omit<MessageOf<'lease'>, 'type'>,
     urgency: 'user' | 'refresh'
   ): Promise<LoadResult> {
-    const { definition, encodedKey, loader = noLoader(definition) } = this.request
+    const { definition, encodedKey, freshness, loader = noLoader(definition) } = this.request
     const run = { definition, loader, encodedKey, key: decodeKey(encodedKey), reason, previous, urgency }
-    return this.#deps.leasedLoads.begin({ primary, lease, instanceId }, run)
+    return this.#deps.leasedLoads.begin(
+      { primary, lease, instanceId },
+      run,
+      freshness === 'refresh' || freshness === 'warm'
+    )
   }
 
-  /** Loads the value here for the primary, even if the callers have a stale one already. They do not wait for the primary. */
+  /** Loads the value here for the primary, even if the callers have a stale one already. */
   #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')

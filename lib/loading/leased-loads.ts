@@ -2,8 +2,8 @@
  * Loads that this member runs under a lease of the primary. The loader is that of a caller, or the registered one if
  * the primary has none.
  *
- * The member sends the result to the primary. Its own callers do not wait for that. The load goes on when they give up,
- * because callers of other members may wait at the primary (PROTOCOL F5).
+ * The member sends the result to the primary. Its own callers wait for that only in `refresh` and `warm`.
+ * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
@@ -41,18 +41,20 @@ export class LeasedLoads {
     return this.#running
   }
 
-  begin({ primary, lease, instanceId }: Lease, run: OriginRun): Promise<LoadResult> {
+  /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
+  begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LoadResult> {
     const { done } = this.#deps.origin.begin(run)
     this.#running++
-    void done.then(async result => {
+    const sent = done.then(async result => {
       this.#running--
       const { code, bytes, failure, ttlMs, negative, keep, backups } = result
       const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
       const kept = { ttlMs, negative, keep, backups }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
       if (await this.#sendResult(primary, message)) emitFill(this.#deps.cacheEvents, target, result)
+      return result
     })
-    return done
+    return waitsForPrimary ? sent : done
   }
 
   /** Gives an unused lease back. */

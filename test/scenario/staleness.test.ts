@@ -3,7 +3,7 @@ import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
-import { errorOf, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
 
@@ -335,4 +335,16 @@ it('tags come from the call or the loader, and otherwise from the tags function 
   expect(await tags(key)).toEqual(['a', 'b'])
   const refused = await errorOf(t, cache.set(key, { id: 'x' }, { tags: ['', 'a'] }))
   expect([refused.code, refused.message]).toEqual(['ERR_MESH_OPTION', expect.stringContaining("tags: ['user:42']")])
+})
+
+it('refresh and warm under a lease resolve when the primary has the value', async () => {
+  const t = await formed(2, { seed: 960 })
+  let calls = 0
+  // Only member 1 has the loader, as with `thread: true`. Small messages overtake a value of this size.
+  const load = (_: string) => ({ call: ++calls, padding: new Uint8Array(900_000) })
+  const cache = mesh(t, 1).cache('products', { ttl: '1h', load })
+  const key = keyOf(t, 0)
+  const stored = () => products<{ call: number }>(t, 0).peek(key)?.call
+  expect(await t.until(cache.warm([key]).then(stored))).toBe(1)
+  expect(await t.until(cache.refresh(key).then(stored))).toBe(2)
 })
