@@ -198,7 +198,8 @@ class LoaderCall {
           const value: unknown = results[index]
           return value instanceof Error ? failed(value) : loaded(this.#deps, run, value, chosen, loadMs)
         })
-        return 'ok' as const
+        // A few bad rows do not show that the origin fails.
+        return results.some(value => !(value instanceof Error)) ? 'ok' : 'failed'
       },
       thrown => this.#fail(thrown)
     )

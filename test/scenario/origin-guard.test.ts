@@ -262,3 +262,14 @@ it('loaders that wait for other keys of their own cache end with errors that nam
   expect(reads[0]).toMatchObject({ reason: { code: 'ERR_MESH_LOAD_TIMEOUT', message } })
   expect(reads[2]).toMatchObject({ reason: { code: 'ERR_MESH_OVERLOADED', message } })
 })
+
+it.each([
+  ['only errors opens', ['a', 'b'], 'ERR_MESH_BACKOFF'],
+  ['one good row does not open', ['a', 'good'], 'row']
+])('a loader that returns %s the circuit breaker', async (_, keys, next) => {
+  const t = await withProducts(1, 9630, { breaker: { failures: 1 } })
+  const load = (ids: readonly string[]) => ids.map(id => (id === 'good' ? 'row' : new Error('down')))
+  await orOurError(t.until(products(t, 0).getOrSetMany(keys, load)))
+  const read = products(t, 0).getOrSet('c', () => 'row')
+  expect(await t.until(read.catch(error => error.code))).toBe(next)
+})
