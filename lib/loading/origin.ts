@@ -188,8 +188,8 @@ class LoaderCall {
     const beganMs = clock.monotonic()
     const call = (within: Within) =>
       settleInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
-    const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly)).then(
-      results => {
+    const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly))
+      .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
         // Without one result for each key, it is unclear which result belongs to which key.
         if (!Array.isArray(results) || results.length !== length) return this.#fail(wrongResults(results, length))
@@ -200,9 +200,8 @@ class LoaderCall {
         })
         // A few bad rows do not show that the origin fails.
         return results.some(value => !(value instanceof Error)) ? 'ok' : 'failed'
-      },
-      thrown => this.#fail(thrown)
-    )
+      })
+      .catch((thrown: unknown) => this.#fail(thrown))
     // The listeners of the signal may call the cache. So they run when the load has ended, and no read can join it.
     const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
     return { over, abort }

@@ -153,3 +153,12 @@ describe('a failing loader', () => {
     }
   })
 })
+
+it('a result that throws when it is looked at fails its load, and not the process', async () => {
+  // A draft of Immer is such a value after its recipe has ended.
+  const { proxy, revoke } = Proxy.revocable({}, {})
+  revoke()
+  const t = await withProducts(1, 9631)
+  const read = products(t, 0).getOrSetMany(['a'], () => [proxy])
+  expect(await errorOf(t, read)).toMatchObject({ code: 'ERR_MESH_PARTIAL' })
+})
