@@ -51,7 +51,7 @@ export interface Explanation {
   readonly origin: {
     readonly running: number
     readonly queued: number
-    /** Above 0 while the circuit breaker is open. */
+    /** Above 0 while the circuit breaker is open, once it has refused a load of the primary or of this process. */
     readonly retryAfterMs: number
   }
   /** False if the exists filter denies the key, so that it is not loaded. */
@@ -91,7 +91,7 @@ export class Explainer {
   }
 
   async ask(definition: CacheDefinition, key: string, timeoutMs: number): Promise<Explanation> {
-    const { topology } = this.#deps
+    const { topology, gates } = this.#deps
     const partition = topology.partitionOf(definition.namespace, key)
     const { member: primary, reply } = await askMember(this.#deps, {
       ...{ cache: definition, timeoutMs },
@@ -100,7 +100,10 @@ export class Explainer {
     })
     if (reply.type !== 'explained') throw unexpected(definition, reply)
     const replicas = topology.replicasOf(partition, definition.backups)
-    return { ...(defaultCodec.decode(reply.known) as Known), primary, replicas, relay: topology.relayOf(primary) }
+    const known = defaultCodec.decode(reply.known) as Known
+    // A primary without a loader never asks for a permit, so it does not hear of the circuit breaker.
+    const retryAfterMs = Math.max(known.origin.retryAfterMs, gates.state(definition.namespace).retryAfterMs)
+    return { ...known, origin: { ...known.origin, retryAfterMs }, primary, replicas, relay: topology.relayOf(primary) }
   }
 
   /** The answer of this member as primary of the key. */

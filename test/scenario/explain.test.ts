@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { errorOf, keyOf, mesh, products, watch, withProducts } from './story.ts'
+import { errorOf, formed, keyOf, mesh, products, watch, withProducts } from './story.ts'
 
 describe('explain', () => {
   it('shows a key before, during and after its load, after a failure and after a delete', async () => {
@@ -111,4 +111,14 @@ describe('explain', () => {
     expect((await errorOf(t, cache.explain(''))).code).toBe('ERR_MESH_KEY')
     expect((await errorOf(t, cache.explain('k'))).code).toBe('ERR_MESH_UNAVAILABLE')
   })
+})
+
+it('explain shows an open circuit breaker if only the asking process has the loader', async () => {
+  const t = await formed(2, { seed: 9632 })
+  const load = (_: string) => Promise.reject(new Error('down'))
+  const cache = mesh(t, 1).cache('products', { ttl: '1h', breaker: { failures: 1 }, errorBackoff: 0, load })
+  const key = keyOf(t, 0)
+  await errorOf(t, cache.get(key))
+  expect((await errorOf(t, cache.get(key))).code).toBe('ERR_MESH_BACKOFF')
+  expect((await t.until(cache.explain(key))).origin.retryAfterMs).toBeGreaterThan(0)
 })
