@@ -17,6 +17,7 @@
 import type { Primary } from '../primary/primary.ts'
 import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
+import { mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { isNoAnswer } from './call-errors.ts'
 import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
@@ -129,8 +130,11 @@ export class LocalLoad extends Wait {
 
   #loaded(answer: Answer | FailedLoad | undefined): void {
     const hasFailed = answer !== undefined && 'failed' in answer
-    if (hasFailed && !this.hasMeshFailed) this.#failure = answer
-    else {
+    if (hasFailed && !this.hasMeshFailed) {
+      this.#failure = answer
+      const { definition, freshness } = this.#read.request
+      if (freshness === 'usual' && mayBeStale(definition)) void this.#read.answerIfStale()
+    } else {
       this.#read.answered(answer)
       // Otherwise the primary would load the value for nobody.
       this.#read.withdraw()

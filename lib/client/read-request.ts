@@ -83,6 +83,8 @@ export interface OpenRead {
   /** The answer in a reply of this member. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
   answered(answer: Answer | FailedLoad | undefined): void
+  /** Ends the read with a stale value, if the primary or a backup has one. */
+  answerIfStale(): Promise<void>
 }
 
 /** Whether backups may answer a read in place of the primary. */

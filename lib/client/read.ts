@@ -421,15 +421,17 @@ export class Read implements OpenRead {
   /** After `softTimeout`, the callers get the stale value. The load goes on. */
   #limitLoad(): void {
     const { clock, stats } = this.#deps
-    const answerStale = async (): Promise<void> => {
-      const found = await this.#storedNow()
-      if (found?.stale !== true || this.isOver) return
-      stats.softTimeoutsTotal++
-      this.answered(found)
-      this.#stayForLease()
-    }
+    const onLate = (): void => void this.answerIfStale(() => stats.softTimeoutsTotal++)
     if (this.request.freshness === 'usual')
-      this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, () => void answerStale())
+      this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, onLate)
+  }
+
+  async answerIfStale(onFound?: () => void): Promise<void> {
+    const found = await this.#storedNow()
+    if (found?.stale !== true || this.isOver) return
+    onFound?.()
+    this.answered(found)
+    this.#stayForLease()
   }
 
   /** A primary grants its lease late if it is slow, or if it asks other regions first (PROTOCOL F5). */

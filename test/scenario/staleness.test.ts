@@ -141,6 +141,17 @@ describe('staleIfError', () => {
     expect(await t.until(Promise.all([1, 2].map(by => products(t, by).get(key))))).toEqual([1, 1])
   })
 
+  it('returns the stale value of a backup if the primary hangs and the own load fails', async () => {
+    const { t, origin, get, key } = await startMesh(961, { staleIfError: '1h' })
+    await get(key)
+    await t.run('11s')
+    origin.down = true
+    t.pause(0)
+    const reads = [1, 2].map(by => watch(t, products(t, by).get(key)))
+    await t.run('1s')
+    expect(reads.map(({ value }) => value)).toEqual([1, 1])
+  })
+
   it('returns the stale value if the primary hands the key over during the load', async () => {
     const { t, origin, get, key } = await startMesh(918, { staleIfError: '1m' })
     await get(key)
