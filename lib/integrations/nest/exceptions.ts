@@ -8,10 +8,11 @@
 // Nest knows an exception by its class, so types alone would not do.
 import { HttpException } from '@nestjs/common'
 
+/** Errors of HTTP clients have fields like `httpStatus`. They must not pass for an answer to the client of Nest. */
 interface PortableException {
-  readonly httpStatus: number
+  readonly nestStatus: number
   /** As JSON. */
-  readonly httpBody: string
+  readonly nestBody: string
 }
 
 /** No data from outside can pass for an answer, because JSON has no Map. */
@@ -20,11 +21,13 @@ const ANSWER = 'HttpException'
 const FAILURES_FROM = 500
 /** The mesh cuts longer fields of an error. A longer body is left out, and the message takes its place. */
 const BODY_UNITS_MAX = 2_000
+/** It fits into a body, even if each unit needs six in JSON. */
+const MESSAGE_UNITS_MAX = 300
 
 /** Undefined for a failure. */
 export function answerOf(error: unknown): Answer | undefined {
   if (!(error instanceof HttpException) || error.getStatus() >= FAILURES_FROM) return undefined
-  return new Map([[ANSWER, { httpStatus: error.getStatus(), httpBody: bodyOf(error) }]])
+  return new Map([[ANSWER, { nestStatus: error.getStatus(), nestBody: bodyOf(error) }]])
 }
 
 export function isAnswer(value: unknown): value is Answer {
@@ -39,19 +42,19 @@ export function exceptionOf(answer: Answer): HttpException {
 export function portable(error: unknown): unknown {
   if (!(error instanceof HttpException)) return error
   const body = bodyOf(error)
-  const httpBody = body.length > BODY_UNITS_MAX ? JSON.stringify(error.message) : body
-  return Object.assign(new Error(error.message, { cause: error }), { httpStatus: error.getStatus(), httpBody })
+  const nestBody = body.length > BODY_UNITS_MAX ? JSON.stringify(error.message.slice(0, MESSAGE_UNITS_MAX)) : body
+  return Object.assign(new Error(error.message, { cause: error }), { nestStatus: error.getStatus(), nestBody })
 }
 
 /** The error of a function that has run for another caller. */
 export function thrownElsewhere(error: Error): unknown {
   const cause = error.cause as (Error & Partial<PortableException>) | undefined
-  if (cause?.httpStatus === undefined) return cause ?? error
+  if (cause?.nestStatus === undefined) return cause ?? error
   return rebuilt(cause as PortableException, cause.cause)
 }
 
-function rebuilt({ httpStatus, httpBody }: PortableException, cause?: unknown): HttpException {
-  return new HttpException(JSON.parse(httpBody), httpStatus, { cause })
+function rebuilt({ nestStatus, nestBody }: PortableException, cause?: unknown): HttpException {
+  return new HttpException(JSON.parse(nestBody), nestStatus, { cause })
 }
 
 function bodyOf(exception: HttpException): string {

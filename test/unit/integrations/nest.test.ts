@@ -245,6 +245,30 @@ describe('three members', () => {
     }
   })
 
+  async function errorsOfAll(error: Error): Promise<unknown[]> {
+    const t = cluster(3, { seed: 1 })
+    await t.run('3s')
+    const fail = () => t.sleep('20ms').then(() => Promise.reject(error))
+    const wraps = t.meshes.map(member => new MeshCacheManager(member as Mesh).wrap('tea', fail))
+    const settled = await t.until(Promise.allSettled(wraps))
+    return settled.map(result => (result as PromiseRejectedResult).reason)
+  }
+
+  it.each([{ httpStatus: 502 }, { httpStatus: 401, httpBody: '{"token":"secret"}' }])(
+    'do not take the error of an HTTP client with %o for an answer to their own client',
+    async fields => {
+      for (const error of await errorsOfAll(Object.assign(new Error('no supplier'), fields))) {
+        expect(error).not.toBeInstanceOf(HttpException)
+        expect(error).toMatchObject({ message: 'no supplier', ...fields })
+      }
+    }
+  )
+
+  it('get the status of a failure whose message is too long for other callers', async () => {
+    const errors = await errorsOfAll(new HttpException('no tea '.repeat(500), 503))
+    expect(errors).toMatchObject(Array(3).fill({ status: 503, message: expect.stringContaining('no tea') }))
+  })
+
   it('get only the message of a failure whose body is too long for other callers', async () => {
     const t = cluster(2, { seed: 1 })
     await t.run('3s')
