@@ -26,6 +26,7 @@ import {
 } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
+import { addUser, leaveIfLast } from './mesh-users.ts'
 import { answerOf, exceptionOf, isAnswer, portable, thrownElsewhere } from './nest/exceptions.ts'
 import { shortKey } from './short-key.ts'
 
@@ -77,9 +78,14 @@ export class MeshModule {
     return { module: MeshModule, global: isGlobal === true, imports, providers, exports }
   }
 
+  /** Not in the constructor, because Nest also makes modules that it never shuts down. */
+  onModuleInit(): void {
+    addUser(this.#mesh, this)
+  }
+
   /** Nest calls it when the server has closed, but only after `app.close()` or with `enableShutdownHooks()`. */
   async onApplicationShutdown(): Promise<void> {
-    await this.#mesh.leave()
+    await leaveIfLast(this.#mesh, this)
   }
 }
 Inject(MESH)(MeshModule, undefined, 0)

@@ -19,6 +19,7 @@ import {
   sharedMesh
 } from '../index.ts'
 import { exactTtl } from './exact-ttl.ts'
+import { addUser, leaveIfLast } from './mesh-users.ts'
 import { shortKey } from './short-key.ts'
 
 type OriginOption = 'load' | 'loadMany' | 'store' | 'storeTimeout' | 'writeBehind' | 'exists'
@@ -38,9 +39,6 @@ export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, O
 }
 
 type Change = readonly [event: WatchEvent, key: string]
-
-/** The drivers that use each mesh. */
-const users = new WeakMap<Mesh, Set<object>>()
 
 /** unstorage calls the methods without their object, so none of them uses `this`. */
 export default function meshDriver(options: MeshDriverOptions): Driver {
@@ -88,9 +86,7 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     clear: async base => (await open()).items.clear(under(base)),
     dispose: async () => {
       const opened = await opening
-      if (opened === undefined || 'leave' in options.mesh) return
-      users.get(opened.mesh)?.delete(opened)
-      if (users.get(opened.mesh)?.size === 0) await opened.mesh.leave()
+      if (opened !== undefined && !('leave' in options.mesh)) await leaveIfLast(opened.mesh, opened)
     }
   }
   // A driver with `watch` must report the changes of this process too, because unstorage then does not.
@@ -127,7 +123,7 @@ async function openedFrom({ mesh: given, name, ttl, watch: _, driver: __, ...res
   const mesh = 'leave' in given ? given : await sharedMesh(given)
   const items = mesh.cache<unknown>(name, { ...rest, ttl: ttl === undefined ? 'forever' : exactTtl(ttl * 1_000) })
   const opened = { mesh, items, changes: mesh.topic<Change>(`unstorage ${name}`) }
-  if (mesh !== given) users.set(mesh, (users.get(mesh) ?? new Set()).add(opened))
+  if (mesh !== given) addUser(mesh, opened)
   return opened
 }
 

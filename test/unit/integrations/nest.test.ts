@@ -364,6 +364,20 @@ describe('MeshModule', () => {
     await app.close()
   })
 
+  it('leaves the mesh with the last application of the process', async () => {
+    const start = () =>
+      NestFactory.createApplicationContext(applicationWith(MeshModule.forRoot({ name: 'nest two', listen: false })), {
+        logger: false
+      })
+    const [server, worker] = [await start(), await start()]
+    const shared = worker.get<Mesh>(MESH)
+    await server.close()
+    await server.close()
+    expect(await worker.get(Cache).set('tea', 1)).toBe(1)
+    await worker.close()
+    expect(shared.state).toBe('left')
+  })
+
   it('says what is wrong with its options', () => {
     expect(() => MeshModule.forRootAsync({} as never)).toThrow(/Expected useFactory .* got undefined. Write/)
   })
