@@ -261,7 +261,7 @@ export class MeshCacheManager implements Cache {
   async #read<T>(event: string, asked: object, read: () => Promise<T>): Promise<T | undefined> {
     try {
       const value = await read()
-      if (value !== undefined) this.#events.emit(event, { ...asked, value })
+      if (value !== undefined) this.#events.emit(event, { ...asked, [event === 'mget' ? 'values' : 'value']: value })
       return value
     } catch (error) {
       this.#events.emit(event, { ...asked, error })

@@ -125,6 +125,12 @@ describe.each([
     expect(events.length).toBe(count)
   })
 
+  it('tells listeners the values of mget', async () => {
+    const told = new Promise(resolve => cache.on('mget' as 'get', resolve))
+    await cache.mget(['none'])
+    expect(await told).toEqual({ keys: ['none'], values: [undefined] })
+  })
+
   it('has methods that work on their own', async () => {
     const { set, get } = cache
     await set('alone', 1)
