@@ -128,7 +128,8 @@ export class MeshCacheManager implements Cache {
 
   constructor(mesh: Mesh, options: CacheManagerOptions = {}) {
     checkMesh(mesh)
-    const { ttl = 'forever', codec, tags } = options
+    const { codec, tags } = options
+    const ttl = options.ttl === 0 || options.ttl === undefined ? 'forever' : options.ttl
     this.#ttl = ttl
     this.#hasCodec = codec !== undefined
     const tagsOf: typeof tags = tags && ((value, key) => (isAnswer(value) ? [] : tags(value, key)))

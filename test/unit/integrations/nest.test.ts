@@ -384,6 +384,18 @@ describe('MeshModule', () => {
     expect(shared.state).toBe('left')
   })
 
+  it('takes the ttl 0 for no end, as CacheModule does', async () => {
+    const imported = MeshModule.forRoot({ name: 'nest zero', listen: false, cache: { ttl: 0 } })
+    const app = await NestFactory.createApplicationContext(applicationWith(imported), {
+      abortOnError: false,
+      logger: false
+    })
+    const cache = app.get(Cache)
+    await cache.set('tea', 1)
+    expect([await cache.get('tea'), await cache.ttl('tea')]).toEqual([1, undefined])
+    await app.close()
+  })
+
   it('says what is wrong with its options', () => {
     expect(() => MeshModule.forRootAsync({} as never)).toThrow(/Expected useFactory .* got undefined. Write/)
   })
