@@ -3,13 +3,23 @@
  * renders the page without the cache.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Mesh } from '../../index.ts'
+import { type Cache, isMeshError, type Mesh, type SetOptions } from '../../index.ts'
 import { Revalidations } from './revalidations.ts'
 
 const WAIT_MS_MAX = 1_000
 
 /** The options of both caches. Each entry gets a TTL of its own. */
 export const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
+
+/** If the cache refuses the value, the old one must go. Otherwise Next would show it after each new rendering. */
+export async function replace<T>(cache: Cache<T>, key: string, value: T, options: SetOptions): Promise<void> {
+  try {
+    await cache.set(key, value, options)
+  } catch (error) {
+    if (isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) await cache.delete(key)
+    throw error
+  }
+}
 
 export interface Joined {
   readonly mesh: Mesh

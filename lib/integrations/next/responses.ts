@@ -12,7 +12,7 @@ import {
   type ResponseValue,
   type StoredResponse
 } from './build.ts'
-import { type Joined, type NextMesh, STORED } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace, STORED } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
@@ -52,7 +52,9 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
       const { fetchCache = false, cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
       const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
-      await mesh.write(joined => responsesOf(joined).set(storedKey, response, { ttl: ttlOf(cacheControl?.expire) }))
+      await mesh.write(joined =>
+        replace(responsesOf(joined), storedKey, response, { ttl: ttlOf(cacheControl?.expire) })
+      )
       // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
       if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))

@@ -3,7 +3,7 @@
  * process has rendered is there for all of them.
  */
 import { shortKey } from '../short-key.ts'
-import { type Joined, type NextMesh, STORED } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace, STORED } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
@@ -75,7 +75,7 @@ async function store(mesh: NextMesh, key: string, pendingEntry: Promise<UseCache
   const entry = await complete(pendingEntry)
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
-  await mesh.write(joined => entriesOf(joined).set(shortKey(key), entry, { ttl: ttlOf(entry.expire) }))
+  await mesh.write(joined => replace(entriesOf(joined), shortKey(key), entry, { ttl: ttlOf(entry.expire) }))
 }
 
 /** Returns undefined if the rendering has failed. Next reports that itself, and half a value is worth nothing. */

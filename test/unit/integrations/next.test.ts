@@ -215,6 +215,21 @@ it('returns pages with their buffers and maps, and pages that do not exist', asy
   expect(await responses.get('/other', { kind: 'APP_PAGE' })).toBeNull()
 })
 
+it.each([
+  ['too large', 'x'.repeat(15_000_000)],
+  ['cut within a character', '🍵'.slice(0, 1)]
+])('drops the old page if the new one is %s', async (_, html) => {
+  await responses.set('/menu', { kind: 'PAGES', html: 'tea' }, {})
+  await responses.set('/menu', { kind: 'PAGES', html }, {})
+  expect(await responses.get('/menu', { kind: 'PAGES' })).toBeNull()
+})
+
+it('drops the old entry if the new one is too large', async () => {
+  await handler.set('menu', Promise.resolve(entryOf('tea')))
+  await handler.set('menu', Promise.resolve(entryOf('x'.repeat(15_000_000))))
+  expect(await handler.get('menu', [])).toBeUndefined()
+})
+
 it('revalidates pages by the tags in their headers, and fetched data by those of the reader', async () => {
   const headers = { 'x-next-cache-tags': 'drinks,_N_T_/menu' }
   const read = () =>
