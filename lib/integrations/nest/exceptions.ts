@@ -8,7 +8,7 @@
 // Nest knows an exception by its class, so types alone would not do.
 import { HttpException } from '@nestjs/common'
 
-/** Errors of HTTP clients have fields like `httpStatus`. They must not pass for an answer to the client of Nest. */
+/** Its fields have unusual names, so that the error of an HTTP client cannot pass for it. */
 interface PortableException {
   readonly nestStatus: number
   /** As JSON. */
