@@ -145,8 +145,7 @@ export interface Cache<V, K extends Key = string> {
   transaction<R>(key: K, work: TransactionWork<R>): Promise<R>
   /**
    * Gives the value a new TTL, which begins now. Returns false if there is no fresh value. The version stays,
-   * unless an earlier TTL would have ended later. The value keeps its end if the new one is only slightly earlier:
-   * by 0.1 % of `ttl` at most, and a second at most.
+   * unless an earlier TTL would have ended later.
    *
    * @example await sessions.touch(id, '30m')
    */
