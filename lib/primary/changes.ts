@@ -273,6 +273,12 @@ export function isEndedWrite(change: Change): boolean {
   return mayReplace && change.ttlMs === ELAPSED_MS && change.origin === 'none'
 }
 
+/** A command or a write has deleted the value. Only the primary knows that of a command. */
+export function isDeleteInEffect(change: Change, reply: ChangeAnswer): boolean {
+  if (reply.type === 'applied') return reply.effect === 'deleted'
+  return isEndedWrite(change) && (reply.type !== 'compared' || reply.done)
+}
+
 /** A reply without a record. */
 export function only<Reply>(reply: Reply): Made<Reply> {
   return { reply, record: undefined }

@@ -38,6 +38,19 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
     await t.run('1s')
     expect(events).toMatchObject([{ key: 'lamp' }])
   })
+
+  it('emits it also for the near entry of the caller', async () => {
+    const t = await withProducts(2, 1423, { near: {} })
+    const key = keyOf(t, 1)
+    await t.until(products(t, 1).set(key, 1))
+    await t.run('1s')
+    await t.until(products(t, 0).get(key))
+    const events: unknown[] = []
+    products(t, 0).on('invalidate', event => events.push(event))
+    await t.until(remove(products(t, 0), key))
+    await t.run('1s')
+    expect(events).toMatchObject([{ key }])
+  })
 })
 
 it('an ended value for a free key deletes nothing, so Memcached clients can ask with it whether a key exists', async () => {
