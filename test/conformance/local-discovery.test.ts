@@ -153,6 +153,11 @@ test('a member reports once that it cannot write its file, and again if that hap
   await leave()
 })
 
+test('local() refuses a directory that is not named dir, instead of looking in the usual one', () => {
+  expect(() => local('/run/shop' as never)).toThrow("Write local({ dir: '/run/shop' }).")
+  expect(() => local({ folder: '/run/shop' } as never)).toThrow("Unknown option 'folder' of local()")
+})
+
 test('a member reports a file that it cannot read only if it finds no other member', async () => {
   const a = await announced('a', ['127.0.0.1:1'])
   await mkdir(join(await meshDir(), 'x.json'))

@@ -24,6 +24,7 @@ import { got, MeshError } from '../../base/errors.ts'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address } from '../../ports/transport.ts'
 import { formatAddress } from '../listen-address.ts'
+import { checkOptionNames } from './option-names.ts'
 
 const ADDRESSES_MAX = 256
 const PORT_MAX = 65_535
@@ -34,7 +35,6 @@ const TRY_MS = 500
 /** By then, DNS should name this member at least. */
 const EMPTY_MS_MAX = 60_000
 
-const OPTIONS: ReadonlySet<string> = new Set(['port'])
 const DNS_NAME = /^[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*\.?$/
 /** NXDOMAIN, and a name without records of this type. */
 const NO_RECORDS: ReadonlySet<unknown> = new Set(['ENOTFOUND', 'ENODATA'])
@@ -194,19 +194,7 @@ function checkName(name: unknown): void {
 
 function checkOptions(name: string, o: unknown): void {
   const where = `dns('${name}')`
-  if (typeof o !== 'object' || o === null) {
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected the options of ${where} to be an object, got ${got(o)}. Write dns('${name}', { port: 7700 }).`
-    )
-  }
-  const unknown = Object.keys(o).find(option => !OPTIONS.has(option))
-  if (unknown !== undefined) {
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Unknown option '${unknown}' of ${where}. Known are ${[...OPTIONS].join(', ')}.`
-    )
-  }
+  checkOptionNames(o, ['port'], where, `dns('${name}', { port: 7700 })`)
   const { port } = o as { port?: unknown }
   if (Number.isInteger(port) && (port as number) >= 1 && (port as number) <= PORT_MAX) return
   throw new MeshError(

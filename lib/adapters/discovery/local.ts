@@ -34,6 +34,7 @@ import { clearInterval, setInterval } from 'node:timers'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
 import { pidNamespace } from '../environment.ts'
+import { checkOptionNames } from './option-names.ts'
 import { makePrivateDirectory, socketPath, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
 
 const REFRESH_MS = 5_000
@@ -76,6 +77,7 @@ export interface LocalOptions {
 
 /** Finds members on this host. */
 export function local(o: LocalOptions = {}): DiscoverySource {
+  checkOptionNames(o, ['dir', 'project'], 'local()', "local({ dir: '/run/shop' })")
   return remakeable(localSource(o, REFRESH_MS), 'local', o)
 }
 
