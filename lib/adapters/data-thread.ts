@@ -6,7 +6,7 @@
  */
 import { MessageChannel, type MessagePort, parentPort, Worker } from 'node:worker_threads'
 import { unlessAborted } from '../base/async.ts'
-import { type ErrorCode, isMeshError, MeshError } from '../base/errors.ts'
+import { type ErrorCode, got, isMeshError, MeshError } from '../base/errors.ts'
 import type { Answers, Thread } from '../ports/thread.ts'
 
 interface Question {
@@ -24,8 +24,13 @@ export function startThread<A extends Answers, News>(onNews: (news: News) => voi
   const worker = startWorker()
   worker.on('message', onNews)
   const ended = new Promise<MeshError>(resolve => {
-    worker.once('error', (error: NodeJS.ErrnoException) =>
-      resolve(error.code?.endsWith('MODULE_NOT_FOUND') === true ? missingFile(error) : endedBy(error.message, error))
+    // The thread may throw anything. An error of this listener would end the application.
+    worker.once('error', (error: Partial<NodeJS.ErrnoException> | null) =>
+      resolve(
+        `${error?.code}`.endsWith('MODULE_NOT_FOUND')
+          ? missingFile(error)
+          : endedBy(error?.message ?? got(error), error)
+      )
     )
     worker.once('exit', code => resolve(endedBy(`exit code ${code}`)))
   })

@@ -4,9 +4,16 @@ import type { MessagePort } from 'node:worker_threads'
 import { expect, it, vi } from 'vitest'
 import { startThread } from '../../../lib/adapters/data-thread.ts'
 
+const workers = vi.hoisted((): EventEmitter[] => [])
+
 vi.mock('node:worker_threads', async original => ({
   ...(await original<object>()),
   Worker: class extends EventEmitter {
+    constructor() {
+      super()
+      workers.push(this)
+    }
+
     postMessage({ name, port }: { name: string; port: MessagePort }): void {
       if (name === 'answered') port.postMessage({ value: 'yes' })
       port.close()
@@ -34,3 +41,12 @@ it('the end of the thread fails open questions and later ones', async () => {
   await expect(open).rejects.toThrow('The thread with the keys has ended: exit code 1')
   await expect(thread.ask('unanswered', undefined)).rejects.toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
+
+it.each([null, Object.assign(new Error('broken'), { code: 7 })])(
+  'the application outlives a thread that throws %s',
+  async thrown => {
+    const thread = startThread<Questions, never>(() => {})
+    workers.at(-1)?.emit('error', thrown)
+    expect(await thread.ended).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
+  }
+)
