@@ -319,7 +319,8 @@ export function runWrite<T>(
 /** The options of an entry of `setMany` over those of the call. `ttl` and `expiresAt` count as one option. */
 export function entryOptionsOf(ofCall: SetOptions | undefined, own: SetOptions): SetOptions {
   const { ttl, expiresAt } = own.ttl === undefined && own.expiresAt === undefined ? (ofCall ?? own) : own
-  return { ...ofCall, ...own, ttl, expiresAt }
+  const given = Object.entries(own).filter(([, value]) => value !== undefined)
+  return { ...ofCall, ...Object.fromEntries(given), ttl, expiresAt }
 }
 
 /** The entries of `setMany` as a list. It throws if one of them is malformed. */

@@ -42,6 +42,15 @@ it('the ttl or expiresAt of an entry of setMany replaces both options of the cal
   expect(await t.until(cache.hasMany(['a', 'b', 'c']))).toEqual([true, true, false])
 })
 
+it('an undefined option of an entry of setMany leaves that of the call', async () => {
+  const t = await withProducts(1, 998)
+  const cache = products(t, 0)
+  await t.until(cache.setMany([['a', 1, { tags: undefined }]], { tags: ['summer'] }))
+  expect((await t.until(cache.getEntry('a')))?.tags).toEqual(['summer'])
+  await errorOf(t, cache.setMany([['b', 1, { signal: undefined }]], { signal: AbortSignal.abort() }))
+  expect(await t.until(cache.has('b'))).toBe(false)
+})
+
 describe('getEntry', () => {
   it('returns value, version and expiry, at the primary and at other members', async () => {
     const t = await withProducts(3, 1000)
