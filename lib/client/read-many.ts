@@ -21,7 +21,7 @@ import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { callError, isOverloaded, type Names, OVERLOADED_PAUSE_MS, unexpected } from './call-errors.ts'
 import type { ReadRequest, Stored } from './read-request.ts'
-import { type Reads, timeoutError, type WaitLimits } from './reads.ts'
+import { type Reads, timedOut, type WaitLimits } from './reads.ts'
 
 /** Single reads under way at the same time. A member accepts many more, so there is room for other callers. */
 const SINGLE_READS_MAX = 4_096
@@ -129,7 +129,7 @@ export class ReadMany {
       const leftMs = untilMs === undefined ? undefined : untilMs - clock.monotonic()
       const single = request.alone(index)
       if (leftMs !== undefined && leftMs <= 0) {
-        found[index] = { error: timeoutError(single, timeoutMs as number) }
+        found[index] = { error: timedOut(single, timeoutMs as number) }
         return
       }
       request.room.check(request.definition.name)
@@ -234,7 +234,9 @@ export class ReadMany {
         if (!(reply instanceof CallFailed) && reply.type === 'found') takePart(reply)
         else {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
-          if (error !== undefined) for (const index of indexes.slice(next)) found[index] = { error }
+          const failed = error === undefined ? [] : indexes.slice(next)
+          for (const index of failed) found[index] = { error }
+          counters.reads.failed += failed.length
         }
         resolve()
       })

@@ -108,7 +108,7 @@ export class Reads {
     const cancelTimer =
       timeoutMs === undefined
         ? undefined
-        : this.#deps.clock.after(timeoutMs, () => giveUp(timeoutError(read.request, timeoutMs)))
+        : this.#deps.clock.after(timeoutMs, () => giveUp(timedOut(read.request, timeoutMs)))
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
     caller.clearLimits = () => {
       cancelTimer?.()
@@ -146,7 +146,9 @@ function mayJoin(
   return isSame && !hasLeft && request.definition.namespace === definition.namespace
 }
 
-export function timeoutError(request: ReadRequest, timeoutMs: number): MeshError {
+/** Counts a read that ends at the timeout of its caller, and returns its error. */
+export function timedOut(request: ReadRequest, timeoutMs: number): MeshError {
+  if (request.freshness !== 'warm') request.definition.counters.reads.failed++
   return new MeshError(
     'ERR_MESH_TIMEOUT',
     `No answer within the ${timeoutMs} ms that this call allowed (cache '${request.definition.name}'). A load goes on while others wait for it. Raise timeout to wait longer.`,

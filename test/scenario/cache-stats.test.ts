@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { READ_SOURCES } from '../../lib/observe/cache-counters.ts'
-import { formed, keyOf, keysOf, mesh, products, times } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, products, times } from './story.ts'
 
 const KEYS = times(40, i => `key-${i}`)
 const start = (member: Mesh): unknown =>
@@ -21,6 +21,19 @@ it('counts each read of a caller once, by the source of its answer', async () =>
   expect(reads.local).toBeGreaterThan(0)
   expect(reads.primary).toBeGreaterThan(0)
   expect(hitRatio).toBeCloseTo(1 - (KEYS.length + 11) / (4 * KEYS.length + 11))
+})
+
+it('counts a read that ends at its timeout as failed', async () => {
+  const t = await formed(2, { seed: 9611, start })
+  const cache = products<string>(t, 0)
+  const [key, other] = keysOf(t, 1, 2) as [string, string]
+  t.pause(1)
+  await errorOf(t, cache.get(key, { timeout: 20 }))
+  expect(cache.stats()).toMatchObject({ reads: { failed: 1 }, hitRatio: 0 })
+  await errorOf(t, cache.getMany([key, other], { timeout: 20 }))
+  await errorOf(t, cache.hasMany([key, other], { timeout: 20 }))
+  await errorOf(t, cache.hasMany([key, other], { timeout: 500 }))
+  expect(cache.stats().reads.failed).toBe(7)
 })
 
 it('counts loads where they ran, by reason and result', async () => {
