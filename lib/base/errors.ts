@@ -56,7 +56,7 @@ export const ERROR_CODES = {
     todo: 'Try again later; staleIfError answers with what was there before.'
   },
   ERR_MESH_STORE: {
-    when: "The cache's `store` failed or did not settle within storeTimeout; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
+    when: "The cache's `store` failed or did not settle within storeTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
     retryable: true,
     todo: 'Look at `cause`.'
   },

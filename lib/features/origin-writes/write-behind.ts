@@ -407,7 +407,7 @@ function timeoutReason({ name }: CacheDefinition, timeoutMs: number): Error {
 function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
   return new MeshError(
     'ERR_MESH_STORE',
-    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise storeTimeout, or make the store honour its signal.`,
+    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise storeTimeout or the timeout of the call, or make the store honour its signal.`,
     { cache: name, cause, outcome: 'unknown' }
   )
 }
