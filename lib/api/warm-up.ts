@@ -16,7 +16,9 @@ const DEFAULT_RATE = 1_000
 const CATCH_UP_MS_MAX = 100
 
 export interface Warmed {
+  /** Keys that were loaded. The cache may not have kept each result, for example one that is too large. */
   readonly loaded: number
+  /** Keys that needed no load, because they have a fresh value or the exists filter denies them. */
   readonly present: number
   readonly failed: number
 }
@@ -31,7 +33,7 @@ export interface WarmUpTerms {
   readonly keys: Iterable<Key> | AsyncIterable<Key>
   readonly rate: number
   readonly signal: AbortSignal | undefined
-  /** Returns true if the key was loaded, and false if it had a value. */
+  /** Returns true if the key was loaded, and false if it needed no load. */
   readonly warm: (key: Key) => Promise<boolean>
   readonly onProgress: (progress: Warmed & { readonly done: boolean }) => void
 }

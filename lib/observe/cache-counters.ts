@@ -24,16 +24,16 @@ export interface CacheStats {
    * - `stale`: a value past its TTL, as the options of the cache allow.
    * - `load`: the loader.
    * - `miss`: there was no value, and nothing was loaded.
-   * - `failed`: the read failed.
+   * - `failed`: the read failed, or reached its `timeout`. A read that its `signal` ends is not counted.
    */
   readonly reads: { readonly [source in ReadSource]: number }
   /** The share of reads that a stored value answered. 1 if there were no reads. */
   readonly hitRatio: number
   /** True if a loader stands behind the reads of this process. Without the cache, each of them would call the origin. */
   readonly hasLoader: boolean
-  /** Values written by callers of this process. */
+  /** Values written by callers of this process. A `set` counts even if it fails. */
   readonly writes: number
-  /** Values deleted by callers of this process. */
+  /** Keys that callers of this process have asked to delete, with a value or without. */
   readonly deletes: number
   /** Loads that ran in this process, by reason and result. */
   readonly loads: {

@@ -127,9 +127,9 @@ export interface CallTotals {
   readonly readsLoadTotal: number
   /** Reads that found nothing and did not load. */
   readonly readsMissTotal: number
-  /** Values written for this member's callers. */
+  /** Values written for this member's callers. A `set` counts even if it fails. */
   readonly writesTotal: number
-  /** Keys deleted for this member's callers. */
+  /** Keys that this member's callers have asked to delete, with a value or without. */
   readonly deletesTotal: number
 }
 
