@@ -198,8 +198,8 @@ class LoaderCall {
           const value: unknown = results[index]
           return value instanceof Error ? failed(value) : loaded(this.#deps, run, value, chosen, loadMs)
         })
-        // A few bad rows do not show that the origin fails.
-        return results.some(value => !(value instanceof Error)) ? 'ok' : 'failed'
+        // A few bad rows do not show that the origin fails. A hole in the results is a missing row.
+        return this.#loads.every((_, index) => results[index] instanceof Error) ? 'failed' : 'ok'
       })
       .catch((thrown: unknown) => this.#fail(thrown))
     // The listeners of the signal may call the cache. So they run when the load has ended, and no read can join it.

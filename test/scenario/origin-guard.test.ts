@@ -273,3 +273,9 @@ it.each([
   const read = products(t, 0).getOrSet('c', () => 'row')
   expect(await t.until(read.catch(error => error.code))).toBe(next)
 })
+
+it('missing rows do not open the circuit breaker, even as holes in the results of loadMany', async () => {
+  const t = await withProducts(1, 9632, { breaker: { failures: 1 } })
+  await t.until(products(t, 0).getOrSetMany(['a', 'b'], ids => new Array(ids.length)))
+  expect(await t.until(products(t, 0).getOrSet('c', () => 'row'))).toBe('row')
+})
