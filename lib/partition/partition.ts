@@ -360,8 +360,10 @@ export class Partition {
     const own = this.state()
     other.since = forkOf(own, state)
     other.known = knownUpTo(own, state)
-    const lacked = Math.max(lackedAtFork(own, state), this.#isFromLastPrimary(state) ? this.#lacksBelow : 0)
-    const below = state.depth < lacked ? lacked : 0
+    const isLast = this.#isFromLastPrimary(state)
+    const lacked = Math.max(lackedAtFork(own, state), isLast ? this.#lacksBelow : 0)
+    // The last primary has all changes of its epoch, even if it lacks older records.
+    const below = state.depth < lacked || (isLast && other.id === this.#epochBefore.member) ? lacked : 0
     if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.followers.giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this, other.id, { after: other.known, below })

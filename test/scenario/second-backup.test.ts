@@ -67,3 +67,22 @@ it('an older value without backups does not come with them', async () => {
   await t.run('15s')
   expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
 })
+
+it('its later changes without backups win, even if the primary goes on with the log of its backup', async () => {
+  const t = await formed(6, { seed: 9_303, start })
+  const ids = t.partsOf(0).topology.replicasOf(0)
+  const [primary, first, second] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
+  await t.until(cache('two', second).set(COPIED_TWICE, 'old'))
+  await t.run('3s')
+  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
+  t.cut([primary, first], others)
+  await t.run('8s')
+  await t.until(cache('none', primary).set(UNCOPIED, 'old'))
+  await t.run('1s')
+  await t.until(Promise.all([cache('none', second).delete(UNCOPIED), cache('two', second).set(COPIED_TWICE, 'new')]))
+  await t.run('1s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('none', primary).get(UNCOPIED))).toBeUndefined()
+})
