@@ -297,11 +297,13 @@ export class Partition {
     const { history, upTo, last, depth, gone, stamp } = state
     const terms = { since: other.since, ...apart(state, this.state()), held: prints && new Set(prints) }
     const lacked = lackedAtFork(this.state(), state)
+    // Like any other log, this one brings the older records with backups that the other side has never had.
+    const keptFrom = lackedAtFork(state, this.state()) >= depth ? Math.min(1, depth) : depth
     const own = this.#entriesAfter(other.since)
     const goneHere = goneSince(this.gone.last, other.since)
     log.cut(this.number, other.since)
     // The records without enough backups may have changed since this member was primary.
-    if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
+    if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, keptFrom)
     this.gone.last = gone
     // These are merged later, so that followers get the newer record of this member, or a tombstone.
     const outdated = other.copied.filter(entry => !log.adopt(this.number, entry))
