@@ -130,8 +130,8 @@ export interface Log {
   adopt(partition: number, entry: Entry): boolean
   /** Removes the entries behind this position, and the ids of their writes. */
   cut(partition: number, position: number): void
-  /** Removes the records with fewer backups than this. */
-  dropBelow(partition: number, backups: number): void
+  /** Removes the records with fewer backups than this, or only the values among them. */
+  dropBelow(partition: number, backups: number, only?: 'values'): void
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
   /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
   printsIn(partition: number, rank: number): readonly number[]

@@ -93,8 +93,8 @@ export class StoreLog implements Log {
     this.#deps.writeLog.cut(partition, position)
   }
 
-  dropBelow(partition: number, backups: number): void {
-    this.#deps.stats.recordsHandedOverTotal += this.#deps.store.dropExcess(partition, backups)
+  dropBelow(partition: number, backups: number, only?: 'values'): void {
+    this.#deps.stats.recordsHandedOverTotal += this.#deps.store.dropExcess(partition, backups, only)
   }
 
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void {

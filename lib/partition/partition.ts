@@ -349,7 +349,8 @@ export class Partition {
   #dropWithoutBackups(): ReadonlySet<number> {
     const { log } = this.#deps
     const prints = new Set(log.printsIn(this.number, 0))
-    log.dropBelow(this.number, 1)
+    // A tombstone does no harm if it is outdated, and the other primary may have a value from before it.
+    log.dropBelow(this.number, 1, 'values')
     this.#lacksBelow = Math.max(1, this.#lacksBelow)
     this.#epochBefore = this.#lastForeign
     return prints

@@ -356,9 +356,10 @@ export class Store {
   }
 
   /** Removes the records of a partition that a member of this rank does not have. Returns their number. */
-  dropExcess(partition: number, rank: number): number {
+  dropExcess(partition: number, rank: number, only?: 'values'): number {
     if (this.countOf(partition, rank) === this.countOf(partition, 0)) return 0
-    return this.#dropFrom(this.#index.firstIn(partition), id => this.#records.backupsOf(id) < rank)
+    const isKept = (id: number): boolean => only === 'values' && this.#index.isTombstone(id)
+    return this.#dropFrom(this.#index.firstIn(partition), id => this.#records.backupsOf(id) < rank && !isKept(id))
   }
 
   /** Deletes all records that the tombstone covers, now or later. From now on, the store refuses them. */
