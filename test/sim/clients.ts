@@ -138,17 +138,16 @@ export class Clients {
 
   #count(member: number): void {
     const key = `c${Math.floor(this.#cluster.now / COUNTER_MS)}`
-    const counter = this.#counterAt(member)
     const call = { cache: 'hits', key, member } as const
-    const read = () => this.#calls.run({ ...call, kind: 'count' }, async () => ({ value: await counter.get(key) }))
-    const add = () => this.#calls.run({ ...call, kind: 'add' }, async () => ({ value: await counter.add(key) }))
+    const read = () => this.#calls.run({ ...call, kind: 'count' }, () => this.#readCount(member, key))
+    const add = () => this.#calls.run({ ...call, kind: 'add' }, async () => ({ value: await this.#add(member, key) }))
+    const addAndRead = async (): Promise<void> => {
+      await add()
+      this.#loseLinkToPrimary(key, member)
+      await read()
+    }
     const roll = this.#random.float()
-    if (roll < 0.2) void read()
-    else if (roll < 0.7) void add()
-    else
-      void add()
-        .then(() => this.#loseLinkToPrimary(key, member))
-        .then(read)
+    void (roll < 0.2 ? read() : roll < 0.7 ? add() : addAndRead())
   }
 
   /** The next read goes to a backup, which may lack the last add. */
@@ -158,14 +157,17 @@ export class Clients {
     if (lostLinks && primary !== undefined && primary !== member) this.#trouble.loseLink(member, primary)
   }
 
-  #counterAt(member: number): { get(key: string): Promise<number>; add(key: string): Promise<number> } {
+  async #add(member: number, key: string): Promise<number> {
     const mesh = this.#cluster.meshes[member] as Mesh
-    if (this.#knobs.commands) {
-      const stock = stockOf(mesh, this.#knobs)
-      return { get: async key => Number((await stock.get(key)) ?? 0), add: key => stock.apply(key, 'INCR') }
-    }
-    const counter = counterOf(mesh, this.#knobs)
-    return { get: key => counter.get(key), add: async key => (await counter.add(key)).value }
+    if (this.#knobs.commands) return stockOf(mesh, this.#knobs).apply(key, 'INCR')
+    return (await counterOf(mesh, this.#knobs).add(key)).value
+  }
+
+  async #readCount(member: number, key: string): Promise<Partial<ClientCall>> {
+    const mesh = this.#cluster.meshes[member] as Mesh
+    if (!this.#knobs.commands) return { value: await counterOf(mesh, this.#knobs).get(key) }
+    const entry = await stockOf(mesh, this.#knobs).getEntry(key)
+    return entry === undefined ? { value: 0 } : { value: Number(entry.value), ...sourceOf(entry.from) }
   }
 
   /**

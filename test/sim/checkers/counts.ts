@@ -19,7 +19,7 @@ interface Tally {
  * If members only join and leave in the whole run, changes of the view lose no add either.
  *
  * With backups, a read is judged only if all links were up before it. Otherwise a backup may answer, and it may be
- * behind.
+ * behind. For the same reason, the answer of a backup to a hedge may be lower.
  */
 export function countsAreExact(history: MeshHistory, knobs: Knobs): Checker {
   const tallies = new Map<string, Tally>()
@@ -43,7 +43,7 @@ export function countsAreExact(history: MeshHistory, knobs: Knobs): Checker {
       if ((call.kind !== 'add' && call.kind !== 'count') || tally === undefined) return
       if (call.kind === 'add' && call.failed !== undefined && call.isUnknown !== true) tally.possible--
       const mayAskBackups = call.kind === 'count' && knobs.backups > 0 && history.stableSinceMs() >= call.beganMs
-      if (call.value !== undefined) judge(call, call.value, tally, mayAskBackups || mayLose(tally))
+      if (call.value !== undefined) judge(call, call.value, tally, call.isCopy || mayAskBackups || mayLose(tally))
       if (call.kind === 'add' && call.failed === undefined) tally.acknowledgedAtMs.push(call.endedMs)
     }
   }
