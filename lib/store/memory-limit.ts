@@ -131,11 +131,10 @@ export class Evictor {
     }
   }
 
-  /** A value counts as evicted if a record with fewer backups replaces it. Otherwise the other backups would keep it. */
+  /** A record counts as evicted if one with fewer backups replaces it. Otherwise the other backups would keep the value. */
   replacing(usage: CacheUsage, id: number, { backups, partition }: StoredRecord): void {
     const index = this.#index
-    if (backups < index.records.backupsOf(id) && !index.isTombstone(id) && !index.isCopy(partition))
-      this.#addPending(usage, id)
+    if (backups < index.records.backupsOf(id) && !index.isCopy(partition)) this.#addPending(usage, id)
   }
 
   /** Removes a record that has expired. */

@@ -301,6 +301,24 @@ describe('in a deploy that changes backups', () => {
     expect(new Set(values)).toEqual(new Set([2, undefined]))
   })
 
+  it('a backup that has missed a delete drops the value, although the next write does not need it', async () => {
+    const t = await deploying(5193, 2, 1)
+    const [key, neighbour] = keysOfOnePartition('sim', 'products', 2) as [string, string]
+    const [primary, first, second] = rankedMembers(t)(key) as [number, number, number]
+    expect(second).not.toBe(OLD)
+    await t.until(products(t, OLD).setMany([key, neighbour].map(each => [each, 1] as const)))
+    await t.run('1s')
+    t.cut([primary, first], [second])
+    await t.run('8s')
+    await t.until(products(t, OLD).delete(key))
+    await t.until(products(t, primary === OLD ? first : primary).set(key, 2))
+    t.heal()
+    await t.run('10s')
+    for (const index of [primary, first]) t.crash(index)
+    await t.run('5s')
+    expect(await t.until(products(t, second).getMany([key, neighbour]))).toEqual([undefined, 1])
+  })
+
   it('a touch with fewer backups leaves each value with a backup', async () => {
     const t = await deploying(5192, 2, 1)
     const keys = keysOfOnePartition('sim', 'products', 10)
