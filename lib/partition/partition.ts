@@ -256,7 +256,9 @@ export class Partition {
     for (const other of heard) {
       const state = other.state as LogState
       const ranked = ranking(state)
-      if (state !== EMPTY_LOG && isAbove(ranked, best)) [base, best] = [other, ranked]
+      // With such a log, this member would drop older records with backups that the other side has never had.
+      const wouldLose = state.depth > Math.max(1, own.depth) && lackedAtFork(state, own) >= state.depth
+      if (state !== EMPTY_LOG && !wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
     }
     if (base === undefined) return this.#begin()
     base.phase = 'copying'
@@ -297,13 +299,11 @@ export class Partition {
     const { history, upTo, last, depth, gone, stamp } = state
     const terms = { since: other.since, ...apart(state, this.state()), held: prints && new Set(prints) }
     const lacked = lackedAtFork(this.state(), state)
-    // Like any other log, this one brings the older records with backups that the other side has never had.
-    const keptFrom = lackedAtFork(state, this.state()) >= depth ? Math.min(1, depth) : depth
     const own = this.#entriesAfter(other.since)
     const goneHere = goneSince(this.gone.last, other.since)
     log.cut(this.number, other.since)
     // The records without enough backups may have changed since this member was primary.
-    if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, keptFrom)
+    if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.number, depth)
     this.gone.last = gone
     // These are merged later, so that followers get the newer record of this member, or a tombstone.
     const outdated = other.copied.filter(entry => !log.adopt(this.number, entry))

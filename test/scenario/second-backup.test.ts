@@ -87,7 +87,7 @@ it('its later changes without backups win, even if the primary goes on with the 
   expect(await t.until(cache('none', primary).get(UNCOPIED))).toBeUndefined()
 })
 
-it('the primary keeps the older values if it goes on with a log that has never had them', async () => {
+it('the primary keeps the older values if the other side has the better log, and has never had them', async () => {
   const t = await formed(6, { seed: 9_310, start })
   const ids = t.partsOf(0).topology.replicasOf(0)
   const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
@@ -106,6 +106,31 @@ it('the primary keeps the older values if it goes on with a log that has never h
   t.heal()
   await t.run('15s')
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
+})
+
+it('it does not keep a value that the other side has deleted, even if the tombstone has ended', async () => {
+  // In this partition, a second backup of the other side offers its log first.
+  const partition = 4
+  const [deleted] = keysOfOnePartition('sim', 'one', 1, partition) as [string]
+  const [copiedTwice] = keysOfOnePartition('sim', 'two', 1, partition) as [string]
+  const t = await formed(6, { seed: 4, start, options: { tombstoneTtl: '20s' } })
+  const ids = t.partsOf(0).topology.replicasOf(partition)
+  const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const cache = (name: string) => mesh(t, second).cache<string>(name)
+  await t.until(Promise.all([cache('one').set(deleted, 'old'), cache('two').set(copiedTwice, 'old')]))
+  await t.run('3s')
+  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
+  t.cut([primary, first], others)
+  await t.run('8s')
+  await t.until(mesh(t, first).leave())
+  await t.until(cache('one').delete(deleted))
+  await t.run('30s')
+  await t.until(cache('two').set(copiedTwice, 'new'))
+  await t.run('1s')
+  t.pause(third)
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('one').get(deleted))).toBeUndefined()
 })
 
 it('a delete without backups lasts if a member of the other side comes over, and takes the partition', async () => {
