@@ -6,6 +6,7 @@
  * - `--knobs '{"crash":false}'` overrides choices of the seed, to find the cause of a failure.
  * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
+ * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -19,9 +20,10 @@ import type { Knobs } from './knobs.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
+import { runSplits, type SplitKnobs } from './splits.ts'
 
 const USAGE =
-  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys]"
+  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys | --splits]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys | --splits]"
 
 /** The result of one seed, as a job reports it. */
 interface Outcome {
@@ -30,7 +32,7 @@ interface Outcome {
   readonly failures: readonly string[]
 }
 
-type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs>
+type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs>
 
 type Judge = (seed: number) => Promise<Outcome>
 
@@ -60,7 +62,7 @@ function currentCommit(): string {
 }
 
 function failureOf({ seed, violation, knobs }: Run): string {
-  const mode = (['regions', 'deploys', 'restarts'] as const).find(name => args[name])
+  const mode = (['regions', 'deploys', 'restarts', 'splits'] as const).find(name => args[name])
   const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}`
   return `\nFAILED seed ${seed} at commit ${currentCommit()}\n  ${violation?.stack}\n  knobs ${knobs}\n  replay: ${command}\n`
 }
@@ -68,6 +70,7 @@ function failureOf({ seed, violation, knobs }: Run): string {
 function play(seed: number): Promise<Run> {
   if (args.regions) return runRegions(seed, options)
   if (args.deploys) return runDeploys(seed, options)
+  if (args.splits) return runSplits(seed, options)
   return args.restarts ? runRestarts(seed, options) : runSeed(seed, options)
 }
 
@@ -146,7 +149,8 @@ const args = commandLine(
     knobs: { type: 'string' },
     restarts: { type: 'boolean', default: false },
     regions: { type: 'boolean', default: false },
-    deploys: { type: 'boolean', default: false }
+    deploys: { type: 'boolean', default: false },
+    splits: { type: 'boolean', default: false }
   },
   USAGE
 )

@@ -1,0 +1,18 @@
+import { expect, it } from 'vitest'
+import { Inquiries } from '../../lib/partition/inquiries.ts'
+import { plant } from '../plant.ts'
+import { withSeeds } from '../seeds.ts'
+import { expectFoundIn } from './planted.ts'
+import { runSplits } from './splits.ts'
+
+withSeeds('splits between replicas lose no value, and bring no old one back', { from: 1, count: 4 }, async seed => {
+  expect((await runSplits(seed)).violation, `replay: npm run sim -- --splits --seed ${seed}`).toBeUndefined()
+})
+
+it('random splits find a primary that does not fetch the older records that it lacks', { tags: ['long'] }, async () => {
+  const { fetch } = Inquiries.prototype
+  plant(Inquiries.prototype, 'fetch', function (this: Inquiries, partition, peer, { after }) {
+    fetch.call(this, partition, peer, { after, below: 0 })
+  })
+  await expectFoundIn(seed => runSplits(seed, { knobs: { longSplits: false } }), /values survive a split/)
+})

@@ -1,0 +1,186 @@
+/**
+ * Random splits between the replicas of one partition, which has keys with no backup, with one and with two. Members join
+ * and leave during a split, and some change sides. The other histories spread their keys, and seldom get there.
+ *
+ * One change is made at a time. After each split, a key has the value of its last confirmed change, or of a failed one
+ * since then. `#judge` has the two limits of that promise.
+ */
+import type { Cache } from '../../lib/api/cache.ts'
+import type { Random } from '../../lib/ports/runtime.ts'
+import { type Cluster, cluster } from '../../lib/testing.ts'
+import { keysOfOnePartition } from '../placed.ts'
+import { mesh, orOurError } from '../scenario/story.ts'
+import { type History, played, type Run } from './run.ts'
+
+const MEMBERS = [0, 1, 2, 3, 4, 5]
+/** The names tell the number of backups. */
+const CACHES = ['none', 'one', 'two']
+
+export interface SplitKnobs {
+  /** The splits last longer than tombstones. Nobody clears then, because such a split may forget a clear. */
+  readonly longSplits: boolean
+  /** A long split also deletes values that were written during it. No seed chooses this: see Open in README.md. */
+  readonly freshDeletes: boolean
+  /** Some members change sides before a split ends. */
+  readonly newSides: boolean
+  /** The first backups of the sides crash or stand still just before a split ends. */
+  readonly backupFaults: boolean
+}
+
+/** `allowed` has the values that the key may have. Undefined stands for a delete. `isFresh`: this split has written it. */
+type Key = { readonly cache: string; readonly key: string; allowed: (number | undefined)[]; isFresh?: boolean }
+
+export function runSplits(seed: number, { knobs = {} }: { readonly knobs?: Partial<SplitKnobs> } = {}): Promise<Run> {
+  return played(seed, new SplitHistory(seed, knobs))
+}
+
+class SplitHistory implements History {
+  readonly #t: Cluster
+  readonly #random: Random
+  readonly #knobs: SplitKnobs
+  readonly #partition: number
+  readonly #keys: Key[]
+  #calls = 0
+
+  constructor(seed: number, knobs: Partial<SplitKnobs>) {
+    this.#random = cluster(1, { seed }).random.fork('splits')
+    const chosen = { longSplits: this.#oneIn(3), newSides: this.#oneIn(4), backupFaults: this.#oneIn(2) }
+    this.#knobs = { ...chosen, freshDeletes: false, ...knobs }
+    this.#partition = this.#random.integer(100)
+    this.#keys = CACHES.flatMap(cache =>
+      keysOfOnePartition('sim', cache, 4, this.#partition).map(key => ({ cache, key, allowed: [undefined] }))
+    )
+    this.#t = cluster(MEMBERS.length, {
+      seed,
+      start: member => CACHES.map((name, backups) => member.cache(name, { ttl: '1h', backups })),
+      options: { tombstoneTtl: this.#knobs.longSplits ? '20s' : '1h' }
+    })
+  }
+
+  get summary(): History['summary'] {
+    const { steps, lastEvents } = this.#t.world
+    const knobs = JSON.stringify(this.#knobs)
+    return { traceHash: this.#t.traceHash, steps, lastEvents, calls: this.#calls, originCalls: 0, knobs }
+  }
+
+  async play(): Promise<void> {
+    await this.#t.run('3s')
+    // These members have a high rank when they come back.
+    for (let leaves = this.#pick([0, 0, 1, 2]); leaves > 0; leaves--) await this.#leave()
+    for (const key of this.#keys) await this.#change([key], this.#calls, this.#cache(key).set(key.key, this.#calls))
+    for (const round of [1, 2]) {
+      await this.#split()
+      await this.#heal()
+      for (const key of this.#keys) await this.#judge(key, round)
+    }
+  }
+
+  async #split(): Promise<void> {
+    // Most splits part the second backup from the replicas before it, and give it followers.
+    const aimed = this.#oneIn(4) ? [] : this.#ranks().slice(0, 3)
+    let side = MEMBERS.filter(index => (aimed.includes(index) ? index !== aimed[2] : this.#oneIn(4)))
+    await this.#cut(side)
+    for (let steps = this.#random.integer(4); steps > 0; steps--) {
+      await this.#changeSome()
+      await (this.#oneIn(3) ? this.#leave() : this.#join(side))
+    }
+    await this.#changeSome()
+    side = MEMBERS.filter(index => side.includes(index) !== this.#oneIn(3))
+    if (this.#knobs.newSides) await this.#cut(side)
+    if (this.#knobs.longSplits) await this.#t.run('22s')
+    await this.#changeSome()
+  }
+
+  #cut(side: readonly number[]): Promise<void> {
+    const others = MEMBERS.filter(index => !side.includes(index))
+    this.#t.heal()
+    this.#t.cut(side, others)
+    return this.#t.run('8s')
+  }
+
+  async #heal(): Promise<void> {
+    const backups = new Set(this.#live().flatMap(index => this.#ranks(index).slice(1, 2)))
+    for (const index of this.#knobs.backupFaults ? backups : [])
+      if (this.#live().length > 4 && this.#oneIn(2)) this.#t.crash(index)
+      else this.#t.pause(index)
+    this.#t.heal()
+    await this.#t.run('8s')
+    for (const index of this.#live()) this.#t.resume(index)
+    await this.#t.run('8s')
+    // The backups must have the right values too.
+    if (this.#live().length > 3 && this.#oneIn(3)) this.#t.crash(this.#ranks()[0] as number)
+    await this.#t.run('5s')
+  }
+
+  /** Nobody starts alone on a side. Its own clock would decide which change is the later one. */
+  async #join(side: readonly number[]): Promise<void> {
+    const hasPeer = (index: number) => this.#live().some(peer => side.includes(peer) === side.includes(index))
+    const ended = MEMBERS.filter(index => !this.#t.isAlive(index) && hasPeer(index))
+    if (ended.length > 0) this.#t.restart(this.#pick(ended))
+    await this.#t.run('5s')
+  }
+
+  /** The last member of a side stays, because nobody could take its values. */
+  async #leave(): Promise<void> {
+    const ranks = this.#ranks().slice(0, 2)
+    if (ranks.length < 2) return
+    const index = this.#pick(ranks)
+    await this.#t.until(mesh(this.#t, index).leave())
+    this.#t.crash(index)
+    await this.#t.run('1s')
+  }
+
+  async #changeSome(): Promise<void> {
+    const { longSplits, freshDeletes } = this.#knobs
+    for (let changes = this.#random.integer(12); changes > 0; changes--) {
+      const key = this.#pick(this.#keys)
+      const [cache, all] = [this.#cache(key), this.#keys.filter(other => other.cache === key.cache)]
+      if (!this.#oneIn(3)) {
+        key.isFresh = true
+        await this.#change([key], this.#calls, cache.set(key.key, this.#calls))
+      } else if (!longSplits && this.#oneIn(6)) await this.#change(all, undefined, cache.clear())
+      else if (!longSplits || !key.isFresh || freshDeletes) await this.#change([key], undefined, cache.delete(key.key))
+    }
+  }
+
+  async #change(keys: readonly Key[], value: number | undefined, call: Promise<unknown>): Promise<void> {
+    this.#calls++
+    const isConfirmed = await this.#t.until(orOurError(call.then(() => true)))
+    for (const key of keys) key.allowed = isConfirmed ? [value] : [...key.allowed, value]
+    await this.#t.run(200)
+  }
+
+  async #judge(key: Key, round: number): Promise<void> {
+    const value = await this.#t.until(this.#cache(key).get(key.key))
+    // A value may be lost if it has no backup, or if a tombstone ends during the split (PROTOCOL P7).
+    const mayBeLost = key.cache === 'none' || this.#knobs.longSplits
+    // An old value may come back if it has no backup, and members change sides (P6).
+    const mayBeOld = key.cache === 'none' && this.#knobs.newSides
+    const promise = value === undefined ? 'values survive a split' : 'no old value comes back'
+    if (!key.allowed.includes(value) && !(value === undefined ? mayBeLost : mayBeOld))
+      throw new Error(`${promise}: after split ${round}, a member reads ${value} for ${JSON.stringify(key)}`)
+    Object.assign(key, { allowed: [value], isFresh: false })
+  }
+
+  /** The replicas in the view of this member, or of any. */
+  #ranks(by = this.#pick(this.#live())): number[] {
+    const ids = this.#t.partsOf(by).topology.replicasOf(this.#partition)
+    return ids.map(id => this.#t.meshes.findIndex(member => member.id === id))
+  }
+
+  #cache({ cache }: Key): Cache<number> {
+    return mesh(this.#t, this.#pick(this.#live())).cache<number>(cache)
+  }
+
+  #live(): number[] {
+    return MEMBERS.filter(index => this.#t.isAlive(index))
+  }
+
+  #oneIn(count: number): boolean {
+    return this.#random.integer(count) === 0
+  }
+
+  #pick<T>(list: readonly T[]): T {
+    return list[this.#random.integer(list.length)] as T
+  }
+}
