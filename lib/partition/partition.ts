@@ -256,8 +256,8 @@ export class Partition {
     for (const other of heard) {
       const state = other.state as LogState
       const ranked = ranking(state)
-      // With such a log, this member would drop older records with backups that the other side has never had.
-      const wouldLose = state.depth > Math.max(1, own.depth) && lackedAtFork(state, own) >= state.depth
+      // With such a log, this member would drop older records that the other side has never had.
+      const wouldLose = state.depth > own.depth && lackedAtFork(state, own) >= state.depth
       if (state !== EMPTY_LOG && !wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
     }
     if (base === undefined) return this.#begin()

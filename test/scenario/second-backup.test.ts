@@ -133,6 +133,30 @@ it('it does not keep a value that the other side has deleted, even if the tombst
   expect(await t.until(cache('one').get(deleted))).toBeUndefined()
 })
 
+it('its own later value without backups wins, even if a tombstone of the other side has ended', async () => {
+  const [, deleted] = keysOfOnePartition('sim', 'none', 2) as [string, string]
+  const t = await formed(6, { seed: 9_312, start, options: { tombstoneTtl: '20s' } })
+  const ids = t.partsOf(0).topology.replicasOf(0)
+  const [primary, first, second] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
+  await t.until(cache('two', second).set(COPIED_TWICE, 'old'))
+  await t.run('3s')
+  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
+  t.cut([primary, first], others)
+  await t.run('8s')
+  await t.until(cache('none', second).set(UNCOPIED, 'old'))
+  await t.run('1s')
+  await t.until(cache('none', primary).set(UNCOPIED, 'new'))
+  await t.run('1s')
+  await t.until(cache('none', second).delete(deleted))
+  await t.run('30s')
+  await t.until(cache('two', second).set(COPIED_TWICE, 'new'))
+  await t.run('1s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('none', primary).get(UNCOPIED))).toBe('new')
+})
+
 it('a delete without backups lasts if a member of the other side comes over, and takes the partition', async () => {
   const t = await formed(4, { seed: 9_311, start })
   const ids = t.partsOf(0).topology.replicasOf(0)
