@@ -1,6 +1,7 @@
 /** A second backup takes over in a split, and hands the partition on. It has never had the values with one backup (PROTOCOL P7). */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import type { Cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { formed, mesh } from './story.ts'
 
@@ -16,6 +17,19 @@ function start(member: Mesh): void {
   member.cache('two', { ttl: '1h', backups: 2 })
 }
 
+/** The members in the order of their ranks. */
+function ranksOf(t: Cluster, partition = 0, seenBy = 0): Four {
+  const ids = t.partsOf(seenBy).topology.replicasOf(partition)
+  return ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+}
+
+/** Separates these members from all others, and waits until both sides have a primary. */
+function cutOff(t: Cluster, side: readonly number[]): Promise<void> {
+  const others = [...t.meshes.keys()].filter(index => !side.includes(index))
+  t.cut(side, others)
+  return t.run('8s')
+}
+
 /** The two members that rank first join on the side of the second backup. */
 async function joinBesideSecondBackup(seed: number) {
   const t = await formed(6, { seed, start })
@@ -26,8 +40,7 @@ async function joinBesideSecondBackup(seed: number) {
   }
   const staying = (): number => t.meshes.findIndex(({ state }) => state === 'ready')
   const newcomers = [await leaveAsPrimary(), await leaveAsPrimary()] as const
-  const ids = t.partsOf(staying()).topology.replicasOf(0)
-  const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [primary, first, second, third] = ranksOf(t, 0, staying())
   const cache = (name: string) => mesh(t, second).cache<string>(name)
   await t.until(cache('none').set(UNCOPIED, 'old'))
   await t.until(cache('one').setMany([KEPT, CHANGED, DELETED].map(key => [key, 'old'])))
@@ -68,16 +81,13 @@ it('an older value without backups does not come with them', async () => {
   expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
 })
 
-it('its later changes without backups win, even if the primary goes on with the log of its backup', async () => {
+it('a later delete without backups at the second backup wins, even if the primary begins with a third log', async () => {
   const t = await formed(6, { seed: 9_303, start })
-  const ids = t.partsOf(0).topology.replicasOf(0)
-  const [primary, first, second] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [primary, first, second] = ranksOf(t)
   const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
   await t.until(cache('two', second).set(COPIED_TWICE, 'old'))
   await t.run('3s')
-  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
-  t.cut([primary, first], others)
-  await t.run('8s')
+  await cutOff(t, [primary, first])
   await t.until(cache('none', primary).set(UNCOPIED, 'old'))
   await t.run('1s')
   await t.until(Promise.all([cache('none', second).delete(UNCOPIED), cache('two', second).set(COPIED_TWICE, 'new')]))
@@ -89,15 +99,12 @@ it('its later changes without backups win, even if the primary goes on with the 
 
 it('the primary keeps the older values if the other side has the better log, and has never had them', async () => {
   const t = await formed(6, { seed: 9_310, start })
-  const ids = t.partsOf(0).topology.replicasOf(0)
-  const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [primary, first, second, third] = ranksOf(t)
   const cache = (name: string) => mesh(t, second).cache<string>(name)
   await t.until(cache('one').setMany([KEPT, CHANGED, DELETED].map(key => [key, 'old'])))
   await t.until(cache('two').set(COPIED_TWICE, 'old'))
   await t.run('3s')
-  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
-  t.cut([primary, first], others)
-  await t.run('8s')
+  await cutOff(t, [primary, first])
   await t.until(mesh(t, first).leave())
   await t.until(Promise.all([cache('one').set(CHANGED, 'new'), cache('one').delete(DELETED)]))
   await t.until(cache('two').set(COPIED_TWICE, 'new'))
@@ -108,20 +115,17 @@ it('the primary keeps the older values if the other side has the better log, and
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
 })
 
-it('it does not keep a value that the other side has deleted, even if the tombstone has ended', async () => {
+it('the primary does not keep a value that the other side has deleted, even if the tombstone has ended', async () => {
   // In this partition, a second backup of the other side offers its log first.
   const partition = 4
   const [deleted] = keysOfOnePartition('sim', 'one', 1, partition) as [string]
   const [copiedTwice] = keysOfOnePartition('sim', 'two', 1, partition) as [string]
   const t = await formed(6, { seed: 4, start, options: { tombstoneTtl: '20s' } })
-  const ids = t.partsOf(0).topology.replicasOf(partition)
-  const [primary, first, second, third] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [primary, first, second, third] = ranksOf(t, partition)
   const cache = (name: string) => mesh(t, second).cache<string>(name)
   await t.until(Promise.all([cache('one').set(deleted, 'old'), cache('two').set(copiedTwice, 'old')]))
   await t.run('3s')
-  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
-  t.cut([primary, first], others)
-  await t.run('8s')
+  await cutOff(t, [primary, first])
   await t.until(mesh(t, first).leave())
   await t.until(cache('one').delete(deleted))
   await t.run('30s')
@@ -133,17 +137,14 @@ it('it does not keep a value that the other side has deleted, even if the tombst
   expect(await t.until(cache('one').get(deleted))).toBeUndefined()
 })
 
-it('its own later value without backups wins, even if a tombstone of the other side has ended', async () => {
+it('a later value without backups at the primary wins, even if a tombstone of the other side has ended', async () => {
   const [, deleted] = keysOfOnePartition('sim', 'none', 2) as [string, string]
   const t = await formed(6, { seed: 9_312, start, options: { tombstoneTtl: '20s' } })
-  const ids = t.partsOf(0).topology.replicasOf(0)
-  const [primary, first, second] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [primary, first, second] = ranksOf(t)
   const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
   await t.until(cache('two', second).set(COPIED_TWICE, 'old'))
   await t.run('3s')
-  const others = [0, 1, 2, 3, 4, 5].filter(index => index !== primary && index !== first)
-  t.cut([primary, first], others)
-  await t.run('8s')
+  await cutOff(t, [primary, first])
   await t.until(cache('none', second).set(UNCOPIED, 'old'))
   await t.run('1s')
   await t.until(cache('none', primary).set(UNCOPIED, 'new'))
@@ -159,8 +160,7 @@ it('its own later value without backups wins, even if a tombstone of the other s
 
 it('a delete without backups lasts if a member of the other side comes over, and takes the partition', async () => {
   const t = await formed(4, { seed: 9_311, start })
-  const ids = t.partsOf(0).topology.replicasOf(0)
-  const [newcomer, primary, mover, loner] = ids.map(id => t.meshes.findIndex(member => member.id === id)) as Four
+  const [newcomer, primary, mover, loner] = ranksOf(t)
   const cache = (by: number) => mesh(t, by).cache<string>('none')
   await t.until(mesh(t, newcomer).leave())
   await t.until(cache(primary).set(UNCOPIED, 'old'))
