@@ -349,7 +349,7 @@ export class Partition {
   #dropWithoutBackups(): ReadonlySet<number> {
     const { log } = this.#deps
     const prints = new Set(log.printsIn(this.number, 0))
-    // A tombstone does no harm if it is outdated, and the other primary may have a value from before it.
+    // Tombstones stay. An outdated one does no harm, and without it the other primary could bring a deleted value back.
     log.dropBelow(this.number, 1, 'values')
     this.#lacksBelow = Math.max(1, this.#lacksBelow)
     this.#epochBefore = this.#lastForeign
