@@ -7,7 +7,7 @@
 import { waitUntil } from '../base/async.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import type { Partition } from './partition.ts'
+import type { Partition } from './state/partition.ts'
 
 /** A member waits no longer than this for the `flush` of another one. */
 export const FLUSH_MS_MAX = 60 * 60_000

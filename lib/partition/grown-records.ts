@@ -9,7 +9,7 @@
 import { memoryOf } from '../codec/growing-value.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import type { Entry, Part } from './entries.ts'
+import type { Entry, Part } from './state/entries.ts'
 
 /** Records that are remembered for one follower. */
 const RECORDS_MAX = 1_024

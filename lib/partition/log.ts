@@ -2,7 +2,7 @@
  * The log of each partition: the records in the store, and the ids of their writes.
  *
  * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
- * `verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
+ * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
 import { disregard } from '../base/async.ts'
 import { got } from '../base/errors.ts'
@@ -27,9 +27,9 @@ import {
   type MergeTerms,
   type OtherRecords,
   type PageOptions
-} from './entries.ts'
-import { mayBeGone } from './gone-records.ts'
-import { verdictOf } from './verdict.ts'
+} from './state/entries.ts'
+import { mayBeGone } from './state/gone-records.ts'
+import { verdictOf } from './state/verdict.ts'
 import type { WriteLog } from './write-log.ts'
 
 /** The time that a value has left does not shrink on its way from another region. */

@@ -16,8 +16,8 @@ import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import type { Ranked } from './followers.ts'
-import type { Partition } from './partition.ts'
+import type { Ranked } from './state/followers.ts'
+import type { Partition } from './state/partition.ts'
 
 const ASK_EVERY_MS = 50
 const ANSWER_MS_MAX = 2_000

@@ -1,6 +1,6 @@
 /** The partitions of this primary that may lack records of other members, and the callers that wait for them. */
 import type { Context } from '../topology/context.ts'
-import type { Partition } from './partition.ts'
+import type { Partition } from './state/partition.ts'
 
 /** `taken`: the partition can be changed. `complete`: it has all records of other members too. */
 export type Readiness = 'taken' | 'complete'

@@ -1,13 +1,13 @@
 /**
- * When this member takes partitions over, and with which epoch. `partition.ts` has the steps of one takeover, and
+ * When this member takes partitions over, and with which epoch. `state/partition.ts` has the steps of one takeover, and
  * `takeover-queue.ts` spreads many of them over time.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { Store } from '../store/store.ts'
 import { stampOf } from '../store/version.ts'
 import type { Context } from '../topology/context.ts'
-import { isBefore, isSameEpoch, type NewEpoch } from './history.ts'
-import type { Partition } from './partition.ts'
+import { isBefore, isSameEpoch, type NewEpoch } from './state/history.ts'
+import type { Partition } from './state/partition.ts'
 import { TakeoverQueue } from './takeover-queue.ts'
 
 /**

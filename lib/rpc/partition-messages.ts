@@ -81,21 +81,21 @@ const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, 
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`partition/log.ts`). */
 const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
-/** The epochs of a log (`partition/history.ts`). */
+/** The epochs of a log (`partition/state/history.ts`). */
 const history = listOf(
   object({ stamp: real, member: peerText, apartFrom: real, from: real, lacksBelow: backups }),
   16,
   'history'
 )
 
-/** The records that are gone without a tombstone (`Gone` in `partition/entries.ts`). */
+/** The records that are gone without a tombstone (`Gone` in `partition/state/entries.ts`). */
 const gone = object({
   position: real,
   caches: listOf(object({ namespace: namespaceText, stamp: real, position: real }), 16, 'caches'),
   stamp: real
 })
 
-/** The state of a log (`LogState` in `partition/entries.ts`). */
+/** The state of a log (`LogState` in `partition/state/entries.ts`). */
 export const logState = {
   history,
   upTo: real,
@@ -165,7 +165,7 @@ export const REPLICA_LAYOUTS = {
    * because a write may have been closed since `states`. Then it is no longer in the entries.
    */
   fetched: { entries, isComplete: flag, gone, prints, writers },
-  /** Changes from a primary to a follower (`Part` in `partition/entries.ts`). */
+  /** Changes from a primary to a follower (`Part` in `partition/state/entries.ts`). */
   follow: {
     parts: listOf(
       object({

@@ -5,6 +5,7 @@
  * A value is the list of the writes in it. So at the end it shows whether a write was lost or made twice.
  */
 
+import { risersIn } from '../../lib/partition/planned-changes.ts'
 import {
   EMPTY_LOG,
   type Entry,
@@ -18,13 +19,12 @@ import {
   type OtherRecords,
   type Part,
   type Receipt
-} from '../../lib/partition/entries.ts'
-import type { Ranked } from '../../lib/partition/followers.ts'
-import { mayBeGone } from '../../lib/partition/gone-records.ts'
-import type { Epoch } from '../../lib/partition/history.ts'
-import { Partition } from '../../lib/partition/partition.ts'
-import { risersIn } from '../../lib/partition/planned-changes.ts'
-import { verdictOf } from '../../lib/partition/verdict.ts'
+} from '../../lib/partition/state/entries.ts'
+import type { Ranked } from '../../lib/partition/state/followers.ts'
+import { mayBeGone } from '../../lib/partition/state/gone-records.ts'
+import type { Epoch } from '../../lib/partition/state/history.ts'
+import { Partition } from '../../lib/partition/state/partition.ts'
+import { verdictOf } from '../../lib/partition/state/verdict.ts'
 import type { LoggedWrite } from '../../lib/rpc/partition-messages.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Dice } from '../fuzz/dice.ts'

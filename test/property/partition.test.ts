@@ -1,8 +1,8 @@
 /** The state machine of a partition in random histories. Each planted bug must be found. */
 import { describe, expect, it } from 'vitest'
-import { EMPTY_LOG } from '../../lib/partition/entries.ts'
-import { Followers } from '../../lib/partition/followers.ts'
-import { Partition } from '../../lib/partition/partition.ts'
+import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
+import { Followers } from '../../lib/partition/state/followers.ts'
+import { Partition } from '../../lib/partition/state/partition.ts'
 import { plant } from '../plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
 

@@ -2,7 +2,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { CounterOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import { Followers } from '../../lib/partition/followers.ts'
+import { Followers } from '../../lib/partition/state/followers.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'

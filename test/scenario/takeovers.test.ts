@@ -1,9 +1,9 @@
 /** A new primary takes its partitions in slices, and callers do not wait for the last one (PROTOCOL P3). */
 import { expect, it, vi } from 'vitest'
 import { FollowerStream } from '../../lib/partition/follower-stream.ts'
-import { Followers } from '../../lib/partition/followers.ts'
 import { Inquiries } from '../../lib/partition/inquiries.ts'
-import { Partition } from '../../lib/partition/partition.ts'
+import { Followers } from '../../lib/partition/state/followers.ts'
+import { Partition } from '../../lib/partition/state/partition.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
 import { keysOf, mesh, products, times, watch, withProducts } from './story.ts'

@@ -2,9 +2,9 @@
  * Plants bugs in the partitions, one by one. The right checker must find each of them within twenty seeds.
  */
 import { describe, it } from 'vitest'
-import { EMPTY_LOG } from '../../lib/partition/entries.ts'
 import { StoreLog } from '../../lib/partition/log.ts'
-import { Partition } from '../../lib/partition/partition.ts'
+import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
+import { Partition } from '../../lib/partition/state/partition.ts'
 import { WriteAcks } from '../../lib/partition/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'

@@ -14,10 +14,10 @@
  * Then the files do not have the whole log, and say so.
  */
 
-import type { LogState } from '../../partition/entries.ts'
-import { bytesOfEntry } from '../../partition/entries.ts'
-import { forkOf } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
+import type { LogState } from '../../partition/state/entries.ts'
+import { bytesOfEntry } from '../../partition/state/entries.ts'
+import { forkOf } from '../../partition/state/history.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { IN_PLACE } from '../../store/record.ts'

@@ -5,7 +5,7 @@
  *         └─ nobody serves ─▶ read the files ─▶ wait for the others ─▶ all take their partitions together
  *
  * A member that comes back is like one that stood still since its last frame. Its logs have their histories and their
- * positions. So a new primary learns what each of them is worth, as after a split (`partition/partition.ts`).
+ * positions. So a new primary learns what each of them is worth, as after a split (`partition/state/partition.ts`).
  *
  * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
  * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).

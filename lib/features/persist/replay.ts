@@ -5,9 +5,9 @@
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
 import { pause } from '../../base/async.ts'
-import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/entries.ts'
-import { goneOf, joined } from '../../partition/gone-records.ts'
 import type { Partitions } from '../../partition/partitions.ts'
+import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/state/entries.ts'
+import { goneOf, joined } from '../../partition/state/gone-records.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile } from '../../ports/disk.ts'
 import type { Store } from '../../store/store.ts'

@@ -13,8 +13,8 @@
  * (PROTOCOL R2). Records that are no news are passed over: they were loaded, or came from another region.
  */
 import { NO_TAGS } from '../../codec/tags.ts'
-import { forkOf, type History } from '../../partition/history.ts'
 import type { Partitions } from '../../partition/partitions.ts'
+import { forkOf, type History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { FollowerStream, type FollowerStreamDeps } from '../../../lib/partition/follower-stream.ts'
-import type { Partition } from '../../../lib/partition/partition.ts'
+import type { Partition } from '../../../lib/partition/state/partition.ts'
 import type { MessageOf } from '../../../lib/rpc/messages.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { NOTHING_GONE } from '../../../lib/partition/entries.ts'
-import { goneOf, joined, mayBeGone } from '../../../lib/partition/gone-records.ts'
+import { NOTHING_GONE } from '../../../lib/partition/state/entries.ts'
+import { goneOf, joined, mayBeGone } from '../../../lib/partition/state/gone-records.ts'
 
 it('remembers a version for eight caches, and forgets no loss of further ones', () => {
   const losses = Array.from({ length: 20 }, (_, i) => ({ namespace: `cache ${i}`, stamp: 1 + ((7 * i) % 20) }))

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { GrowingValue } from '../../../lib/codec/growing-value.ts'
 import { defaultCodec } from '../../../lib/codec/values.ts'
-import type { Part } from '../../../lib/partition/entries.ts'
 import { completed, SentRecords } from '../../../lib/partition/grown-records.ts'
+import type { Part } from '../../../lib/partition/state/entries.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 
 const members = new Set(Array.from({ length: 100 }, (_, i) => `member ${i}`))

@@ -1,6 +1,6 @@
 import { expect, test, vi } from 'vitest'
-import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/partition/entries.ts'
-import { Partition } from '../../../lib/partition/partition.ts'
+import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/partition/state/entries.ts'
+import { Partition } from '../../../lib/partition/state/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
 
 const EPOCH = { stamp: 1, member: 'a', apartFrom: 1 }

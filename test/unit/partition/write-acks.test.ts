@@ -1,6 +1,6 @@
 /** Writes that wait for followers. The scenarios test the usual cases. This race is too short for a scenario. */
 import { expect, it, vi } from 'vitest'
-import type { Partition } from '../../../lib/partition/partition.ts'
+import type { Partition } from '../../../lib/partition/state/partition.ts'
 import { WriteAcks, type WriteAcksDeps } from '../../../lib/partition/write-acks.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 

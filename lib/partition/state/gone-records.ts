@@ -7,7 +7,7 @@
  * The last evictions are also listed by name, for followers that lag a little. Another log that lacks more gets the prints
  * of all records, and drops the others.
  */
-import type { Loss } from '../store/memory-limit.ts'
+import type { Loss } from '../../store/memory-limit.ts'
 import { type EvictedRecord, type Gone, NOTHING_GONE } from './entries.ts'
 
 const LISTED_MAX = 64

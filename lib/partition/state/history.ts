@@ -10,7 +10,7 @@
  *                     └─ fork: 3
  *   B   1 ── 2 ── 3 ── 4             epoch a from 0, epoch c from 3
  */
-import type { PeerId } from '../ports/transport.ts'
+import type { PeerId } from '../../ports/transport.ts'
 
 export interface Epoch {
   readonly stamp: number

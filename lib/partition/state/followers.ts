@@ -7,10 +7,10 @@
  *
  * `partition.ts` asks and merges. This file takes over from there.
  */
-import type { PeerId } from '../ports/transport.ts'
-import type { Copy } from '../store/record.ts'
-import { NO_END, pageBytesMax } from '../store/scan.ts'
-import type { Store } from '../store/store.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { Copy } from '../../store/record.ts'
+import { NO_END, pageBytesMax } from '../../store/scan.ts'
+import type { Store } from '../../store/store.ts'
 import {
   EMPTY_LOG,
   type Entry,

@@ -1,10 +1,10 @@
 /** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
 
-import { writesBytes } from '../rpc/frame.ts'
-import type { LoggedWrite } from '../rpc/partition-messages.ts'
-import type { Loss } from '../store/memory-limit.ts'
-import { type Copy, entryBytes, type StoredRecord } from '../store/record.ts'
-import type { RecordKey } from '../store/scan.ts'
+import { writesBytes } from '../../rpc/frame.ts'
+import type { LoggedWrite } from '../../rpc/partition-messages.ts'
+import type { Loss } from '../../store/memory-limit.ts'
+import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
 import type { Course, Epoch, History } from './history.ts'
 
 /** The last change of a key, with the ids of the writes in it. A value and its ids must never part (PROTOCOL Q1). */

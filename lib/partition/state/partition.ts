@@ -19,8 +19,8 @@
  * These files do no I/O and know no time. `partitions.ts` carries the messages. `test/property/partition.test.ts` plays
  * random crashes, pauses, splits and joins against it.
  */
-import type { PeerId } from '../ports/transport.ts'
-import type { Loss } from '../store/memory-limit.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { Loss } from '../../store/memory-limit.ts'
 import {
   EMPTY_LOG,
   type Entry,
