@@ -101,7 +101,8 @@ export class Inquiries {
     const request = { type: 'ask', ...hashes, stamp, partitions: numbers, tombstones: news.tombstones } as const
     const askAgain = (): void => {
       for (const partition of partitions)
-        if (partition.promised.stamp === stamp && partition.isAwaiting(peer)) this.ask(partition, peer)
+        if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
+          this.ask(partition, peer)
     }
     client.begin(peer, request, { timeoutMs: ASK_MS_MAX }, reply => {
       const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
@@ -128,7 +129,7 @@ export class Inquiries {
     for (const partition of partitions) {
       if (partition.promised.stamp !== stamp) continue
       if (refused.has(partition.number)) onContested(partition, peer)
-      else partition.answered(peer, states.get(partition.number) ?? EMPTY_LOG)
+      else partition.otherLogs.answered(peer, states.get(partition.number) ?? EMPTY_LOG)
     }
   }
 
@@ -197,7 +198,8 @@ export class Inquiries {
   }
 
   #isWanted({ partition, peer, stamp }: Fetch): boolean {
-    return partition.promised.stamp === stamp && partition.isFetchingFrom(peer)
+    const phase = partition.followers.phaseOf(peer)
+    return partition.promised.stamp === stamp && (phase === 'copying' || phase === 'merging')
   }
 
   /** The fetch keeps its place during the pause. So a busy member gets few requests. */
@@ -219,7 +221,7 @@ export class Inquiries {
       page.entries.reduce((bytes, { record }) => bytes + entryBytes(record), 0),
       entries.length
     )
-    partition.fetched(peer, page)
+    partition.otherLogs.fetched(peer, page)
     fetch.from = entries.at(-1)?.position ?? fetch.from
     // It goes on before all others, so that few partitions are half here.
     if (!isComplete) this.#enqueue(fetch, true)

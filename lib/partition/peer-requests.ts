@@ -98,7 +98,7 @@ export class PeerRequests {
       if (number >= PARTITIONS) continue
       const partition = this.#deps.partitionAt(number)
       if (!partition.promise(epoch)) refused.push(number)
-      else if (!partition.isEmpty) states.push({ partition: number, ...partition.state() })
+      else if (!partition.log.isEmpty) states.push({ partition: number, ...partition.log.state() })
     }
     return {
       type: 'states',
@@ -114,7 +114,7 @@ export class PeerRequests {
     const partition = number < PARTITIONS ? this.#deps.partitionAt(number) : undefined
     const isCurrent = partition !== undefined && isSameEpoch(partition.promised, { stamp, member: peer })
     const page = isCurrent
-      ? partition.entriesFor({ after, below }, from, Math.min(bytesMax, PAGE_BYTES_MAX))
+      ? partition.log.pageFor({ after, below }, from, Math.min(bytesMax, PAGE_BYTES_MAX))
       : undefined
     if (page === undefined) return { type: 'notPrimary' }
     const writers = page.isComplete ? this.#deps.writeLog.openNumbers() : []

@@ -88,7 +88,8 @@ export class Takeovers {
     }
     if (others.length === 0) return
     const goOn = (): void => {
-      for (const partition of numbers.map(partitionAt)) if (isSameEpoch(partition.promised, epoch)) partition.late()
+      for (const partition of numbers.map(partitionAt))
+        if (isSameEpoch(partition.promised, epoch)) partition.otherLogs.choose()
     }
     const wait = (parts: number): void => {
       clock.after(SILENT_MS / SILENT_PARTS, () => (parts === 1 ? goOn() : wait(parts - 1)))
@@ -97,7 +98,8 @@ export class Takeovers {
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
-  #isAsking({ role, awaited }: Partition): boolean {
+  #isAsking({ role, followers }: Partition): boolean {
+    const { awaited } = followers
     return role === 'taking' && awaited.length > 0 && awaited.every(id => this.#deps.topology.isHealthy(id))
   }
 

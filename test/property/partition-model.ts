@@ -379,7 +379,7 @@ export class World {
         )
       }
       case 'state':
-        if (message.epoch === partition.promised) partition.answered(from.id, message.state)
+        if (message.epoch === partition.promised) partition.otherLogs.answered(from.id, message.state)
         return
       case 'refused':
         if (message.epoch !== partition.promised) return
@@ -392,13 +392,13 @@ export class World {
         if (this.mode.evictions && this.#dice.chance(0.02)) partition.dropped()
         const isCurrent = epoch === partition.promised
         const bytesMax = 1 + this.#dice.below(PAGE_ENTRIES_MAX)
-        const page = isCurrent ? partition.entriesFor(lack, position, bytesMax) : undefined
+        const page = isCurrent ? partition.log.pageFor(lack, position, bytesMax) : undefined
         return this.send(to, from.id, page ? { type: 'fetched', epoch, lack, page } : { type: 'refused', epoch })
       }
       case 'fetched': {
         const { epoch, lack, page } = message
         if (epoch !== partition.promised) return
-        partition.fetched(from.id, page)
+        partition.otherLogs.fetched(from.id, page)
         const last = page.entries.at(-1)
         if (!page.isComplete && last !== undefined)
           this.send(to, from.id, { type: 'fetch', epoch, lack, from: last.position })
@@ -474,7 +474,7 @@ export class World {
     this.#lose(a, b)
     for (const [one, other] of [[a, b] as const, [b, a] as const])
       if (one.partition.role !== 'follower' && (one.view.includes(other.id) || one.planned.has(other.id)))
-        one.partition.linked(other.id, one.planned.has(other.id))
+        one.partition.followers.linked(other.id, one.planned.has(other.id))
   }
 
   #lose(a: Member, b: Member): void {
@@ -545,7 +545,7 @@ export class World {
   #wait(member: Member): void {
     const { partition } = member
     const isSilent = (id: string): boolean => this.#at(id).isPaused || !this.#isOpen(member, this.#at(id))
-    if (partition.role === 'taking' && partition.awaited.every(isSilent)) partition.late()
+    if (partition.role === 'taking' && partition.followers.awaited.every(isSilent)) partition.otherLogs.choose()
     this.#tellOfSurplus(member)
   }
 
@@ -664,7 +664,7 @@ export class World {
 }
 
 function stateOf(partition: Partition): LogState {
-  return partition.isEmpty ? EMPTY_LOG : partition.state()
+  return partition.log.isEmpty ? EMPTY_LOG : partition.log.state()
 }
 
 /** The records that a replica of this rank has. */

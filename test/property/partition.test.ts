@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
 import { Followers } from '../../lib/partition/state/followers.ts'
+import { OtherLogs } from '../../lib/partition/state/other-logs.ts'
 import { Partition } from '../../lib/partition/state/partition.ts'
 import { plant } from '../plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
@@ -65,7 +66,8 @@ it.each(Object.entries(FOUND))('history %s does not show again that %s', seed =>
 })
 
 const prototype = Partition.prototype
-const { answered, followed } = prototype
+const { followed } = prototype
+const { answered } = OtherLogs.prototype
 const { partFor, received } = Followers.prototype
 
 /** Each one breaks a rule of the state machine. */
@@ -91,7 +93,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'a new primary that does not merge the logs of others': [
     'splits with a merge function',
     () =>
-      plant(prototype, 'answered', function (this: Partition, id) {
+      plant(OtherLogs.prototype, 'answered', function (this: OtherLogs<Partition>, id) {
         answered.call(this, id, EMPTY_LOG)
       })
   ],

@@ -4,6 +4,7 @@
 import { describe, it } from 'vitest'
 import { StoreLog } from '../../lib/partition/log.ts'
 import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
+import { OtherLogs } from '../../lib/partition/state/other-logs.ts'
 import { Partition } from '../../lib/partition/state/partition.ts'
 import { WriteAcks } from '../../lib/partition/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
@@ -46,8 +47,8 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a new primary that does not fetch what others have', async () => {
-    const { answered } = Partition.prototype
-    plant(Partition.prototype, 'answered', function (this: Partition, id) {
+    const { answered } = OtherLogs.prototype
+    plant(OtherLogs.prototype, 'answered', function (this: OtherLogs<Partition>, id) {
       answered.call(this, id, EMPTY_LOG)
     })
     await expectFound(/^(joins and leaves lose nothing|replicas converge|only replicas hold)/, {

@@ -5,7 +5,7 @@
  *                   └──────────────────────────────────────────────────────┴─┬─ a replica ─▶ following
  *                                                                            └─ no replica ─▶ surplus ─▶ released
  *
- * `partition.ts` asks and merges. This file takes over from there.
+ * `other-logs.ts` copies and merges. This file takes over from there.
  */
 import type { PeerId } from '../../ports/transport.ts'
 import type { Copy } from '../../store/record.ts'
@@ -23,8 +23,8 @@ import {
   type Receipt,
   type Start
 } from './entries.ts'
-import type { GoneRecords } from './gone-records.ts'
-import { type Epoch, type History, isSameEpoch } from './history.ts'
+import { type Epoch, isSameEpoch } from './history.ts'
+import type { OwnLog } from './own-log.ts'
 
 /** More than any record has. */
 const RANKS_MAX = 16
@@ -38,18 +38,16 @@ export interface Ranked {
 }
 
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
-export interface OwnLog {
+export interface Primary {
   readonly number: number
   readonly role: 'follower' | 'taking' | 'primary'
   readonly epoch: Epoch
-  readonly history: History
-  readonly stamp: number
-  readonly gone: GoneRecords
+  readonly log: OwnLog
   resign(): void
 }
 
 export interface FollowersDeps<P> {
-  readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'hasChanges' | 'countOf' | 'raisePosition'>
+  readonly store: Pick<Store, 'lastPosition' | 'hasChanges' | 'countOf'>
   readonly log: Log
   /** See `Topology.replicasOf`. */
   replicasOf(partition: number, backups?: number): readonly PeerId[]
@@ -105,7 +103,7 @@ export class Other {
   }
 }
 
-export class Followers<P extends OwnLog> {
+export class Followers<P extends Primary> {
   all: readonly Other[] = NONE
   readonly #primary: P
   readonly #number: number
@@ -122,6 +120,15 @@ export class Followers<P extends OwnLog> {
     return undefined
   }
 
+  phaseOf(id: PeerId): Phase | undefined {
+    return this.find(id)?.phase
+  }
+
+  /** The members whose state this one waits for. */
+  get awaited(): readonly PeerId[] {
+    return this.all.filter(({ phase }) => phase === 'asked').map(({ id }) => id)
+  }
+
   /** An epoch begins with these members, or ends with none. */
   reset(ids: readonly PeerId[]): void {
     this.all = ids.length === 0 ? NONE : ids.map(id => new Other(id, true))
@@ -134,6 +141,15 @@ export class Followers<P extends OwnLog> {
   /** A member that has no rank still holds entries. */
   heldBy(id: PeerId): void {
     if (this.#primary.role === 'primary' && this.find(id) === undefined) this.askAgain(id, false)
+  }
+
+  /** `isJoining`: it will be a replica. While it was cut off, it may have taken the partition. */
+  linked(id: PeerId, isJoining = false): void {
+    const other = this.find(id)
+    if (other === undefined && isJoining) this.askAgain(id, false)
+    else if (other?.phase === 'asked') this.#deps.ask(this.#primary, id)
+    // It became a replica before it had a link.
+    else if (other !== undefined) this.#deps.follow(this.#primary, id)
   }
 
   askAgain(id: PeerId, mayBeNewer: boolean): void {
@@ -174,7 +190,7 @@ export class Followers<P extends OwnLog> {
     other.phase = 'following'
     other.rank = rank
     other.lack = { after: other.since, below: hasAll ? 0 : state.depth }
-    other.start = { fork: other.since, depth: rank, history: this.#primary.history }
+    other.start = { fork: other.since, depth: rank, history: this.#primary.log.history }
     other.sent = hasAll ? other.since : 0
     other.held = 0
     other.isLevel = false
@@ -243,7 +259,8 @@ export class Followers<P extends OwnLog> {
     if (other?.phase !== 'following' || other.hasNoRoom) return undefined
     const prints = this.#printsFor(other)
     const { start, rank, lack, sent, end } = other
-    const { number: partition, epoch, stamp, gone } = this.#primary
+    const { number: partition, epoch } = this.#primary
+    const { stamp, gone } = this.#primary.log
     const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
     const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
     const evicted = gone.listedSince(sent)
@@ -263,7 +280,7 @@ export class Followers<P extends OwnLog> {
 
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */
   #printsFor({ sent, rank }: Other): readonly number[] | undefined {
-    return this.#primary.gone.isListedSince(sent) ? undefined : this.#deps.log.printsIn(this.#number, rank)
+    return this.#primary.log.gone.isListedSince(sent) ? undefined : this.#deps.log.printsIn(this.#number, rank)
   }
 
   #release(): Part {

@@ -26,8 +26,9 @@ function start(begin: () => void) {
       hasCallers: () => false
     })
   )
+  const followers = fake<Partition['followers']>({ phaseOf: () => 'merging' })
   const partitions = Array.from({ length: MANY }, (_, number) =>
-    fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, isFetchingFrom: () => true })
+    fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
   )
   for (const partition of partitions) inquiries.fetch(partition, 'peer', LACK)
   return { clock, inquiries, partitions }

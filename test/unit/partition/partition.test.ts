@@ -62,7 +62,7 @@ test('a second backup that becomes the first one says what it lacks, until it ha
   const rest = { ...part, start: undefined, gone: undefined }
   const depthAfter = (change: Partial<Part>): number => {
     backup.followed({ ...rest, position: 12, isComplete: true, ...change })
-    return backup.state().depth
+    return backup.log.state().depth
   }
   expect(depthAfter({ start: { fork: 0, depth: 2, history } })).toBe(2)
   expect(depthAfter({ start: { fork: 12, depth: 1, history }, position: 7, isComplete: false })).toBe(2)
@@ -77,13 +77,13 @@ test.each([
   const partition = primary(log)
   const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
   partition.changed(log.put(newer, []))
-  const history = [...partition.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
+  const history = [...partition.log.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
-  if (isLate) partition.late()
+  if (isLate) partition.otherLogs.choose()
 
-  partition.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
   const entries = [{ position: 2, record: older, writes: [] }]
-  partition.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
   expect(log.records.get('k')?.record).toBe(newer)
   expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
@@ -105,8 +105,8 @@ test('a member without a rank is released if its empty log still knows of losses
   const partition = primary(emptyLog())
   partition.followers.heldBy('c')
   const gone = { ...NOTHING_GONE, position: 1, stamp: 1 }
-  partition.answered('c', { ...EMPTY_LOG, history: partition.history, upTo: 1, gone })
-  partition.fetched('c', { entries: [], isComplete: true, gone, prints: undefined })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, gone })
+  partition.otherLogs.fetched('c', { entries: [], isComplete: true, gone, prints: undefined })
   expect(isRelease(partition.followers.partFor('c', 9) ?? { start: undefined })).toBe(true)
 })
 
@@ -131,7 +131,7 @@ test('files that end without a partition leave no loss that would end the record
   partition.cleared(3, { namespace: 'n', stamp: 9 }, false)
   partition.restored(EMPTY_LOG)
   partition.take(EPOCH, [])
-  expect(partition.state().gone).toEqual(NOTHING_GONE)
+  expect(partition.log.state().gone).toEqual(NOTHING_GONE)
 })
 
 test.each([
@@ -146,12 +146,17 @@ test.each([
   const between = { stamp: 5, member: 'b', apartFrom: 0 }
   partition.promise(between)
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
-  partition.late()
+  partition.otherLogs.choose()
   expect(log.records.size).toBe(0)
   if (hasLostMore) partition.evicted(log.recordOf('kept', ['later']))
 
-  partition.answered('b', { ...EMPTY_LOG, history: [{ ...between, from: 0, lacksBelow: 0 }], upTo: 2, last: 2 })
+  partition.otherLogs.answered('b', {
+    ...EMPTY_LOG,
+    history: [{ ...between, from: 0, lacksBelow: 0 }],
+    upTo: 2,
+    last: 2
+  })
   const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
-  partition.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
   expect([...log.records.keys()]).toEqual(keys)
 })

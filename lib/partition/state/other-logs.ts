@@ -1,0 +1,284 @@
+/**
+ * The logs of the other members, as a new primary sees them (PROTOCOL P3).
+ *
+ * A member that has told the state of its log serves no older epoch any more. So its log cannot change except by the new
+ * primary. That one makes one log of all of them:
+ *
+ *   all have answered ─▶ choose a log ─▶ copy it, unless it is the own one ─▶ begin the epoch ─▶ merge each other log
+ *
+ * A member that answers later is merged in the same way. Then `followers.ts` gives it its role.
+ */
+import type { PeerId } from '../../ports/transport.ts'
+import {
+  EMPTY_LOG,
+  type Entry,
+  type EvictedRecord,
+  type Gone,
+  type Lack,
+  type Log,
+  type LogPage,
+  type LogState,
+  type MergeTerms,
+  NOTHING_GONE,
+  type OtherRecords
+} from './entries.ts'
+import type { Followers, Other, Primary } from './followers.ts'
+import { goneSince, joined } from './gone-records.ts'
+import {
+  begunApart,
+  type Course,
+  type Epoch,
+  forkOf,
+  hasFollowed,
+  isBefore,
+  isSameEpoch,
+  knownUpTo,
+  lackedAtFork,
+  lastEpoch,
+  NO_EPOCH,
+  reached
+} from './history.ts'
+import type { OwnLog } from './own-log.ts'
+
+/** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
+export interface NewPrimary extends Primary {
+  readonly followers: Followers<Primary>
+  begin(lacked: number): number
+  changed(record: Entry['record']): void
+  evicted(record: EvictedRecord): void
+  noteGone(gone: Gone): void
+}
+
+export interface OtherLogsDeps<P> {
+  readonly log: Log
+  fetch(partition: P, peer: PeerId, lack: Lack): void
+}
+
+type Fork = Omit<MergeTerms, 'gone'>
+
+/** The rest of the own log, after the primary has copied another one. */
+interface Leftover {
+  readonly entries: readonly Entry[]
+  readonly fork: Fork
+  /** The losses behind the fork. */
+  readonly gone: Gone
+  /** The own log lacked the records before the fork with fewer backups than this. */
+  readonly lacked: number
+}
+
+const NONE: readonly never[] = []
+const NO_LEFTOVER: Leftover = {
+  entries: NONE,
+  fork: { since: 0, sinceStamp: 0, ownSinceStamp: 0 },
+  gone: NOTHING_GONE,
+  lacked: 0
+}
+
+export class OtherLogs<P extends NewPrimary> {
+  /** The last epoch of another member that this one has heard of. */
+  #lastForeign = NO_EPOCH
+  /** The last epoch before the own one. */
+  #epochBefore = NO_EPOCH
+  readonly #primary: P
+  readonly #own: OwnLog
+  readonly #followers: Followers<Primary>
+  readonly #deps: OtherLogsDeps<P>
+
+  constructor(primary: P, deps: OtherLogsDeps<P>) {
+    this.#primary = primary
+    this.#own = primary.log
+    this.#followers = primary.followers
+    this.#deps = deps
+  }
+
+  heardOf(foreign: Epoch): void {
+    this.#lastForeign = foreign
+  }
+
+  /** A member has told the state of its log, and changes it no more. */
+  answered(id: PeerId, state: LogState): void {
+    const other = this.#followers.find(id)
+    if (other?.phase !== 'asked') return
+    other.phase = 'heard'
+    other.state = state
+    // Its epoch has never begun, so it has changed nothing.
+    if (id === this.#lastForeign.member && !isSameEpoch(lastEpoch(state.history), this.#lastForeign))
+      this.#lastForeign = NO_EPOCH
+    if (this.#primary.role === 'taking') this.chooseIfHeard()
+    else this.#bringIn(other)
+  }
+
+  /** Entries that this member has fetched. */
+  fetched(id: PeerId, { entries, isComplete, gone, prints }: LogPage): void {
+    const other = this.#followers.find(id)
+    if (other?.state !== undefined) other.state = { ...other.state, gone }
+    if (other?.phase === 'copying') {
+      other.copied = [...other.copied, ...entries]
+      if (isComplete) this.#copied(other, prints)
+    } else if (other?.phase === 'merging') {
+      this.#merge(other, entries)
+      if (isComplete) this.#merged(other, prints)
+    }
+  }
+
+  // ── the log to begin with ──
+
+  chooseIfHeard(): void {
+    if (this.#followers.all.every(({ phase }) => phase !== 'asked')) this.choose()
+  }
+
+  /** Begins without the members that are still silent. Their logs are merged when they answer. */
+  choose(): void {
+    const { all } = this.#followers
+    if (this.#primary.role !== 'taking' || all.some(({ phase }) => phase === 'copying')) return
+    const heard = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
+    // At the start of a mesh this is so for thousands of partitions at once.
+    if (heard.length === 0) return this.#begin(NO_LEFTOVER)
+    const own = this.#own.state()
+    const base = bestOf(own, heard)
+    if (base === undefined) return this.#begin(NO_LEFTOVER)
+    base.phase = 'copying'
+    base.since = forkOf(own, base.state as LogState)
+    this.#deps.fetch(this.#primary, base.id, { after: base.since, below: own.depth })
+  }
+
+  /** Takes over the other log in one turn. If its member is lost before the last page, nothing has changed here. */
+  #copied(other: Other, prints: readonly number[] | undefined): void {
+    const { since, copied } = other
+    const state = other.state as LogState
+    const before = this.#own.state()
+    const entries = this.#own.adopt(state, since, copied)
+    other.copied = NONE
+    other.phase = 'heard'
+    if (prints !== undefined) this.#deps.log.dropOthers(this.#primary.number, recordsOf(other, prints, since))
+    const fork = { since, ...apart(state, before), held: prints && new Set(prints) }
+    this.#begin({ entries, fork, gone: goneSince(before.gone, since), lacked: lackedAtFork(before, state) })
+  }
+
+  #begin(leftover: Leftover): void {
+    const own = this.#own
+    const followers = this.#followers
+    const followed = hasFollowed(own, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(own))
+    const hasMissedEpoch = isBefore(followed, this.#lastForeign)
+    this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
+    const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
+    const lacksBelow = this.#primary.begin(leftover.lacked)
+    this.#mergeAll(leftover.entries, leftover.fork)
+    // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
+    const gone = joined(leftover.gone, own.gone.takeCleared())
+    if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#primary.noteGone(gone)
+    own.gone.listFrom(own.lastPosition)
+    if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, gone: own.gone.last }
+    // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
+    if (!followers.has(1)) followers.remove(({ state }) => state === EMPTY_LOG)
+    for (const other of followers.all) if (other.phase === 'heard') this.#bringIn(other)
+    followers.callReplicas()
+    followers.progressed()
+  }
+
+  // ── the logs to merge ──
+
+  /** Fetches what the other log has and this one lacks. */
+  #bringIn(other: Other): void {
+    const state = other.state as LogState
+    if (state === EMPTY_LOG) return this.#followers.giveRole(other)
+    const own = this.#own
+    other.since = forkOf(own, state)
+    other.known = knownUpTo(own, state)
+    const isLast = this.#isFromLastPrimary(state)
+    const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
+    const below = (isLast ? changesFrom(other) : state.depth) < lacked ? lacked : 0
+    if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#followers.giveRole(other)
+    other.phase = 'merging'
+    this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
+  }
+
+  #isFromLastPrimary({ history }: LogState): boolean {
+    return isSameEpoch(lastEpoch(history), this.#epochBefore)
+  }
+
+  #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
+    // A later loss may be one of these keys.
+    const held = beforeDrop?.gone === this.#own.gone.last ? beforeDrop.held : undefined
+    // A later primary may have changed an older record without backups (PROTOCOL P6).
+    const isLast = this.#isFromLastPrimary(state as LogState)
+    const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
+    this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) })
+  }
+
+  #mergeAll(entries: readonly Entry[], fork: Fork): void {
+    if (entries.length === 0) return
+    const { gone } = this.#own
+    const terms = {
+      ...fork,
+      // A record whose tag is dead may go only when the merge looks for it.
+      get gone() {
+        return goneSince(gone.last, fork.since)
+      }
+    }
+    for (const entry of entries) {
+      const changed = this.#deps.log.merge(this.#primary.number, entry, terms)
+      if (changed !== undefined) this.#primary.changed(changed)
+    }
+  }
+
+  /** The other side has dropped records since the fork. They must not live on here. */
+  #merged(other: Other, prints: readonly number[] | undefined): void {
+    const state = other.state as LogState
+    if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
+    this.#own.raiseStamp(state.stamp)
+    // Two logs that share nothing may both be right about the other records. A deleted value must not come back.
+    const upTo = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
+    if (prints !== undefined)
+      for (const evicted of this.#deps.log.dropOthers(this.#primary.number, recordsOf(other, prints, upTo)))
+        this.#primary.evicted(evicted)
+    this.#followers.callReplicas()
+    this.#followers.giveRole(other)
+  }
+}
+
+/**
+ * The member whose log shares most with the others. In a tie, it prefers the log that lacks least, then the longest one,
+ * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
+ * log is better than the own one.
+ */
+function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
+  const states = [own, ...others.map(({ state }) => state as LogState)]
+  const sharedBy = (log: LogState): number =>
+    states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
+  const ranking = (log: LogState): number[] => [sharedBy(log), -log.depth, log.upTo, lastEpoch(log.history).stamp]
+  let [base, best]: [Other | undefined, number[]] = [undefined, ranking(own)]
+  for (const other of others) {
+    const state = other.state as LogState
+    const ranked = ranking(state)
+    // With such a log, this member would drop older records that the other side has never had.
+    const wouldLose = state.depth > own.depth && lackedAtFork(state, own) >= state.depth
+    if (!wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
+  }
+  return base
+}
+
+/** Compares the first numbers that differ. */
+function isAbove(a: readonly number[], b: readonly number[]): boolean {
+  const place = a.findIndex((value, i) => value !== b[i])
+  return place >= 0 && (a[place] as number) > (b[place] as number)
+}
+
+/**
+ * The log has all changes of its last epoch to the records with at least this many backups. The primary of that epoch has
+ * all changes, even if it lacks older records.
+ */
+function changesFrom({ id, state }: Other): number {
+  const { history, depth } = state as LogState
+  return lastEpoch(history).member === id ? 0 : depth
+}
+
+/** A backup says nothing about records that it does not keep. A primary may have deleted any record. */
+function recordsOf(other: Other, prints: readonly number[], upTo: number): OtherRecords {
+  return { prints, upTo, depth: changesFrom(other), gone: goneSince((other.state as LogState).gone, other.since) }
+}
+
+/** Since when each side has written without the other, if their logs share nothing. */
+function apart(own: Course, other: Course): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
+  return { sinceStamp: begunApart(own, other), ownSinceStamp: begunApart(other, own) }
+}
