@@ -8,7 +8,7 @@ export interface Verdict {
 }
 
 export interface Health {
-  /** False once the member has left: only a new process helps. */
+  /** False if the member has left, or if its thread with the keys has crashed or hangs. Restart the process. */
   readonly live: Verdict
   /** True while this member can serve requests. */
   readonly ready: Verdict

@@ -25,6 +25,7 @@ const LEAVE_MS_MIN = 50
 /** The thread closes its links within this time after its deadline. */
 const CLOSE_MS_MAX = 3_000
 const FINE: Verdict = { ok: true, reasons: [] }
+const HANGS = withoutKeys('The thread with the keys does not answer. Restart this process if that lasts.')
 
 /** The questions of the application, which the thread answers. */
 export type ThreadAnswers = {
@@ -89,7 +90,15 @@ export class ThreadedMember extends LocalMember {
 
   override health(): Health {
     const health = super.health()
-    return this.#threadHealth === undefined ? health : healthOfBoth(health, this.#threadHealth)
+    if (this.#threadHealth === undefined) return health
+    return healthOfBoth(health, this.#threadHealth.live.ok && this.#isThreadSilent() ? HANGS : this.#threadHealth)
+  }
+
+  /** The failure detector decides, because it knows whether this member has stood still itself. */
+  #isThreadSilent(): boolean {
+    const { membership, topology } = this.modules
+    const thread = membership.companion as PeerId
+    return this.state === 'ready' && topology.instanceIdOf(thread) === undefined
   }
 
   override async ready(options: ReadyOptions = {}): Promise<void> {
@@ -134,7 +143,12 @@ export class ThreadedMember extends LocalMember {
   #threadEnded({ message }: Error): void {
     if (this.#threadHealth === undefined || this.state !== 'ready') return
     const reason = `${message}. This process has lost its keys, and only uses those of others. Restart it soon.`
-    this.#threadHealth = { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
+    this.#threadHealth = withoutKeys(reason)
     this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, reason)
   }
+}
+
+/** The application goes on with the keys of others. */
+function withoutKeys(reason: string): Health {
+  return { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
 }

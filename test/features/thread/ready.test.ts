@@ -73,3 +73,20 @@ it('is safe to stop after it has left, whatever its thread has told before', asy
   await t.until(member.leave())
   expect(member.health().safeToStop.ok).toBe(true)
 })
+
+it('is not live while its thread hangs', async () => {
+  const t = await formed(2, { seed: 5 })
+  const member = await application(t, () => [THREAD_ADDRESS])
+  await t.until(member.ready())
+  expect(member.health().live.ok).toBe(true)
+  t.pause(0)
+  await t.run('2s')
+  expect(member.health().live.ok).toBe(true)
+  for (const time of ['5s', '1h'] as const) {
+    await t.run(time)
+    expect(member.health().live.reasons).toEqual([expect.stringContaining('does not answer')])
+  }
+  t.resume(0)
+  await t.run('15s')
+  expect(member.health().live.ok).toBe(true)
+})
