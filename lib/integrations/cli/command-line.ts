@@ -21,7 +21,7 @@ export type Invocation =
     }
 
 export function invocationOf(argv: readonly string[]): Invocation {
-  const { values: options, positionals } = parse(argv)
+  const { values: options, positionals, tokens } = parse(argv)
   const [name, ...args] = positionals
   if (options.version) return { kind: 'version' }
   if (name === undefined) {
@@ -33,7 +33,11 @@ export function invocationOf(argv: readonly string[]): Invocation {
     throw new WrongUsage(`There is no command '${name}'. There are: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
   if (options.help) return { kind: 'help', text: helpOf(name) }
-  checkOptions(name, command, Object.keys(options) as OptionName[])
+  checkOptions(
+    name,
+    command,
+    tokens.flatMap(token => (token.kind === 'option' ? [token.name as OptionName] : []))
+  )
   checkArguments(name, command, args)
   checkNotEmpty(command, args, options)
   const { timeout } = options
@@ -48,7 +52,7 @@ function parse(argv: readonly string[]) {
     )
   }
   try {
-    return parseArgs({ args: [...argv], options: OPTIONS, allowPositionals: true })
+    return parseArgs({ args: [...argv], options: OPTIONS, allowPositionals: true, tokens: true })
   } catch (error) {
     // The first sentence names the mistake. The others are about arguments that begin with a dash.
     const [mistake] = (error as Error).message.split(/\.\s/, 1)
@@ -63,6 +67,12 @@ function parse(argv: readonly string[]) {
 function checkOptions(name: string, { options }: Command, given: readonly OptionName[]): void {
   const unknown = given.find(option => !options.includes(option))
   if (unknown !== undefined) throw new WrongUsage(`The command ${name} takes no --${unknown}. ${seeHelp(name)}`)
+  // Node would keep the last value, and drop the others without a word.
+  const repeated = given.find((option, place) => OPTIONS[option].type === 'string' && given.indexOf(option) < place)
+  if (repeated !== undefined)
+    throw new WrongUsage(
+      `Expected --${repeated} once, got it several times. Separate the items of a list with commas. ${seeHelp(name)}`
+    )
 }
 
 function checkArguments(name: string, command: Command, args: readonly string[]): void {

@@ -31,6 +31,7 @@ describe('the command line', () => {
     [['get', 'products', ''], /^Expected a value for <key>/],
     [['postgres', 'products', ''], /^Expected a value for <table…>/],
     [['clear', 'products', '--prefix', ''], /^Expected a value for --prefix/],
+    [['top', '--seeds', 'a:1', '--seeds=b:1'], /^Expected --seeds once, got it several times\. Separate/],
     [['top', '--colour'], /^Unknown option '--colour'\. See cachemesh --help\.$/],
     [['set', 'stock', 'lamp', '-1'], /^Unknown option '-1'\. If it is a key or a value, .* then --,/],
     [['top', '--mesh'], /^Option '.*--mesh <value>' argument missing\. See/],
