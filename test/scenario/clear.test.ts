@@ -310,12 +310,15 @@ describe('the list of `keys`', () => {
   it('ends when it is aborted, when the loop breaks, or at the timeout of one page', async () => {
     const t = await withProducts(3, 1225)
     await t.until(products(t, 1).setMany(times(50, i => [`k${i}`, i])))
-    const stop = new AbortController()
     const reason = new Error('enough')
-    const iterate = async (): Promise<void> => {
-      for await (const _ of products(t, 1).keys({ signal: stop.signal })) stop.abort(reason)
+    for (const list of ['keys', 'entries'] as const) {
+      const stop = new AbortController()
+      let seen = 0
+      const iterate = async (): Promise<void> => {
+        for await (const _ of products(t, 1)[list]({ signal: stop.signal })) if (++seen === 1) stop.abort(reason)
+      }
+      expect([await errorOf(t, iterate()), seen]).toEqual([reason, 1])
     }
-    expect(await errorOf(t, iterate())).toBe(reason)
     const first = async (): Promise<Key | undefined> => {
       for await (const key of products(t, 1).keys()) return key
       return undefined
