@@ -142,7 +142,7 @@ export class MeshClock {
   hear(peerMs: number, isJoining = false, isFirst = false): boolean {
     const isFree = !this.#isBound && !this.#hasVersions
     const aheadMs = peerMs - this.#clock.monotonic() - this.#offsetMs
-    if (isFree && (isJoining || aheadMs > 0)) {
+    if (isFree && (isJoining || (aheadMs > 0 && !isFirst))) {
       const isValid = this.takeOver(peerMs)
       if (isValid) this.#lastStamp = 0
       this.#isBound = isValid && isJoining

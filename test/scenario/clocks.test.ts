@@ -262,6 +262,20 @@ describe('a process that has run apart, with a wrong clock', () => {
     await check(t, 'v')
   })
 
+  it('does not move the clock of members that have begun the mesh, and have made no version', async () => {
+    // Only some starts leave a member that has neither joined a mesh that serves nor begun an epoch.
+    for (const seed of times(12, i => 5_243 + i)) {
+      const t = cluster(3, { seed })
+      t.crash(2)
+      await t.run('4s')
+      const clockMs = (): number => t.partsOf(0).meshClock.now() - t.now
+      const beforeMs = clockMs()
+      t.restart(2, { clockAheadMs: 30_000 })
+      await t.run('2s')
+      expect(clockMs() - beforeMs).toBeLessThan(100)
+    }
+  })
+
   it('takes over the clock of the others if it has only loaded values so far', async () => {
     const t = await formed(3, { seed: 5_241, start })
     await t.until(writeAll(t, 0, 'v'))
