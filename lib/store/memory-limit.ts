@@ -20,7 +20,7 @@
  * of other caches would go with them. So a cache with many copies exceeds its limit.
  *
  * A record may go before the records that it has replaced would have expired. Then a tombstone takes its place, so that
- * no member brings an older record back (rule T1). The tombstone is smaller than the record, so each step makes room.
+ * no member brings an older record back (rule T1). The tombstone is no larger than the record, and is evicted later.
  * It counts towards the limit of tombstones.
  *
  * Hooks run at the end of a call, when the store is consistent. So a hook may use the store.
@@ -86,6 +86,13 @@ export interface NewsReader {
   forgotten(namespace: string, partition: number): void
 }
 
+interface EvictorDeps {
+  readonly index: RecordIndex
+  readonly bytesMax: number
+  readonly stats: Stats
+  readonly tombstoneTtlMs: number
+}
+
 export class Evictor {
   readonly hooks: RemovalHooks = {
     evicted: undefined,
@@ -99,6 +106,7 @@ export class Evictor {
   readonly #index: RecordIndex
   readonly #bytesMax: number
   readonly #stats: Stats
+  readonly #tombstoneTtlMs: number
   #largest: CacheUsage | undefined
   #largestUses = 0
   /** Evicted records and partitions of this call. The first `#delivered` of them have reached the hooks. */
@@ -106,10 +114,11 @@ export class Evictor {
   #delivered = 0
   #isCallingHooks = false
 
-  constructor({ index, bytesMax, stats }: { index: RecordIndex; bytesMax: number; stats: Stats }) {
+  constructor({ index, bytesMax, stats, tombstoneTtlMs }: EvictorDeps) {
     this.#index = index
     this.#bytesMax = bytesMax
     this.#stats = stats
+    this.#tombstoneTtlMs = tombstoneTtlMs
   }
 
   /** False if there is no room. */
@@ -146,8 +155,8 @@ export class Evictor {
       if (this.hooks.cacheEvents?.isHeard.evict) this.#emitEvict(this.hooks.cacheEvents, usage, id, 'ttl')
     }
     // After a long stall, the tombstone that takes the place of a value may be over too.
-    const shadowUntilMs = records.shadowUntilMs(id)
-    const hasEnded = isTombstone || (shadowUntilMs > 0 && shadowUntilMs <= nowMs)
+    const untilMs = Math.min(records.shadowUntilMs(id), records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs)
+    const hasEnded = isTombstone || (untilMs > 0 && untilMs <= nowMs)
     if (hasEnded && !this.isUntold(id))
       this.hooks.ended?.(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
@@ -256,7 +265,7 @@ export class Evictor {
     const neededMs = this.isUntold(id) ? nowMs + UNTOLD_MS : 0
     const needsTombstone = (neededMs > 0 || hasShadow(records.shadowUntilMs(id), nowMs)) && records.hasSpace()
     const record = needsTombstone ? records.read(id, usage.name, records.key(id)) : undefined
-    const tombstone = record && stubOf(record, nowMs, neededMs)
+    const tombstone = record && stubOf(record, nowMs, this.#tombstoneTtlMs, neededMs)
     if (tombstone === undefined) return index.remove(usage, id)
     const isNew = !index.isTombstone(id) && !index.isCopy(tombstone.partition)
     if (isNew) this.#limitTombstones(usage, entryBytes(tombstone))

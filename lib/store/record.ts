@@ -1,6 +1,6 @@
 /** A record, its cost in memory, and the tombstone that takes its place. */
 import { isWideKey } from './key-index.ts'
-import { type Lifetime, lifetimeBytes } from './lifetime.ts'
+import { type Lifetime, lifetimeBytes, withShadow } from './lifetime.ts'
 
 /** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
 export interface StoredRecord {
@@ -56,11 +56,21 @@ export function keyBytes(units: number, isWide: boolean): number {
 
 /**
  * The tombstone that takes the place of a record that has expired or was evicted (rule T1). It has the version of the
- * record. The result is undefined if no older record can come back.
+ * record. The result is undefined if no older record can come back. A shadow holds it for `ttlMs` at most, because rule P7
+ * covers longer splits. It keeps the rest of the shadow for the next record.
  */
-export function stubOf(record: StoredRecord, nowMs: number, neededUntilMs = 0): StoredRecord | undefined {
-  const shadowUntilMs = Math.max(record.lifetime?.shadowUntilMs ?? 0, neededUntilMs)
-  return hasShadow(shadowUntilMs, nowMs) ? tombstoneFor(record, shadowUntilMs) : undefined
+export function stubOf(
+  record: StoredRecord,
+  nowMs: number,
+  ttlMs: number,
+  neededUntilMs: number
+): StoredRecord | undefined {
+  const shadowUntilMs = record.lifetime?.shadowUntilMs ?? 0
+  const heldUntilMs = record.kind === 'value' ? Math.min(shadowUntilMs, record.expiresAtMs + ttlMs) : 0
+  const expiresAtMs = Math.max(heldUntilMs, neededUntilMs)
+  if (!hasShadow(expiresAtMs, nowMs)) return undefined
+  const expiry = withShadow({ expiresAtMs, lifetime: undefined }, shadowUntilMs > expiresAtMs ? shadowUntilMs : 0)
+  return { ...tombstoneFor(record, expiresAtMs), ...expiry }
 }
 
 /** A tombstone with the version of this record. */

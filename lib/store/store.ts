@@ -75,12 +75,12 @@ export interface Excess {
 export class Store {
   /** Each range tombstone that covers something new. */
   readonly tombstoneAdded = new Signal<RangeTombstone>()
+  readonly tombstoneTtlMs: number
   readonly #index: RecordIndex
   readonly #evictor: Evictor
   readonly #tombstones: RangeTombstones
   readonly #sweep: Sweep
   readonly #bytesMax: number
-  readonly #tombstoneTtlMs: number
   // Parts of the index, for direct access by reads.
   readonly #records: RecordIndex['records']
   readonly #rows: RecordIndex['records']['rows']
@@ -88,9 +88,9 @@ export class Store {
 
   constructor({ bytesMax, stats, random, tombstoneTtlMs = TOMBSTONE_TTL_MS }: StoreOptions) {
     this.#bytesMax = bytesMax
-    this.#tombstoneTtlMs = tombstoneTtlMs
+    this.tombstoneTtlMs = tombstoneTtlMs
     this.#index = new RecordIndex(random)
-    this.#evictor = new Evictor({ index: this.#index, bytesMax, stats })
+    this.#evictor = new Evictor({ index: this.#index, bytesMax, stats, tombstoneTtlMs })
     this.#tombstones = new RangeTombstones(tombstoneTtlMs, stats, tombstone => {
       this.#sweep.seekCovered()
       this.tombstoneAdded.emit(tombstone)
@@ -299,7 +299,7 @@ export class Store {
     const neededMs = isUntold ? nowMs + UNTOLD_MS : 0
     if (this.tombstoneOver(record, record.stamp) !== undefined)
       return isUntold ? tombstoneFor(record, neededMs) : undefined
-    return record.expiresAtMs > nowMs ? record : stubOf(record, nowMs, neededMs)
+    return record.expiresAtMs > nowMs ? record : stubOf(record, nowMs, this.tombstoneTtlMs, neededMs)
   }
 
   /** Removes the records behind this position. Another log goes on from there. */
@@ -323,14 +323,12 @@ export class Store {
 
   /**
    * A member behind a split may hold the record that this one replaces, and it may outlast the new one. So the new record
-   * leaves a tombstone until then (PROTOCOL T1). `tombstoneTtl` is the limit, because rule P7 covers longer splits.
+   * leaves a tombstone (PROTOCOL T1). A tombstone has a shadow too, and passes it on to the value that replaces it.
    */
   shadowed(record: StoredRecord, replaced?: StoredRecord): StoredRecord {
-    if (record.kind === 'tombstone') return record
     const { namespace, key, expiresAtMs, lifetime } = record
-    const shadowMs =
+    const untilMs =
       replaced === undefined ? this.shadowOver(namespace, key, expiresAtMs) : shadowOf(replaced, expiresAtMs)
-    const untilMs = Math.min(shadowMs, expiresAtMs + this.#tombstoneTtlMs)
     const hasShadow = untilMs <= (lifetime?.shadowUntilMs ?? 0)
     return hasShadow ? record : { ...record, ...withShadow({ expiresAtMs, lifetime }, untilMs) }
   }

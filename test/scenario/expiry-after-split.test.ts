@@ -39,3 +39,25 @@ it('an overwritten value does not come back if the only member with the later on
   await t.run('10s')
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => undefined))
 })
+
+/** The last value outlives each tombstone before it. So no tombstone would end, and nothing would count as gone (P7). */
+it.each([
+  ['a tombstone', undefined],
+  ['a value', '15s'],
+  ['the tombstone of an expired value', '1s']
+] as const)('an old value stays gone after a long split, if a short-lived one replaces %s', async (_, ttl) => {
+  const t = await withProducts(2, 8422, { backups: 1 }, { options: { tombstoneTtl: '10s' } })
+  const [cache, keys] = [products(t, 0), times(20, i => `key-${i}`)]
+  await t.until(cache.setMany(keys.map(key => [key, 'old'] as const)))
+  await t.run('1s')
+  t.cut([0], [1])
+  await t.run('8s')
+  if (ttl === undefined) await t.until(cache.deleteMany(keys))
+  else await t.until(cache.setMany(keys.map(key => [key, 'between', { ttl }] as const)))
+  await t.run('5s')
+  await t.until(cache.setMany(keys.map(key => [key, 'last', { ttl: '25s' }] as const)))
+  await t.run('45s')
+  t.heal()
+  await t.run('35s')
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => undefined))
+})
