@@ -75,7 +75,7 @@ const NO_LEFTOVER: Leftover = {
 }
 
 export class OtherLogs<P extends NewPrimary> {
-  /** The last epoch of another member that this one has heard of. */
+  /** The last epoch of another member that this one has heard of, unless the own log certainly lacks nothing of it. */
   #lastForeign = NO_EPOCH
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
@@ -147,6 +147,8 @@ export class OtherLogs<P extends NewPrimary> {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#own.state()
+    // The own log has all changes since that epoch, and they are merged. So no record without backups has to go.
+    if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'

@@ -6,10 +6,10 @@ import { ModelLog } from '../../property/partition-model.ts'
 const EPOCH = { stamp: 1, member: 'a', apartFrom: 1 }
 
 /** Each new record has a later version. */
-function emptyLog(): ModelLog {
+function emptyLog(backups = 1): ModelLog {
   let nowMs = 0
   return new ModelLog(
-    { members: 2, backups: 1, acks: 1 },
+    { members: 2, backups, acks: 1 },
     () => ++nowMs,
     () => {}
   )
@@ -86,6 +86,23 @@ test.each([
   partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
   expect(log.records.get('k')?.record).toBe(newer)
   expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
+})
+
+test('a primary keeps the later value without backups of the log that it begins with, if it has missed no epoch', () => {
+  const log = emptyLog(0)
+  const partition = partitionAt('a', log)
+  partition.promise({ stamp: 5, member: 'd' })
+  partition.take({ ...EPOCH, stamp: 6 }, [])
+  const [earlier, later] = [log.recordOf('k', ['earlier']), log.recordOf('k', ['later'])]
+  partition.changed(log.put(earlier, []))
+
+  // The other side of a split has an earlier epoch than `d`, and the longer log.
+  const history = [{ stamp: 2, member: 'b', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, history, upTo: 2, last: 2, stamp: later.stamp })
+  const entries = [{ position: 2, record: later, writes: [] }]
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect(log.records.get('k')?.record).toBe(later)
 })
 
 test.each([
