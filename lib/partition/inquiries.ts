@@ -98,7 +98,8 @@ export class Inquiries {
     const news = tombstoneNews.unsentTo(peer)
     const numbers = partitions.map(({ number }) => number)
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
-    const request = { type: 'ask', ...hashes, stamp, partitions: numbers, tombstones: news.tombstones } as const
+    const { isNew } = topology.losses
+    const request = { type: 'ask', ...hashes, stamp, isNew, partitions: numbers, tombstones: news.tombstones } as const
     const askAgain = (): void => {
       for (const partition of partitions)
         if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
@@ -120,9 +121,10 @@ export class Inquiries {
   }
 
   #answered(peer: PeerId, stamp: number, partitions: readonly Partition[], reply: MessageOf<'states'>): void {
-    const { tombstoneNews, writeLog, onContested } = this.#deps
+    const { tombstoneNews, writeLog, topology, onContested } = this.#deps
     this.#deps.onEpoch(reply.lastEpoch)
     tombstoneNews.heard(reply.tombstones)
+    topology.losses.heard(reply.lost, topology.table())
     for (const writer of reply.writers) writeLog.close(writer)
     const states = new Map(reply.states.map(state => [state.partition, state]))
     const refused = new Set(reply.refused)

@@ -87,15 +87,15 @@ export class PeerRequests {
 
   #asked(peer: PeerId, request: MessageOf<'ask'>): Reply {
     if (!this.#isAgreed(peer, request)) return { type: 'notPrimary' }
-    const { stamp, partitions, tombstones } = request
-    const { writeLog } = this.#deps
+    const { stamp, tombstones } = request
+    const partitions = request.partitions.filter(number => number < PARTITIONS)
+    const { writeLog, topology } = this.#deps
     this.#deps.tombstoneNews.heard(tombstones)
     const epoch = { stamp, member: peer }
     this.#deps.takeovers.heardEpoch(stamp)
     const refused: number[] = []
     const states: MessageOf<'states'>['states'][number][] = []
     for (const number of partitions) {
-      if (number >= PARTITIONS) continue
       const partition = this.#deps.partitionAt(number)
       if (!partition.promise(epoch)) refused.push(number)
       else if (!partition.log.isEmpty) states.push({ partition: number, ...partition.log.state() })
@@ -104,6 +104,7 @@ export class PeerRequests {
       type: 'states',
       states,
       refused,
+      lost: request.isNew ? topology.losses.lostIn(partitions) : [],
       lastEpoch: this.#deps.takeovers.lastEpochStamp,
       writers: writeLog.openNumbers(),
       tombstones: this.#deps.tombstoneNews.answerTo(peer)

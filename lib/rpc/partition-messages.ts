@@ -8,6 +8,7 @@ import type { StoredRecord } from '../store/record.ts'
 import { MADE_LAYOUTS } from './change-messages.ts'
 import {
   anyOf,
+  BACKUPS_MAX,
   backups,
   bytes,
   count,
@@ -106,6 +107,10 @@ export const logState = {
 } as const
 const state = object({ partition: count, ...logState })
 
+/** The members that held the records of a partition with so many `backups`. All were lost, the last one at `atMs`. */
+const lostHolders = { partition: count, backups, holders: listOf(peerText, BACKUPS_MAX + 1, 'holders'), atMs: real }
+export type LostHolders = Fields<typeof lostHolders>
+
 /**
  * A range or tag tombstone, made at `atMs`. It kills older records of a cache:
  * - `prefix`: those whose key begins with `text`
@@ -142,6 +147,8 @@ export const REPLICA_LAYOUTS = {
     viewHash: real,
     processesHash: real,
     stamp: real,
+    /** The sender may not have seen the latest losses of members (PROTOCOL Q8). */
+    isNew: flag,
     partitions: listOf(count, PARTITIONS_MAX, 'partitions'),
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },
@@ -150,6 +157,8 @@ export const REPLICA_LAYOUTS = {
     states: listOf(state, PARTITIONS_MAX, 'states'),
     /** Partitions for which the sender has heard of a higher epoch. */
     refused: listOf(count, PARTITIONS_MAX, 'refused'),
+    /** Empty unless the question has `isNew`. */
+    lost: listOf(object(lostHolders), BACKUPS_MAX * PARTITIONS_MAX, 'lost'),
     /** The highest stamp of an epoch that the sender has heard of. A new epoch must be higher. */
     lastEpoch: real,
     writers,

@@ -21,12 +21,17 @@
  * After the end of all processes, some may come back from the disk sooner than others. Until as many are here as before,
  * a key that has no value here may have one on a disk that is still missing. So it is unknown too.
  *
- * Not promised: members that join later do not know of the loss. Two members that stalled together trust the records
- * that only they hold. After a minute all of this ends, and only `minMembers` protects against it.
+ * A member that joins later has not seen the loss. The others tell it when it asks them for a partition.
+ *
+ * Not promised: two members that stalled together trust the records that only they hold. After a minute all of this ends,
+ * and only `minMembers` protects against it.
  */
 import type { MemberRecord } from '../membership/view.ts'
+import { PARTITIONS } from '../placement/hash.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
+import { BACKUPS_MAX } from '../rpc/fields.ts'
+import type { LostHolders } from '../rpc/partition-messages.ts'
 import { stampOf } from '../store/version.ts'
 
 /** Losses that are further apart do not count together. By then the remaining replicas have made new backups. */
@@ -69,6 +74,10 @@ export class RecentLosses {
   readonly #deps: RecentLossesDeps
   /** The data members that have departed with their records in the last 70 s. */
   readonly #departures = new Map<PeerId, Departure>()
+  /** The losses that other members have told, by `placeOf`. */
+  readonly #told = new Map<number, LostHolders>()
+  /** When this member got its place in the table. */
+  #joinedMs = NEVER
   #leftBehindMs = NEVER
   /** Others may have replaced older versions than this without this member. 0 if they cannot have. */
   leftBehindStamp = 0
@@ -85,11 +94,13 @@ export class RecentLosses {
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
+    if (!before.has(this.#deps.self)) this.#joinedMs = atMs
     for (const id of before.ids.filter(id => !after.has(id))) {
       const earlier = departures.get(id)
       const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
       departures.set(id, { tables: [...first, before], atMs })
     }
+    for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
   }
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
@@ -97,6 +108,33 @@ export class RecentLosses {
     for (const [id, { atMs }] of this.#departures)
       if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, atMs) === 0) this.#departures.delete(id)
     return this.#departures
+  }
+
+  /** This member has joined so recently that losses from before may still count. */
+  get isNew(): boolean {
+    return this.#leftMs(UNKNOWN_MS_MAX, this.#joinedMs) > 0
+  }
+
+  /** The losses in these partitions, for a new member that takes them. */
+  lostIn(partitions: readonly number[]): LostHolders[] {
+    const all: LostHolders[] = []
+    if (this.#recent().size + this.#told.size === 0) return all
+    for (const partition of partitions)
+      for (let backups = 1; backups <= BACKUPS_MAX; backups++) {
+        const lost = this.#lostHolders(partition, backups)
+        if (lost !== undefined) all.push(lost)
+      }
+    return all
+  }
+
+  heard(all: readonly LostHolders[], table: PartitionTable): void {
+    for (const lost of all)
+      if (lost.partition < PARTITIONS && this.#isStillLost(lost, table))
+        this.#told.set(placeOf(lost.partition, lost.backups), lost)
+  }
+
+  #isStillLost({ holders, atMs }: LostHolders, table: PartitionTable): boolean {
+    return this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0 && !holders.some(id => table.has(id))
   }
 
   /** The peer has left, and other members have all its records. */
@@ -138,7 +176,7 @@ export class RecentLosses {
     const ms = Math.min(UNKNOWN_MS_MAX, lifeMs)
     if (stamp > 0) return this.mayBeReplaced(stamp) ? this.#leftMs(ms, this.#leftBehindMs) : 0
     const awaySinceMs = isPersisted && this.#areHoldersAway(backups) ? this.#before.backMs : NEVER
-    return this.#leftMs(ms, Math.max(this.#holdersLostAtMs(partition, backups), awaySinceMs))
+    return this.#leftMs(ms, Math.max(this.#lostHolders(partition, backups)?.atMs ?? NEVER, awaySinceMs))
   }
 
   /** Among so many missing members may be all that held the key. */
@@ -146,18 +184,21 @@ export class RecentLosses {
     return this.#before.members - this.#deps.countMembers() > backups
   }
 
-  /** When the last holder was lost, if all were lost together and one of them may come back. */
-  #holdersLostAtMs(partition: number, backups: number): number {
+  /** The holders that were lost last, if all were lost together and one of them may come back. */
+  #lostHolders(partition: number, backups: number): LostHolders | undefined {
     // A cache without backups loses values with each crash, so only being left behind counts there.
-    if (backups === 0 && this.leftBehindStamp === 0) return NEVER
-    let latestMs = NEVER
+    if (backups === 0 && this.leftBehindStamp === 0) return undefined
+    const { hasEnded } = this.#deps
+    const told = this.#told.get(placeOf(partition, backups))
+    let latest = told?.holders.every(hasEnded) === false ? told : undefined
     for (const { tables, atMs } of this.#recent().values())
       for (const table of tables) {
         const holders = table.replicas(partition).slice(0, backups + 1)
         const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
-        if (lastMs - atMs <= TOGETHER_MS && !holders.every(this.#deps.hasEnded)) latestMs = Math.max(latestMs, lastMs)
+        if (lastMs - atMs <= TOGETHER_MS && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
+          latest = { partition, backups, holders, atMs: lastMs }
       }
-    return latestMs
+    return latest
   }
 
   /** Infinity if the member is not lost. */
@@ -171,6 +212,10 @@ export class RecentLosses {
   #leftMs(ms: number, sinceMs: number): number {
     return Math.max(0, sinceMs + ms - this.#deps.nowMs())
   }
+}
+
+function placeOf(partition: number, backups: number): number {
+  return backups * PARTITIONS + partition
 }
 
 /** The members that have keys, or will have some after their start. The others have no files. */

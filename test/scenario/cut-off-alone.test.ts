@@ -242,3 +242,19 @@ it('a member that stood still and is then cut off reads its own keys before its 
     expect(await t.until(lists(t, 0).getMany(own)), `seed ${seed}`).toEqual(own.map(() => ['first']))
   }
 })
+
+it('a process that starts during a split replaces no list of the other side, and begins new ones after it', async () => {
+  const t = await startWithLists(6, 7)
+  await t.until(mesh(t, 5).leave())
+  await t.run('15s')
+  t.cut([0, 1, 2], [3, 4, 5])
+  await t.run('8s')
+  t.restart(5)
+  await t.run('5s')
+  const append = (key: string) => lists(t, 5).update(key, now => [...(now ?? []), 'bolt'])
+  await t.until(Promise.all(KEYS.map(key => orOurError(append(key)))))
+  t.heal()
+  await t.run('10s')
+  for (const list of await t.until(lists(t, 0).getMany(KEYS))) expect(list).toContain('first')
+  expect(await t.until(Promise.all(KEYS.map(key => append(`new ${key}`))))).toEqual(KEYS.map(() => ['bolt']))
+})

@@ -54,3 +54,13 @@ it('a table is dropped when its departure is over, even if no other table follow
   expect(losses.unknownMs(WANTED)).toBe(0)
   expect(replicas).not.toHaveBeenCalled()
 })
+
+it('a newcomer takes over the losses that it is told, until a holder is back', () => {
+  const witness = lossesOf(new Set(['a', 'b']), new Set())
+  witness.tableChanged(held('a', 'b', 'us', 'old'), held('us', 'old'))
+  const newcomer = lossesOf(new Set(), new Set())
+  newcomer.heard(witness.lostIn([0]), held('us', 'new'))
+  expect([1, 2].map(backups => newcomer.unknownMs({ ...WANTED, backups }))).toEqual([60_000, 0])
+  newcomer.tableChanged(held('us', 'new'), held('b', 'us', 'new'))
+  expect(newcomer.unknownMs(WANTED)).toBe(0)
+})
