@@ -24,6 +24,9 @@ import type { Address, PeerId } from '../../ports/transport.ts'
 const LEAVE_MS_MIN = 50
 /** The thread closes its links within this time after its deadline. */
 const CLOSE_MS_MAX = 3_000
+/** The thread reports twice a second. It hangs if so many checks in a row find no new report. */
+const SILENT_CHECKS_MAX = 5
+const CHECK_EVERY_MS = 1_000
 const FINE: Verdict = { ok: true, reasons: [] }
 const HANGS = withoutKeys('The thread with the keys does not answer. Restart this process if that lasts.')
 
@@ -54,6 +57,7 @@ export class ThreadedMember extends LocalMember {
   readonly #thread: Thread<ThreadAnswers>
   /** Undefined until the thread has joined, and after it has left. */
   #threadHealth: Health | undefined
+  #silentChecks = 0
   #isLeaving = false
 
   constructor(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[], thread: Thread<ThreadAnswers>) {
@@ -77,9 +81,22 @@ export class ThreadedMember extends LocalMember {
     // The id must be known before the first link. Otherwise the thread would count as another process.
     membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named })
     this.#threadHealth = await this.#thread.ask('join', undefined)
+    this.#checkLater()
+  }
+
+  /**
+   * Checks are counted instead of time, because a blocked application reads no reports. The failure detector cannot
+   * decide this: a busy application may have no link to its thread for long.
+   */
+  #checkLater(): void {
+    this.modules.clock.after(CHECK_EVERY_MS, () => {
+      this.#silentChecks++
+      if (this.state === 'ready') this.#checkLater()
+    })
   }
 
   hear({ health = this.#threadHealth, line }: ThreadNews): void {
+    this.#silentChecks = 0
     this.#threadHealth = health
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
   }
@@ -91,14 +108,8 @@ export class ThreadedMember extends LocalMember {
   override health(): Health {
     const health = super.health()
     if (this.#threadHealth === undefined) return health
-    return healthOfBoth(health, this.#threadHealth.live.ok && this.#isThreadSilent() ? HANGS : this.#threadHealth)
-  }
-
-  /** The failure detector decides, because it knows whether this member has stood still itself. */
-  #isThreadSilent(): boolean {
-    const { membership, topology } = this.modules
-    const thread = membership.companion as PeerId
-    return this.state === 'ready' && topology.instanceIdOf(thread) === undefined
+    const hangs = this.#threadHealth.live.ok && this.#silentChecks >= SILENT_CHECKS_MAX
+    return healthOfBoth(health, hangs ? HANGS : this.#threadHealth)
   }
 
   override async ready(options: ReadyOptions = {}): Promise<void> {

@@ -74,11 +74,19 @@ it('is safe to stop after it has left, whatever its thread has told before', asy
   expect(member.health().safeToStop.ok).toBe(true)
 })
 
+/** The thread reports its health for so many seconds. The application is live all the time. */
+async function expectLive(t: Cluster, member: ThreadedMember, seconds: number): Promise<void> {
+  for (let i = 0; i < seconds * 2; i++) {
+    member.hear({ health: mesh(t, 0).health() })
+    await t.run('500ms')
+    expect(member.health().live.ok).toBe(true)
+  }
+}
+
 it('is not live while its thread hangs', async () => {
   const t = await formed(2, { seed: 5 })
   const member = await application(t, () => [THREAD_ADDRESS])
-  await t.until(member.ready())
-  expect(member.health().live.ok).toBe(true)
+  await expectLive(t, member, 10)
   t.pause(0)
   await t.run('2s')
   expect(member.health().live.ok).toBe(true)
@@ -87,6 +95,10 @@ it('is not live while its thread hangs', async () => {
     expect(member.health().live.reasons).toEqual([expect.stringContaining('does not answer')])
   }
   t.resume(0)
-  await t.run('15s')
-  expect(member.health().live.ok).toBe(true)
+  await expectLive(t, member, 1)
+})
+
+it('is live while its thread reports, although the two have no link yet', async () => {
+  const t = await formed(1, { seed: 6 })
+  await expectLive(t, await application(t, () => []), 10)
 })
