@@ -145,7 +145,7 @@ export interface Cache<V, K extends Key = string> {
   transaction<R>(key: K, work: TransactionWork<R>): Promise<R>
   /**
    * Gives the value a new TTL, which begins now. Returns false if there is no fresh value. The version stays,
-   * unless an earlier TTL would have ended later.
+   * unless the value now ends earlier.
    *
    * @example await sessions.touch(id, '30m')
    */

@@ -159,7 +159,7 @@ export class Changes {
 
   /**
    * The value is the same, so its version stays. But of two records with one version, the later expiry wins. So an
-   * earlier expiry needs a new version if another member may have the later one (PROTOCOL C3).
+   * earlier expiry needs a new version (PROTOCOL C3). A shadow needs none, because it comes from older versions.
    */
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, meshClock, versions } = this.#deps
@@ -174,10 +174,11 @@ export class Changes {
     const reply = { type: 'touched', existed: true } as const
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
-    if (store.shadowOver(request.namespace, request.key, expiry.expiresAtMs) > 0)
+    if (expiry.expiresAtMs < found.expiresAtMs)
       return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews }) }
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
-    const record = { ...found, ...expiry, isNews, backups: Math.max(found.backups, request.backups) }
+    const backups = Math.max(found.backups, request.backups)
+    const record = store.shadowed({ ...found, ...expiry, isNews, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
   }
 
