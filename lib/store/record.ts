@@ -19,7 +19,7 @@ export interface StoredRecord {
   readonly isNews: boolean
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
   readonly backups: number
-  /** Undefined if the value is fresh until it expires, and has neither tags nor a shadow. */
+  /** Undefined if the value is fresh until it expires, and has neither tags nor a shadow. A tombstone uses only the shadow. */
   readonly lifetime?: Lifetime | undefined
 }
 

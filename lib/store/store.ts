@@ -58,7 +58,7 @@ export interface StoreOptions {
   readonly bytesMax: number
   readonly stats: Stats
   readonly random: Random
-  /** The lifetime of range tombstones. */
+  /** The lifetime of range tombstones, and the longest time by which a tombstone outlasts the value that it follows. */
   readonly tombstoneTtlMs?: number
 }
 
