@@ -75,7 +75,7 @@ const NO_LEFTOVER: Leftover = {
 }
 
 export class OtherLogs<P extends NewPrimary> {
-  /** The last epoch of another member that this one has heard of, unless the own log certainly lacks nothing of it. */
+  /** The last epoch of another member that this one has heard of. It is forgotten if it is no reason to drop values. */
   #lastForeign = NO_EPOCH
   /** The last epoch before the own one. */
   #epochBefore = NO_EPOCH
@@ -147,7 +147,8 @@ export class OtherLogs<P extends NewPrimary> {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#own.state()
-    // The own log has all changes since that epoch, and they are merged. So no record without backups has to go.
+    // This member was primary after that epoch, and has dropped its outdated values without backups then. The copied ones
+    // lie behind the fork, and a merge would keep them too.
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE

@@ -22,6 +22,7 @@ import { type Course, type History, isSameEpoch, lastEpoch, type NewEpoch, withE
 
 export interface OwnLogDeps {
   readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'raisePosition'>
+  /** The entries of all partitions. */
   readonly log: Log
 }
 
@@ -48,7 +49,7 @@ export class OwnLog implements Course {
     this.#deps = deps
   }
 
-  /** Another array after each change of the epoch, and after each time that this member has begun to follow. */
+  /** The array is replaced, never changed. That happens with each epoch, and whenever this member begins to follow. */
   get history(): History {
     return this.#history
   }
@@ -76,6 +77,7 @@ export class OwnLog implements Course {
     return this.gone.last.position === 0 && this.#deps.store.lastEntry(this.#number) === 0
   }
 
+  /** The log has no epoch, and no position. */
   get isUnused(): boolean {
     return this.#history === NO_HISTORY && this.lastPosition === 0
   }
@@ -86,12 +88,12 @@ export class OwnLog implements Course {
     return { history: this.#history, upTo: this.upTo, last, depth, gone: this.gone.last, stamp: this.#stamp }
   }
 
-  /** A record without backups was at the last primary only. So no other log is better without it. */
+  /** `lacksBelow`, or 0 if the log lacks only records without backups. All logs but that of the last primary lack those. */
   get #lackedWithBackups(): number {
     return this.#lacksBelow > 1 ? this.#lacksBelow : 0
   }
 
-  /** This member had the log when its process ended. */
+  /** This member had the log when its process ended. It has not led since it started. */
   restore({ history, upTo, depth, gone, stamp }: LogState): void {
     const { store } = this.#deps
     this.#history = history
@@ -173,6 +175,7 @@ export class OwnLog implements Course {
     return lacksBelow
   }
 
+  /** The own epoch ends, even if it has never begun. */
   stopLeading(): void {
     this.#upTo = this.upTo
     this.#depth = Math.max(this.#lackedWithBackups, this.#depth)
@@ -235,7 +238,7 @@ export class OwnLog implements Course {
     if (history.length === 0) this.gone.forget()
   }
 
-  /** This member has no room for its copy. */
+  /** This member has no room for its copy. The store never gives up the log of a primary. */
   giveUp(): void {
     this.#followFrom({ fork: 0, depth: 0, history: NO_HISTORY })
     this.hasNoRoom = true

@@ -112,7 +112,7 @@ export class Partition {
     return (this.isLevel || this.role === 'primary') && !this.isDoubted && !others.includes(this.promised.member)
   }
 
-  /** This member decides from now on. See `OwnLog.lead` for the numbers. */
+  /** This member decides from now on. `lacked` and the result are as in `OwnLog.lead`. */
   begin(lacked: number): number {
     this.role = 'primary'
     this.isDoubted = false

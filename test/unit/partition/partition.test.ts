@@ -88,7 +88,7 @@ test.each([
   expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
 
-test('a primary keeps the later value without backups of the log that it begins with, if it has missed no epoch', () => {
+test('a primary keeps the later value without backups of the log that it begins with, if it has led last', () => {
   const log = emptyLog(0)
   const partition = partitionAt('a', log)
   partition.promise({ stamp: 5, member: 'd' })
