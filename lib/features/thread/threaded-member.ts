@@ -91,7 +91,7 @@ export class ThreadedMember extends LocalMember {
   #checkLater(): void {
     this.modules.clock.after(CHECK_EVERY_MS, () => {
       this.#silentChecks++
-      if (this.state === 'ready') this.#checkLater()
+      if (this.state !== 'left') this.#checkLater()
     })
   }
 
