@@ -25,9 +25,18 @@ const locksOfOneProcess = {
     id === './node.js' && /[\\/]mortice[\\/]/.test(importer) ? join(dirname(importer), 'react-native.js') : null
 }
 
+// The crypto module of Node makes and checks the keys of members. libp2p also brings elliptic curves in JavaScript, for other
+// kinds of keys. They are a ninth of its code, and compute their constants at each start.
+const CURVES = '\0curves'
+const noCurves = {
+  name: 'no curves',
+  resolveId: id => (id.startsWith('@noble/curves/') ? CURVES : null),
+  load: id => (id === CURVES ? 'export const ed25519 = undefined, secp256k1 = undefined' : null)
+}
+
 const bundle = await rolldown({
   input: entry,
-  plugins: [locksOfOneProcess],
+  plugins: [locksOfOneProcess, noCurves],
   platform: 'node',
   // A shim must run before libp2p. It exports nothing, and would otherwise be removed as dead code.
   treeshake: { moduleSideEffects: true },
