@@ -219,8 +219,8 @@ describe('gossip', () => {
       spokes[0]!.pubsub.publish('topic', Buffer.from('news'))
       return received.includes('hub: news')
     }, 'the hub receives gossip')
-    // gossipsub makes its offers once a second.
-    await sleep(2_500)
+    // gossipsub makes its offers with each heartbeat.
+    await sleep(6_000)
     expect(new Set(received.filter(text => text.endsWith('news')))).toEqual(new Set(['hub: news']))
   })
 
@@ -272,6 +272,8 @@ describe('gossip', () => {
     const { score } = b.gossip as unknown as { score: { deliveryRecords: { records: Map<string, unknown> } } }
     expect(score.deliveryRecords.records.size, 'notes that gossipsub keeps of deliveries').toBe(0)
     expect(b.gossip, 'notes that gossipsub keeps of senders').toHaveProperty('acceptFromWhitelist.size', 0)
+    expect(await b.libp2p.peerStore.all(), 'peers that libp2p keeps').toEqual([])
+    expect(b.gossip, 'messages that gossipsub keeps').toHaveProperty('mcache.size', 0)
   })
 })
 

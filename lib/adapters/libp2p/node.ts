@@ -64,8 +64,10 @@ const GOSSIP = {
   floodPublish: true,
   ...{ D: 0, Dlo: 0, Dhi: 0, Dout: 0, Dscore: 0 },
   // By default, each listener offers a message to a quarter of its peers, three times. That grows with the square of the
-  // members. Without offers nobody asks for a message, so it is kept only until the next heartbeat.
-  ...{ Dlazy: 0, gossipFactor: 0, mcacheGossip: 1, mcacheLength: 1 },
+  // members. Without offers nobody asks for a message.
+  ...{ Dlazy: 0, gossipFactor: 0 },
+  // So a heartbeat only forgets the ids of old messages. But it wakes the process, and visits all peers for each topic.
+  heartbeatInterval: 5_000,
   batchPublish: true,
   allowPublishToZeroTopicPeers: true,
   ignoreDuplicatePublishError: true,
@@ -116,6 +118,7 @@ export async function meshNode(): Promise<MeshNode> {
   })
   const { gossip, parts } = libp2p.services
   keepNoScores(gossip)
+  keepNoPeers(libp2p)
   return nodeOf(libp2p, gossip, parts as Parts)
 }
 
@@ -125,12 +128,23 @@ export async function meshNode(): Promise<MeshNode> {
  *
  * - It notes each delivery for two minutes. That takes some 50 MB at a thousand messages a second.
  * - It notes each sender. The last message of a leaving member is read after the end of its link, so its note would stay.
+ * - It keeps each message for several heartbeats, in case that a peer asks for it.
  */
 function keepNoScores(gossip: object): void {
   const ignore = (): void => {}
-  const { score = {} } = gossip as { score?: object }
+  const { score = {}, mcache = {} } = gossip as { score?: object; mcache?: object }
   Object.assign(score, { validateMessage: ignore, deliverMessage: ignore, duplicateMessage: ignore })
+  Object.assign(mcache, { put: ignore })
   Object.assign(gossip, { acceptFrom: () => true })
+}
+
+/**
+ * libp2p writes the protocol of each new stream into its peer store, under a lock, and never forgets a peer. Only its own
+ * dials would read that. So the store stays empty.
+ */
+function keepNoPeers({ peerStore }: Libp2p): void {
+  const ignore = async (): Promise<void> => {}
+  Object.assign(peerStore, { merge: ignore, patch: ignore })
 }
 
 interface Parts {
@@ -178,7 +192,7 @@ export function relayOf({ remoteAddr }: Connection): PeerId | undefined {
 
 /**
  * The next heartbeat of gossipsub survives the stop of libp2p. It has no effect, but would keep a finished process alive
- * for up to a second. If this private field moves, only that second is lost.
+ * for some seconds. If this private field moves, only these are lost.
  */
 function heartbeatTimerOf(gossip: object): NodeJS.Timeout | undefined {
   return (gossip as { status?: { heartbeatTimeout?: NodeJS.Timeout } }).status?.heartbeatTimeout

@@ -125,7 +125,6 @@ class Libp2pTransport implements Transport {
         (stream: Stream, connection: Connection) => void this.#relay.onStream(stream, connection),
         { maxInboundStreams: RELAYED_STREAMS_MAX, maxOutboundStreams: RELAYED_STREAMS_MAX }
       )
-      libp2p.addEventListener('peer:disconnect', event => this.#onDisconnect(event.detail))
       await libp2p.start()
       this.pubsub.start()
       this.#ownAddresses = await this.#listen()
@@ -241,14 +240,6 @@ class Libp2pTransport implements Transport {
   }
 
   // Ends ------------------------------------------------------------------------------------------------------------
-
-  /** Removes the peer from libp2p's peer store, which never forgets an id. Each restarted process has a new one. */
-  #onDisconnect(peer: Connection['remotePeer']): void {
-    this.#node.libp2p.peerStore.delete(peer).catch((err: unknown) => {
-      // This only costs memory, and the next disconnect of the peer tries again.
-      this.#init.log.debug({ err }, 'a peer that has gone could not be forgotten')
-    })
-  }
 
   async #stop(): Promise<void> {
     this.#events.close()
