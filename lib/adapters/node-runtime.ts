@@ -22,6 +22,9 @@ const turnMs = turnTime(monotonicMs, process.nextTick.bind(process))
 /** A timer that is so late fires after a turn in which this process was blocked. */
 const LATE_MS = 50
 
+/** A longer timer gets a millisecond more. Otherwise it would often fire too early, and wake the process twice. */
+const LONG_MS = 100
+
 /** The longest timeout of the platform. A longer one would fire at once, so a long wait takes several timers. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 
@@ -44,7 +47,7 @@ function processorMs(): number {
 function after(ms: number, fn: () => void): Cancel {
   const dueMs = monotonicMs() + ms
   let isCancelled = false
-  let timer = arm(ms)
+  let timer = arm(ms < LONG_MS ? ms : ms + 1)
 
   function arm(waitMs: number) {
     return startTimer(onTimer, Math.min(Math.ceil(waitMs), TIMER_MS_MAX)).unref()
