@@ -5,7 +5,7 @@
  * - A member writes its file under another name and then renames it. So nobody reads half a file.
  * - It touches its file every few seconds. So the file of a crashed member grows old.
  * - Each search removes old files, and files whose process has exited.
- * - A file keeps its contents. So a search reads a known file again only if it may have grown old.
+ * - A file keeps its contents. So a search only checks the age of a known file, and only if it may have grown old.
  * - A member may have slept for so long that others removed its file. It then writes the file again.
  * - The last member that leaves removes the directory of the mesh.
  * - Members connect by socket files in the same place (`socket-file.ts`). A file without its process is removed too.
@@ -43,6 +43,8 @@ const STALE_MS = 60_000
 /** The most bytes that are read of a file. A member writes far fewer. */
 const FILE_BYTES_MAX = 16 * 1024
 const FILES_MAX = 1_024
+/** The number of files that are read at once. Each step of a single read would wake the process. */
+const READS_MAX = 16
 const ADDRESSES_MAX = 16
 const ADDRESS_CHARACTERS_MAX = 300
 const PROJECT_CHARACTERS_MAX = 4_096
@@ -65,7 +67,7 @@ interface Member {
 
 interface MemberFile {
   readonly member: Member
-  readonly touchedMs: number
+  touchedMs: number
 }
 
 export interface LocalOptions {
@@ -202,19 +204,22 @@ async function readMembers(
   signal: AbortSignal
 ): Promise<readonly Member[]> {
   const names = new Set((await namesIn(dir)).slice(0, FILES_MAX))
-  for (const [name, { member, touchedMs }] of known)
-    if (!names.has(name) || isStale(touchedMs) || hasExited(member)) known.delete(name)
+  for (const [name, { member }] of known) if (!names.has(name) || hasExited(member)) known.delete(name)
   let unreadable: Error | undefined
   const onUnreadable = (error: Error): void => {
     unreadable ??= error
   }
-  for (const name of names) {
+  const check = async (name: string): Promise<void> => {
     signal.throwIfAborted()
-    if (name === `${self}.json` || known.has(name)) continue
-    const path = join(dir, name)
+    const [path, before] = [join(dir, name), known.get(name)]
+    if (before !== undefined) before.touchedMs = await touchedAtMs(path)
+    if (before !== undefined && !isStale(before.touchedMs)) return
+    known.delete(name)
     if (MEMBER_FILE.test(name)) for (const file of await readMember(path, onUnreadable)) known.set(name, file)
     else if (UNFINISHED_FILE.test(name) && isStale(await touchedAtMs(path))) await remove(path)
   }
+  const due = [...names].filter(name => name !== `${self}.json` && isStale(known.get(name)?.touchedMs ?? 0))
+  for (let i = 0; i < due.length; i += READS_MAX) await Promise.all(due.slice(i, i + READS_MAX).map(check))
   if (known.size === 0 && unreadable !== undefined) throw unreadable
   return [...known.values()].map(({ member }) => member)
 }
