@@ -403,10 +403,7 @@ export class Membership {
   /** Links note when a frame arrives, because a step for each frame would cost more than the frame. */
   #stepHeard(sinceMs: number): void {
     const { links } = this.#deps
-    for (const peer of links.peers()) {
-      const atMs = links.lastFrameAtMs(peer)
-      if (atMs >= sinceMs) this.#step({ type: 'heard', peer, atMs })
-    }
+    for (const peer of links.heardSince(sinceMs)) this.#step({ type: 'heard', peer, atMs: links.lastFrameAtMs(peer) })
   }
 
   #isOther(peer: PeerId): boolean {

@@ -94,8 +94,10 @@ export class Protocol {
    * member without a link may have ended long ago.
    */
   get servesSinceMs(): number {
-    const serving = this.view.dataMembers().filter(({ id }) => id === this.self.id || this.isLinked(id))
-    return Math.min(Number.POSITIVE_INFINITY, ...serving.map(member => member.servesSinceMs))
+    let earliestMs = Number.POSITIVE_INFINITY
+    for (const { id, servesSinceMs } of this.view.dataMembers())
+      if (servesSinceMs < earliestMs && (id === this.self.id || this.isLinked(id))) earliestMs = servesSinceMs
+    return earliestMs
   }
 
   isLinked(peer: PeerId): boolean {

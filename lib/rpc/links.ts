@@ -139,6 +139,15 @@ export class Links implements LinkEvents {
     return this.#links.get(peer)?.relay
   }
 
+  /** The peers of which a frame has come since then. */
+  heardSince(sinceMs: number): PeerId[] {
+    const heard: PeerId[] = []
+    this.#links.forEach((link, peer) => {
+      if (link.lastFrameAtMs >= sinceMs && this.has(peer)) heard.push(peer)
+    })
+    return heard
+  }
+
   lastFrameAtMs(peer: PeerId): number {
     return this.#links.get(peer)?.lastFrameAtMs ?? 0
   }
