@@ -128,9 +128,11 @@ export class RecentLosses {
   }
 
   heard(all: readonly LostHolders[], table: PartitionTable): void {
+    // A loss that lies ahead would refuse writes for longer than a minute.
+    const nowMs = this.#deps.nowMs()
     for (const lost of all)
       if (lost.partition < PARTITIONS && this.#isStillLost(lost, table))
-        this.#told.set(placeOf(lost.partition, lost.backups), lost)
+        this.#told.set(placeOf(lost.partition, lost.backups), { ...lost, atMs: Math.min(lost.atMs, nowMs) })
   }
 
   #isStillLost({ holders, atMs }: LostHolders, table: PartitionTable): boolean {

@@ -64,3 +64,9 @@ it('a newcomer takes over the losses that it is told, until a holder is back', (
   newcomer.tableChanged(held('us', 'new'), held('b', 'us', 'new'))
   expect(newcomer.unknownMs(WANTED)).toBe(0)
 })
+
+it('a loss that is told with a time ahead lasts a minute', () => {
+  const newcomer = lossesOf(new Set(), new Set())
+  newcomer.heard([{ partition: 0, backups: 1, holders: ['a', 'b'], atMs: Number.POSITIVE_INFINITY }], held('us'))
+  expect(newcomer.unknownMs(WANTED)).toBe(60_000)
+})
