@@ -25,11 +25,11 @@ export interface MeshEvents {
   leave: Member
   /** The member does not answer. It keeps its keys unless it is declared dead. */
   suspect: Member
-  /** All present members, after any change. */
+  /** All present members, after any change but `relay`. */
   view: readonly Member[]
   /** This member has joined. It comes before `createMesh` resolves. */
   ready: undefined
-  /** This member has received keys from others. */
+  /** This member has received keys as their primary. */
   rebalanced: Rebalanced
   /** A warning, as in the log. */
   warning: { code: string; message: string }

@@ -49,7 +49,7 @@ export class Stats {
   valuesTooLargeTotal = 0
   /** Values evicted to make room. */
   evictionsTotal = 0
-  /** Values dropped because their time was over. */
+  /** Values dropped because their time was over. Backups count too. */
   expirationsTotal = 0
   /** Tombstones dropped before their time, because there were too many. */
   tombstonesEvictedTotal = 0
