@@ -33,11 +33,8 @@ export function invocationOf(argv: readonly string[]): Invocation {
     throw new WrongUsage(`There is no command '${name}'. There are: ${Object.keys(COMMANDS).join(', ')}. ${seeHelp()}`)
   }
   if (options.help) return { kind: 'help', text: helpOf(name) }
-  checkOptions(
-    name,
-    command,
-    tokens.flatMap(token => (token.kind === 'option' ? [token.name as OptionName] : []))
-  )
+  const given = tokens.flatMap(token => (token.kind === 'option' ? [token.name as OptionName] : []))
+  checkOptions(name, command, given)
   checkArguments(name, command, args)
   checkNotEmpty(command, args, options)
   const { timeout } = options
