@@ -127,6 +127,20 @@ describe('the checker of acknowledged writes', () => {
     expect(() => readAtEnd(checker, { cache: 'safe' })).toThrow(/^acked writes survive/)
   })
 
+  it('counts no backup for a write that ended before its member knew another one', () => {
+    const readAfterLoss = (view: readonly string[]): void => {
+      const mesh = new FakeMesh().at(5_000)
+      const checker = ackedWritesSurvive(mesh.history, ROOMY)
+      checker.memberStarts?.('member-0')
+      checker.viewChanged?.({ member: 'member-0', isReady: true, view })
+      endCall(mesh.at(5_005), checker, { kind: 'set', cache: 'safe', wrote: 1, version: 'b', acks: 'all' })
+      mesh.at(5_100).loseMember()
+      readAtEnd(checker, { cache: 'safe' })
+    }
+    readAfterLoss(['member-0'])
+    expect(() => readAfterLoss(['member-0', 'member-1'])).toThrow(/^acked writes survive/)
+  })
+
   it('counts the backups that a later flush has waited for', () => {
     const { mesh, checker } = afterWrite(0)
     mesh.at(5_100)

@@ -71,7 +71,8 @@ export function ackedWritesSurvive(
       if (call.kind === 'flush' && call.failed === undefined) flushed(writes, call)
       else if (isWrite(call) && call.version !== undefined && call.backups !== undefined && isJudged(call)) {
         const { member, beganMs, endedMs, version, backups } = call
-        const acked = confirmedBackups(call, history)
+        // A member that is alone confirms its writes alone.
+        const acked = newcomers.wasAlone(member, endedMs) ? 0 : confirmedBackups(call, history)
         const wasAlone = newcomers.wasAlone(member, beganMs)
         const known = writes.get(name) ?? []
         writes.set(name, [
