@@ -28,7 +28,10 @@ const CLOSE_MS_MAX = 3_000
 const SILENT_CHECKS_MAX = 5
 const CHECK_EVERY_MS = 1_000
 const FINE: Verdict = { ok: true, reasons: [] }
-const HANGS = withoutKeys('The thread with the keys does not answer. Restart this process if that lasts.')
+const HANGS: Verdict = {
+  ok: false,
+  reasons: ['The thread with the keys does not answer. Restart this process if that lasts.']
+}
 
 /** The questions of the application, which the thread answers. */
 export type ThreadAnswers = {
@@ -109,7 +112,8 @@ export class ThreadedMember extends LocalMember {
     const health = super.health()
     if (this.#threadHealth === undefined) return health
     const hangs = this.#threadHealth.live.ok && this.#silentChecks >= SILENT_CHECKS_MAX
-    return healthOfBoth(health, hangs ? HANGS : this.#threadHealth)
+    // A thread that hangs still has its keys, so the rest of its last report stays.
+    return healthOfBoth(health, hangs ? { ...this.#threadHealth, live: HANGS } : this.#threadHealth)
   }
 
   override async ready(options: ReadyOptions = {}): Promise<void> {
@@ -154,12 +158,7 @@ export class ThreadedMember extends LocalMember {
   #threadEnded({ message }: Error): void {
     if (this.#threadHealth === undefined || this.state !== 'ready') return
     const reason = `${message}. This process has lost its keys, and only uses those of others. Restart it soon.`
-    this.#threadHealth = withoutKeys(reason)
+    this.#threadHealth = { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
     this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, reason)
   }
-}
-
-/** The application goes on with the keys of others. */
-function withoutKeys(reason: string): Health {
-  return { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
 }

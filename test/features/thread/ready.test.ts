@@ -98,6 +98,15 @@ it('is not live while its thread hangs', async () => {
   await expectLive(t, member, 1)
 })
 
+it('is not safe to stop while a thread hangs that has the only copy of a value', async () => {
+  const t = await formed(1, { seed: 7 })
+  await t.until(mesh(t, 0).cache('products', { ttl: '1h' }).set('lamp', 1))
+  const member = await application(t, () => [THREAD_ADDRESS])
+  t.pause(0)
+  await t.run('10s')
+  expect(member.health()).toMatchObject({ live: { ok: false }, safeToStop: { ok: false } })
+})
+
 it('is live while its thread reports, although the two have no link yet', async () => {
   const t = await formed(1, { seed: 6 })
   await expectLive(t, await application(t, () => []), 10)
