@@ -127,6 +127,27 @@ test('a member removes the files of ended processes and old files, and ignores i
   await a.leave()
 })
 
+test('a member forgets a known file that has grown old, and keeps one that was touched', async ({ onTestFinished }) => {
+  const beganMs = Date.now()
+  // The module takes its clock when it is loaded.
+  const now = vi.spyOn(Date, 'now').mockReturnValue(beganMs)
+  onTestFinished(() => now.mockRestore())
+  vi.resetModules()
+  const source = (await import('../../lib/adapters/discovery/local.ts')).local({ dir })
+  const leave = await source.announce!({ mesh: 'shop', id: 'a', addresses: ['127.0.0.1:1'] })
+  const place = await meshDir()
+  const own = JSON.parse(await readFile(join(place, 'a.json'), 'utf8'))
+  await writeFile(join(place, 'old.json'), JSON.stringify({ ...own, id: 'old', addresses: ['127.0.0.1:2'] }))
+  await writeFile(join(place, 'touched.json'), JSON.stringify({ ...own, id: 'touched', addresses: ['127.0.0.1:3'] }))
+  expect(await find(source)).toEqual(['127.0.0.1:2', '127.0.0.1:3'])
+
+  const later = new Date(beganMs + 3_600_000)
+  now.mockReturnValue(later.getTime())
+  await utimes(join(place, 'touched.json'), later, later)
+  expect(await find(source)).toEqual(['127.0.0.1:3'])
+  await leave()
+})
+
 test('a member finds one in another container of its host, whose process it cannot see', async () => {
   const a = await announced('a', ['127.0.0.1:1'])
   const own = JSON.parse(await readFile(join(await meshDir(), 'a.json'), 'utf8'))
