@@ -54,12 +54,13 @@ export interface OtherLogsDeps<P> {
   fetch(partition: P, peer: PeerId, lack: Lack): void
 }
 
-type Fork = Omit<MergeTerms, 'gone'>
+/** The losses are left out, because they may change during a merge. */
+type Terms = Omit<MergeTerms, 'gone'>
 
 /** The rest of the own log, after the primary has copied another one. */
 interface Leftover {
   readonly entries: readonly Entry[]
-  readonly fork: Fork
+  readonly terms: Terms
   /** The losses behind the fork. */
   readonly gone: Gone
   /** The own log lacked the records before the fork with fewer backups than this. */
@@ -69,7 +70,7 @@ interface Leftover {
 const NONE: readonly never[] = []
 const NO_LEFTOVER: Leftover = {
   entries: NONE,
-  fork: { since: 0, sinceStamp: 0, ownSinceStamp: 0 },
+  terms: { since: 0, sinceStamp: 0, ownSinceStamp: 0 },
   gone: NOTHING_GONE,
   lacked: 0
 }
@@ -147,15 +148,15 @@ export class OtherLogs<P extends NewPrimary> {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#own.state()
-    // This member was primary after that epoch, and has dropped its outdated values without backups then. The copied ones
-    // lie behind the fork, and a merge would keep them too.
+    // If this member has led since the last foreign epoch, it has dropped its outdated values without backups already. The
+    // copied values lie behind the fork, so they stay, as in a merge.
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
     if (prints !== undefined) this.#deps.log.dropOthers(this.#primary.number, recordsOf(other, prints, since))
-    const fork = { since, ...apart(state, before), held: prints && new Set(prints) }
-    this.#begin({ entries, fork, gone: goneSince(before.gone, since), lacked: lackedAtFork(before, state) })
+    const terms = { since, ...apart(state, before), held: prints && new Set(prints) }
+    this.#begin({ entries, terms, gone: goneSince(before.gone, since), lacked: lackedAtFork(before, state) })
   }
 
   #begin(leftover: Leftover): void {
@@ -166,7 +167,7 @@ export class OtherLogs<P extends NewPrimary> {
     this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
     const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
     const lacksBelow = this.#primary.begin(leftover.lacked)
-    this.#mergeAll(leftover.entries, leftover.fork)
+    this.#mergeAll(leftover.entries, leftover.terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const gone = joined(leftover.gone, own.gone.takeCleared())
     if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#primary.noteGone(gone)
@@ -209,18 +210,18 @@ export class OtherLogs<P extends NewPrimary> {
     this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) })
   }
 
-  #mergeAll(entries: readonly Entry[], fork: Fork): void {
+  #mergeAll(entries: readonly Entry[], terms: Terms): void {
     if (entries.length === 0) return
     const { gone } = this.#own
-    const terms = {
-      ...fork,
+    const withLosses = {
+      ...terms,
       // A record whose tag is dead may go only when the merge looks for it.
       get gone() {
-        return goneSince(gone.last, fork.since)
+        return goneSince(gone.last, terms.since)
       }
     }
     for (const entry of entries) {
-      const changed = this.#deps.log.merge(this.#primary.number, entry, terms)
+      const changed = this.#deps.log.merge(this.#primary.number, entry, withLosses)
       if (changed !== undefined) this.#primary.changed(changed)
     }
   }
