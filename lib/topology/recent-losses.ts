@@ -127,8 +127,9 @@ export class RecentLosses {
     return all
   }
 
+  /** Keeps the losses that another member has named. `table` is the own one. */
   heard(all: readonly LostHolders[], table: PartitionTable): void {
-    // A loss that lies ahead would refuse writes for longer than a minute.
+    // A time in the future would refuse writes for longer than a minute.
     const nowMs = this.#deps.nowMs()
     for (const lost of all)
       if (lost.partition < PARTITIONS && this.#isStillLost(lost, table))
@@ -192,7 +193,7 @@ export class RecentLosses {
     if (backups === 0 && this.leftBehindStamp === 0) return undefined
     const { hasEnded } = this.#deps
     const told = this.#told.get(placeOf(partition, backups))
-    let latest = told?.holders.every(hasEnded) === false ? told : undefined
+    let latest = told === undefined || told.holders.every(hasEnded) ? undefined : told
     for (const { tables, atMs } of this.#recent().values())
       for (const table of tables) {
         const holders = table.replicas(partition).slice(0, backups + 1)
