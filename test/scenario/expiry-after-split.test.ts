@@ -77,3 +77,22 @@ it('a touch that prolongs a value does not undo a delete of the other side, alth
   await t.run('20s')
   expect(await t.until(products(t, 0).get('session'))).toBeUndefined()
 })
+
+/** The tombstone of the expired copy has the version of the prolonged value. It must not count that version as gone (P7). */
+it('a touch outlasts a split in which the other side merges the value and lets it expire', async () => {
+  const t = await withProducts(3, 8424, { ttl: 'forever', backups: 1 }, { options: { tombstoneTtl: '10s' } })
+  const [cache, keys] = [products(t, 0), keysHeldBy(t, 20, 2, 0, 1)]
+  t.cut([0, 1], [2])
+  await t.run('8s')
+  await t.until(cache.setMany(keys.map(key => [key, 'old'] as const)))
+  await t.until(cache.setMany(keys.map(key => [key, 'new', { ttl: '15s' }] as const)))
+  await t.run('1s')
+  t.heal()
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  for (const key of keys) await t.until(cache.touch(key, '10m'))
+  await t.run('30s')
+  t.heal()
+  await t.run('35s')
+  expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => 'new'))
+})
