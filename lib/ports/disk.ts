@@ -6,7 +6,8 @@
  * 1. `open` takes over the files of an earlier process that has ended, and never those of a running one. Two processes
  *    never get the same files.
  * 2. `open` gives the frames in the order in which they were written. It ends before the first one that was not written
- *    as a whole. If a frame was damaged later, after a `sync`, it throws `DamagedFile`.
+ *    as a whole. If a frame was damaged later, after a `sync`, it throws `DamagedFile`. So it does if the files have
+ *    become shorter since `close`.
  * 3. Everything that was appended survives the end of the process. Everything before the last `sync` survives a loss of
  *    power.
  * 4. `begin` and then `dropOlder` leave only the frames that were appended since `begin`.

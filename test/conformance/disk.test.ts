@@ -103,6 +103,28 @@ describe('files on a real disk', () => {
     await expect(found()).rejects.toThrow(DamagedFile)
   })
 
+  it.each([
+    ['00000001.log', 24],
+    ['00000002.log', 1],
+    ['00000002.log', 20]
+  ])('are refused if their process has closed them, and %s has lost %i bytes since', async (file, lostBytes) => {
+    await writtenFile()
+    const disk = nextProcess(folder)
+    await disk.open(0)
+    await disk.begin()
+    await disk.append(Buffer.from('last'))
+    await disk.close()
+    const [owner = ''] = await readdir(disk.folder)
+    const path = join(disk.folder, owner, file)
+    await writeFile(path, (await readFile(path)).subarray(0, -lostBytes))
+    await expect(found()).rejects.toEqual(new DamagedFile(`only ${262 - lostBytes} of their 262 bytes are left`))
+  })
+
+  it('count if a loss of power has taken the size from their mark', async () => {
+    await writeFile(join(await writtenFile(), '../complete'), '')
+    expect(await found()).toHaveLength(10)
+  })
+
   it('are refused if another program has written them', async () => {
     await changed(() => Buffer.alloc(500, 'a text'))
     await expect(found()).rejects.toThrow('another program or release has written them')

@@ -14,7 +14,7 @@
  * All folders belong to this user. Another user could plant values in his own ones.
  */
 import { readFileSync } from 'node:fs'
-import { lstat, mkdir, open, readdir, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
+import { lstat, mkdir, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -31,7 +31,7 @@ const LOOK_EVERY_MS = 250
 /** Files for which no process came back, because there are fewer now. */
 const FORGOTTEN_MS = 24 * 3_600_000
 const SET_ASIDE = 'set-aside'
-/** The process has written everything and has ended. */
+/** The process has written everything and has ended. This file has the size of all others, so a later cut shows. */
 const COMPLETE = 'complete'
 /** A process that reads these files tells other containers so. */
 const TOUCH_EVERY_MS = 1_000
@@ -48,6 +48,8 @@ interface Left {
   /** The time since the last write. */
   readonly silentMs: number
   readonly isComplete: boolean
+  /** The size of the files when their process ended. 0 if it has not told that. */
+  readonly writtenBytes: number
 }
 
 class NodeDisk implements Disk {
@@ -68,7 +70,7 @@ class NodeDisk implements Disk {
       const left = await this.#left()
       for (const one of left) {
         const isFree = hasEnded(one)
-        if (isFree && (await this.#takeOver(one))) return this.#frames()
+        if (isFree && (await this.#takeOver(one))) return this.#frames(one)
         // Its process may just have been killed. Older files may be left from a deploy, and would bring old values back.
         if (!isFree && waitedMs < waitMs && isSilentElsewhere(one, waitedMs)) break
       }
@@ -122,7 +124,7 @@ class NodeDisk implements Disk {
     await this.#begun.sync()
     await this.#begun.close()
     this.#file = undefined
-    await writeFile(join(this.#own, COMPLETE), '', { mode: FILE_MODE })
+    await writeFile(join(this.#own, COMPLETE), String(await bytesOf(await this.#logs())), { mode: FILE_MODE })
   }
 
   get #begun(): FrameFile {
@@ -167,16 +169,18 @@ class NodeDisk implements Disk {
     return utimes(path, now, now)
   }
 
-  async #frames(): Promise<LeftFrames | undefined> {
+  async #frames({ writtenBytes }: Left): Promise<LeftFrames | undefined> {
     const paths = await this.#logs()
     if (paths.length === 0) return undefined
     this.#number = Number(/(\d+)\.log$/.exec(paths.at(-1) as string)?.[1])
-    return { all: this.#framesOf(paths), latest: this.#framesOf(paths.slice(-1)) }
+    return { all: this.#framesOf(paths, writtenBytes), latest: this.#framesOf(paths.slice(-1)) }
   }
 
-  async *#framesOf(paths: readonly string[]): AsyncIterable<Uint8Array> {
+  async *#framesOf(paths: readonly string[], writtenBytes = 0): AsyncIterable<Uint8Array> {
     const areKnown = await Promise.all(paths.map(isFrameFile))
     if (areKnown.includes(false)) throw new DamagedFile('another program or release has written them')
+    const bytes = await bytesOf(paths)
+    if (bytes < writtenBytes) throw new DamagedFile(`only ${bytes} of their ${writtenBytes} bytes are left`)
     let touchedMs = performance.now()
     for (const path of paths)
       for await (const frame of framesOf(path)) {
@@ -257,10 +261,17 @@ async function lookAt(folder: string, name: string): Promise<Left | undefined> {
     await checkOwner(path)
     const files = await readdir(path)
     const times = await Promise.all(['.', ...files].map(async file => (await stat(join(path, file))).mtimeMs))
-    return { name, silentMs: Date.now() - Math.max(...times), isComplete: files.includes(COMPLETE) }
+    const isComplete = files.includes(COMPLETE)
+    const writtenBytes = isComplete ? Number(await readFile(join(path, COMPLETE), 'latin1')) : 0
+    return { name, silentMs: Date.now() - Math.max(...times), isComplete, writtenBytes }
   } catch {
     return undefined
   }
+}
+
+async function bytesOf(paths: readonly string[]): Promise<number> {
+  const files = await Promise.all(paths.map(path => stat(path)))
+  return files.reduce((sum, { size }) => sum + size, 0)
 }
 
 /** Like `mkdir` with `recursive`, which reports a read-only disk as ENOENT, and never ends in `/proc`. */
