@@ -6,6 +6,7 @@ import { orAborted, pause, unlessAborted } from '../base/async.ts'
 import { got, isMeshError, MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Logger } from '../ports/runtime.ts'
+import type { Topology } from '../topology/topology.ts'
 import { checkIterable } from './call-options.ts'
 
 /** Keys that are checked or loaded at the same time. */
@@ -26,6 +27,7 @@ export interface Warmed {
 export interface WarmUpDeps {
   readonly clock: Clock
   readonly log: Logger
+  readonly topology: Pick<Topology, 'dataMembers'>
 }
 
 export interface WarmUpTerms {
@@ -38,7 +40,7 @@ export interface WarmUpTerms {
   readonly onProgress: (progress: Warmed & { readonly done: boolean }) => void
 }
 
-export async function warmUp({ clock, log }: WarmUpDeps, terms: WarmUpTerms): Promise<Warmed> {
+export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUpTerms): Promise<Warmed> {
   const { cache, keys, rate, signal, warm, onProgress } = terms
   const counts = { loaded: 0, present: 0, failed: 0 }
   const running = new Set<Promise<void>>()
@@ -57,6 +59,9 @@ export async function warmUp({ clock, log }: WarmUpDeps, terms: WarmUpTerms): Pr
       counts.failed++
       // A failed load does not stop the others. An invalid key does, and so does a member that has left.
       if (isMeshError(error, 'ERR_MESH_KEY') || isMeshError(error, 'ERR_MESH_LEFT')) fatalError ??= error
+      // Without a data member, each further key would wait for its timeout too.
+      else if (isMeshError(error, 'ERR_MESH_UNAVAILABLE') && topology.dataMembers().length === 0)
+        fatalError ??= noDataMember(cache)
     }
     if (clock.monotonic() - reportedAtMs < PROGRESS_EVERY_MS) return
     reportedAtMs = clock.monotonic()
@@ -96,6 +101,14 @@ export function warmRate(rate: unknown, cache: string): number {
   throw new MeshError(
     'ERR_MESH_OPTION',
     `Expected rate of warm of cache '${cache}' to be a number of keys a second above 0, got ${got(rate)}. Write cache.warm(keys, { rate: 200 }).`,
+    { cache }
+  )
+}
+
+function noDataMember(cache: string): MeshError {
+  return new MeshError(
+    'ERR_MESH_UNAVAILABLE',
+    `No member with keys is here, so warm of cache '${cache}' has stopped. Start a process with a weight above 0, and call warm again.`,
     { cache }
   )
 }

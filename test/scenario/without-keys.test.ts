@@ -2,7 +2,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
 import { makeClient } from './client.ts'
-import { formed, mesh, products, times, weighing, withProducts } from './story.ts'
+import { formed, mesh, products, times, watch, weighing, withProducts } from './story.ts'
 
 const idsAt = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
@@ -75,6 +75,34 @@ it('a client soon finds the only data member again, which cannot dial it after a
     t.restart(0)
     await t.until(mesh(t, 1).cache('products', { ttl: '1h' }).set('key', 'value', { timeout: '1500ms' }))
   }
+})
+
+describe('warm without a data member', () => {
+  const keys = times(3_000, i => `key-${i}`)
+
+  async function withoutDataMember(seed: number) {
+    const t = await formed(2, { seed, options: weighing([1, 0]) })
+    await t.until(mesh(t, 0).leave())
+    return { t, cache: mesh(t, 1).cache('products', { ttl: '1h', load: (id: string) => id }) }
+  }
+
+  it('fails with its first key, and says why', async () => {
+    const { t, cache } = await withoutDataMember(9106)
+    const warming = watch(t, cache.warm(keys))
+    await t.run('6s')
+    expect(warming.error).toMatchObject({
+      code: 'ERR_MESH_UNAVAILABLE',
+      message: expect.stringContaining('No member with keys is here')
+    })
+  })
+
+  it('goes on if one joins in time', async () => {
+    const { t, cache } = await withoutDataMember(9107)
+    const warming = cache.warm(keys.slice(0, 200))
+    await t.run('1s')
+    t.restart(0)
+    expect(await t.until(warming)).toEqual({ loaded: 200, present: 0, failed: 0 })
+  })
 })
 
 describe('while a newcomer gets its copies slowly', () => {
