@@ -267,3 +267,8 @@ test.each([
   await expect(sharedSecret(dir)).rejects.toThrow(expected)
   await expect(sharedSecret(dir)).rejects.toThrow(join(dir, 'secret'))
 })
+
+test.skipIf(process.platform !== 'linux')('a directory that cannot be made is an error with its path', async () => {
+  const announcing = local({ dir: '/proc/shop/members' }).announce?.({ mesh: 'shop', id: 'a', addresses: [] })
+  await expect(announcing).rejects.toThrow("mkdir '/proc/shop'")
+})

@@ -3,11 +3,12 @@
  * write it. It also has their socket files (`libp2p/socket-file.ts`).
  */
 import { createHash } from 'node:crypto'
-import { lstat, mkdir, readdir } from 'node:fs/promises'
+import { lstat, readdir } from 'node:fs/promises'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
 import type { Address } from '../../ports/transport.ts'
+import { makeFolder } from '../make-folder.ts'
 
 /** Group and others. */
 export const WRITABLE_BY_GROUP = 0o022
@@ -48,7 +49,7 @@ async function findOrMake(name: string): Promise<string> {
 
 /** Makes a directory for this user alone. If it exists, checks that it is one and no link to another place. */
 export async function makePrivateDirectory(path: string, forbiddenMode = WRITABLE_BY_OTHERS): Promise<void> {
-  await mkdir(path, { recursive: true, mode: 0o700 })
+  await makeFolder(path)
   const problem = await problemOf(path, forbiddenMode)
   if (problem === undefined) return
   throw new MeshError(

@@ -14,15 +14,15 @@
  * All folders belong to this user. Another user could plant values in his own ones.
  */
 import { readFileSync } from 'node:fs'
-import { lstat, mkdir, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
+import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
 import { pidNamespace } from '../environment.ts'
+import { makeFolder } from '../make-folder.ts'
 import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
 
-const FOLDER_MODE = 0o700
 /** A process of another container has ended if it has written nothing for so long. */
 const SILENT_MS = 3_000
 /** The same if a process of this container has its id. That one may only be frozen, or busy with its start. */
@@ -272,19 +272,6 @@ async function lookAt(folder: string, name: string): Promise<Left | undefined> {
 async function bytesOf(paths: readonly string[]): Promise<number> {
   const files = await Promise.all(paths.map(path => stat(path)))
   return files.reduce((sum, { size }) => sum + size, 0)
-}
-
-/** Like `mkdir` with `recursive`, which reports a read-only disk as ENOENT, and never ends in `/proc`. */
-async function makeFolder(path: string, hasParent = false): Promise<void> {
-  try {
-    await mkdir(path, { mode: FOLDER_MODE })
-  } catch (error) {
-    const { code } = error as NodeJS.ErrnoException
-    if (code === 'EEXIST') return
-    if (code !== 'ENOENT' || hasParent || dirname(path) === path) throw error
-    await makeFolder(dirname(path))
-    await makeFolder(path, true)
-  }
 }
 
 /** Root may own the folder, as in most volumes of containers. A link must belong to this user too, and not only its target. */
