@@ -11,6 +11,9 @@
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. It stays hot down to
  * half of that, so that it does not change all the time.
  *
+ * A near entry tells its reads when it ends, up to 2 s late and all at once. So these reads are spread over the next
+ * windows, and a key that has become hot stays so until the first of them have counted.
+ *
  * For the mean, the partitions that were read stand for the keys. In a large cache they are fewer, so fewer keys are
  * hot. The mean is taken of at least `KEYS_MIN` keys. Otherwise no key could be hot in a cache of three.
  *
@@ -23,6 +26,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import type { Cancel, Clock } from '../ports/runtime.ts'
 import { cacheNameOf } from '../topology/cache-definition.ts'
 import type { Topology } from '../topology/topology.ts'
+import { LAG_MS_MAX } from './near-cache.ts'
 
 /** The planned length of a window. `endWindow` gets the real one. */
 export const WINDOW_MS = 500
@@ -33,6 +37,10 @@ const KEYS_MIN = 128
 const HALF_LIFE_MS = 1_000
 /** After this share of a hot key's reads, the keys of a partition are counted one by one. */
 const COUNTED_SHARE = 1 / 4
+/** Each window counts this share of the late reads. */
+const LATE_SHARE = WINDOW_MS / LAG_MS_MAX
+/** A key that has become hot stays so for this time at least. */
+const HOT_MS_MIN = LAG_MS_MAX + 2 * WINDOW_MS
 
 /** A key with a counter. */
 class Counter {
@@ -42,9 +50,13 @@ class Counter {
   /** The key was read no more often than this. Time lowers it. */
   weight: number
   isHot = false
+  hotForMs = 0
   /** Reads in this window, and the bytes that they have returned. */
   reads = 0
   bytes = 0
+  /** The same for reads that near entries have answered, and that no window has counted yet. */
+  lateReads = 0
+  lateBytes = 0
   /** The rates of the windows before. */
   perSecond = 0
   bytesPerSecond = 0
@@ -83,7 +95,7 @@ export class HeavyHitters {
     return (this.#hotPerSecond * WINDOW_MS) / 1_000
   }
 
-  /** Counts reads of a key, each of so many bytes. Returns true if the key is hot. */
+  /** Counts reads of a key, each of so many bytes. All but one are late. Returns true if the key is hot. */
   count(partition: number, namespace: string, key: string, bytes: number, reads: number): boolean {
     this.#reads += reads
     const before = this.#partitionReads[partition] as number
@@ -93,8 +105,10 @@ export class HeavyHitters {
     const counter = this.#counterOf(partition, namespace, key) ?? this.#begin(partition, namespace, key, before)
     if (counter === undefined) return false
     counter.weight += reads
-    counter.reads += reads
-    counter.bytes += reads * bytes
+    counter.reads++
+    counter.bytes += bytes
+    counter.lateReads += reads - 1
+    counter.lateBytes += (reads - 1) * bytes
     if (!counter.isHot && counter.reads >= this.#hotReads && this.#standsOut(counter)) this.#becomeHot(counter)
     return counter.isHot
   }
@@ -130,18 +144,26 @@ export class HeavyHitters {
 
   /** Returns false if the key was not read for long. */
   #turnCounter(counter: Counter, seconds: number, decay: number): boolean {
-    counter.perSecond = decayed(counter.perSecond, counter.reads / seconds, decay)
-    counter.bytesPerSecond = decayed(counter.bytesPerSecond, counter.bytes / seconds, decay)
+    const [reads, bytes] = [
+      counter.reads + counter.lateReads * LATE_SHARE,
+      counter.bytes + counter.lateBytes * LATE_SHARE
+    ]
+    counter.perSecond = decayed(counter.perSecond, reads / seconds, decay)
+    counter.bytesPerSecond = decayed(counter.bytesPerSecond, bytes / seconds, decay)
+    counter.lateReads *= 1 - LATE_SHARE
+    counter.lateBytes *= 1 - LATE_SHARE
+    counter.hotForMs += seconds * 1_000
     counter.weight = Math.floor(counter.weight * decay)
     counter.reads = 0
     counter.bytes = 0
-    if (counter.isHot) counter.isHot = counter.perSecond >= this.#hotPerSecond / 2
+    if (counter.isHot) counter.isHot = counter.hotForMs < HOT_MS_MIN || counter.perSecond >= this.#hotPerSecond / 2
     else if (counter.perSecond >= this.#hotPerSecond) this.#becomeHot(counter)
     return counter.weight > 0
   }
 
   #becomeHot(counter: Counter): void {
     counter.isHot = true
+    counter.hotForMs = 0
     const { namespace, key } = counter
     // The rate covers earlier windows only, and may still be 0.
     const perSecond = Math.max(counter.perSecond, (counter.reads * 1_000) / WINDOW_MS)

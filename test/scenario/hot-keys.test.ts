@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
-import { formed, keyOf, mesh, primaryOfKey, products, times } from './story.ts'
+import { formed, keyOf, mesh, primaryOfKey, products, times, weighing, withProducts } from './story.ts'
 
 const MEMBERS = 5
 /** Reads of each member in a second of virtual time. */
@@ -186,5 +186,25 @@ describe('a hot value', () => {
       [primaryOfKey(scenario.t, scenario.hotKey), { key: scenario.hotKey, perSecond: expect.any(Number) }]
     ])
     expect(events.every(([, { perSecond }]) => perSecond >= 100)).toBe(true)
+  })
+})
+
+describe('the `hot` event, although near entries tell their reads late and all at once,', () => {
+  /** The rates in the events while one member reads one key steadily. */
+  async function eventsAt(readsPerSecond: number, near: 'hot' | Record<string, never>): Promise<number[]> {
+    const t = await withProducts(2, 9632, { near, load: () => 'row' }, { options: weighing([1, 0]) })
+    const rates: number[] = []
+    products(t, 0).on('hot', ({ perSecond }) => void rates.push(perSecond))
+    for (let i = 0; i < 8 * readsPerSecond; i++)
+      await Promise.all([products(t, 1).get('k'), t.run(1_000 / readsPerSecond)])
+    return rates
+  }
+
+  it('comes once, and not with a rate above the real one', async () => {
+    expect(await eventsAt(200, 'hot')).toEqual([100])
+  })
+
+  it('does not come for a key that is read too seldom', async () => {
+    expect(await eventsAt(40, {})).toEqual([])
   })
 })
