@@ -15,7 +15,8 @@ export interface Member {
   /** The process id on that host. */
   readonly pid: number
   readonly weight: number
-  readonly status: 'alive' | 'suspect' | 'leaving'
+  /** Only the event `leave` has `'left'` and `'dead'`. */
+  readonly status: 'alive' | 'suspect' | 'leaving' | 'left' | 'dead'
   /** True for the member of this process. */
   readonly self: boolean
   /**

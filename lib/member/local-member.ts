@@ -409,8 +409,9 @@ export class LocalMember implements Mesh {
     const { departed, lost, joined, returned } = changes
     const members = this.modules.membership.view.present().length
     for (const record of departed) {
-      this.#logChange(record, members, lost.includes(record) ? 'does not answer and counts as dead' : 'left')
-      this.#events.emit('leave', this.#memberOf(record))
+      const isDead = lost.includes(record)
+      this.#logChange(record, members, isDead ? 'does not answer and counts as dead' : 'left')
+      this.#events.emit('leave', { ...this.#memberOf(record), status: isDead ? 'dead' : 'left' })
     }
     for (const record of joined) {
       this.#logChange(record, members, returned.includes(record) ? 'answers again' : 'joined')

@@ -157,6 +157,21 @@ describe('a member that leaves', () => {
   })
 })
 
+describe('the events of a mesh', () => {
+  it('tell whether a member has left or is dead', async () => {
+    const t = await formed(4, { seed: 826 })
+    const departed: string[] = []
+    mesh(t, 0).on('leave', ({ id, status }) => void departed.push(`${id} ${status}`))
+    await t.until(mesh(t, 3).leave())
+    t.crash(2)
+    await t.run('10s')
+    t.losePower(1)
+    await t.run('20s')
+    await t.until(mesh(t, 0).leave())
+    expect(departed).toEqual(['member-3 left', 'member-2 dead', 'member-1 dead', 'member-0 left'])
+  })
+})
+
 describe('a split', () => {
   it('lets both sides serve, and ends in one view', async () => {
     const t = await formed(5, { seed: 830, start: declare })

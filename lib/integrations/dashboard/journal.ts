@@ -59,7 +59,7 @@ export class Journal {
 
   #noteLeave(member: Member): void {
     this.#suspects.delete(member.id)
-    const how = member.status === 'suspect' ? 'was given up, and others answer for it' : 'has gone'
+    const how = member.status === 'dead' ? 'was given up, and others answer for it' : 'has gone'
     this.write('mesh', `${member.name} ${how}`)
   }
 

@@ -17,3 +17,14 @@ it('writes each warning once, also if its process goes and comes back', () => {
   const warnings = journal.lines.filter(({ kind }) => kind === 'warning')
   expect(warnings.map(({ text }) => text)).toEqual(['web[7]: warning 1', 'web[7]: warning 2'])
 })
+
+it('tells a member that is dead from one that has left', () => {
+  const mesh = new FakeMesh()
+  const journal = new Journal(mesh, () => {})
+  mesh.emit('leave', memberOf(7, { status: 'dead' }))
+  mesh.emit('leave', memberOf(8, { status: 'left' }))
+  expect(journal.lines.map(({ text }) => text)).toEqual([
+    'web[7] was given up, and others answer for it',
+    'web[8] has gone'
+  ])
+})
