@@ -7,7 +7,7 @@ import { FailuresFirst } from './reporter.ts'
 const ALONE = [
   'test/{e2e,next,package}/**/*.test.ts',
   'test/docs/ways.test.ts',
-  'test/unit/adapters/data-thread.test.ts',
+  'test/unit/adapters/{data-thread,timers}.test.ts',
   'test/unit/integrations/cli/join.test.ts',
   'test/property/{codec-values-without-native,byte-queue}.test.ts',
   'test/conformance/backpressure.test.ts'
