@@ -60,6 +60,8 @@ export class LocalMember implements Mesh {
   readonly #splitWarning: SplitWarning
   readonly #originLags = new Set<{ readonly name: string; readonly lagMs: () => number }>()
   #warnings: readonly Warning[] = []
+  /** Undefined if nobody listened at the last change. */
+  #emittedView: string | undefined
   #leaving: Promise<Remaining> | undefined
   #stopSweep = (): void => {}
 
@@ -428,8 +430,15 @@ export class LocalMember implements Mesh {
     this.#emitView()
   }
 
+  /** Some changes of a record do not show in `members`, such as a planned weight. The order means nothing. */
   #emitView(): void {
-    if (this.#events.isHeard('view')) this.#events.emit('view', this.members)
+    const members = this.#events.isHeard('view') ? this.members : undefined
+    const before = this.#emittedView
+    this.#emittedView = members
+      ?.map(member => JSON.stringify(member))
+      .sort()
+      .join()
+    if (members !== undefined && this.#emittedView !== before) this.#events.emit('view', members)
   }
 
   #memberOf(record: MemberRecord): Member {

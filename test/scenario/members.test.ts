@@ -170,6 +170,25 @@ describe('the events of a mesh', () => {
     await t.until(mesh(t, 0).leave())
     expect(departed).toEqual(['member-3 left', 'member-2 dead', 'member-1 dead', 'member-0 left'])
   })
+
+  it('have a view only if it differs from the one before', async () => {
+    const t = await formed(3, { seed: 827 })
+    const views: string[] = []
+    mesh(t, 0).on(
+      'view',
+      members =>
+        void views.push(
+          members
+            .map(({ id, status }) => `${id} ${status}`)
+            .sort()
+            .join()
+        )
+    )
+    t.crash(1)
+    await t.run('10s')
+    await t.until(mesh(t, 2).leave())
+    expect(views).toEqual(['member-0 alive,member-2 alive', 'member-0 alive'])
+  })
 })
 
 describe('a split', () => {

@@ -6,6 +6,7 @@
  */
 import type { Member } from '../../lib/api/member.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import type { LocalMember } from '../../lib/member/local-member.ts'
 import { MemberTable } from '../../lib/membership/member-table.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import type { Store } from '../../lib/store/store.ts'
@@ -319,13 +320,17 @@ class Simulation {
       this.#tellCheckers(checker => checker.memberSuspected?.(member.id, id, this.#cluster.now))
     )
     let viewBefore = ''
-    mesh.on('view', members => {
+    const viewChanged = (members: readonly Member[]): void => {
       const view = members.map(member => `${member.id} ${member.status} ${member.weight}`).join()
       if (view !== viewBefore) this.#disturb()
       viewBefore = view
       const state = { member: id, isReady: mesh.state === 'ready', view: members.map(member => member.id) }
       this.#tellCheckers(checker => checker.viewChanged?.(state))
-    })
+    }
+    mesh.on('view', viewChanged)
+    // A planned weight or a refuted death causes no event, and may move keys too.
+    const { topology } = (mesh as LocalMember).modules
+    topology.membersChanged.on(() => viewChanged(mesh.members))
     this.#tellCheckers(checker => checker.memberStarts?.(id))
   }
 
