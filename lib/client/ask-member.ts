@@ -15,7 +15,7 @@ import { CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, isOverloaded, OVERLOADED_PAUSE_MS, overloaded, unavailable } from './call-errors.ts'
+import { callError, isOverloaded, noPrimary, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
 
 /** A member refuses if the views differ. */
 const REFUSALS_MAX = 8
@@ -65,7 +65,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
       await topology.syncViewWith(member)
     } else return { member, reply }
   }
-  throw error ?? unavailable(cache)
+  throw error ?? noPrimary(topology, cache)
 }
 
 async function replyOf(

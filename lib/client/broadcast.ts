@@ -32,7 +32,7 @@ import type { Store } from '../store/store.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
-import { listOf, type Names, unexpected } from './call-errors.ts'
+import { listOf, type Names, noDataMember, unexpected } from './call-errors.ts'
 
 /** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
 const PAGES_AT_ONCE_MAX = 16
@@ -251,14 +251,6 @@ function notConfirmed(
     confirmed,
     new Map(errors),
     { ...(name !== '' && { cache: name }), retryable: true }
-  )
-}
-
-function noDataMember({ name }: Definition): MeshError {
-  return new MeshError(
-    'ERR_MESH_UNAVAILABLE',
-    'No member with keys is here. Nothing was done. Try again when one has joined.',
-    name === '' ? {} : { cache: name }
   )
 }
 

@@ -71,6 +71,19 @@ export function unavailable({ name }: About): MeshError {
   )
 }
 
+/** For a call that has waited for its primary in vain. */
+export function noPrimary(topology: Pick<Topology, 'dataMembers'>, about: About): MeshError {
+  return topology.dataMembers().length === 0 ? noDataMember(about) : unavailable(about)
+}
+
+export function noDataMember({ name }: About): MeshError {
+  return new MeshError(
+    'ERR_MESH_UNAVAILABLE',
+    'No member with keys is here. Nothing was done. Try again when one has joined.',
+    name === '' ? {} : { cache: name }
+  )
+}
+
 /** For a write that depends on the old value, whose replicas are all lost (PROTOCOL Q8). */
 function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): MeshError {
   const seconds = Math.ceil(leftMs / 1_000)

@@ -38,6 +38,7 @@ import {
   callError,
   isNoAnswer,
   isOverloaded,
+  noPrimary,
   OVERLOADED_PAUSE_MS,
   overloaded,
   unavailable,
@@ -200,7 +201,7 @@ export class Read implements OpenRead {
   }
 
   /** 0 if the time of the read is over. Then the read has failed. */
-  #leftMs(lateError = () => unavailable(this.request.definition)): number {
+  #leftMs(lateError = () => noPrimary(this.#deps.topology, this.request.definition)): number {
     const leftMs = Math.max(0, this.#untilMs - this.#deps.clock.monotonic())
     if (leftMs === 0) this.#meshFailed(lateError())
     return leftMs

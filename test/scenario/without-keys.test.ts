@@ -2,7 +2,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
 import { makeClient } from './client.ts'
-import { formed, mesh, products, times, watch, weighing, withProducts } from './story.ts'
+import { errorOf, formed, mesh, products, times, watch, weighing, withProducts } from './story.ts'
 
 const idsAt = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
@@ -75,6 +75,13 @@ it('a client soon finds the only data member again, which cannot dial it after a
     t.restart(0)
     await t.until(mesh(t, 1).cache('products', { ttl: '1h' }).set('key', 'value', { timeout: '1500ms' }))
   }
+})
+
+it('calls without a data member say so, and do not blame a primary', async () => {
+  const t = await withProducts(1, 9108, {}, { options: weighing([0]) })
+  const cache = products(t, 0)
+  for (const call of [() => cache.set('k', 1), () => cache.get('k'), () => cache.explain('k'), () => cache.clear()])
+    expect((await errorOf(t, call())).message).toContain('No member with keys is here')
 })
 
 describe('warm without a data member', () => {
