@@ -21,7 +21,7 @@ import type { Topic } from './topic.ts'
 export interface MeshEvents {
   /** A member has joined. */
   join: Member
-  /** The member is gone. Its `status` is `'left'` if it has said goodbye, and otherwise `'dead'`. */
+  /** The member is gone, with `status` `'left'` or `'dead'`. */
   leave: Member
   /** The member does not answer. It keeps its keys unless it is declared dead. */
   suspect: Member
