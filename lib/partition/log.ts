@@ -193,8 +193,9 @@ export class StoreLog implements Log {
     const position = store.lastPosition(partition) + 1
     // Other members must not keep an older record if this one is over already, or its tag is dead (PROTOCOL T1).
     const isOver = record.expiresAtMs <= nowMs || store.tombstoneOver(record, record.stamp) !== undefined
-    const neededMs = own?.expiresAtMs ?? nowMs + NOTICE_MS
-    const lasting = isOver ? stubOf(record, nowMs, store.tombstoneTtlMs, neededMs) : store.shadowed(record)
+    const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
+    const shadowed = store.shadowed(record)
+    const lasting = isOver ? stubOf(shadowed, nowMs, store.tombstoneTtlMs, neededMs) : shadowed
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
     if (own !== undefined) onReplaced(own)
     for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)

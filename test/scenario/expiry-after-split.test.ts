@@ -1,5 +1,6 @@
-import { expect, it } from 'vitest'
-import { keysHeldBy } from './copied.ts'
+import { expect, it, vi } from 'vitest'
+import { keysOfOnePartition } from '../placed.ts'
+import { keysHeldBy, rankedMembers } from './copied.ts'
 import { products, times, withProducts } from './story.ts'
 
 /** Member 3 sleeps through the end of the split, and the later value has expired when it wakes. */
@@ -95,4 +96,29 @@ it('a touch outlasts a split in which the other side merges the value and lets i
   t.heal()
   await t.run('35s')
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => 'new'))
+})
+
+it('an overwritten value stays gone, if its successor meets a later value of a third side, and both are over', async () => {
+  const t = await withProducts(3, 8424, { backups: 1 })
+  const [key, neighbour] = keysOfOnePartition('sim', 'products', 2) as [string, string]
+  const [primary, backup, third] = rankedMembers(t)(key) as [number, number, number]
+  for (const one of [key, neighbour]) await t.until(products(t, primary).set(one, 'old'))
+  await t.run('1s')
+  t.cut([backup], [primary, third])
+  t.cut([primary], [third])
+  await t.run('8s')
+  for (const index of [primary, third]) {
+    // The sides meet before a sweep has removed the values.
+    vi.spyOn(t.partsOf(index).store, 'expire').mockReturnValue(0)
+    await t.until(products(t, index).set(key, 'short', { ttl: '1s' }))
+    await t.run('2s')
+  }
+  t.heal()
+  t.cut([backup], [primary, third])
+  await t.run('10s')
+  t.heal()
+  await t.run('15s')
+  t.crash(primary)
+  await t.run('8s')
+  expect(await t.until(products(t, backup).getMany([key, neighbour]))).toEqual([undefined, 'old'])
 })
