@@ -38,6 +38,11 @@ export class Replay {
     this.#deps = deps
     // There may be less memory than before.
     deps.partitions.givenUp.on(partition => this.#logs.delete(partition))
+    // The partition has no log yet, so it cannot remember the loss (PROTOCOL P7).
+    deps.partitions.ended.on(({ partition, position, loss }) => {
+      const log = this.#logs.get(partition)
+      if (log !== undefined) this.#logs.set(partition, { ...log, gone: joined(log.gone, goneOf(loss, position)) })
+    })
   }
 
   apply(frame: DiskFrame): void {
@@ -82,18 +87,14 @@ export class Replay {
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
-    const { store, meshClock, writeLog } = this.#deps
-    const { partition, namespace, expiresAtMs } = record
+    const { store, writeLog } = this.#deps
+    const { partition, namespace } = record
     this.namespaces.add(namespace)
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)
       this.#logs.delete(partition)
     }
-    const log = this.#logs.get(partition)
-    // The record is over by now, and another member may still have an older one of the key.
-    if (log !== undefined && expiresAtMs <= meshClock.now())
-      this.#logs.set(partition, { ...log, gone: joined(log.gone, goneOf(record, position)) })
   }
 
   /** The logs count from now on, as those of a member that has stood still. */

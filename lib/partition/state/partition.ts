@@ -184,20 +184,15 @@ export class Partition {
   /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
   cleared(position: number, loss: Loss, isLate: boolean): void {
     const { log } = this
-    this.#recordEnded(position, loss)
+    this.recordEnded(position, loss)
     if (this.role !== 'primary') return log.gone.clearedAhead(loss)
     this.noteGone(goneOf(loss))
     // A follower may have got the record without the tombstone, so it needs the prints.
     if (isLate) log.gone.listFrom(log.lastPosition)
   }
 
-  /** Only older records are gone. A value of the same version has expired too, unless a `touch` has prolonged it. */
-  tombstoneEnded(position: number, { namespace, stamp }: Loss): void {
-    this.#recordEnded(position, { namespace, stamp: stamp - 1 })
-  }
-
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
-  #recordEnded(position: number, loss: Loss): void {
+  recordEnded(position: number, loss: Loss): void {
     // A follower that still catches up cannot tell which of the later records are gone.
     if (this.role !== 'follower' || position <= this.log.upTo) this.log.gone.ended(position, loss)
   }
