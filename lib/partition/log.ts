@@ -11,7 +11,7 @@ import { VALUE_BYTES_MAX } from '../codec/values.ts'
 import { hash52 } from '../placement/hash.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
 import { expiryWithTags, freshUntil, PLAIN_TERMS } from '../store/lifetime.ts'
-import { type StoredRecord, stubOf, tombstoneFor } from '../store/record.ts'
+import { hidesOlder, type StoredRecord, stubOf, tombstoneFor } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import { versionText } from '../store/version.ts'
@@ -79,12 +79,16 @@ export class StoreLog implements Log {
   }
 
   adopt(partition: number, entry: Entry): boolean {
-    const { store } = this.#deps
-    const { namespace, key, stamp } = entry.record
+    const { store, meshClock } = this.#deps
+    const { record } = entry
+    const { namespace, key, stamp } = record
     // The store refuses a record whose tag is dead. Only a merge leaves a tombstone that ends older records of the key.
-    if (store.stampOf(namespace, key) > stamp || store.tombstoneOver(entry.record, stamp) !== undefined) return false
-    this.follow(partition, entry)
-    this.#deps.onMerged(entry.record)
+    if (store.stampOf(namespace, key) > stamp || store.tombstoneOver(record, stamp) !== undefined) return false
+    // Its end would count as a loss, and the changes that only this member has would look gone (PROTOCOL P7).
+    if (hidesOlder(record) && record.expiresAtMs <= meshClock.now()) return false
+    // The other log may have lacked the record that this one replaces.
+    this.follow(partition, { ...entry, record: store.shadowed(record) })
+    this.#deps.onMerged(record)
     return true
   }
 

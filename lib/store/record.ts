@@ -78,6 +78,11 @@ export function tombstoneFor(record: StoredRecord, expiresAtMs: number): StoredR
   return { ...record, kind: 'tombstone', bytes: NO_BYTES, negative: false, lifetime: undefined, expiresAtMs }
 }
 
+/** Another log may have an older record of the key, which would come back without this one. */
+export function hidesOlder({ kind, lifetime }: StoredRecord): boolean {
+  return kind === 'tombstone' || (lifetime?.shadowUntilMs ?? 0) > 0
+}
+
 /** 0 means that there is no shadow, also while `nowMs` is still `-Infinity`. */
 export function hasShadow(shadowUntilMs: number, nowMs: number): boolean {
   return shadowUntilMs !== 0 && shadowUntilMs > nowMs

@@ -33,7 +33,7 @@ import { plainLifetime, shadowOf, withShadow } from './lifetime.ts'
 import { Evictor, type NewsReader, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
-import { entryBytes, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
+import { entryBytes, hidesOlder, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
 import { RecordIndex } from './record-index.ts'
 import { KEY_UNITS_MAX } from './records.ts'
 import { EXPIRES_AT, FLAG, FLAGS, NO_RECORD, PARTITIONS_MAX } from './rows.ts'
@@ -287,8 +287,7 @@ export class Store {
     if (lasting !== undefined) return this.#put(lasting, position)
     if (this.drop(record.namespace, record.key)) this.removalHooks.vanished?.(record, record.partition, position)
     // A tombstone may end on its way. Other logs may still have the record that it has deleted.
-    const hidesOlder = record.kind === 'tombstone' || (record.lifetime?.shadowUntilMs ?? 0) > 0
-    if (hidesOlder && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record)
+    if (hidesOlder(record) && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record)
     return true
   }
 

@@ -1,16 +1,20 @@
 /** All processes end during a split or after it, and the values come back from their disks (`persist`). */
 import { expect, it, vi } from 'vitest'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import type { Duration } from '../../../lib/base/units.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../placed.ts'
 import { rankedMembers } from '../../scenario/copied.ts'
-import { products, withProducts } from '../../scenario/story.ts'
+import { formed, mesh, products, withProducts } from '../../scenario/story.ts'
 
 const [KEY, NEIGHBOUR] = keysOfOnePartition('sim', 'products', 2) as [string, string]
+const [PAGE] = keysOfOnePartition('sim', 'pages', 1) as [string]
 const ON_DISKS = { options: { persist: 'cache' } }
 
-async function restartAll(t: Cluster): Promise<void> {
+async function restartAll(t: Cluster, down: Duration = 0): Promise<void> {
   for (const index of t.meshes.keys()) t.crash(index)
   t.heal()
+  await t.run(down)
   for (const index of t.meshes.keys()) t.restart(index)
   await t.run('10s')
 }
@@ -44,4 +48,45 @@ it('an overwritten value stays gone, if a tag removes its successor while the fi
   await t.run('1s')
   await restartAll(t)
   expect(await t.until(products(t, first).get(KEY))).toBeUndefined()
+})
+
+/** With these seeds, the logs meet before the first sweep. */
+it.each([9513, 9515])(
+  'a value is back, although a tombstone of the other side has ended meanwhile (%i)',
+  async seed => {
+    const t = await withProducts(3, seed, { backups: 1 }, { options: { persist: 'cache', tombstoneTtl: '10s' } })
+    const [primary, backup, third] = rankedMembers(t)(KEY) as [number, number, number]
+    await t.until(products(t, primary).set(KEY, 'old'))
+    await t.run('1s')
+    t.cut([primary], [backup, third])
+    await t.run('8s')
+    await t.until(products(t, primary).set(KEY, 'new'))
+    await t.until(products(t, backup).delete(NEIGHBOUR))
+    await t.run('1s')
+    await restartAll(t, '20s')
+    expect(await t.until(products(t, primary).get(KEY))).toBe('new')
+  }
+)
+
+it('the files lose a value without backups if its successor from the other side expires before it is written', async () => {
+  const start = (member: Mesh): void => {
+    member.cache('products', { ttl: '1h', backups: 0 })
+    member.cache('pages', { ttl: '1h', backups: 1 })
+  }
+  const t = await formed(2, { seed: 9503, start, ...ON_DISKS })
+  const [primary, backup] = rankedMembers(t)(KEY) as [number, number]
+  await t.until(products(t, primary).set(KEY, 'old'))
+  await t.until(mesh(t, primary).cache('pages').set(PAGE, 'page'))
+  await t.run('1s')
+  t.cut([primary], [backup])
+  await t.run('8s')
+  await t.until(products(t, backup).set(KEY, 'short', { ttl: '6s' }))
+  t.diskOf(primary).delayMs = 9_000
+  await t.run('2s')
+  t.heal()
+  await t.run('6s')
+  t.diskOf(primary).delayMs = 0
+  await t.run('15s')
+  await restartAll(t)
+  expect(await t.until(products(t, primary).get(KEY))).toBeUndefined()
 })
