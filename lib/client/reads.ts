@@ -149,9 +149,10 @@ function mayJoin(
 /** Counts a read that ends at the timeout of its caller, and returns its error. */
 export function timedOut(request: ReadRequest, timeoutMs: number): MeshError {
   if (request.freshness !== 'warm') request.definition.counters.reads.failed++
+  const load = request.loader === undefined ? '' : ' A load goes on while others wait for it.'
   return new MeshError(
     'ERR_MESH_TIMEOUT',
-    `No answer within the ${timeoutMs} ms that this call allowed (cache '${request.definition.name}'). A load goes on while others wait for it. Raise timeout to wait longer.`,
+    `No answer within the ${timeoutMs} ms that this call allowed (cache '${request.definition.name}').${load} Raise timeout to wait longer.`,
     { cache: request.definition.name }
   )
 }
