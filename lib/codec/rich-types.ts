@@ -256,6 +256,8 @@ export function kindOf(value: object): RichKind {
   if (Array.isArray(value)) return prototype === Array.prototype || isBuiltIn(prototype, 'Array') ? 'Array' : 'other'
   if (ArrayBuffer.isView(value)) return kindOfView(value, prototype)
   if (isObjectPrototype(prototype)) return 'Object'
+  // The fake timers of test runners replace Date by a subclass. The decoder then makes this subclass too.
+  if (prototype === Date.prototype) return 'Date'
   const tag = Object.prototype.toString.call(value).slice(8, -1)
   return NAMED_KINDS.has(tag) && isBuiltIn(prototype, tag) ? (tag as RichKind) : 'other'
 }

@@ -1,4 +1,4 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { LoadingCache } from '../../lib/api/cache.ts'
 import type { MeshError } from '../../lib/base/errors.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
@@ -14,6 +14,16 @@ describe('values', () => {
         expect(await t.until(products(t, index).has(`k${i}`))).toBe(true)
       }
     }
+  })
+
+  it('may have a Date while a test runner fakes the timers', async () => {
+    const t = await withProducts(2, 401)
+    vi.useFakeTimers({ toFake: ['Date'] })
+    onTestFinished(() => void vi.useRealTimers())
+    await t.until(products(t, 0).set('k', { at: new Date(7) }))
+    expect(await t.until(products(t, 1).get('k'))).toStrictEqual({ at: new Date(7) })
+    class Day extends Date {}
+    expect(await errorOf(t, products(t, 0).set('k', new Day(7)))).toMatchObject({ code: 'ERR_MESH_VALUE' })
   })
 
   it('are separate copies, so callers may change them', async () => {
