@@ -22,7 +22,7 @@ import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
-import { checkPlain, fromPlain, toPlain } from './rich-types.ts'
+import { checkPlain, fromPlain, kindOf, toPlain } from './rich-types.ts'
 
 /** A larger value would hold up other messages on the same link, or not fit into a message at all. */
 export const VALUE_BYTES_MAX = 14 * 1024 ** 2
@@ -267,31 +267,21 @@ function detailOf(at: ValueLocation): { readonly cache?: string; readonly key?: 
   return 'topic' in at ? {} : { cache: at.cache, key: at.key }
 }
 
-const PLAIN_PROTOTYPES: ReadonlySet<unknown> = new Set([Object.prototype, Array.prototype, null])
-
 /**
- * Freezes the objects and arrays in a value, at every depth. Returns true if all of the value is frozen. Only then may
- * callers share it.
+ * Freezes the plain objects and arrays in a value, at every depth. Returns true if all of the value is frozen. Only then
+ * may callers share it.
  *
  * A frozen Map, Set or Date can still change, and bytes cannot be frozen at all. A value that contains one of them is
  * decoded anew for each caller. The same holds for an instance of any other class, because it may have private fields.
+ * It is not frozen either: its getters may write to it, and it may refer to objects of the application.
  */
 export function freeze(value: unknown): boolean {
   if (typeof value !== 'object' || value === null) return true
+  const kind = kindOf(value)
   // An object may be frozen already by its maker, to an unknown depth. Or it is part of a cycle, and was frozen here.
-  if (Object.isFrozen(value) || !canBeFrozen(value)) return false
+  if ((kind !== 'Object' && kind !== 'Array') || Object.isFrozen(value)) return false
   Object.freeze(value)
-  let isAllFrozen = PLAIN_PROTOTYPES.has(Object.getPrototypeOf(value))
+  let isAllFrozen = true
   for (const part of Object.values(value)) isAllFrozen = freeze(part) && isAllFrozen
   return isAllFrozen
-}
-
-function canBeFrozen(value: object): boolean {
-  return !(
-    value instanceof Map ||
-    value instanceof Set ||
-    value instanceof Date ||
-    value instanceof ArrayBuffer ||
-    ArrayBuffer.isView(value)
-  )
 }

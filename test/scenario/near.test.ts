@@ -76,6 +76,23 @@ describe('a near entry', () => {
     expect([other?.from, String(other?.value)]).toEqual(['near', 'https://shop.example/'])
   })
 
+  it('does not freeze an instance from a codec, nor the objects of the application that it refers to', async () => {
+    const euro = { rate: 2 }
+    class Price {
+      readonly currency = euro
+      known: number | undefined
+      get dollars(): number {
+        this.known ??= 7 * this.currency.rate
+        return this.known
+      }
+    }
+    const codec = { encode: () => Buffer.from('7'), decode: () => new Price() }
+    const { t, key } = await startMesh({ seed: 9006, cache: { codec } })
+    await t.until(products<Price>(t, 0).set(key, new Price()))
+    const price = await t.until(products<Price>(t, 1).get(key))
+    expect([price?.dollars, Object.isFrozen(euro)]).toEqual([14, false])
+  })
+
   it('counts for the maxBytes of getMany', async () => {
     const { t, key } = await startMesh({ seed: 9005 })
     await t.until(products<string>(t, 0).set(key, 'x'.repeat(600)))
