@@ -17,18 +17,24 @@ export const NO_TAGS = new Uint8Array(0)
 /** Without `ignoreBOM`, the tag U+FEFF would become an empty text, which stands for all tags. */
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
+export function checkTags(tags: unknown, name: string): asserts tags is readonly string[] {
+  const isList = Array.isArray(tags) && tags.length <= TAGS_MAX
+  const wrongAt = isList ? tags.findIndex(tag => !isTag(tag)) : -1
+  if (isList && wrongAt === -1) return
+  disregard(tags)
+  const given = isList ? `${got(tags[wrongAt])} at [${wrongAt}]` : got(tags)
+  throw new MeshError(
+    'ERR_MESH_OPTION',
+    `Expected ${name} to be at most ${TAGS_MAX} texts of 1 to ${TAG_BYTES_MAX} bytes each, got ${given}. Write tags: ['user:42'].`
+  )
+}
+
 /** Encodes each tag once, sorted by text. */
 export function encodeTags(tags: unknown, name: string): Uint8Array {
   if (tags === undefined) return NO_TAGS
-  if (!Array.isArray(tags) || tags.length > TAGS_MAX || !tags.every(isTag)) {
-    disregard(tags)
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected ${name} to be at most ${TAGS_MAX} texts of 1 to ${TAG_BYTES_MAX} bytes each, got ${got(tags)}. Write tags: ['user:42'].`
-    )
-  }
+  checkTags(tags, name)
   if (tags.length === 0) return NO_TAGS
-  const parts = [...new Set<string>(tags)].sort().map(tag => Buffer.from(tag))
+  const parts = [...new Set(tags)].sort().map(tag => Buffer.from(tag))
   const bytes = new Uint8Array(parts.reduce((sum, part) => sum + part.length + 1, 0))
   let at = 0
   for (const part of parts) {

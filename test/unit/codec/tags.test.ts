@@ -24,6 +24,11 @@ describe('tags', () => {
     )
   })
 
+  it('name the wrong one, even if it is a hole', () => {
+    expect(() => encodeTags(['a', 42], 'the tags')).toThrow('got 42 (number) at [1]')
+    expect(() => encodeTags(new Array(2), 'the tags')).toThrow('got undefined at [0]')
+  })
+
   it('gives what can be read of other bytes', () => {
     expect(decodeTags(Uint8Array.of(200, 65, 66))).toEqual(['AB'])
   })
