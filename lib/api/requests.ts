@@ -8,6 +8,7 @@ import { type ReadOptions, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
+import { checkTags } from '../codec/tags.ts'
 import type { Loader } from '../loading/run-loader.ts'
 import type { Clock } from '../ports/runtime.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
@@ -160,8 +161,10 @@ export function getOrSetOptionsOf(
   const expiresAt = options?.expiresAt
   const givenTtlMs = options?.ttl === undefined ? undefined : () => ttlMsNow
   const ownTtlMs = expiresAt === undefined ? givenTtlMs : () => expiresAt - clock.wall()
+  const givenTags = options?.tags ?? undefined
+  if (givenTags !== undefined) checkTags(givenTags, `the tags of a value of cache '${definition.name}'`)
   // The caller may change its array before the load ends.
-  const tags = Array.isArray(options?.tags) ? [...options.tags] : options?.tags
+  const tags = givenTags?.slice()
   return { mode: 'lease', freshness, loader: { load, loadMany, ownTtlMs, tags } }
 }
 

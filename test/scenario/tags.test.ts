@@ -349,3 +349,12 @@ it('a promise of tags that rejects fails the call, and not the process', async (
   const t = await withProducts(1, 1148, { tags: () => Promise.reject(new Error('down')) } as never)
   expect(await errorOf(t, products(t, 0).set('a', 'one'))).toMatchObject({ code: 'ERR_MESH_OPTION' })
 })
+
+it('getOrSet refuses wrong tags before it loads, so other callers of the key meet no back-off', async () => {
+  const t = await withProducts(3, 1149)
+  const load = vi.fn(() => 'hat')
+  const wrong = products(t, 0).getOrSet('hat', load, { tags: [''] })
+  expect(await errorOf(t, wrong)).toMatchObject({ code: 'ERR_MESH_OPTION' })
+  expect(load).not.toHaveBeenCalled()
+  expect(await t.until(products(t, 1).getOrSet('hat', load))).toBe('hat')
+})
