@@ -256,7 +256,7 @@ class LoaderCall {
         return previousEntry(deps, run)
       },
       store: choice => {
-        load.chosen = chosenOf(run.definition, choice)
+        load.chosen = chosenOf(run.definition, choice, load.chosen)
       }
     }
   }

@@ -89,8 +89,9 @@ export interface Chosen {
   readonly tags?: readonly string[] | undefined
 }
 
-export function chosenOf(definition: CacheDefinition, choice: StoreChoice): Chosen {
-  if (choice === false) return { ttlMs: -1 }
+/** A loader may call `store()` again. That changes only the options which it names. */
+export function chosenOf(definition: CacheDefinition, choice: StoreChoice, before: Chosen): Chosen {
+  if (choice === false) return { ...before, ttlMs: -1 }
   if (!isChoice(choice)) {
     throw new MeshError(
       'ERR_MESH_OPTION',
@@ -99,7 +100,7 @@ export function chosenOf(definition: CacheDefinition, choice: StoreChoice): Chos
     )
   }
   const what = `the ttl given to store() in the loader of cache '${definition.name}'`
-  return { ttlMs: choice.ttl === undefined ? undefined : ttlMs(choice.ttl, what), tags: choice.tags }
+  return { ttlMs: choice.ttl === undefined ? before.ttlMs : ttlMs(choice.ttl, what), tags: choice.tags ?? before.tags }
 }
 
 function isChoice(given: unknown): boolean {

@@ -6,6 +6,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { PartialError } from '../../lib/base/errors.ts'
 import { Sweep } from '../../lib/store/sweep.ts'
 import type { Cluster } from '../../lib/testing.ts'
+import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
 import { errorOf, keyOf, mesh, orOurError, products, times, watch, withProducts } from './story.ts'
 
@@ -357,4 +358,17 @@ it('getOrSet refuses wrong tags before it loads, so other callers of the key mee
   expect(await errorOf(t, wrong)).toMatchObject({ code: 'ERR_MESH_OPTION' })
   expect(load).not.toHaveBeenCalled()
   expect(await t.until(products(t, 1).getOrSet('hat', load))).toBe('hat')
+})
+
+it('a loader may choose its tags and its TTL in two calls of store', async () => {
+  const load = (key: string, { store }: LoadContext) => {
+    store(key === 'secret' ? false : { tags: ['red'] })
+    store(key === 'secret' ? { tags: ['red'] } : { ttl: '1m' })
+    return key
+  }
+  const t = await withProducts(3, 1150, { load })
+  await t.until(products(t, 0).getMany(['hat', 'secret']))
+  expect(await t.until(products(t, 1).hasMany(['hat', 'secret']))).toEqual([true, false])
+  await t.until(products(t, 1).invalidateTag('red'))
+  expect(await t.until(products(t, 2).has('hat'))).toBe(false)
 })
