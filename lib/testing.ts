@@ -1,8 +1,9 @@
 /** `cachemesh/testing`: a whole mesh in one test, without sockets and without real time. */
 import { nodeTracing } from './adapters/diagnostics.ts'
 import { detachHere, drained } from './adapters/node-runtime.ts'
-import { checkNames, refuse } from './api/validate.ts'
+import { checkNames, refuse, wholeNumber } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
+import { MEMBERS_MAX } from './rpc/messages.ts'
 import { Cluster, type ClusterOptions } from './sim/cluster.ts'
 
 export type { ClusterOptions, MemberOptions } from './sim/cluster.ts'
@@ -15,6 +16,7 @@ const OPTIONS: ReadonlySet<keyof ClusterOptions> = new Set(['seed', 'start', 'se
 export function cluster(size: number, options: ClusterOptions): Cluster {
   if (options === undefined) refuse('the options of cluster', 'an object', options, 'Write cluster(3, { seed: 1 }).')
   checkNames(options, OPTIONS, 'cluster')
+  wholeNumber(size, 'the size of cluster', 1, MEMBERS_MAX, 'Write cluster(3, { seed: 1 }).')
   useVirtualTime()
   return new Cluster(size, options, { drain: drained, detach: detachHere(), tracing: nodeTracing })
 }

@@ -15,7 +15,8 @@
 import { LRUCache } from 'lru-cache'
 import type { Mesh } from '../api/mesh.ts'
 import { type MeshOptions, meshSettings } from '../api/mesh-options.ts'
-import { MeshError } from '../base/errors.ts'
+import { checkNames, refuse } from '../api/validate.ts'
+import { got, MeshError } from '../base/errors.ts'
 import { type Duration, durationMs } from '../base/units.ts'
 import { FEATURES } from '../features/features.ts'
 import { persistOn } from '../features/persist/feature.ts'
@@ -103,7 +104,7 @@ export class Cluster {
     this.#engine = engine
     this.world = new World(engine.drain)
     this.random = seededRandom(options.seed)
-    this.network = new Network(this.world, this.random.fork('network'), { ...QUIET, ...options.faults })
+    this.network = new Network(this.world, this.random.fork('network'), faultsOf(options.faults))
     for (let index = 0; index < size; index++) this.#nodes.push(this.#start(index))
   }
 
@@ -221,7 +222,8 @@ export class Cluster {
    * timers run first in it. Zero makes the member fast again, and so does a restart. The process computes all the time,
    * unless it is starved: then other programs of its machine have the processor.
    */
-  slow(index: number, msPerTurn: number, { isStarved = false } = {}): void {
+  slow(index: number, turn: Duration, { isStarved = false } = {}): void {
+    const msPerTurn = durationMs(turn, 'the turn of a slow member', 'zero')
     this.world.note(`slow ${index} by ${msPerTurn}`)
     this.world.slow(this.#node(index).process, msPerTurn, isStarved)
   }
@@ -352,7 +354,7 @@ export class Cluster {
 
   #index(index: number): number {
     if (Number.isInteger(index) && index >= 0 && index < this.#size) return index
-    throw new MeshError('ERR_MESH_OPTION', `Expected a member from 0 to ${this.#size - 1}, got ${index}.`)
+    throw new MeshError('ERR_MESH_OPTION', `Expected a member from 0 to ${this.#size - 1}, got ${got(index)}.`)
   }
 
   #node(index: number): ClusterNode {
@@ -368,6 +370,14 @@ function sharedTable(...[members, salt, copies, before]: Parameters<typeof build
   const table = tables.get(key) ?? buildTable(members, salt, copies, before)
   tables.set(key, table)
   return table
+}
+
+/** A delay that is no number would disorder the events, and the run would never end. */
+function faultsOf(given: Partial<NetworkFaults> = {}): NetworkFaults {
+  checkNames(given, new Set(Object.keys(QUIET)), 'faults of cluster')
+  for (const [name, value] of Object.entries(given))
+    if (!Number.isFinite(value)) refuse(`${name} of faults`, 'a number', value, 'Delays are milliseconds.')
+  return { ...QUIET, ...given }
 }
 
 function isNear(a: ClusterNode, b: ClusterNode): boolean {

@@ -123,7 +123,9 @@ export class World {
     while (!isSettled) {
       const next = this.#queue.first
       if (next === undefined || next.atMs > untilMs)
-        throw new Error(`nothing settled it within ${limitMs} ms of virtual time`)
+        throw new Error(
+          `The promise did not settle within ${limitMs} ms of virtual time. It may wait for a crashed or paused member, or for real time. To wait longer, write t.until(promise, '10m').`
+        )
       await this.#step()
     }
     return promise

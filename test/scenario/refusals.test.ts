@@ -164,7 +164,17 @@ it('an unknown event of the mesh, or a missing listener, is refused', async () =
 it.each<[string, unknown, unknown]>([
   ['cluster(3, { seed: 1 })', 3, undefined],
   ['cluster(3, { seed: 1 })', { seed: 1 }, undefined],
+  ['cluster(3, { seed: 1 })', 0, { seed: 1 }],
+  ["Did you mean 'loss'?", 3, { seed: 1, faults: { los: 0.1 } }],
+  ['Delays are milliseconds', 3, { seed: 1, faults: { delayMsMax: '50ms' } }],
   ["Did you mean 'start'?", 3, { seed: 1, strt: LOAD }]
 ])('a wrong call of cluster is refused with the advice "%s"', (text, size, options) => {
   expect(() => cluster(size as never, options as never)).toThrow(text)
+})
+
+it('a simulated member is slow by a duration, and by nothing else', async () => {
+  const t = cluster(1, { seed: 1 })
+  expect(() => t.slow(0, undefined as never)).toThrow('to be a duration')
+  t.slow(0, '100ms')
+  await t.run('1s')
 })
