@@ -17,7 +17,9 @@ const wallMs = Date.now.bind(Date)
 const startTimer = setTimeout
 const stopTimer = clearTimeout
 const nextTurn = setImmediate
-const turnMs = turnTime(monotonicMs, process.nextTick.bind(process))
+const nextTick = process.nextTick.bind(process)
+const nextJob = queueMicrotask
+const turnMs = turnTime(monotonicMs, nextTick)
 
 /** A timer that is so late fires after a turn in which this process was blocked. */
 const LATE_MS = 50
@@ -234,5 +236,5 @@ let drains = 0
  */
 export function drained(): Promise<void> {
   if (++drains % TURN_EVERY === 0) return turn()
-  return new Promise(resolve => queueMicrotask(() => process.nextTick(resolve)))
+  return new Promise(resolve => nextJob(() => nextTick(resolve)))
 }

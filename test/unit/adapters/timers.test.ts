@@ -1,6 +1,6 @@
 /** The timers that the clock asks Node for. Time stands still here, and no timer fires by itself. */
 import { beforeEach, expect, it, vi } from 'vitest'
-import { nodeClock } from '../../../lib/adapters/node-runtime.ts'
+import { drained, nodeClock } from '../../../lib/adapters/node-runtime.ts'
 
 const node = vi.hoisted(() => ({ nowMs: 0, timers: [] as { fire: () => void; ms: number }[] }))
 
@@ -37,4 +37,11 @@ it('a long wait wakes the process once, because its timer has a millisecond more
 
 it('a short wait has no millisecond more, and takes a second timer if the first one is early', () => {
   expect(timersFor(99)).toEqual([99, 1])
+})
+
+it('the simulator does not wait on functions that the fake timers of a test have replaced', async () => {
+  const replaced = [vi.spyOn(process, 'nextTick'), vi.spyOn(globalThis, 'queueMicrotask')]
+  await drained()
+  expect(replaced.map(({ mock }) => mock.calls.length)).toEqual([0, 0])
+  vi.restoreAllMocks()
 })
