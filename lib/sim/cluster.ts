@@ -125,6 +125,8 @@ export class Cluster {
 
   /** Lets time pass until the promise settles. Fails after `limit` of virtual time. */
   until<T>(promise: Promise<T>, limit: Duration = SETTLE_MS_MAX): Promise<T> {
+    if (typeof promise?.then !== 'function')
+      refuse('the argument of until', 'a promise', promise, "Write t.until(cache.get('k')).")
     return this.world.until(promise, durationMs(limit, 'limit'))
   }
 
@@ -140,6 +142,8 @@ export class Cluster {
   }
 
   cutOneWay(from: readonly number[], to: readonly number[]): void {
+    for (const side of [from, to])
+      if (!Array.isArray(side)) refuse('each side of a cut', 'a list of members', side, 'Write t.cut([0], [1, 2]).')
     for (const a of from) for (const b of to) this.network.cut(nameOf(this.#index(a)), nameOf(this.#index(b)))
     this.world.note(`cut ${from} > ${to}`)
   }

@@ -172,6 +172,12 @@ it.each<[string, unknown, unknown]>([
   expect(() => cluster(size as never, options as never)).toThrow(text)
 })
 
+it('a cut needs two lists of members, and a wait needs a promise', () => {
+  const t = cluster(2, { seed: 1 })
+  expect(() => t.cut(0 as never, 1 as never)).toThrow('Write t.cut([0], [1, 2]).')
+  expect(() => t.until(LOAD as never)).toThrow("Write t.until(cache.get('k')).")
+})
+
 it('a simulated member is slow by a duration, and by nothing else', async () => {
   const t = cluster(1, { seed: 1 })
   expect(() => t.slow(0, undefined as never)).toThrow('to be a duration')
