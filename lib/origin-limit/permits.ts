@@ -32,7 +32,7 @@ const FREE_PART = 4
 
 type PermitTerms = Pick<MessageOf<'askPermit'>, 'loadConcurrency' | 'breakerFailures' | 'breakerOpenMs' | 'lifeMs'>
 
-/** The right to call the origin once, or why there is none. `late`: the line at the coordinator was too long. */
+/** The right to call the origin once, or why there is none. `late`: the question is outdated, so ask again. */
 export type PermitAnswer =
   | { readonly end: (outcome: CallOutcome) => void }
   | { readonly retryAfterMs: number }
@@ -75,7 +75,8 @@ export class OriginPermits {
   ask(definition: CacheDefinition, onAnswer: (answer: PermitAnswer) => void, onSilent: () => void): void {
     const { self, client, topology } = this.#deps
     const { namespace, loadConcurrency, breakerFailures, breakerOpenMs, loadTimeoutMs } = definition
-    const coordinator = topology.primaryOfKey(namespace, COORDINATOR_KEY) ?? self
+    const coordinatorNow = (): PeerId => topology.primaryOfKey(namespace, COORDINATOR_KEY) ?? self
+    const coordinator = coordinatorNow()
     const terms = { loadConcurrency, breakerFailures, breakerOpenMs, lifeMs: 2 * loadTimeoutMs }
     const request = { type: 'askPermit', namespace, ...terms } as const
     const answered = (reply: Reply | CallFailed): void => {
@@ -83,13 +84,21 @@ export class OriginPermits {
       if (reply.type !== 'permit') return onAnswer('unreachable')
       const { permit, retryAfterMs } = reply
       if (permit === 0) return onAnswer({ retryAfterMs })
-      onAnswer({ end: outcome => this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome }) })
+      const end = (outcome: CallOutcome): void =>
+        this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome })
+      if (coordinator === coordinatorNow()) return onAnswer({ end })
+      // Its successor hands out all permits too, and the old line may last for many calls.
+      end('aborted')
+      onAnswer('late')
     }
     const onSlow = (why: Slowness): void => {
       if (why === 'silent') onSilent()
     }
+    // The question must outlast a line with the questions of all members. Otherwise the first in line is always about to
+    // time out. Its permit crosses its `cancel`, and is lost for twice `loadTimeout`.
+    const loadMs = topology.members().length * terms.lifeMs
     if (coordinator === self) this.#serve(self, request, reply => reply.type !== 'waiting' && answered(reply))
-    else client.begin(coordinator, request, { timeoutMs: loadTimeoutMs, onSlow }, answered)
+    else client.begin(coordinator, request, { timeoutMs: loadTimeoutMs, loadMs, onSlow }, answered)
   }
 
   linkDown(peer: PeerId): void {

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { coordinatorOf, formed, mesh, orOurError, products, times, withProducts } from './story.ts'
 
@@ -278,4 +279,54 @@ it('missing rows do not open the circuit breaker, even as holes in the results o
   const t = await withProducts(1, 9632, { breaker: { failures: 1 } })
   await t.until(products(t, 0).getOrSetMany(['a', 'b'], ids => new Array(ids.length)))
   expect(await t.until(products(t, 0).getOrSet('c', () => 'row'))).toBe('row')
+})
+
+describe('far more loads than the origin can take', () => {
+  const MEMBERS = 6
+  const LIMIT = 8
+  const LOAD_MS = 500
+
+  /** Each member reads new keys at four times the speed of the origin. A call is noted with its member. */
+  async function flooded(seed: number, loadTimeout: number) {
+    const calls: { readonly member: number; readonly atMs: number }[] = []
+    const start = (member: Mesh, index: number): void => {
+      const load = (): Promise<string> => {
+        calls.push({ member: index, atMs: t.now })
+        return t.sleep(LOAD_MS).then(() => 'row')
+      }
+      member.cache('products', { ttl: '1h', loadConcurrency: LIMIT, loadTimeout, load })
+    }
+    const t: Cluster = await formed(MEMBERS, { seed, start, faults: { delayMsMin: 5, delayMsMax: 10 } })
+    let next = 0
+    /** Returns the member of each call in this time. */
+    const read = async (forMs: number): Promise<number[]> => {
+      const fromMs = t.now
+      while (t.now < fromMs + forMs) {
+        if (t.isAlive(++next % MEMBERS)) void orOurError(products(t, next % MEMBERS).get(`key ${next}`))
+        await t.run(LOAD_MS / LIMIT / 4)
+      }
+      return calls.filter(({ atMs }) => atMs >= fromMs).map(({ member }) => member)
+    }
+    return { t, read }
+  }
+
+  it('keep all permits in use, and each member gets its share', async () => {
+    const { read } = await flooded(1145, 2 * LOAD_MS)
+    await read(6 * LOAD_MS)
+    const members = await read(18 * LOAD_MS)
+    expect(members.length).toBeGreaterThan(0.9 * 18 * LIMIT)
+    const shares = times(MEMBERS, index => members.filter(member => member === index).length)
+    expect(Math.max(...shares)).toBeLessThan(2 * Math.min(...shares))
+  })
+
+  it('get no more permits from the coordinator before, when a new one has joined', async () => {
+    const { t, read } = await flooded(1146, 20 * LOAD_MS)
+    const coordinator = coordinatorOf(t, 'products')
+    t.crash(coordinator)
+    await read(8 * LOAD_MS)
+    t.restart(coordinator)
+    while (coordinatorOf(t, 'products', (coordinator + 1) % MEMBERS) !== coordinator) await read(100)
+    await read(LOAD_MS)
+    expect((await read(3 * LOAD_MS)).length).toBeLessThanOrEqual(3 * LIMIT)
+  })
 })
