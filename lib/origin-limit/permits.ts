@@ -139,7 +139,7 @@ export function permitAfter(last: number): number {
 
 interface HeldPermit {
   readonly peer: PeerId
-  readonly untilMs: number
+  readonly cancelTimer: Cancel
   readonly isProbe: boolean
 }
 
@@ -153,6 +153,7 @@ class Coordinator {
   /** During a deploy the options may differ. The latest count. */
   #terms: PermitTerms = { loadConcurrency: 0, breakerFailures: 0, breakerOpenMs: 0, lifeMs: 0 }
   #lastPermit = 0
+  #isHandingOut = false
 
   constructor(deps: Pick<OriginPermitsDeps, 'clock' | 'stats' | 'topology'>) {
     this.#deps = deps
@@ -171,6 +172,7 @@ class Coordinator {
     const held = this.#held.get(permit)
     if (held?.peer !== peer) return
     this.#held.delete(permit)
+    held.cancelTimer()
     const nowMs = this.#deps.clock.monotonic()
     if (this.#breaker.callEnded(outcome, held.isProbe, this.#terms, nowMs)) this.#deps.stats.breakersOpenedTotal++
     this.#handOut()
@@ -180,9 +182,19 @@ class Coordinator {
     for (const [permit, held] of [...this.#held]) if (held.peer === peer) this.over(peer, permit, 'aborted')
   }
 
+  /** This member may give its own permit back at once. The running loop then goes on, because the line can be thousands long. */
   #handOut(): void {
+    if (this.#isHandingOut) return
+    this.#isHandingOut = true
+    try {
+      this.#serveLine()
+    } finally {
+      this.#isHandingOut = false
+    }
+  }
+
+  #serveLine(): void {
     const nowMs = this.#deps.clock.monotonic()
-    this.#dropExpired(nowMs)
     const members = this.#deps.topology.members().length
     const permits = Math.max(1, this.#terms.loadConcurrency - members * freeCalls(this.#terms, members))
     for (const asking of this.#line) {
@@ -194,18 +206,11 @@ class Coordinator {
         permit = permitAfter(this.#lastPermit)
         this.#lastPermit = permit
         const isProbe = this.#breaker.callBegins()
-        this.#held.set(permit, { peer: asking.peer, untilMs: nowMs + this.#terms.lifeMs, isProbe })
+        // The message about the end of a call can be lost.
+        const cancelTimer = this.#deps.clock.after(this.#terms.lifeMs, () => this.over(asking.peer, permit, 'aborted'))
+        this.#held.set(permit, { peer: asking.peer, cancelTimer, isProbe })
       }
       asking.respond({ type: 'permit', permit, retryAfterMs })
-    }
-  }
-
-  /** The message about the end of a call can be lost. */
-  #dropExpired(nowMs: number): void {
-    for (const [permit, { untilMs, isProbe }] of this.#held) {
-      if (untilMs > nowMs) return
-      this.#held.delete(permit)
-      this.#breaker.callEnded('aborted', isProbe, this.#terms, nowMs)
     }
   }
 }

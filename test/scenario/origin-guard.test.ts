@@ -330,3 +330,17 @@ describe('far more loads than the origin can take', () => {
     expect((await read(3 * LOAD_MS)).length).toBeLessThanOrEqual(3 * LIMIT)
   })
 })
+
+it('thousands of callers that give up in the queue do not overflow the stack of the coordinator', async () => {
+  const loadConcurrency = 3_000
+  const load = (): Promise<string> => t.sleep('1s').then(() => 'row')
+  const t: Cluster = await withProducts(1, 1147, { load, loadConcurrency })
+  const running = times(loadConcurrency, i => products(t, 0).get(`running ${i}`))
+  const aborters = times(loadConcurrency, () => new AbortController())
+  const queued = Promise.allSettled(aborters.map(({ signal }, i) => products(t, 0).get(`queued ${i}`, { signal })))
+  await t.run('100ms')
+  for (const aborter of aborters) aborter.abort()
+  // The overflow would be an unhandled rejection, which fails the run.
+  await t.until(Promise.all([...running, queued]))
+  expect(await t.until(products(t, 0).get('later'))).toBe('row')
+})

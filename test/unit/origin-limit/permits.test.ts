@@ -1,6 +1,28 @@
 import { expect, it } from 'vitest'
-import { permitAfter } from '../../../lib/origin-limit/permits.ts'
+import { cacheDefinition } from '../../../lib/api/cache-options.ts'
+import { Stats } from '../../../lib/observe/stats.ts'
+import { OriginPermits, type PermitAnswer, permitAfter } from '../../../lib/origin-limit/permits.ts'
+import { Process, World } from '../../../lib/sim/world.ts'
+import { record } from '../../member-record.ts'
+import { FakeServer, fake, fakeTopology } from '../fake-context.ts'
 
 it('the numbers of permits begin again at 1 when their 32 bits are used up', () => {
   expect([0, 2 ** 32 - 2, 2 ** 32 - 1].map(permitAfter)).toEqual([1, 2 ** 32 - 1, 1])
+})
+
+it('a permit whose end is never told goes to the next in line after twice loadTimeout', async () => {
+  const world = new World(async () => {})
+  const permits = new OriginPermits({
+    ...{ self: 'a', clock: world.clockOf(new Process('a', 0)), stats: new Stats(), server: new FakeServer() },
+    topology: fakeTopology({ primaryOfKey: () => 'a', members: () => [record('a')] }, { self: 'a' }),
+    ...{ links: fake({ listen: () => {} }), outbox: fake(), client: fake() }
+  })
+  const definition = cacheDefinition('c', { ttl: '1h', loadConcurrency: 1, loadTimeout: '1s' })
+  const answers: PermitAnswer[] = []
+  const onAnswer = (answer: PermitAnswer): void => void answers.push(answer)
+  for (let i = 0; i < 2; i++) permits.ask(definition, onAnswer, () => {})
+  await world.run(1_999)
+  expect(answers).toHaveLength(1)
+  await world.run(2)
+  expect(answers).toHaveLength(2)
 })
