@@ -23,6 +23,8 @@ export interface BreakerTerms {
 const RECENT_SECONDS = 10
 /** The breaker stays open for at most this many times `breakerOpenMs`. */
 const OPEN_FACTOR_MAX = 10
+/** A member that is refused during a probe asks again after this time. Nothing else tells it that the probe has succeeded. */
+const PROBE_RETRY_MS = 100
 
 export class CircuitBreaker {
   /** The results of the last ten seconds. */
@@ -32,11 +34,11 @@ export class CircuitBreaker {
   #retryAtMs = 0
   #isProbing = false
 
-  /** How long callers must wait; 0 if a call may begin now. During a probe it is the time of a first opening. */
+  /** How long callers must wait; 0 if a call may begin now. */
   retryAfterMs({ breakerOpenMs }: BreakerTerms, nowMs: number): number {
     if (this.#openForMs === 0) return 0
     if (nowMs < this.#retryAtMs) return this.#retryAtMs - nowMs
-    return this.#isProbing ? breakerOpenMs : 0
+    return this.#isProbing ? Math.min(breakerOpenMs, PROBE_RETRY_MS) : 0
   }
 
   /** A call begins. Returns true if it is the probe. */

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { coordinatorOf, formed, mesh, orOurError, products, times, withProducts } from './story.ts'
+import { coordinatorOf, formed, keysOf, mesh, orOurError, products, times, withProducts } from './story.ts'
 
 const CAP = 20
 /** Several caches, so that a test can choose one by its coordinator. */
@@ -343,4 +343,18 @@ it('thousands of callers that give up in the queue do not overflow the stack of 
   // The overflow would be an unhandled rejection, which fails the run.
   await t.until(Promise.all([...running, queued]))
   expect(await t.until(products(t, 0).get('later'))).toBe('row')
+})
+
+it('all members load again soon after the probe of the circuit breaker has succeeded', async () => {
+  let isDown = true
+  const load = (): Promise<string> => (isDown ? Promise.reject(new Error('down')) : t.sleep('50ms').then(() => 'row'))
+  const t: Cluster = await withProducts(3, 1148, { load, breaker: { failures: 1, openFor: '30s' } })
+  const readEverywhere = (nth: number) =>
+    t.until(Promise.all(times(3, i => orOurError(products(t, i).get(keysOf(t, i, 3)[nth] as string)))))
+  await readEverywhere(0)
+  isDown = false
+  await t.run('31s')
+  expect((await readEverywhere(1)).sort()).toEqual(['row', undefined, undefined])
+  await t.run('200ms')
+  expect(await readEverywhere(2)).toEqual(['row', 'row', 'row'])
 })

@@ -59,7 +59,7 @@ describe('an open breaker', () => {
     end(breaker, 1_000, 'ok', 50_999)
     expect(breaker.retryAfterMs(TERMS, 51_000)).toBe(0)
     expect(breaker.callBegins()).toBe(true)
-    expect(breaker.retryAfterMs(TERMS, 51_000)).toBe(1_000)
+    expect(breaker.retryAfterMs(TERMS, 51_000)).toBe(100)
     expect(breaker.callEnded('aborted', true, TERMS, 51_000)).toBe(false)
     expect(breaker.retryAfterMs(TERMS, 51_000)).toBe(0)
   })
