@@ -102,9 +102,11 @@ export class HeavyHitters {
     if (before === 0) this.#partitionsRead++
     this.#partitionReads[partition] = before + reads
     if (before + reads <= this.#hotReads * COUNTED_SHARE && this.#isCounted[partition] === 0) return false
-    const counter = this.#counterOf(partition, namespace, key) ?? this.#begin(partition, namespace, key, before)
+    const known = this.#counterOf(partition, namespace, key)
+    // The late reads came before this one. A key that is kept near has no others to win a counter with.
+    const counter = known ?? this.#begin(partition, namespace, key, before + reads - 1)
     if (counter === undefined) return false
-    counter.weight += reads
+    counter.weight += known === undefined ? 1 : reads
     counter.reads++
     counter.bytes += bytes
     counter.lateReads += reads - 1

@@ -5,6 +5,7 @@
 import { describe, expect, it } from 'vitest'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { COUNTERS_MAX } from '../../lib/near-cache/hot-keys.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
 import { formed, keyOf, mesh, primaryOfKey, products, times, weighing, withProducts } from './story.ts'
 
@@ -207,4 +208,15 @@ describe('the `hot` event, although near entries tell their reads late and all a
   it('does not come for a key that is read too seldom', async () => {
     expect(await eventsAt(40, {})).toEqual([])
   })
+})
+
+it('a key that is read through a near cache gets a counter, although other keys have all of them', async () => {
+  const t = await withProducts(2, 9633, { near: {}, load: () => 'row' }, { options: weighing([1, 0]) })
+  const others = times(2 * COUNTERS_MAX, i => `other ${i}`)
+  const read = async (keys: readonly string[], seconds: number): Promise<void> => {
+    for (let i = 0; i < seconds * 20; i++) await Promise.all([...keys.map(key => products(t, 1).get(key)), t.run(50)])
+  }
+  await read(others, 3)
+  await read([...others, ...times(50, () => 'star')], 5)
+  expect(mesh(t, 0).hotKeys()[0]?.key).toBe('star')
 })
