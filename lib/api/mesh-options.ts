@@ -140,7 +140,7 @@ export const MESH_OPTIONS = {
       return refuse(what, 'true or false', given, 'It moves the keys to a thread of their own.')
     return { thread: given && checked.listen !== false && checked.weight !== 0 }
   }),
-  /** The zone of this member. Copies of a value lie in different zones, or at least on different hosts. Default none. */
+  /** The zone of this member. Copies of a value lie in different zones, or on different hosts in a single zone. Default none. */
   zone: option(undefined as string | undefined, (given, what) => ({ zone: checkLabel(given, what) ?? '' })),
   /** The machine of this member. Default its host name. */
   host: option(undefined as string | undefined, (given, what, { around }) => ({
