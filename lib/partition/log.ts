@@ -196,11 +196,14 @@ export class StoreLog implements Log {
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
     // Other members must not keep an older record if this one is over already, or its tag is dead (PROTOCOL T1).
-    const isOver = record.expiresAtMs <= nowMs || store.tombstoneOver(record, record.stamp) !== undefined
+    const isCleared = store.tombstoneOver(record, record.stamp) !== undefined
+    const isOver = isCleared || record.expiresAtMs <= nowMs
     const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
     const shadowed = store.shadowed(record)
     const lasting = isOver ? stubOf(shadowed, nowMs, store.tombstoneTtlMs, neededMs) : shadowed
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
+    // A third log may have the same version, and the end of the tombstone counts only older ones (PROTOCOL P7).
+    if (isCleared) store.removalHooks.cleared?.(partition, position, record, false)
     if (own !== undefined) onReplaced(own)
     for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
     onMerged(record)

@@ -89,6 +89,26 @@ describe('a value that is deleted while a member is cut off', () => {
   })
 })
 
+it.each([
+  ['its tag', (cache: Cache<unknown>) => cache.invalidateTag('sale')],
+  ['a clear', (cache: Cache<unknown>) => cache.clear()]
+])('a value that %s ends during a merge does not come back from a third side', async (_, end) => {
+  const t = await withProducts(3, 8320, { backups: 2 }, { options: { tombstoneTtl: '20s' } })
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'old', { tags: ['sale'] }] as const)))
+  await t.run('1s')
+  t.cut([1], [2])
+  await t.run('8s')
+  await t.until(end(products(t, 0)))
+  t.heal()
+  t.cut([0, 1], [2])
+  await t.run('45s')
+  t.heal()
+  await t.run('15s')
+  expect(new Set(await t.until(products(t, 0).getMany(KEYS)))).toEqual(new Set([undefined]))
+})
+
 it('a near cache on the smaller side forgets values that the larger side has deleted', async () => {
   const t = await withProducts(5, 8304, { backups: 1, near: {} }, { options: { tombstoneTtl: '10s' } })
   const readAll = (): Promise<(string | undefined)[]> => t.until(Promise.all(KEYS.map(key => products(t, 4).get(key))))
