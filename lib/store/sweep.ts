@@ -68,10 +68,13 @@ export class Sweep {
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
     const name = { namespace: usage.name, key: records.key(id) }
-    if (!this.#evictor.drop(usage, id)) return id
-    this.#evictor.hooks.vanished?.(name, partition, position)
-    this.#evictor.hooks.cleared?.(partition, position, { namespace: usage.name, stamp }, isLate)
-    return NO_RECORD
+    const wasValue = !this.#index.isTombstone(id)
+    const isRemoved = this.#evictor.drop(usage, id)
+    if (isRemoved) this.#evictor.hooks.vanished?.(name, partition, position)
+    // A value counts also if its tombstone stays, because the end of that one counts only older versions.
+    if (isRemoved || wasValue)
+      this.#evictor.hooks.cleared?.(partition, position, { namespace: usage.name, stamp }, isLate)
+    return isRemoved ? NO_RECORD : id
   }
 
   /** Looks at the next `countMax` rows. Returns the number of expired records. */

@@ -463,6 +463,23 @@ it.each([
   expect(await t.until(products(t, 3).getMany(KEYS, { load: false }))).toEqual(KEYS.map(() => 2))
 })
 
+it('a cleared value that the other region has not heard of stays gone after a long split', async () => {
+  const { t } = await twoRegions(69, {}, { tombstoneTtl: '10s' })
+  t.cut(EU, US)
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
+  await t.run('1s')
+  t.cut([0, 1], [2])
+  await t.run('8s')
+  await t.until(products(t, 0).clear())
+  await t.run('5s')
+  t.heal()
+  t.cut([0, 1, ...US], [2])
+  await t.run('90s')
+  t.heal()
+  await t.run('15s')
+  expect(new Set(await t.until(products(t, 0).getMany(KEYS, { load: false })))).toEqual(new Set([undefined]))
+})
+
 describe('a region that asks another one', () => {
   it('keeps a missing row for negativeTtl only, without stale windows', async () => {
     const { t, rows } = await twoRegions(60, { regions: 'fetch', negativeTtl: '2s', staleWhileRevalidate: '1h' })
