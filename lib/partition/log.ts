@@ -98,7 +98,11 @@ export class StoreLog implements Log {
   }
 
   dropBelow(partition: number, backups: number, only?: 'values'): void {
-    this.#deps.stats.recordsHandedOverTotal += this.#deps.store.dropExcess(partition, backups, only)
+    const { store, stats, onDropped } = this.#deps
+    // A log that loses only values keeps its depth, so it does not show that they are gone.
+    const names = only === undefined ? [] : store.namesIn(partition, 0)
+    stats.recordsHandedOverTotal += store.dropExcess(partition, backups, only)
+    for (const name of names) if (store.stampOf(name.namespace, name.key) === 0) onDropped({ ...name, partition })
   }
 
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void {

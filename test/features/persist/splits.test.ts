@@ -90,3 +90,20 @@ it('the files lose a value without backups if its successor from the other side 
   await restartAll(t)
   expect(await t.until(products(t, primary).get(KEY))).toBeUndefined()
 })
+
+it('the files lose a value without backups that is dropped because a crashed primary may have changed it', async () => {
+  const t = await withProducts(2, 9504, { backups: 0 }, ON_DISKS)
+  const [primary, other] = rankedMembers(t)(KEY) as [number, number]
+  t.cut([primary], [other])
+  await t.run('8s')
+  await t.until(products(t, other).set(KEY, 'old'))
+  await t.run('1s')
+  t.heal()
+  while (t.partsOf(primary).store.size === 0) await t.run(1)
+  await t.until(products(t, primary).set(KEY, 'new'))
+  t.crash(primary)
+  await t.run('20s')
+  expect(await t.until(products(t, other).get(KEY))).toBeUndefined()
+  await restartAll(t)
+  expect(await t.until(products(t, other).get(KEY))).toBeUndefined()
+})
