@@ -83,7 +83,7 @@ export class OriginPermits {
       if (reply instanceof CallFailed) return onAnswer(reply.end === 'timeout' ? 'late' : 'unreachable')
       if (reply.type !== 'permit') return onAnswer('unreachable')
       const { permit, retryAfterMs } = reply
-      if (permit === 0) return onAnswer({ retryAfterMs })
+      if (permit === 0) return onAnswer(retryAfterMs === 0 ? 'late' : { retryAfterMs })
       const end = (outcome: CallOutcome): void =>
         this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome })
       if (coordinator === coordinatorNow()) return onAnswer({ end })
@@ -94,9 +94,9 @@ export class OriginPermits {
     const onSlow = (why: Slowness): void => {
       if (why === 'silent') onSilent()
     }
-    // The question must outlast a line with the questions of all members. Otherwise the first in line is always about to
-    // time out. Its permit crosses its `cancel`, and is lost for twice `loadTimeout`.
-    const loadMs = topology.members().length * terms.lifeMs
+    // The coordinator ends an old question when the next permit is free. A timeout here must come later. Otherwise a
+    // permit crosses the `cancel`, and is lost for twice `loadTimeout`.
+    const loadMs = 2 * terms.lifeMs
     if (coordinator === self) this.#serve(self, request, reply => reply.type !== 'waiting' && answered(reply))
     else client.begin(coordinator, request, { timeoutMs: loadTimeoutMs, loadMs, onSlow }, answered)
   }
@@ -149,7 +149,7 @@ class Coordinator {
   readonly #breaker = new CircuitBreaker()
   readonly #held = new Map<number, HeldPermit>()
   /** Each member asks for `loadConcurrency` permits at most. */
-  readonly #line = new Set<{ readonly peer: PeerId; readonly respond: Respond }>()
+  readonly #line = new Set<{ readonly peer: PeerId; readonly respond: Respond; readonly untilMs: number }>()
   /** During a deploy the options may differ. The latest count. */
   #terms: PermitTerms = { loadConcurrency: 0, breakerFailures: 0, breakerOpenMs: 0, lifeMs: 0 }
   #lastPermit = 0
@@ -161,7 +161,7 @@ class Coordinator {
 
   ask(peer: PeerId, terms: PermitTerms, respond: Respond): Cancel {
     this.#terms = terms
-    const asking = { peer, respond }
+    const asking = { peer, respond, untilMs: this.#deps.clock.monotonic() + terms.lifeMs / 2 }
     this.#line.add(asking)
     this.#handOut()
     if (this.#line.has(asking)) respond({ type: 'waiting' })
@@ -202,7 +202,8 @@ class Coordinator {
       if (retryAfterMs === 0 && this.#held.size >= permits) return
       this.#line.delete(asking)
       let permit = 0
-      if (retryAfterMs === 0) {
+      // The call behind a question waits only for `loadTimeout`. With a longer line, a single call would never get a permit.
+      if (retryAfterMs === 0 && nowMs <= asking.untilMs) {
         permit = permitAfter(this.#lastPermit)
         this.#lastPermit = permit
         const isProbe = this.#breaker.callBegins()

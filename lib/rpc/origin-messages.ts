@@ -18,7 +18,7 @@ export const ORIGIN_LAYOUTS = {
     /** The permit ends after this time. */
     lifeMs: real
   },
-  /** 0 is no permit: the circuit breaker is open, and the member may ask again after `retryAfterMs`. */
+  /** 0 is no permit. The circuit breaker is open for `retryAfterMs`. If that is 0, the question has waited too long. */
   permit: { permit: count, retryAfterMs: real },
   /** The call has ended, and its permit is free again. */
   permitOver: { namespace: namespaceText, permit: count, outcome: oneOf('ok', 'failed', 'aborted') },

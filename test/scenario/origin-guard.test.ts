@@ -319,6 +319,19 @@ describe('far more loads than the origin can take', () => {
     expect(Math.max(...shares)).toBeLessThan(2 * Math.min(...shares))
   })
 
+  it('do not exceed the limit by far after a short cut, in which permits have ended', async () => {
+    const { t, read } = await flooded(1148, LOAD_MS + 50)
+    const coordinator = coordinatorOf(t, 'products')
+    await read(4 * LOAD_MS)
+    t.cut(
+      [coordinator],
+      times(MEMBERS, index => index).filter(index => index !== coordinator)
+    )
+    await read(5 * LOAD_MS)
+    t.heal()
+    expect((await read(LOAD_MS)).length).toBeLessThanOrEqual(2 * LIMIT)
+  })
+
   it('get no more permits from the coordinator before, when a new one has joined', async () => {
     const { t, read } = await flooded(1146, 20 * LOAD_MS)
     const coordinator = coordinatorOf(t, 'products')
@@ -357,4 +370,16 @@ it('all members load again soon after the probe of the circuit breaker has succe
   expect((await readEverywhere(1)).sort()).toEqual(['row', undefined, undefined])
   await t.run('200ms')
   expect(await readEverywhere(2)).toEqual(['row', 'row', 'row'])
+})
+
+it('a member with few loads gets permits, although the questions of others fill the line', async () => {
+  const t: Cluster = await withProducts(5, 1149, { loadConcurrency: 8, loadTimeout: '5s' })
+  const load = (): Promise<string> => t.sleep(1_600 + 800 * t.random.float()).then(() => 'row')
+  const rare: Promise<unknown>[] = []
+  for (let step = 1; step <= 400; step++) {
+    for (let busy = 1; busy < 5; busy++) void orOurError(products(t, busy).getOrSet(`${busy} ${step}`, load))
+    if (step % 50 === 0) rare.push(orOurError(products(t, 0).getOrSet(`rare ${step}`, load)))
+    await t.run(200)
+  }
+  expect(await t.until(Promise.all(rare))).toContain('row')
 })
