@@ -31,7 +31,8 @@ const NAMES_ELSEWHERE: ReadonlyMap<string, string> = new Map([
 /** Throws for an unknown name. Otherwise a misspelt option would silently have its default. */
 export function checkNames(given: unknown, known: ReadonlySet<string>, where: string): void {
   if (typeof given !== 'object' || given === null) {
-    throw new MeshError('ERR_MESH_OPTION', `Expected the options of ${where} to be an object, got ${got(given)}.`)
+    const [first] = known
+    refuse(`the options of ${where}`, 'an object', given, `Write { ${first}: … }.`)
   }
   for (const name of Object.keys(given)) {
     if (known.has(name)) continue

@@ -44,7 +44,7 @@ describe('meshSettings', () => {
   })
 
   it.each<[unknown, string]>([
-    [undefined, 'to be an object, got undefined'],
+    [undefined, 'to be an object, got undefined. Write { name: … }.'],
     [{}, 'Expected name to be a text of 1 to 200 bytes of UTF-8, got undefined. Give the mesh a name'],
     [{ name: '店'.repeat(67) }, 'got a string of 67 characters'],
     [{ name: 'a\ud800' }, 'Expected name'],
