@@ -58,6 +58,8 @@ const ANNOUNCED_MAX = 16
 const MIN_MEMBERS_MAX = 1_024
 const SECRET_BYTES_MIN = 32
 const DEFAULT_MEMORY_BYTES_MAX = 256 * 1024 ** 2
+/** A smaller number without a unit is meant as megabytes. The member would keep next to nothing, and nobody would notice. */
+const PLAIN_MEMORY_MIN = 10_000
 /** Longer than the detection of a dead member and the drift of clocks take together. */
 const TOMBSTONE_TTL_MS_MIN = 10_000
 /** At a lower rate, one large value would take too long to move. */
@@ -124,7 +126,7 @@ export const MESH_OPTIONS = {
     memoryBytes:
       given === undefined
         ? Math.floor(Math.min(DEFAULT_MEMORY_BYTES_MAX, around.memoryBytes * 0.15))
-        : byteCount(given, what)
+        : memoryBytes(given, what)
   })),
   /** The share of keys in proportion to other members. A member of weight 0 has none. Default 1. */
   weight: option(undefined as number | undefined, (given, what, { checked }) => ({
@@ -140,7 +142,7 @@ export const MESH_OPTIONS = {
       return refuse(what, 'true or false', given, 'It moves the keys to a thread of their own.')
     return { thread: given && checked.listen !== false && checked.weight !== 0 }
   }),
-  /** The zone of this member. Copies of a value lie in different zones, or on different hosts in a single zone. Default none. */
+  /** The zone of this member. Copies of a value lie in different zones. With one zone, they lie on different hosts. Default none. */
   zone: option(undefined as string | undefined, (given, what) => ({ zone: checkLabel(given, what) ?? '' })),
   /** The machine of this member. Default its host name. */
   host: option(undefined as string | undefined, (given, what, { around }) => ({
@@ -366,6 +368,17 @@ function tombstoneTtlMs(ttl: unknown, what: string): number {
   if (ms >= TOMBSTONE_TTL_MS_MIN) return ms
   const advice = "A member that was away for longer brings deleted values back: '1h' is the default."
   return refuse(what, "at least '10s'", ttl, advice)
+}
+
+function memoryBytes(memory: unknown, what: string): number {
+  const bytes = byteCount(memory, what)
+  if (typeof memory !== 'number' || bytes >= PLAIN_MEMORY_MIN) return bytes
+  return refuse(
+    what,
+    `at least ${PLAIN_MEMORY_MIN}, or to have a unit`,
+    memory,
+    `A number is bytes. Write '${memory}mb'.`
+  )
 }
 
 function transferRate(rate: unknown, what: string): number {

@@ -61,6 +61,7 @@ describe('meshSettings', () => {
     [{ name: 's', discovery: 'a:1' }, 'Expected discovery to be a list of sources'],
     [{ name: 's', discovery: [{ find: 1 }] }, 'Expected discovery'],
     [{ name: 's', memory: 0 }, 'Expected memory to be a size above 0'],
+    [{ name: 's', memory: 256 }, "got 256 (number). A number is bytes. Write '256mb'."],
     [{ name: 's', weight: -1 }, 'Expected weight to be a number from 0 to 1000, got -1 (number)'],
     [{ name: 's', weight: '1' }, 'Expected weight'],
     [{ name: 's', zone: 1 }, 'Expected zone'],
