@@ -268,6 +268,7 @@ test.each([
   await expect(sharedSecret(dir)).rejects.toThrow(join(dir, 'secret'))
 })
 
+// Only Linux has `/proc`, in which a recursive `mkdir` of Node never ends.
 test.skipIf(process.platform !== 'linux')('a directory that cannot be made is an error with its path', async () => {
   const announcing = local({ dir: '/proc/shop/members' }).announce?.({ mesh: 'shop', id: 'a', addresses: [] })
   await expect(announcing).rejects.toThrow("mkdir '/proc/shop'")

@@ -183,4 +183,5 @@ it('a simulated member is slow by a duration, and by nothing else', async () => 
   expect(() => t.slow(0, undefined as never)).toThrow('to be a duration')
   t.slow(0, '100ms')
   await t.run('1s')
+  expect(t.now).toBeGreaterThanOrEqual(1_000)
 })

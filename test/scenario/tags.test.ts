@@ -369,6 +369,7 @@ it('a loader may choose its tags and its TTL in two calls of store', async () =>
   const t = await withProducts(3, 1150, { load })
   await t.until(products(t, 0).getMany(['hat', 'secret']))
   expect(await t.until(products(t, 1).hasMany(['hat', 'secret']))).toEqual([true, false])
-  await t.until(products(t, 1).invalidateTag('red'))
+  expect(await t.until(products(t, 1).getEntry('hat'))).toMatchObject({ tags: ['red'] })
+  await t.run('61s')
   expect(await t.until(products(t, 2).has('hat'))).toBe(false)
 })
