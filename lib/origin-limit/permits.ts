@@ -87,7 +87,7 @@ export class OriginPermits {
       const end = (outcome: CallOutcome): void =>
         this.#end(coordinator, { type: 'permitOver', namespace, permit, outcome })
       if (coordinator === coordinatorNow()) return onAnswer({ end })
-      // Its successor hands out all permits too, and the old line may last for many calls.
+      // The coordinator has changed. Permits of the old one would come on top of those of the new one.
       end('aborted')
       onAnswer('late')
     }
@@ -161,7 +161,8 @@ class Coordinator {
 
   ask(peer: PeerId, terms: PermitTerms, respond: Respond): Cancel {
     this.#terms = terms
-    const asking = { peer, respond, untilMs: this.#deps.clock.monotonic() + terms.lifeMs / 2 }
+    const loadTimeoutMs = terms.lifeMs / 2
+    const asking = { peer, respond, untilMs: this.#deps.clock.monotonic() + loadTimeoutMs }
     this.#line.add(asking)
     this.#handOut()
     if (this.#line.has(asking)) respond({ type: 'waiting' })
@@ -182,7 +183,7 @@ class Coordinator {
     for (const [permit, held] of [...this.#held]) if (held.peer === peer) this.over(peer, permit, 'aborted')
   }
 
-  /** This member may give its own permit back at once. The running loop then goes on, because the line can be thousands long. */
+  /** This member may give a permit back inside the loop. A nested loop for each one would overflow the stack. */
   #handOut(): void {
     if (this.#isHandingOut) return
     this.#isHandingOut = true
