@@ -84,7 +84,7 @@ export class StoreLog implements Log {
     const { namespace, key, stamp } = record
     // The store refuses a record whose tag is dead. Only a merge leaves a tombstone that ends older records of the key.
     if (store.stampOf(namespace, key) > stamp || store.tombstoneOver(record, stamp) !== undefined) return false
-    // Its end would count as a loss, and the changes that only this member has would look gone (PROTOCOL P7).
+    // An ended record would count as a loss at once. The merge would then drop the changes of this member (PROTOCOL P7).
     if (hidesOlder(record) && record.expiresAtMs <= meshClock.now()) return false
     // The other log may have lacked the record that this one replaces.
     this.follow(partition, { ...entry, record: store.shadowed(record) })
@@ -99,7 +99,7 @@ export class StoreLog implements Log {
 
   dropBelow(partition: number, backups: number, only?: 'values'): void {
     const { store, stats, onDropped } = this.#deps
-    // A log that loses only values keeps its depth, so it does not show that they are gone.
+    // Readers of the log learn of other drops from its depth. This one keeps the depth, so each record is reported.
     const names = only === undefined ? [] : store.namesIn(partition, 0)
     stats.recordsHandedOverTotal += store.dropExcess(partition, backups, only)
     for (const name of names) if (store.stampOf(name.namespace, name.key) === 0) onDropped({ ...name, partition })
