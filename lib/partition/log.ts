@@ -123,16 +123,16 @@ export class StoreLog implements Log {
     return this.#deps.store.namesIn(partition, rank).map(printOf)
   }
 
-  dropOthers(partition: number, { prints, upTo, depth, gone }: OtherRecords): readonly EvictedRecord[] {
+  dropOthers(partition: number, { prints, fork, depth, gone }: OtherRecords): readonly EvictedRecord[] {
     const { store } = this.#deps
     const kept = new Set(prints)
     const dropped: EvictedRecord[] = []
     for (const { namespace, key } of store.namesIn(partition, depth)) {
       const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
-      if (record === undefined || store.positionOf(namespace, key) > upTo) continue
+      if (record === undefined) continue
       const isLater = !mayBeGone(gone, record)
       // The other log has never had a later one, so its member must get it like a change.
-      if (isLater && Number.isFinite(upTo)) store.renew(namespace, key)
+      if (isLater && store.positionOf(namespace, key) <= fork) store.renew(namespace, key)
       if (isLater) continue
       this.#drop({ partition, namespace, key })
       dropped.push({ namespace, key, stamp: record.stamp })

@@ -146,14 +146,14 @@ export class ModelLog implements Log {
       if ((this.records.get(key)?.record.stamp ?? 0) <= stamp) this.records.delete(key)
   }
 
-  dropOthers(_: number, { prints, upTo, depth, gone }: OtherRecords): EvictedRecord[] {
+  dropOthers(_: number, { prints, fork, depth, gone }: OtherRecords): EvictedRecord[] {
     const missing = [...this.records.values()].filter(
-      entry => !prints.includes(printOf(entry)) && entry.position <= upTo && entry.record.backups >= depth
+      entry => !prints.includes(printOf(entry)) && entry.record.backups >= depth
     )
     const dropped = missing.filter(({ record }) => mayBeGone(gone, record))
     for (const { record } of dropped) this.records.delete(record.key)
-    if (Number.isFinite(upTo))
-      for (const entry of missing) if (!dropped.includes(entry)) this.put(entry.record, entry.writes)
+    for (const entry of missing)
+      if (!dropped.includes(entry) && entry.position <= fork) this.put(entry.record, entry.writes)
     return dropped.map(({ record }) => ({ namespace: '', key: record.key, stamp: record.stamp }))
   }
 

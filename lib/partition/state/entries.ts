@@ -103,11 +103,11 @@ export interface MergeTerms {
   readonly held?: ReadonlySet<number> | undefined
 }
 
-/** The records of another log. It has dropped each record that it should have, and has no print of. */
+/** The records of another log. It may have replaced or deleted each record that it has no print of. */
 export interface OtherRecords {
   readonly prints: readonly number[]
-  /** It should have the records up to this position. */
-  readonly upTo: number
+  /** Its member gets only the changes behind this position. */
+  readonly fork: number
   /** It should have only the records with at least this many backups. */
   readonly depth: number
   /** It has never had a record above these versions, so that one counts as changed. */

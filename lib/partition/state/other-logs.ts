@@ -151,10 +151,16 @@ export class OtherLogs<P extends NewPrimary> {
     // If this member has led since the last foreign epoch, it has dropped its outdated values without backups already. The
     // copied values lie behind the fork, so they stay, as in a merge.
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
+    const { log } = this.#deps
+    const { number, epoch } = this.#primary
+    const lost =
+      before.gone.position > since ? recordsOf(epoch.member, before, since, log.printsIn(number, 0)) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
-    if (prints !== undefined) this.#deps.log.dropOthers(this.#primary.number, recordsOf(other, prints, since))
+    // The losses of both logs count, as in a merge.
+    if (lost !== undefined) log.dropOthers(number, { ...lost, fork: 0 })
+    if (prints !== undefined) log.dropOthers(number, recordsOf(other.id, state, since, prints))
     const terms = { since, ...apart(state, before), held: prints && new Set(prints) }
     this.#begin({ entries, terms, gone: goneSince(before.gone, since), lacked: lackedAtFork(before, state) })
   }
@@ -191,7 +197,7 @@ export class OtherLogs<P extends NewPrimary> {
     other.known = knownUpTo(own, state)
     const isLast = this.#isFromLastPrimary(state)
     const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
-    const below = (isLast ? changesFrom(other) : state.depth) < lacked ? lacked : 0
+    const below = (isLast ? changesFrom(other.id, state) : state.depth) < lacked ? lacked : 0
     if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#followers.giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
@@ -231,11 +237,9 @@ export class OtherLogs<P extends NewPrimary> {
     const state = other.state as LogState
     if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
     this.#own.raiseStamp(state.stamp)
-    // Two logs that share nothing may both be right about the other records. A deleted value must not come back.
-    const upTo = other.since === 0 ? Number.POSITIVE_INFINITY : other.since
-    if (prints !== undefined)
-      for (const evicted of this.#deps.log.dropOthers(this.#primary.number, recordsOf(other, prints, upTo)))
-        this.#primary.evicted(evicted)
+    const records = prints && recordsOf(other.id, state, other.since, prints)
+    if (records !== undefined)
+      for (const evicted of this.#deps.log.dropOthers(this.#primary.number, records)) this.#primary.evicted(evicted)
     this.#followers.callReplicas()
     this.#followers.giveRole(other)
   }
@@ -272,14 +276,13 @@ function isAbove(a: readonly number[], b: readonly number[]): boolean {
  * The log has all changes of its last epoch to the records with at least this many backups. The primary of that epoch has
  * all changes, even if it lacks older records.
  */
-function changesFrom({ id, state }: Other): number {
-  const { history, depth } = state as LogState
+function changesFrom(id: PeerId, { history, depth }: LogState): number {
   return lastEpoch(history).member === id ? 0 : depth
 }
 
 /** A backup says nothing about records that it does not keep. A primary may have deleted any record. */
-function recordsOf(other: Other, prints: readonly number[], upTo: number): OtherRecords {
-  return { prints, upTo, depth: changesFrom(other), gone: goneSince((other.state as LogState).gone, other.since) }
+function recordsOf(id: PeerId, state: LogState, fork: number, prints: readonly number[]): OtherRecords {
+  return { prints, fork, depth: changesFrom(id, state), gone: goneSince(state.gone, fork) }
 }
 
 /** Since when each side has written without the other, if their logs share nothing. */

@@ -207,7 +207,7 @@ export class OwnLog implements Course {
     if (start !== undefined && start.fork > this.upTo) return 'behind'
     if (start !== undefined) this.#followFrom(start)
     else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.hasNoRoom ? 'room' : 'behind'
-    if (prints !== undefined) log.dropOthers(this.#number, { prints, upTo: position, depth: 0, gone: ALL_GONE })
+    if (prints !== undefined) log.dropOthers(this.#number, { prints, fork: 0, depth: 0, gone: ALL_GONE })
     log.dropNamed(this.#number, evicted)
     for (const entry of entries)
       if (!log.follow(this.#number, entry)) {

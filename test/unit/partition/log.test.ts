@@ -51,7 +51,7 @@ test('a member drops exactly the records that another log no longer has, however
   if (received?.message.type !== 'fetched') throw new Error('another message has arrived')
   const dropped = own.log.dropOthers(0, {
     prints: received.message.prints ?? [],
-    upTo: RECORDS,
+    fork: RECORDS,
     depth: 0,
     gone: received.message.gone
   })
