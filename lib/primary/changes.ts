@@ -16,7 +16,8 @@ import {
   expiryWithTtl,
   freshUntil,
   type LifetimeTerms,
-  softened
+  softened,
+  withShadow
 } from '../store/lifetime.ts'
 import { ASIDE, type StoredRecord, tombstoneFor } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
@@ -226,12 +227,13 @@ export class Changes {
     { namespace, key, backups }: Target,
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
-    { expiresAtMs, lifetime }: Expiry,
+    expiry: Expiry,
     { isNews, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
     const { catalog, meshClock, topology, loads, store } = this.#deps
     loads.changed(namespace, key)
     if (!isNews) this.setAside(namespace, key)
+    const { expiresAtMs, lifetime } = topology.losses.isAnyCutOff() ? this.#shadowedInSplit(expiry) : expiry
     const record = store.shadowed({
       namespace,
       key,
@@ -247,6 +249,12 @@ export class Changes {
     })
     store.put(record)
     return record
+  }
+
+  /** The other side of a split may have an older value that this side has never seen (PROTOCOL T1). */
+  #shadowedInSplit(expiry: Expiry): Expiry {
+    const untilMs = this.#deps.meshClock.now() + this.#deps.tombstoneTtlMs
+    return expiry.expiresAtMs < untilMs ? withShadow(expiry, untilMs) : expiry
   }
 
   /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */

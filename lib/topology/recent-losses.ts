@@ -168,6 +168,8 @@ export class RecentLosses {
 
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
   isAnyCutOff(): boolean {
+    // Each write asks this.
+    if (this.#departures.size === 0) return false
     const { isGone, hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
       if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true

@@ -1,4 +1,5 @@
 import { expect, it, vi } from 'vitest'
+import type { Cache } from '../../lib/api/cache.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
 import { products, times, withProducts } from './story.ts'
@@ -121,4 +122,43 @@ it('an overwritten value stays gone, if its successor meets a later value of a t
   t.crash(primary)
   await t.run('8s')
   expect(await t.until(products(t, backup).getMany([key, neighbour]))).toEqual([undefined, 'old'])
+})
+
+/** Member 0 is cut off. Among these keys it is the primary, the backup, and no replica. */
+it.each([
+  ['expires', (cache: Cache<unknown>, keys: string[]) => cache.setMany(keys.map(key => [key, 'later', { ttl: '1s' }]))],
+  [
+    'loses its tag',
+    async (cache: Cache<unknown>, keys: string[]) => {
+      await cache.setMany(keys.map(key => [key, 'later', { tags: ['sale'] }]))
+      await cache.invalidateTag('sale')
+    }
+  ],
+  ['is deleted, and its tombstone ends', (cache: Cache<unknown>, keys: string[]) => cache.deleteMany(keys)]
+])('an earlier value of the other side does not stay if the later one %s', async (_, change) => {
+  const t = await withProducts(3, 8430, { backups: 1 }, { options: { tombstoneTtl: '20s' } })
+  const keys = times(30, i => `key-${i}`)
+  await t.until(products(t, 1).setMany(keys.map(key => [key, 'before'] as const)))
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  await t.until(products(t, 1).setMany(keys.map(key => [key, 'earlier'] as const)))
+  await t.run('1s')
+  await t.until<unknown>(change(products(t, 0), keys))
+  await t.run('30s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(products(t, 2).getMany(keys))).toEqual(times(30, () => undefined))
+})
+
+it('a value that expires in a split replaces one that its side has never had, and costs no other value', async () => {
+  const t = await withProducts(3, 8431, { backups: 1 })
+  const pairs = times(20, partition => keysOfOnePartition('sim', 'products', 2, partition))
+  await t.until(products(t, 1).setMany(pairs.flat().map(key => [key, 'old'] as const)))
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  await t.until(products(t, 0).setMany(pairs.map(([key]) => [key as string, 'later', { ttl: '1s' }] as const)))
+  await t.run('5s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(products(t, 2).getMany(pairs.flat()))).toEqual(pairs.flatMap(() => [undefined, 'old']))
 })
