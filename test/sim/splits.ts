@@ -19,16 +19,16 @@ const CACHES = ['none', 'one', 'two']
 export interface SplitKnobs {
   /** The splits last longer than tombstones. Nobody clears then, because such a split may forget a clear. */
   readonly longSplits: boolean
-  /** A long split also deletes values that were written during it. No seed chooses this: see Open in README.md. */
-  readonly freshDeletes: boolean
+  /** Some values end during the split: they expire, or lose their tag. */
+  readonly shortLives: boolean
   /** Some members change sides before a split ends. */
   readonly newSides: boolean
   /** The first backups of the sides crash or stand still just before a split ends. */
   readonly backupFaults: boolean
 }
 
-/** `allowed` has the values that the key may have. Undefined stands for a delete. `isFresh`: this split has written it. */
-type Key = { readonly cache: string; readonly key: string; allowed: (number | undefined)[]; isFresh?: boolean }
+/** `allowed` has the values that the key may have. Undefined stands for a delete. */
+type Key = { readonly cache: string; readonly key: string; allowed: (number | undefined)[] }
 
 export function runSplits(seed: number, { knobs = {} }: { readonly knobs?: Partial<SplitKnobs> } = {}): Promise<Run> {
   return played(seed, new SplitHistory(seed, knobs))
@@ -40,12 +40,14 @@ class SplitHistory implements History {
   readonly #knobs: SplitKnobs
   readonly #partition: number
   readonly #keys: Key[]
+  /** The caches in which this split has invalidated a tag. */
+  readonly #invalidated = new Set<string>()
   #calls = 0
 
   constructor(seed: number, knobs: Partial<SplitKnobs>) {
     this.#random = cluster(1, { seed }).random.fork('splits')
     const chosen = { longSplits: this.#oneIn(3), newSides: this.#oneIn(4), backupFaults: this.#oneIn(2) }
-    this.#knobs = { ...chosen, freshDeletes: false, ...knobs }
+    this.#knobs = { ...chosen, shortLives: this.#oneIn(2), ...knobs }
     this.#partition = this.#random.integer(100)
     this.#keys = CACHES.flatMap(cache =>
       keysOfOnePartition('sim', cache, 4, this.#partition).map(key => ({ cache, key, allowed: [undefined] }))
@@ -72,6 +74,7 @@ class SplitHistory implements History {
       await this.#split()
       await this.#heal()
       for (const key of this.#keys) await this.#judge(key, round)
+      this.#invalidated.clear()
     }
   }
 
@@ -131,16 +134,23 @@ class SplitHistory implements History {
   }
 
   async #changeSome(): Promise<void> {
-    const { longSplits, freshDeletes } = this.#knobs
+    const { longSplits, shortLives } = this.#knobs
     for (let changes = this.#random.integer(12); changes > 0; changes--) {
       const key = this.#pick(this.#keys)
       const [cache, all] = [this.#cache(key), this.#keys.filter(other => other.cache === key.cache)]
-      if (!this.#oneIn(3)) {
-        key.isFresh = true
-        await this.#change([key], this.#calls, cache.set(key.key, this.#calls))
-      } else if (!longSplits && this.#oneIn(6)) await this.#change(all, undefined, cache.clear())
-      else if (!longSplits || !key.isFresh || freshDeletes) await this.#change([key], undefined, cache.delete(key.key))
+      if (shortLives && this.#oneIn(4)) await this.#change([key], undefined, this.#setAndEnd(key))
+      else if (!this.#oneIn(3)) await this.#change([key], this.#calls, cache.set(key.key, this.#calls))
+      else if (!longSplits && this.#oneIn(6)) await this.#change(all, undefined, cache.clear())
+      else await this.#change([key], undefined, cache.delete(key.key))
     }
+  }
+
+  async #setAndEnd(key: Key): Promise<void> {
+    const [cache, tag] = [this.#cache(key), `tag${this.#calls}`]
+    if (this.#knobs.longSplits || !this.#oneIn(3)) return void (await cache.set(key.key, this.#calls, { ttl: '1s' }))
+    this.#invalidated.add(key.cache)
+    await cache.set(key.key, this.#calls, { tags: [tag] })
+    await cache.invalidateTag(tag)
   }
 
   async #change(keys: readonly Key[], value: number | undefined, call: Promise<unknown>): Promise<void> {
@@ -152,14 +162,14 @@ class SplitHistory implements History {
 
   async #judge(key: Key, round: number): Promise<void> {
     const value = await this.#t.until(this.#cache(key).get(key.key))
-    // A value may be lost if it has no backup, or if a tombstone ends during the split (PROTOCOL P7).
-    const mayBeLost = key.cache === 'none' || this.#knobs.longSplits
+    // A value may be lost if it has no backup, or if a record of its cache is gone without a tombstone (PROTOCOL P7).
+    const mayBeLost = key.cache === 'none' || this.#knobs.longSplits || this.#invalidated.has(key.cache)
     // An old value may come back if it has no backup, and members change sides (P6).
     const mayBeOld = key.cache === 'none' && this.#knobs.newSides
     const promise = value === undefined ? 'values survive a split' : 'no old value comes back'
     if (!key.allowed.includes(value) && !(value === undefined ? mayBeLost : mayBeOld))
       throw new Error(`${promise}: after split ${round}, a member reads ${value} for ${JSON.stringify(key)}`)
-    Object.assign(key, { allowed: [value], isFresh: false })
+    key.allowed = [value]
   }
 
   /** The replicas in the view of this member, or of any. */
