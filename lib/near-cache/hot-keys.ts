@@ -51,15 +51,14 @@ class Counter {
   weight: number
   isHot = false
   hotForMs = 0
-  /** Reads in this window, and the bytes that they have returned. */
-  reads = 0
+  /** The size of the value that was read last. */
   bytes = 0
-  /** The same for reads that near entries have answered, and that no window has counted yet. */
+  /** Reads in this window. */
+  reads = 0
+  /** Reads that near entries have answered, and that no window has counted yet. */
   lateReads = 0
-  lateBytes = 0
-  /** The rates of the windows before. */
+  /** The rate of the windows before. */
   perSecond = 0
-  bytesPerSecond = 0
 
   constructor(partition: number, namespace: string, key: string, weight: number) {
     this.partition = partition
@@ -95,7 +94,7 @@ export class HeavyHitters {
     return (this.#hotPerSecond * WINDOW_MS) / 1_000
   }
 
-  /** Counts reads of a key, each of so many bytes. All but one are late. Returns true if the key is hot. */
+  /** Counts reads of a key. All but one are late. `bytes` is 0 if it has no value now. Returns true if the key is hot. */
   count(partition: number, namespace: string, key: string, bytes: number, reads: number): boolean {
     this.#reads += reads
     const before = this.#partitionReads[partition] as number
@@ -108,9 +107,8 @@ export class HeavyHitters {
     if (counter === undefined) return false
     counter.weight += known === undefined ? 1 : reads
     counter.reads++
-    counter.bytes += bytes
+    if (bytes > 0) counter.bytes = bytes
     counter.lateReads += reads - 1
-    counter.lateBytes += (reads - 1) * bytes
     if (!counter.isHot && counter.reads >= this.#hotReads && this.#standsOut(counter)) this.#becomeHot(counter)
     return counter.isHot
   }
@@ -146,18 +144,12 @@ export class HeavyHitters {
 
   /** Returns false if the key was not read for long. */
   #turnCounter(counter: Counter, seconds: number, decay: number): boolean {
-    const [reads, bytes] = [
-      counter.reads + counter.lateReads * LATE_SHARE,
-      counter.bytes + counter.lateBytes * LATE_SHARE
-    ]
+    const reads = counter.reads + counter.lateReads * LATE_SHARE
     counter.perSecond = decayed(counter.perSecond, reads / seconds, decay)
-    counter.bytesPerSecond = decayed(counter.bytesPerSecond, bytes / seconds, decay)
     counter.lateReads *= 1 - LATE_SHARE
-    counter.lateBytes *= 1 - LATE_SHARE
     counter.hotForMs += seconds * 1_000
     counter.weight = Math.floor(counter.weight * decay)
     counter.reads = 0
-    counter.bytes = 0
     if (counter.isHot) counter.isHot = counter.hotForMs < HOT_MS_MIN || counter.perSecond >= this.#hotPerSecond / 2
     else if (counter.perSecond >= this.#hotPerSecond) this.#becomeHot(counter)
     return counter.weight > 0
@@ -273,9 +265,9 @@ export class HotKeys {
 }
 
 /** Undefined for a key that cannot be decoded. No member of this release writes one. */
-function hotKeyOf({ namespace, key, perSecond, bytesPerSecond }: Readonly<Counter>): HotKey | undefined {
+function hotKeyOf({ namespace, key, perSecond, bytes }: Readonly<Counter>): HotKey | undefined {
   try {
-    return { cache: cacheNameOf(namespace), key: decodeKey(key), perSecond, bytesPerSecond }
+    return { cache: cacheNameOf(namespace), key: decodeKey(key), perSecond, bytesPerSecond: perSecond * bytes }
   } catch {
     return undefined
   }

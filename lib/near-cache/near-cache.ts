@@ -23,6 +23,8 @@ import type { NearTerms } from '../topology/cache-definition.ts'
 export const LAG_MS_MAX = 2_000
 /** The memory of an entry besides its key, tags and value. */
 const OVERHEAD_BYTES = 200
+/** The `untilMs` of an entry that was dropped. */
+const DROPPED = Number.NEGATIVE_INFINITY
 
 /** The answer to a read, as far as a near entry needs it. */
 export interface FetchedValue {
@@ -42,7 +44,7 @@ export interface NearEntry extends FetchedValue {
   /** The key as the application writes it, if it is a text. */
   readonly text: string | undefined
   readonly from: 'near'
-  readonly untilMs: number
+  untilMs: number
   /** The value is decoded, and all callers share it. Otherwise each caller decodes its own. */
   isShared: boolean
   value: unknown
@@ -67,6 +69,8 @@ export class NearCache {
   readonly #entries: LRUCache<string, NearEntry>
   /** Entries by the text of their key. To encode and hash a key takes longer than the rest of a near read. */
   readonly #byText = new Map<string, NearEntry>()
+  /** Entries that are kept only for their count of reads. */
+  #dropped = 0
 
   constructor(terms: NearTerms, deps: NearCacheDeps) {
     this.#deps = deps
@@ -82,7 +86,7 @@ export class NearCache {
   }
 
   get size(): number {
-    return this.#entries.size
+    return this.#entries.size - this.#dropped
   }
 
   get bytes(): number {
@@ -149,9 +153,17 @@ export class NearCache {
     if (entry.text !== undefined && this.#entries.has(encodedKey)) this.#byText.set(entry.text, entry)
   }
 
-  /** Returns true if there was an entry. */
+  /**
+   * Ends an entry, and returns true if there was one. If it has answered reads, it stays like one whose time is over, until
+   * the next request tells them. Otherwise a key that is often written would seem to have few readers.
+   */
   drop(key: string): boolean {
-    return this.#entries.delete(key)
+    const entry = this.#entries.peek(key)
+    if (entry === undefined || entry.untilMs === DROPPED) return false
+    if (entry.reads === 0) return this.#entries.delete(key)
+    entry.untilMs = DROPPED
+    this.#dropped++
+    return true
   }
 
   /** The primary has changed the key. An entry with the new version stays. Returns true if an older one was dropped. */
@@ -159,8 +171,7 @@ export class NearCache {
     const entry = this.#entries.peek(key)
     const isOld =
       entry !== undefined && (stamp > entry.stamp || (stamp === entry.stamp && expiresAtMs !== entry.expiresAtMs))
-    if (isOld) this.#entries.delete(key)
-    return isOld
+    return isOld && this.drop(key)
   }
 
   /** All records with this prefix and a lower stamp were deleted. */
@@ -180,6 +191,7 @@ export class NearCache {
   }
 
   #removed(entry: NearEntry): void {
+    if (entry.untilMs === DROPPED) this.#dropped--
     if (entry.text !== undefined && this.#byText.get(entry.text) === entry) this.#byText.delete(entry.text)
   }
 }

@@ -44,7 +44,11 @@ export class ReadHandler {
     }
     if (nearReads > 0) near.readByOther(partition)
     const found = freshness === 'usual' ? primary.plainValue(namespace, key) : undefined
-    if (found === undefined) return primary.read(peer, request, respond)
+    if (found === undefined) {
+      // A near entry has answered these reads while the key had a value.
+      if (nearReads > 1) near.hotKeys.asked(partition, namespace, key, 0, nearReads)
+      return primary.read(peer, request, respond)
+    }
     const isHot = this.#isHot(found, nearReads || 1)
     if (isHot) {
       stats.hotKeyHintsTotal++

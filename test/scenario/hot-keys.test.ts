@@ -210,6 +210,23 @@ describe('the `hot` event, although near entries tell their reads late and all a
   })
 })
 
+it.each([
+  ['its primary sets', (t: Cluster) => products(t, 0).set('k', 'new')],
+  ['its reader sets', (t: Cluster) => products(t, 1).set('k', 'new')],
+  ['its primary deletes', (t: Cluster) => products(t, 0).delete('k')]
+])('a hot key shows its real rate and stays hot, although %s it five times a second', async (_, write) => {
+  const t = await withProducts(2, 9634, { load: () => 'row' }, { options: weighing([1, 0]) })
+  let events = 0
+  products(t, 0).on('hot', () => void events++)
+  for (let i = 0; i < 8 * READS_PER_SECOND; i++) {
+    if (i % (READS_PER_SECOND / 5) === 0) await t.until<unknown>(write(t))
+    await Promise.all([products(t, 1).get('k'), t.run(1_000 / READS_PER_SECOND)])
+  }
+  expect(mesh(t, 0).hotKeys()[0]?.perSecond).toBeGreaterThan(READS_PER_SECOND * 0.7)
+  expect(mesh(t, 0).hotKeys()[0]?.perSecond).toBeLessThan(READS_PER_SECOND * 1.3)
+  expect(events).toBe(1)
+})
+
 it('a key that is read through a near cache gets a counter, although other keys have all of them', async () => {
   const t = await withProducts(2, 9633, { near: {}, load: () => 'row' }, { options: weighing([1, 0]) })
   const others = times(2 * COUNTERS_MAX, i => `other ${i}`)
