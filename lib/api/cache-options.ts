@@ -290,7 +290,12 @@ function missingTtl(what: string, advice: string): MeshError {
 function versionOf(given: unknown, what: string): string | number {
   if (isName(given)) return given
   if (typeof given === 'number' && Number.isFinite(given)) return given
-  return refuse(what, 'a number or a short text', given, 'Raise it when the shape of the values changes.')
+  return refuse(
+    what,
+    'a number or a short text without control characters',
+    given,
+    'Raise it when the shape of the values changes.'
+  )
 }
 
 function share(given: unknown, what: string, advice: string): number {

@@ -106,13 +106,14 @@ export function checkText(value: unknown, what: string, advice: string): string 
   if (isName(value)) return value
   return refuse(
     what,
-    `a text of 1 to ${NAME_BYTES_MAX} bytes of UTF-8`,
+    `a text of 1 to ${NAME_BYTES_MAX} bytes of UTF-8 without control characters`,
     value,
     `${advice[0]?.toUpperCase()}${advice.slice(1)}.`
   )
 }
 
-/** Names are sent in messages. So they must be short, and UTF-8 must not change them. */
+/** Names are sent in messages and shown in reports. So they must be short and printable, and UTF-8 must not change them. */
 export function isName(value: unknown): value is string {
-  return typeof value === 'string' && value !== '' && isWellFormed(value) && utf8Bytes(value) <= NAME_BYTES_MAX
+  if (typeof value !== 'string' || value === '' || /\p{Cc}/u.test(value)) return false
+  return isWellFormed(value) && utf8Bytes(value) <= NAME_BYTES_MAX
 }

@@ -102,3 +102,12 @@ it('is not safe to stop while a backup answers, but is far behind', async () => 
   expect(mesh(t, 1).stats().records).toBeLessThan(30)
   expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
 })
+
+it.each([
+  ['a\tb', 1],
+  ['a\u007fb', 1],
+  ['products', '2\n']
+])('the cache %j of version %j is refused, because the stats would not count its records', async (name, version) => {
+  const t = await formed(1, { seed: 1 })
+  expect(() => mesh(t, 0).cache(name, { ttl: '1h', version })).toThrow(/without control characters, got/)
+})

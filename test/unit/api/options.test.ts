@@ -45,9 +45,13 @@ describe('meshSettings', () => {
 
   it.each<[unknown, string]>([
     [undefined, 'to be an object, got undefined. Write { name: … }.'],
-    [{}, 'Expected name to be a text of 1 to 200 bytes of UTF-8, got undefined. Give the mesh a name'],
+    [
+      {},
+      'Expected name to be a text of 1 to 200 bytes of UTF-8 without control characters, got undefined. Give the mesh a name'
+    ],
     [{ name: '店'.repeat(67) }, 'got a string of 67 characters'],
     [{ name: 'a\ud800' }, 'Expected name'],
+    [{ name: 'a\n' }, 'without control characters'],
     [{ name: 's', ttl: 1 }, "Unknown option 'ttl' of createMesh. Known are name, insecure"],
     [{ name: 's', listen: true }, "Expected listen to be 'host:port', 'host:from-to' or false, got true"],
     [{ name: 's', listen: '127.0.0.1:65536' }, 'Expected listen'],
@@ -290,7 +294,6 @@ describe('cacheDefinition', () => {
       ['a', 2],
       ['a', '1@2'],
       ['a@1', 2],
-      ['a@1', '2\n'],
       ['a', '1","2'],
       ['a","1', '2']
     ].map(([name, version]) => cache({ ttl: 1, version }, name).namespace)
