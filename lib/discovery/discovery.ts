@@ -1,7 +1,7 @@
 /**
  * Looks for other members, for as long as this one lives. So two meshes that were started apart find each other.
  *
- *   announce this member ─▶ round: ask all sources ─▶ dial the new addresses ─▶ pause ─▶ next round
+ *   announce this member ─▶ round: ask each source, and dial its new addresses ─▶ pause ─▶ next round
  *
  * A source only names addresses. The handshake proves who answers there. Each step has a deadline, and no source can block
  * another one.
@@ -26,7 +26,7 @@ const SILENT_ROUNDS_MAX = 5
 /** A failure is logged again after this time. It matters less to a member that has found others. */
 const ALONE_QUIET_MS = 600_000
 const LINKED_QUIET_MS = 3_600_000
-/** The number of addresses that a round dials at once. */
+/** The number of addresses of one source that a round dials at once. */
 const DIALS_MAX = 32
 
 export interface DiscoveryDeps {
@@ -57,7 +57,7 @@ export class Discovery {
   readonly #stopped = new AbortController()
   #own: readonly Address[] = []
   /** The last answer of each source. Without it, a failure of DNS would admit a process that all others refuse. */
-  #lastFound: readonly (readonly Address[])[] = []
+  readonly #lastFound: (readonly Address[])[] = []
   /** Undefined while a round runs. */
   #disarmRound: Cancel | undefined
   #rounds = 0
@@ -131,19 +131,23 @@ export class Discovery {
 
   async #round(): Promise<void> {
     if (this.#stopped.signal.aborted) return
-    const { clock, sources, isKnown, others, onRoundOver } = this.#deps
+    const { clock, sources, others, onRoundOver } = this.#deps
     this.#rounds++
     const beganMs = clock.monotonic()
     const isAnnouncing = this.#pendingAnnouncements > 0
     // This round does not wait for them. Otherwise a source that fails for good would delay each start.
     for (const source of this.#failedToAnnounce.splice(0)) void this.#announce(source)
-    const found = await Promise.all(sources.map(source => this.#addressesOf(source)))
-    this.#lastFound = found.map((ofSource, i) => ofSource ?? this.#lastFound[i] ?? [])
-    const { named } = this
-    const addresses = expandEach(named, error => this.#failed('address', error))
-    const isNew = (address: Address): boolean => !isKnown(address, this.knownAddresses.peerAt(address))
-    const failed = await this.#dialAll([...new Set(addresses)].filter(isNew))
+    const [addresses, failed] = [new Set<Address>(), new Map<Address, unknown>()]
+    const found = await Promise.all(
+      sources.map(async (source, i) => {
+        const ofSource = await this.#addressesOf(source)
+        this.#lastFound[i] = ofSource ?? this.#lastFound[i] ?? []
+        await this.#dialNew(this.#lastFound[i], addresses, failed)
+        return ofSource
+      })
+    )
     if (this.#stopped.signal.aborted) return
+    const { named } = this
     const hasNoAnswer = [...failed.values()].some(error => error instanceof NoAnswer)
     const mayOthersExist = isAnnouncing || found.includes(undefined) || hasNoAnswer
     // A new link may be reported one turn after its dial has ended.
@@ -152,7 +156,7 @@ export class Discovery {
       this.#refusals.roundOver(refusalsIn(named, failed, this.#own), others() + 1, this.#rounds >= EARLY_ROUNDS)
       onRoundOver()
     })
-    this.#warnIfAlone(beganMs, addresses, failed)
+    this.#warnIfAlone(beganMs, [...addresses], failed)
   }
 
   #warnIfAlone(beganMs: number, addresses: readonly Address[], failed: ReadonlyMap<Address, unknown>): void {
@@ -173,12 +177,16 @@ export class Discovery {
     return this.#reportErrors(source.name, () => findInTime(source, clock, { signal: this.#stopped.signal, warn }))
   }
 
-  /** Dials each address and returns the errors of those that failed. */
-  async #dialAll(addresses: readonly Address[]): Promise<ReadonlyMap<Address, unknown>> {
-    const failed = new Map<Address, unknown>()
+  /** Dials the addresses of one source. `seen` and `failed` collect the addresses and the errors of the whole round. */
+  async #dialNew(named: readonly Address[], seen: Set<Address>, failed: Map<Address, unknown>): Promise<void> {
+    const addresses: Address[] = []
+    for (const address of expandEach(named, error => this.#failed('address', error))) {
+      if (!seen.has(address) && !this.#deps.isKnown(address, this.knownAddresses.peerAt(address)))
+        addresses.push(address)
+      seen.add(address)
+    }
     for (let i = 0; i < addresses.length; i += DIALS_MAX)
       await Promise.all(addresses.slice(i, i + DIALS_MAX).map(address => this.#dial(address, failed)))
-    return failed
   }
 
   async #dial(address: Address, failed: Map<Address, unknown>): Promise<void> {

@@ -113,6 +113,15 @@ describe('a joining member', () => {
     expect(late.members).toHaveLength(3)
   })
 
+  it('finds the others by one source, and does not wait for another one that hangs', async () => {
+    const t = await formed(2, { seed: 9413, start: declare })
+    const hanging: DiscoverySource = { name: 'hanging', find: () => new Promise(() => {}) }
+    const late = newcomer(t, hanging, { options: { discovery: [hanging, seeds(['member-0:7700'])] } })
+    await t.until(late.start())
+    expect(late.members).toHaveLength(3)
+    expect(late.stats().discoveryFailuresTotal).toBe(0)
+  })
+
   it('finds the others although its discovery fails at first', async () => {
     const t = await formed(2, { seed: 9404, start: declare })
     let rounds = 0
