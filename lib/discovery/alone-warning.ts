@@ -26,6 +26,8 @@ export interface AloneWarningDeps {
 }
 
 export class AloneWarning {
+  /** Addresses of this process. Discovery still names that of a thread that has crashed (`thread: true`). */
+  readonly own = new Set<Address>()
   readonly #deps: AloneWarningDeps
   #aloneSinceMs: number | undefined
   #graceMs = GRACE_MS
@@ -40,9 +42,10 @@ export class AloneWarning {
     this.#graceMs = RESTART_MS
   }
 
-  /** A discovery round has found no member. `failed` has the reason for each address. */
-  roundOver(beganMs: number, failed: ReadonlyMap<Address, unknown>): void {
+  /** A discovery round has found no member. `errors` has the reason for each address. */
+  roundOver(beganMs: number, errors: ReadonlyMap<Address, unknown>): void {
     const { mesh, clock, stats, throttledLog } = this.#deps
+    const failed = new Map([...errors].filter(([address]) => !this.own.has(address)))
     this.#aloneSinceMs ??= beganMs
     if (failed.size === 0 || clock.monotonic() - this.#aloneSinceMs < this.#graceMs) return
     stats.discoveryRoundsAloneTotal++

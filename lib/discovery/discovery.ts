@@ -179,11 +179,16 @@ export class Discovery {
 
   /** Dials the addresses of one source. `seen` and `failed` collect the addresses and the errors of the whole round. */
   async #dialNew(named: readonly Address[], seen: Set<Address>, failed: Map<Address, unknown>): Promise<void> {
+    const { isKnown, isOther, others } = this.#deps
+    const isAlone = others() === 0
     const addresses: Address[] = []
     for (const address of expandEach(named, error => this.#failed('address', error))) {
-      if (!seen.has(address) && !this.#deps.isKnown(address, this.knownAddresses.peerAt(address)))
-        addresses.push(address)
+      if (seen.has(address)) continue
       seen.add(address)
+      const peer = this.knownAddresses.peerAt(address)
+      if (!isKnown(address, peer)) addresses.push(address)
+      // The member there is in the view, and no other process is.
+      else if (isAlone && (peer === undefined || !isOther(peer))) this.#aloneWarning.own.add(address)
     }
     for (let i = 0; i < addresses.length; i += DIALS_MAX)
       await Promise.all(addresses.slice(i, i + DIALS_MAX).map(address => this.#dial(address, failed)))

@@ -111,3 +111,19 @@ it('is live while its thread reports, although the two have no link yet', async 
   const t = await formed(1, { seed: 6 })
   await expectLive(t, await application(t, () => []), 10)
 })
+
+it('does not take its thread that has crashed for another process that does not answer', async () => {
+  const t = await formed(1, { seed: 8 })
+  const named = [THREAD_ADDRESS]
+  const member = await application(t, () => named)
+  const warnings: string[] = []
+  member.on('warning', ({ code, message }) => code === 'CACHEMESH_ALONE' && warnings.push(message))
+  await t.run('5s')
+  t.crash(0)
+  // A longer run would skip the time, and the rounds of discovery with it.
+  for (let i = 0; i < 9; i++) await t.run('10s')
+  expect(warnings).toEqual([])
+  named.push('other:7700')
+  await t.run('20s')
+  expect(warnings).toEqual([expect.stringContaining('names others. other:7700: ')])
+})
