@@ -15,6 +15,9 @@
  * certain again as soon as one certain peer has synced with it. Otherwise it waits until each member has synced or
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
  * behind. That is over when a certain peer syncs after all.
+ *
+ * That peer may have stalled together with this member, like the thread of the same process. So if half of the data members
+ * are dead, this member trusts its view again, but not its records.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -120,11 +123,11 @@ export class ViewSync {
     return this.#isLeftBehind || !this.isCertain
   }
 
-  #becomeCertain(isLeftBehind = false): void {
+  #becomeCertain(isLeftBehind: boolean, areRecordsOld = isLeftBehind): void {
     if (!this.isInDoubt) return
     this.#isLeftBehind = isLeftBehind
     this.#memberTable.uncertainSinceMs = undefined
-    this.#memberTable.do({ type: 'certain', isLeftBehind })
+    this.#memberTable.do({ type: 'certain', isLeftBehind: areRecordsOld })
   }
 
   #beginIfDue(peerState: PeerState, nowMs: number): void {
@@ -219,14 +222,25 @@ export class ViewSync {
   #synced({ peer }: PeerState, isCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
-    if (isCertain) {
+    const isDead = (id: PeerId): boolean => this.#memberTable.view.get(id)?.status === 'dead'
+    const isSuspect = (id: PeerId): boolean => this.#memberTable.peerStates.get(id)?.isSuspect === true
+    const isHalfDead = this.#isHalfUnsynced(isDead)
+    // Suspects answer or are dead in a moment, and that decides about the records.
+    if (isCertain && isHalfDead === this.#isHalfUnsynced(id => isDead(id) || isSuspect(id))) {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
       const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
       if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
-      return this.#becomeCertain()
+      return this.#becomeCertain(false, isHalfDead)
     }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
     if (next !== undefined) next.isSyncWanted = true
+  }
+
+  /** Half or more of the data members from before the stall have not synced, and meet the condition. */
+  #isHalfUnsynced(condition: (id: PeerId) => boolean): boolean {
+    const members = this.#trusted?.dataMembers() ?? []
+    const unsynced = members.filter(({ id }) => this.#unsynced.has(id) && condition(id))
+    return unsynced.length > 0 && unsynced.length * 2 >= members.length
   }
 }

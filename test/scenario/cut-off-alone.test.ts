@@ -258,3 +258,27 @@ it('a process that starts during a split replaces no list of the other side, and
   for (const list of await t.until(lists(t, 0).getMany(KEYS))) expect(list).toContain('first')
   expect(await t.until(Promise.all(KEYS.map(key => append(`new ${key}`))))).toEqual(KEYS.map(() => ['bolt']))
 })
+
+/** Members 0 and 1 are an application and its thread, or two processes of one machine. */
+it.each([
+  ['an application and its thread', 0],
+  ['two of five data members', 1]
+])('%s stall together, and do not overwrite what the others have written', async (_, weight) => {
+  const t = await withProducts(5, 1, {}, { options: index => ({ weight: index === 0 ? weight : 1 }) })
+  await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))
+  await t.run('2s')
+  for (const index of [0, 1]) t.pause(index)
+  await t.run('15s')
+  await t.until(lists(t, 2).setMany(KEYS.map(key => [key, ['first', 'second']] as const)))
+  t.cut([0, 1], [2, 3, 4])
+  for (const index of [0, 1]) t.resume(index)
+  for (let half = 0; half < 20; half++) {
+    for (const key of KEYS) void orOurError(lists(t, 0).update(key, now => [...(now ?? []), 'bolt']))
+    await t.run('500ms')
+  }
+  t.heal()
+  await t.run('10s')
+  const all = await t.until(lists(t, 2).getMany(KEYS))
+  expect(all.map(list => list?.slice(0, 2))).toEqual(KEYS.map(() => ['first', 'second']))
+  expect(await t.until(lists(t, 0).update(KEYS[0] as string, () => ['again']))).toEqual(['again'])
+})
