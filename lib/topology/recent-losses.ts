@@ -169,10 +169,14 @@ export class RecentLosses {
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
   isAnyCutOff(): boolean {
     // Each write asks this.
-    if (this.#departures.size === 0) return false
+    if (this.#departures.size + this.#told.size === 0) return false
     const { isGone, hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
       if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+    for (const [place, { holders, atMs }] of this.#told) {
+      if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      this.#told.delete(place)
+    }
     return false
   }
 

@@ -150,11 +150,18 @@ it.each([
   expect(await t.until(products(t, 2).getMany(keys))).toEqual(times(30, () => undefined))
 })
 
-it('a value that expires in a split replaces one that its side has never had, and costs no other value', async () => {
-  const t = await withProducts(3, 8431, { backups: 1 })
-  const pairs = times(20, partition => keysOfOnePartition('sim', 'products', 2, partition))
+it.each([
+  ['its side', 3],
+  ['a newcomer on its side', 4]
+])('a value that expires in a split replaces one that %s has never had, and costs no other value', async (_, size) => {
+  const t = await withProducts(size, 8431, { backups: 1 })
+  if (size === 4) t.crash(3)
+  await t.run('12s')
+  const pairs = times(40, partition => keysOfOnePartition('sim', 'products', 2, partition))
   await t.until(products(t, 1).setMany(pairs.flat().map(key => [key, 'old'] as const)))
-  t.cut([0], [1, 2])
+  t.cut(size === 4 ? [0, 3] : [0], [1, 2])
+  await t.run('8s')
+  if (size === 4) t.restart(3)
   await t.run('8s')
   await t.until(products(t, 0).setMany(pairs.map(([key]) => [key as string, 'later', { ttl: '1s' }] as const)))
   await t.run('5s')
