@@ -14,7 +14,7 @@
  * A single copy is never evicted. The primary would see that the partition differs, and would send the copy again and
  * again. So this member evicts all copies of a partition, in all caches, and reports it (`givenUp`). The oldest copy
  * of the cache with the most copies decides which partition goes. If this is the partition that needs the room, there is
- * no room.
+ * no room. Only a log that the next primary has yet to read loses single records (`isUnread`).
  *
  * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because those
  * of other caches would go with them. So a cache with many copies exceeds its limit.
@@ -61,7 +61,7 @@ interface GivenUp {
 export type Loss = Pick<Evicted, 'namespace' | 'stamp'>
 
 export interface RemovalHooks {
-  /** An own record has made room. A tombstone may have taken its place, or a record with fewer backups. */
+  /** An own or unread record has made room. A tombstone may have taken its place, or a record with fewer backups. */
   evicted: ((entry: Evicted) => void) | undefined
   /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
   ended: ((partition: number, position: number, loss: Loss) => void) | undefined
@@ -71,6 +71,8 @@ export interface RemovalHooks {
   vanished: ((name: RecordKey, partition: number, position: number) => void) | undefined
   /** All copies of a partition were evicted. They took so many bytes. */
   givenUp: ((partition: number, bytes: number) => void) | undefined
+  /** The next primary may lack changes of this log, so each loss must be noted. The hook must not use the store. */
+  isUnread: ((partition: number) => boolean) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
   cacheEvents: CacheEventBus | undefined
 }
@@ -100,6 +102,7 @@ export class Evictor {
     cleared: undefined,
     vanished: undefined,
     givenUp: undefined,
+    isUnread: undefined,
     cacheEvents: undefined
   }
   newsReader: NewsReader | undefined
@@ -248,6 +251,11 @@ export class Evictor {
     if (this.#index.reorder(id)) return true
     const partition = this.#index.records.partitionOf(id)
     if (partition === sparedPartition) return false
+    if (this.hooks.isUnread?.(partition) === true) {
+      this.#addPending(usage, id)
+      this.#index.remove(usage, id)
+      return true
+    }
     this.#stats.backupPartitionsDroppedTotal++
     const { bytes } = this.#index
     this.dropPartition(partition)

@@ -3,7 +3,7 @@
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
-import { formed, keysOf, mesh, times } from './story.ts'
+import { formed, keysOf, mesh, products, times } from './story.ts'
 
 it.each([1, 2, 3])(
   'members with a full cache may be stopped 20 s after the last write (seed %i)',
@@ -50,3 +50,39 @@ it('a backup gets the partitions that it has given up when it has room again, al
   await t.run('1s')
   expect(await t.until(carts.size())).toBe(keys.length)
 })
+
+it.each([2, 4])(
+  'no older value comes back if a member needs room before its changes of a split are read (%i members)',
+  async size => {
+    const t = await formed(size, {
+      seed: 1,
+      options: index => ({ memory: index === 0 ? '256kb' : '4mb', transferRate: '100kb' }),
+      start: member => {
+        member.cache('products', { ttl: '1h', near: false })
+        member.cache('pages', { ttl: '1h', near: false })
+      }
+    })
+    const keys = keysOf(t, 1, 100)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'])))
+    await t.run('1s')
+    t.cut(
+      [0],
+      times(size - 1, i => i + 1)
+    )
+    await t.run('8s')
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'new'.repeat(750)])))
+    t.heal()
+    while (mesh(t, 0).members.length < size) await t.run(1)
+    // The next primary fetches slowly, and these values need the room first.
+    const pages = keysOf(t, 0, 50, { cache: 'pages' })
+    await t.until(
+      mesh(t, 0)
+        .cache('pages')
+        .setMany(pages.map(key => [key, 'x'.repeat(2_000)]))
+    )
+    await t.run('10s')
+    const values = await t.until(products(t, 1).getMany(keys))
+    expect(values).not.toContain('old')
+    expect(values).toContain(undefined)
+  }
+)

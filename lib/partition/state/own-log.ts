@@ -138,7 +138,8 @@ export class OwnLog implements Course {
     this.#depth = depth
     this.#lacksBelow = 0
     this.raiseStamp(stamp)
-    store.raisePosition(this.#number, Math.max(last, upTo))
+    // A previous primary may have evicted records after its log ended. Followers must hear of that.
+    store.raisePosition(this.#number, Math.max(last, upTo, gone.position))
     return [...apart, ...outdated]
   }
 

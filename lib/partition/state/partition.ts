@@ -76,6 +76,11 @@ export class Partition {
     return this.role === 'follower' && this.followers.has(1) && lastEpoch(this.log.history).member === this.#deps.self
   }
 
+  /** This process has led the log last, and no other primary has sent a part since. A log from the files does not count. */
+  get isUnread(): boolean {
+    return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
+  }
+
   // ── taking over ──
 
   /** This member is first in rank. `others` are all members that may have entries. */
@@ -167,7 +172,7 @@ export class Partition {
     this.followers.changed(backups)
   }
 
-  /** A record of this primary has made room. */
+  /** A record of this primary has made room, or one of its unread log. */
   evicted({ namespace, key, stamp }: EvictedRecord): void {
     const position = this.log.lastPosition + 1
     const sentToAll = Math.min(position, ...this.followers.all.map(({ sent }) => sent))
@@ -215,6 +220,8 @@ export class Partition {
   /** Takes in the changes of the primary. */
   followed(part: Part): Receipt {
     if (!this.#accept(part.epoch)) return 'refused'
+    // The primary has read this log, and may not know of the records that have made room since.
+    if (part.start !== undefined && this.isUnread && this.log.gone.last.position > this.log.upTo) this.dropped()
     const receipt = this.log.follow(part)
     if (receipt === 'behind') return receipt
     this.isLevel = receipt === 'held' && part.isComplete

@@ -177,3 +177,30 @@ test.each([
   partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
   expect([...log.records.keys()]).toEqual(keys)
 })
+
+test('a previous primary begins anew as a backup if it has evicted a record since it told its state', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const record = log.put(log.recordOf('k', ['w']), [])
+  const epoch = { stamp: 5, member: 'b', apartFrom: 0 }
+  partition.promise(epoch)
+  log.records.delete('k')
+  partition.evicted(record)
+
+  const start = { fork: 1, depth: 1, history: [...partition.log.history, { ...epoch, from: 1, lacksBelow: 0 }] }
+  const nothing = { prints: undefined, evicted: [], entries: [], gone: undefined }
+  const part = { partition: 0, epoch, start, ...nothing, position: 1, isComplete: true, stamp: 1 }
+  expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
+})
+
+test('a backup gets prints if the primary begins with a log that has lost a record behind its end', () => {
+  const partition = partitionAt('a', emptyLog())
+  const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  const gone = { ...NOTHING_GONE, position: 3, stamp: 2 }
+  partition.take({ ...EPOCH, stamp: 9 }, ['b', 'c'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2 })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, gone })
+  const entries = [{ position: 1, record: emptyLog().recordOf('kept', ['w']), writes: [] }]
+  partition.otherLogs.fetched('c', { entries, isComplete: true, gone, prints: undefined })
+  expect(partition.followers.partFor('b', 9)?.prints).toHaveLength(1)
+})
