@@ -243,7 +243,8 @@ export class Links implements LinkEvents {
     // A process that does not belong to the mesh must not set its clock.
     if (objection !== undefined) return this.#refuse(peer, objection)
     const hello = first as MessageOf<'hello'>
-    const isJoining = hello.record.weight > 0 && this.peers().length === 0
+    // Members without a weight may have the clock of a mesh too. Their refusal shows that.
+    const isJoining = this.peers().length === 0 && (hello.record.weight > 0 || this.#clockVote.refusal !== undefined)
     if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.met(peer, clockMs)
     // A peer that has just started takes over the clock of this member now. Its second hello shows that.
     else if (isFirstHello || !this.#isInTime(peer, clockMs, hello)) return false

@@ -276,6 +276,29 @@ describe('a process that has run apart, with a wrong clock', () => {
     }
   })
 
+  it('takes over the clock of members without a weight if they refuse its own', async () => {
+    const t = cluster(4, { seed: 1, newIds: true, options: index => ({ weight: index === 0 ? 1 : 0 }) })
+    const clients = [1, 2, 3]
+    for (const client of clients) t.crash(client)
+    await t.run('12s')
+    // Each client meets the data member first, so it keeps the clock of that one.
+    for (const client of clients) {
+      t.cut(
+        [client],
+        clients.filter(other => other !== client)
+      )
+      t.restart(client)
+      await t.run(300)
+      t.heal()
+    }
+    await t.run('5s')
+    t.crash(0)
+    await t.run('1s')
+    t.restart(0, { clockAheadMs: 120_000 })
+    await t.run('10s')
+    expect(mesh(t, 0).members).toHaveLength(4)
+  })
+
   it('takes over the clock of the others if it has only loaded values so far', async () => {
     const t = await formed(3, { seed: 5_241, start })
     await t.until(writeAll(t, 0, 'v'))
