@@ -30,8 +30,6 @@ const INQUIRY_MEMBERS_MAX = 3
 /** A member that was asked probes the peer for this long. So its answer is back in time, even a negative one. */
 const PROBE_TIMEOUT_MS = 300
 const INQUIRY_EVERY_MS = 1_000
-/** The same for a peer that others hear. They find out when it is gone. */
-const INQUIRY_EVERY_MS_HEARD = 5_000
 /** Each failed dial starts an inquiry, but they are at least this far apart. */
 const INQUIRY_GAP_MS = 200
 /** A link is made anew if others hear the peer after this time. By then, TCP has repeated a lost packet twice. */
@@ -196,11 +194,10 @@ export class FailureDetector {
       return
     }
     this.#replyToProbes(peerState, false, nowMs)
-    const { inquiry, silentSinceMs = nowMs, isHeardByOthers } = peerState
+    const { inquiry, silentSinceMs = nowMs } = peerState
     if (inquiry !== undefined && nowMs >= inquiry.untilMs) this.#inquiryEnded(peerState, false, nowMs)
     else if (inquiry === undefined) this.#judge(peerState, nowMs)
-    const everyMs = isHeardByOthers === true ? INQUIRY_EVERY_MS_HEARD : INQUIRY_EVERY_MS
-    const isDue = nowMs - silentSinceMs >= PING_TIMEOUT_MS && nowMs - peerState.lastInquiryAtMs >= everyMs
+    const isDue = nowMs - silentSinceMs >= PING_TIMEOUT_MS && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS
     if (isDue && this.#watched.has(peerState)) this.#inquire(peerState, nowMs)
   }
 

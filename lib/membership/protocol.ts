@@ -260,12 +260,13 @@ export class Protocol {
   }
 
   #linkDown(peerState: PeerState, nowMs: number): void {
+    const isPathBroken = peerState.isHeardByOthers === true || peerState.relay !== undefined
     this.#failureDetector.linkDown(peerState, nowMs)
     this.#viewSync.linkDown(peerState)
     this.#memberTable.acceptDeath(peerState, nowMs)
     this.#reconnects.linkDown(peerState, nowMs)
     // Only the path from here is broken, so a dial may get no answer for seconds.
-    if (peerState.isHeardByOthers === true) this.#reconnects.relay(peerState)
+    if (isPathBroken) this.#reconnects.relay(peerState)
   }
 
   #handleMessage(peerState: PeerState, message: MembershipMessage, nowMs: number): void {
@@ -286,7 +287,9 @@ export class Protocol {
       case 'probe':
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
       case 'probed':
-        return this.#failureDetector.answered(peer, message.peer, message.heard, nowMs)
+        this.#failureDetector.answered(peer, message.peer, message.heard, nowMs)
+        if (message.heard) this.#withPeer(message.peer, silent => this.#reconnects.relay(silent))
+        return
       case 'view':
         return this.#viewSync.handleView(peerState, message)
       case 'digest':

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
-import type { MeshEvents } from '../../lib/api/mesh.ts'
-import { formed, keyOf, mesh, times } from './story.ts'
+import type { Mesh, MeshEvents } from '../../lib/api/mesh.ts'
+import { formed, keyOf, mesh, products, times, withProducts } from './story.ts'
 
 /** Two members that cannot reach each other, while both reach all others. */
 describe('a broken path between two members', () => {
@@ -50,5 +50,24 @@ describe('a broken path between two members', () => {
     expect(relays().map(([, relay]) => relay)).toEqual([undefined, undefined, undefined])
     t.cut([0, 1], [2])
     expect(await t.until(products.get(key), '50ms')).toBe('during')
+  })
+
+  it('gets the next relay at once if its relay leaves', async () => {
+    const t = await withProducts(4, 7_311)
+    const key = keyOf(t, 1)
+    t.cut([0], [1])
+    await t.run('5s')
+    const relay = mesh(t, 0).members.find(member => member.relay !== undefined)?.relay
+    await t.until((t.meshes.find(({ id }) => id === relay) as Mesh).leave())
+    await t.run('50ms')
+    await t.until(products(t, 0).set(key, 'value'), '300ms')
+  })
+
+  it('gets a relay as soon as others hear the peer, while a dial still waits for its answer', async () => {
+    const t = await withProducts(3, 7_312)
+    t.cut([0], [1])
+    t.disconnect(0, 1)
+    t.disconnect(1, 0)
+    await t.until(products(t, 0).set(keyOf(t, 1), 'value'), '1s')
   })
 })
