@@ -113,13 +113,20 @@ export class MemberTable {
     return [...this.peerStates.values()].filter(peerState => peerState.isLinked)
   }
 
-  /** Up to `max` linked peers, drawn by chance. */
+  /**
+   * Up to `max` linked peers, drawn by chance. They are on different hosts if possible, because a path usually breaks
+   * for all members of two hosts.
+   */
   someLinked(max: number, isWanted: (peerState: PeerState) => boolean): PeerId[] {
-    const candidates = this.linked().filter(isWanted)
+    const hostOf = (peer: PeerId): string | undefined => this.#view.get(peer)?.host
+    let candidates = this.linked().filter(isWanted)
     const chosen: PeerId[] = []
     while (chosen.length < max && candidates.length > 0) {
-      const [{ peer }] = candidates.splice(this.random.integer(candidates.length), 1) as [PeerState]
-      chosen.push(peer)
+      const elsewhere = candidates.filter(({ peer }) => chosen.every(other => hostOf(other) !== hostOf(peer)))
+      const pool = elsewhere.length > 0 ? elsewhere : candidates
+      const drawn = pool[this.random.integer(pool.length)] as PeerState
+      candidates = candidates.filter(candidate => candidate !== drawn)
+      chosen.push(drawn.peer)
     }
     return chosen
   }

@@ -71,3 +71,16 @@ describe('a broken path between two members', () => {
     await t.until(products(t, 0).set(keyOf(t, 1), 'value'), '1s')
   })
 })
+
+it('a broken path between two hosts costs no member its place, if only one member is on a third host', {
+  tags: ['long']
+}, async () => {
+  const [left, right] = [times(7, i => i), times(7, i => 7 + i)]
+  const t = await formed(15, { seed: 7_313, options: index => ({ host: `host-${Math.floor(index / 7)}` }) })
+  const departed: string[] = []
+  for (const member of t.meshes) member.on('leave', ({ id }) => departed.push(id))
+  t.cut(left, right)
+  await t.run('10s')
+  expect(departed).toEqual([])
+  expect(t.meshes.flatMap(({ members }) => members.filter(({ relay }) => relay !== undefined))).toHaveLength(2 * 7 * 7)
+})
