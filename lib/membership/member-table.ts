@@ -115,18 +115,20 @@ export class MemberTable {
 
   /**
    * Up to `max` linked peers, drawn by chance. They are on different hosts if possible, because a path usually breaks
-   * for all members of two hosts.
+   * for all members of two hosts. On each host a data member comes first, because an application may block the
+   * others (`thread: true`).
    */
   someLinked(max: number, isWanted: (peerState: PeerState) => boolean): PeerId[] {
-    const hostOf = (peer: PeerId): string | undefined => this.#view.get(peer)?.host
-    let candidates = this.linked().filter(isWanted)
+    const wanted = this.linked().filter(isWanted)
+    const candidates = wanted.flatMap(({ peer }) => this.#view.get(peer) ?? [])
+    const hostsWithKeys = new Set(candidates.filter(({ weight }) => weight > 0).map(({ host }) => host))
+    let preferred = candidates.filter(({ host, weight }) => weight > 0 || !hostsWithKeys.has(host))
     const chosen: PeerId[] = []
-    while (chosen.length < max && candidates.length > 0) {
-      const elsewhere = candidates.filter(({ peer }) => chosen.every(other => hostOf(other) !== hostOf(peer)))
-      const pool = elsewhere.length > 0 ? elsewhere : candidates
-      const drawn = pool[this.random.integer(pool.length)] as PeerState
-      candidates = candidates.filter(candidate => candidate !== drawn)
-      chosen.push(drawn.peer)
+    while (chosen.length < Math.min(max, candidates.length)) {
+      const pool = preferred.length > 0 ? preferred : candidates.filter(({ id }) => !chosen.includes(id))
+      const drawn = pool[this.random.integer(pool.length)] as MemberRecord
+      preferred = preferred.filter(({ host }) => host !== drawn.host)
+      chosen.push(drawn.id)
     }
     return chosen
   }

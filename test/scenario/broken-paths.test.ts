@@ -84,3 +84,14 @@ it('a broken path between two hosts costs no member its place, if only one membe
   expect(departed).toEqual([])
   expect(t.meshes.flatMap(({ members }) => members.filter(({ relay }) => relay !== undefined))).toHaveLength(2 * 7 * 7)
 })
+
+it('the relay is a data member, and not the busy application on its host', async () => {
+  const [DATA_MEMBER, APPLICATION] = [4, 5]
+  const options = (index: number) => ({ host: `host-${Math.floor(index / 2)}`, weight: 1 - (index % 2) })
+  const t = await formed(6, { seed: 7_314, options })
+  t.slow(APPLICATION, '50ms')
+  t.cut([0, 1], [2, 3])
+  await t.run('6s')
+  const relays = t.meshes.flatMap(({ members }) => members.flatMap(({ relay }) => relay ?? []))
+  expect(relays).toEqual(times(8, () => mesh(t, DATA_MEMBER).id))
+})
