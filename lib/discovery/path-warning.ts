@@ -22,6 +22,6 @@ export function warnOfBrokenPath(log: ThrottledLog, { peer, names, failed }: Bro
   const reasons = [...failed].map(([address, why]) => `${address}: ${why}`).join('; ')
   log.warn(
     { err: 'broken path', peer, type: 'dial', code: 'CACHEMESH_RELAYED', quietMs: QUIET_MS },
-    `this member, ${names.self}, cannot reach ${names.peer}, and others can. ${reasons}. Their traffic passes through ${names.relay} until the direct path works. Check the firewall, the network policy and the routes between the two hosts.`
+    `this member, ${names.self}, cannot reach ${names.peer}, and others can. ${reasons}. Their traffic passes through ${names.relay} until the direct path works. Check the firewall, the network policy, the routes and the MTU between the two hosts.`
   )
 }

@@ -147,6 +147,26 @@ describe('the handshake', () => {
     await expect(dial(address, await side(), 100)).rejects.toThrow(/timeout/)
   })
 
+  test.each(['dialer', 'listener'] as const)('fails if large packets to the %s are lost', async role => {
+    const PACKET_BYTES_MAX = 1_400
+    const { address, outcomes } = await listenAs(await side())
+    const between = await listen(toDialer => {
+      const toListener = connect(address).on('error', () => {})
+      cleanups.push(() => toListener.destroy())
+      const [from, to] = role === 'dialer' ? [toListener, toDialer] : [toDialer, toListener]
+      to.pipe(from)
+      to.on('close', () => from.destroy())
+      // The connection ends at the first large packet after the hello, so the test waits for no deadline.
+      from.once('data', hello => {
+        to.write(hello)
+        from.on('data', bytes => (bytes.length > PACKET_BYTES_MAX ? to.destroy() : to.write(bytes)))
+      })
+    })
+    const dialled = dial(between, await side())
+    await Promise.allSettled([dialled])
+    await expect(role === 'dialer' ? dialled : outcomes[0]).rejects.toThrow(/closed in the handshake|ECONNRESET|EPIPE/)
+  })
+
   test('waits for the rest of a proof without keeping the process busy', async () => {
     const listener = await side()
     const { address, outcomes } = await listenAs(listener)

@@ -12,6 +12,8 @@
  * - The exporter is a number that only the two ends of this very connection know. So the signature cannot be used on
  *   another connection: a member in between cannot pass for one of the others.
  * - The role is signed too. So nobody gets back his own signature.
+ * - A proof is padded. So a path that drops only large packets (a wrong MTU) makes no connection, and gets a relay.
+ *   Otherwise each dial would succeed, and each link would hang.
  * - There are no certificates. A listener that shows one instead of the key is refused.
  * - During a rotation there are several keys. The listener finds the right one by its identity, and the dialer tries one
  *   after the other.
@@ -146,6 +148,8 @@ type Role = 'dialer' | 'listener'
 export const PUBLIC_KEY_BYTES = 32
 const SIGNATURE_BYTES = 64
 const EXPORTED_BYTES = 32
+/** Zeros follow a proof, so that it fills the largest packet of a network with jumbo frames. */
+const PADDING = Buffer.alloc(9_000)
 
 /** `exported` is a number that only the two ends of this connection know. */
 export async function exchangeProofs(
@@ -159,8 +163,9 @@ export async function exchangeProofs(
     const signed = (by: Role, publicKey: Uint8Array) =>
       Buffer.concat([Buffer.from(`cachemesh ${by} `), publicKey, exported])
     const ownKey = privateKey.publicKey.raw
-    socket.write(Buffer.concat([ownKey, await privateKey.sign(signed(role, ownKey))]))
+    socket.write(Buffer.concat([ownKey, await privateKey.sign(signed(role, ownKey)), PADDING]))
     const proof = await read(socket, PUBLIC_KEY_BYTES + SIGNATURE_BYTES)
+    await read(socket, PADDING.length)
     const peerKey = publicKeyFromRaw(proof.subarray(0, PUBLIC_KEY_BYTES))
     const peerRole = role === 'dialer' ? 'listener' : 'dialer'
     if (!(await peerKey.verify(signed(peerRole, peerKey.raw), proof.subarray(PUBLIC_KEY_BYTES))))
