@@ -1,7 +1,9 @@
+import fs from 'node:fs'
 import { chown, mkdtemp, readdir, readFile, rename, rm, stat, utimes, writeFile } from 'node:fs/promises'
+import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, it } from 'vitest'
+import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { nodeDisk } from '../../lib/adapters/disk/node-disk.ts'
 import { turn } from '../../lib/adapters/node-runtime.ts'
 import { DamagedFile, type Disk } from '../../lib/ports/disk.ts'
@@ -161,6 +163,25 @@ describe('files on a real disk', () => {
       for (const each of [join(owner, '00000001.log'), owner]) await utimes(each, written, written)
     }
     expect(await found(nextProcess(folder), 60_000)).toEqual(['latest'])
+  })
+
+  it('are discarded even if the process has no free file descriptor, so no old value comes back', async () => {
+    await writtenFile()
+    const disk = nextProcess(folder)
+    await disk.open(0)
+    await disk.begin()
+    await disk.append(Buffer.from('later frame'))
+    // Only a folder must be opened before it can be removed.
+    const remove = fs.promises.rm
+    const removing = vi.spyOn(fs.promises, 'rm').mockImplementation(async (path, options) => {
+      if ((await stat(path)).isDirectory()) throw new Error('EMFILE: too many open files, scandir')
+      await remove(path, options)
+    })
+    syncBuiltinESMExports()
+    await expect(disk.discard()).rejects.toThrow('EMFILE')
+    removing.mockRestore()
+    syncBuiltinESMExports()
+    expect(await found()).toEqual([])
   })
 
   it('are left alone while their process runs', async () => {

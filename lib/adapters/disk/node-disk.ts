@@ -57,6 +57,8 @@ class NodeDisk implements Disk {
   readonly #own: string
   #file: FrameFile | undefined
   #number = 0
+  /** The files of this process, the oldest first. Listing them needs a file descriptor, and none may be free. */
+  #paths: string[] = []
 
   constructor(folder: string, pid: number) {
     this.folder = folder
@@ -91,6 +93,7 @@ class NodeDisk implements Disk {
     await this.#makeFolder()
     await makeFolder(this.#own)
     const path = join(this.#own, `${String(++this.#number).padStart(8, '0')}.log`)
+    this.#paths.push(path)
     this.#file = await FrameFile.create(path)
     await syncFolder(this.#own)
   }
@@ -107,24 +110,26 @@ class NodeDisk implements Disk {
   }
 
   async dropOlder(): Promise<void> {
-    for (const path of (await this.#logs()).slice(0, -1)) await rm(path, { force: true })
+    for (const path of this.#paths.slice(0, -1)) await rm(path, { force: true })
+    this.#paths = this.#paths.slice(-1)
     await this.#forgetOthers()
   }
 
   async discard({ setAside } = { setAside: false }): Promise<void> {
     const file = this.#file
     this.#file = undefined
+    const paths = this.#paths.splice(0)
     // A full disk may say only now that it has not taken the last bytes.
     await file?.close().catch(() => {})
     if (setAside) await rename(this.#own, `${this.#own}.${SET_ASIDE}`)
-    else await rm(this.#own, { recursive: true, force: true })
+    else for (const path of [...paths, this.#own]) await rm(path, { recursive: true, force: true })
   }
 
   async close(): Promise<void> {
     await this.#begun.sync()
     await this.#begun.close()
     this.#file = undefined
-    await writeFile(join(this.#own, COMPLETE), String(await bytesOf(await this.#logs())), { mode: FILE_MODE })
+    await writeFile(join(this.#own, COMPLETE), String(await bytesOf(this.#paths)), { mode: FILE_MODE })
   }
 
   get #begun(): FrameFile {
@@ -171,6 +176,7 @@ class NodeDisk implements Disk {
 
   async #frames({ writtenBytes }: Left): Promise<LeftFrames | undefined> {
     const paths = await this.#logs()
+    this.#paths = [...paths]
     if (paths.length === 0) return undefined
     this.#number = Number(/(\d+)\.log$/.exec(paths.at(-1) as string)?.[1])
     return { all: this.#framesOf(paths, writtenBytes), latest: this.#framesOf(paths.slice(-1)) }
