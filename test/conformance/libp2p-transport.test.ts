@@ -378,6 +378,14 @@ describe('listening', () => {
     expect(a.events.history).toEqual([])
   })
 
+  test('a member without a free file descriptor does not blame the peer for a failed dial', async () => {
+    const [a, b] = [await member(), await member()]
+    const error = Object.assign(new Error('connect EMFILE'), { code: 'EMFILE' })
+    const dial = vi.spyOn(Tcp.prototype, 'dial').mockRejectedValue(error)
+    const dialled = a.transport.connect(b.address).finally(() => dial.mockRestore())
+    await expect(dialled).rejects.toThrow(/this process has no free file descriptor.*ulimit -n/)
+  })
+
   test('a member takes the first free port of a range, and fails if none is free', async () => {
     const port = Number((await freeAddress()).split(':')[1])
     const range = `127.0.0.1:${port}-${port + 1}`

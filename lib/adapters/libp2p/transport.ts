@@ -256,6 +256,7 @@ class Libp2pTransport implements Transport {
 /** A short reason without the address, because the caller knows it. */
 function reasonOf(error: unknown): string {
   const code = codeOf(error)
+  if (code === 'EMFILE') return 'this process has no free file descriptor (raise ulimit -n, or look for a leak)'
   return code === undefined ? messageOf(error) : `it cannot be reached (${code})`
 }
 
