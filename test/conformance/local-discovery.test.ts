@@ -240,7 +240,7 @@ test('a member writes the secret again if somebody has removed it, and notices a
   expect(await sharedSecret(dir)).toBe(secret)
   await unlink(join(dir, 'secret'))
   await sharedSecret(dir)
-  await expect(refreshSecret(dir, secret)).rejects.toThrow(/another process has made a new one/)
+  await expect(refreshSecret(dir, secret)).rejects.toThrow(/another process has made a new one, so restart/)
 })
 
 test('a member makes the directory of the secret again, and warns once while others can write there', async () => {
@@ -257,6 +257,7 @@ test('a member makes the directory of the secret again, and warns once while oth
   expect((await stat(dir)).mode & 0o777).toBe(0o700)
   expect(await sharedSecret(dir)).toBe(secret)
   expect(warn.mock.calls).toEqual([[expect.anything(), expect.stringContaining('can be written by others')]])
+  expect(warn.mock.calls[0]?.[1]).not.toMatch(/restart/)
 })
 
 test.each([

@@ -54,7 +54,8 @@ export async function refreshSecret(dir: string, secret: string): Promise<void> 
   await makePrivateDirectory(dir, WRITABLE_BY_GROUP)
   const path = join(dir, FILE)
   const found = (await readSecret(path)) ?? (await publish(path, secret))
-  if (found !== secret) throw new Error(`somebody has removed ${path}, and another process has made a new one`)
+  if (found !== secret)
+    throw new Error(`somebody has removed ${path}, and another process has made a new one, so restart this one`)
   const now = new Date()
   await utimes(path, now, now)
 }
@@ -71,7 +72,7 @@ export function secretRefresher(dir: string, secret: string, log: Logger): () =>
       hasWarned = true
       log.warn(
         { err, code: 'CACHEMESH_SECRET_LOST' },
-        `processes that start from now on may not find this one, until it is restarted: ${(err as Error).message}`
+        `processes that start now may not find this one: ${(err as Error).message}`
       )
     }
   }
