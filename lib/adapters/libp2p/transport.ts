@@ -146,7 +146,7 @@ class Libp2pTransport implements Transport {
   connect(address: Address, { anew } = { anew: false }): Promise<PeerId> {
     const before = this.#dials.get(address)
     if (before !== undefined && !anew) return before.result
-    before?.controller.abort(new Error('a later dial has taken its place'))
+    before?.controller.abort(new Error('no answer, and a later dial has taken its place'))
     const controller = new AbortController()
     const result = this.#connect(address, controller).finally(() => {
       if (this.#dials.get(address)?.controller === controller) this.#dials.delete(address)

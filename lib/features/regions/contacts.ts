@@ -34,6 +34,8 @@ export class Contacts {
   readonly #deps: ContactsDeps
   readonly #regions = new Map<PeerId, string>()
   readonly #upAtMs = new Map<PeerId, number>()
+  /** Why the latest dial to each region has failed. */
+  readonly #failures = new Map<string, string>()
   #cancelTick: Cancel = () => {}
   #isRunning = false
   readonly #stopped = new AbortController()
@@ -82,6 +84,11 @@ export class Contacts {
     return contact !== undefined && this.#deps.clock.monotonic() - (this.#upAtMs.get(contact) ?? 0) > STEADY_MS
   }
 
+  /** The address and the error of the latest failed dial. Undefined if the region has a contact, or no dial has failed. */
+  whyNoneIn(region: string): string | undefined {
+    return this.in(region) === undefined ? this.#failures.get(region) : undefined
+  }
+
   /** The contact has not answered. Another one takes its place. */
   drop(contact: PeerId): void {
     this.#deps.transport.close(contact, 'silent for too long')
@@ -110,6 +117,7 @@ export class Contacts {
         return void (await transport.connect(address, { anew: true }))
       } catch (err) {
         // The next tick tries again, and `regions.ts` warns if it takes long.
+        this.#failures.set(region, `${address}: ${reasonOf(err)}`)
         log.debug({ err, region }, 'this member has no link to another region')
         // Most ports of a range are free, and a region that starts waits only 5 s for a contact.
         if (!(err instanceof NobodyListens)) return

@@ -286,7 +286,8 @@ export class Regions implements NewsReader {
     const { log } = this.#deps
     if (isLate) {
       this.#late.add(region)
-      const message = `the region '${region}' has not heard of changes for ${LAG_MS_MAX / 1_000} s, so its caches may have old values; it gets all changes when it can be reached again`
+      const why = this.contacts.whyNoneIn(region)
+      const message = `the region '${region}' has not heard of changes for ${LAG_MS_MAX / 1_000} s${why === undefined ? '' : ` (${why})`}, so its caches may have old values; it gets all changes when it can be reached again`
       log.warn({ code: 'CACHEMESH_REGION_LATE', region }, message)
     } else {
       this.#late.delete(region)

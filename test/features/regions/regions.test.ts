@@ -438,6 +438,7 @@ describe('a cut between two regions', () => {
     t.cut(EU, US)
     await t.run('2m')
     expect(warnings.map(({ code }) => code)).toEqual(['CACHEMESH_REGION_LATE'])
+    expect(warnings[0]?.message).toMatch(/member-\d:7700: no answer/)
     expect(mesh(t, 0).stats().regionLagMs).toBeGreaterThan(110_000)
     t.heal()
     await t.run('5s')
