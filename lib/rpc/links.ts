@@ -236,15 +236,15 @@ export class Links implements LinkEvents {
     }
   }
 
-  #accepts(peer: PeerId, link: Link, { clockMs, messages }: Frame, isFirstHello: boolean): boolean {
+  #accepts(peer: PeerId, link: Link, { clockMs, viewHash, messages }: Frame, isFirstHello: boolean): boolean {
     if (link.hello !== undefined) return this.#isInTime(peer, clockMs, link.hello)
     const first = messages[0]?.message
     const objection = this.#objection(peer, first)
     // A process that does not belong to the mesh must not set its clock.
     if (objection !== undefined) return this.#refuse(peer, objection)
     const hello = first as MessageOf<'hello'>
-    // Members without a weight may have the clock of a mesh too. Their refusal shows that.
-    const isJoining = this.peers().length === 0 && (hello.record.weight > 0 || this.#clockVote.refusal !== undefined)
+    // The peer knows data members, so it has the clock of their mesh. It may be none itself: a thread meets its application.
+    const isJoining = (viewHash !== 0 || this.#clockVote.refusal !== undefined) && this.peers().length === 0
     if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.met(peer, clockMs)
     // A peer that has just started takes over the clock of this member now. Its second hello shows that.
     else if (isFirstHello || !this.#isInTime(peer, clockMs, hello)) return false

@@ -135,6 +135,26 @@ describe('a machine with a wrong wall clock', () => {
     }
   })
 
+  it.each([30_000, 5 * MINUTE_MS])(
+    'gives the clock of the mesh to the thread of a process (%i ms off)',
+    async offMs => {
+      const t = await formed(3, { seed: 5_221, start, options: index => ({ weight: index === 1 ? 0 : 1 }) })
+      const clockMs = (): number => t.partsOf(0).meshClock.now() - t.now
+      const beforeMs = clockMs()
+      t.crash(2)
+      await t.run('4s')
+      // The thread meets its application first.
+      t.cut([2], [0])
+      t.restart(2, { clockAheadMs: offMs })
+      await t.run('500ms')
+      expect(memberCounts(t)[2]).toBeGreaterThan(1)
+      t.heal()
+      await t.run('5s')
+      expect(clockMs() - beforeMs).toBeLessThan(100)
+      expect(memberCounts(t)).toEqual([3, 3, 3])
+    }
+  )
+
   it('can be among members that start together', async () => {
     for (const offMs of [-50 * 365 * DAY_MS, 3 * DAY_MS]) {
       startsOffMs.set('member-1', offMs)
