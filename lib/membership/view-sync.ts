@@ -14,16 +14,16 @@
  * After a long stall a member does not trust its view, because others may have declared it dead (PROTOCOL M6). It is
  * certain again as soon as one certain peer has synced with it. Otherwise it waits until each member has synced or
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
- * behind. That is over when a certain peer syncs after all.
+ * behind. It does not call itself certain then, and that is over when a peer syncs after all.
  *
- * That peer may have stalled together with this member, like the thread of the same process. So if half of the data members
- * are dead, this member trusts its view again, but not its records.
+ * A peer may have stalled together with this member, like the thread of the same process. So if the dead data members are as
+ * many as those on this side, this member trusts its view again, but not its records.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { MemberTable } from './member-table.ts'
 import type { PeerState } from './peer-state.ts'
-import { recordHashOf, type View } from './view.ts'
+import { isPresentIn, recordHashOf, type View } from './view.ts'
 
 const SYNC_GAP_MS = 200
 const SYNCS_PER_SECOND_MAX = 10
@@ -82,7 +82,7 @@ export class ViewSync {
       this.end(peerState, true)
       peerState.isSyncWanted = this.isInDoubt && this.#unsynced.has(peerState.peer)
     }
-    // Equal views start no sync, so a member that was left behind has to ask until a certain peer answers.
+    // Equal views start no sync, so a member that was left behind has to ask until a peer answers.
     if (this.#isLeftBehind && nowMs - peerState.lastSyncAtMs > SYNC_MS_MAX) peerState.isSyncWanted = true
     if (!peerState.isLinked || !peerState.isSyncWanted || this.#begin(peerState, nowMs)) return
     // In a large mesh, hundreds of syncs may wait for their turn. No caller has to, if gossip has made the views equal.
@@ -171,7 +171,7 @@ export class ViewSync {
     const same = stateHash === view.stateHash
     if (same) this.#cancelRequest(peerState)
     const prints = same ? [] : view.present().map(recordHashOf)
-    this.#memberTable.send(peerState.peer, { type: 'digest', round, same, certain: this.isCertain, prints })
+    this.#memberTable.send(peerState.peer, { type: 'digest', round, same, certain: !this.isInDoubt, prints })
   }
 
   /**
@@ -218,29 +218,39 @@ export class ViewSync {
     if (!hasFailed) this.#synced(peerState, runningSync.isPeerCertain)
   }
 
-  /** One certain peer is enough. */
-  #synced({ peer }: PeerState, isCertain: boolean): void {
+  /** One certain peer is enough. A member that was left behind makes do with any peer, because all may have stalled. */
+  #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
-    const isDead = (id: PeerId): boolean => this.#memberTable.view.get(id)?.status === 'dead'
-    const isSuspect = (id: PeerId): boolean => this.#memberTable.peerStates.get(id)?.isSuspect === true
-    const isHalfDead = this.#isHalfUnsynced(isDead)
-    // Suspects answer or are dead in a moment, and that decides about the records.
-    if (isCertain && isHalfDead === this.#isHalfUnsynced(id => isDead(id) || isSuspect(id))) {
+    const { view, peerStates } = this.#memberTable
+    const isDead = (id: PeerId): boolean => view.get(id)?.status === 'dead'
+    const mayDie = (id: PeerId): boolean => {
+      const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
+      const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined
+      return isPresentIn(view, id) && (isSilent || contestedDeath !== undefined)
+    }
+    const isSmaller = this.#isOutnumbered(isPeerCertain, isDead)
+    // Silent members answer or are dead in a moment, and that decides about the records.
+    const isDecided = isSmaller === this.#isOutnumbered(isPeerCertain, id => isDead(id) || mayDie(id))
+    if (isDecided && (isPeerCertain || this.isCertain)) {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
-      const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
+      const wasThere = before?.status === 'alive' && before.instanceId === view.get(peer)?.instanceId
       if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
-      return this.#becomeCertain(false, isHalfDead)
+      return this.#becomeCertain(false, isSmaller)
     }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
     if (next !== undefined) next.isSyncWanted = true
   }
 
-  /** Half or more of the data members from before the stall have not synced, and meet the condition. */
-  #isHalfUnsynced(condition: (id: PeerId) => boolean): boolean {
+  /**
+   * Of the data members from before the stall, as many are missing as are on this side. A certain peer speaks for all that
+   * are not missing. Otherwise only those count that have synced.
+   */
+  #isOutnumbered(isPeerCertain: boolean, isMissing: (id: PeerId) => boolean): boolean {
     const members = this.#trusted?.dataMembers() ?? []
-    const unsynced = members.filter(({ id }) => this.#unsynced.has(id) && condition(id))
-    return unsynced.length > 0 && unsynced.length * 2 >= members.length
+    const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
+    const missing = unsynced.filter(({ id }) => isMissing(id)).length
+    return missing > 0 && missing >= members.length - (isPeerCertain ? missing : unsynced.length)
   }
 }

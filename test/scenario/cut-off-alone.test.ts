@@ -282,3 +282,35 @@ it.each([
   expect(all.map(list => list?.slice(0, 2))).toEqual(KEYS.map(() => ['first', 'second']))
   expect(await t.until(lists(t, 0).update(KEYS[0] as string, () => ['again']))).toEqual(['again'])
 })
+
+/** Members 0 and 1 share a machine. It stands still and is cut off, while the others write `second`. */
+async function stallMachine(): Promise<Cluster> {
+  const t = await withProducts(5, 1)
+  await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))
+  await t.run('2s')
+  for (const index of [0, 1]) t.pause(index)
+  t.cut([0, 1], [2, 3, 4])
+  await t.run('8s')
+  await t.until(lists(t, 2).setMany(KEYS.map(key => [key, ['first', 'second']] as const)))
+  return t
+}
+
+async function expectNoListReplaced(t: Cluster): Promise<void> {
+  for (let second = 0; second < 8; second++) {
+    for (const index of [0, 1])
+      for (const key of KEYS) void orOurError(lists(t, index).update(key, now => [...(now ?? []), 'bolt']))
+    await t.run('1s')
+  }
+  t.heal()
+  await t.run('10s')
+  const all = await t.until(lists(t, 2).getMany(KEYS))
+  expect(all.map(list => list?.slice(0, 2))).toEqual(KEYS.map(() => ['first', 'second']))
+}
+
+it('a member that was left behind does not confirm the other one of its machine', async () => {
+  const t = await stallMachine()
+  t.resume(0)
+  await t.run('1500ms')
+  t.resume(1)
+  await expectNoListReplaced(t)
+})
