@@ -23,8 +23,8 @@
  *
  * A member that joins later has not seen the loss. The others tell it when it asks them for a partition.
  *
- * Not promised: two members that stalled together trust the records that only they hold. After a minute all of this ends,
- * and only `minMembers` protects against it.
+ * Not promised: a newcomer trusts the old records that it gets, and so does a majority that stalled together. After a minute
+ * all of this ends, and only `minMembers` protects against it.
  */
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
@@ -89,8 +89,6 @@ export class RecentLosses {
   }
 
   tableChanged(before: PartitionTable, after: PartitionTable): void {
-    // A member that joins tells this one what it has missed.
-    if (after.ids.some(id => !before.has(id))) this.caughtUp()
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
@@ -101,6 +99,8 @@ export class RecentLosses {
       departures.set(id, { tables: [...first, before], atMs })
     }
     for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
+    // A member that joins tells this one what it has missed.
+    if (after.ids.some(id => !before.has(id))) this.caughtUp()
   }
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
@@ -156,9 +156,14 @@ export class RecentLosses {
     this.#before = { members, backMs: this.#deps.nowMs() }
   }
 
-  /** A member that others trust has told this one what it has missed. */
+  /** A peer has told this member what it has missed. On the smaller side, that peer may have missed the same. */
   caughtUp(): void {
-    this.leftBehindStamp = 0
+    const cutOff = [...this.#recent().keys()].filter(id => this.#isCutOff(id))
+    if (cutOff.length < this.#deps.countMembers()) this.leftBehindStamp = 0
+  }
+
+  #isCutOff(id: PeerId): boolean {
+    return this.#deps.isGone(id) && !this.#deps.hasEnded(id)
   }
 
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
@@ -170,9 +175,9 @@ export class RecentLosses {
   isAnyCutOff(): boolean {
     // Each write asks this.
     if (this.#departures.size + this.#told.size === 0) return false
-    const { isGone, hasEnded } = this.#deps
+    const { hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
-      if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      if (this.#isCutOff(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
     for (const [place, { holders, atMs }] of this.#told) {
       if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
       this.#told.delete(place)

@@ -314,3 +314,13 @@ it('a member that was left behind does not confirm the other one of its machine'
   t.resume(1)
   await expectNoListReplaced(t)
 })
+
+it('a member on the smaller side still doubts its records after it has stalled again', async () => {
+  const t = await stallMachine()
+  for (const index of [0, 1]) t.resume(index)
+  await t.run('8s')
+  t.pause(1)
+  await t.run('5s')
+  t.resume(1)
+  await expectNoListReplaced(t)
+})
