@@ -89,6 +89,7 @@ export class Links implements LinkEvents {
   readonly #helloDeadlines = new Map<PeerId, Cancel>()
   readonly #clockVote: ClockVote
   readonly #inbox: Inbox
+  #hasMetMesh = false
 
   constructor(deps: LinksDeps) {
     this.#deps = deps
@@ -237,24 +238,30 @@ export class Links implements LinkEvents {
   }
 
   #accepts(peer: PeerId, link: Link, { clockMs, viewHash, messages }: Frame, isFirstHello: boolean): boolean {
-    if (link.hello !== undefined) return this.#isInTime(peer, clockMs, link.hello)
+    // A peer that knows data members has the clock of their mesh. It may be none itself: a thread meets its application.
+    const isOfMesh = viewHash !== 0
+    // Two processes of one machine meet before they find the mesh. The later one must not bring their clock into it.
+    if (link.isUp && !isOfMesh && this.#hasMetMesh) return true
     const first = messages[0]?.message
-    const objection = this.#objection(peer, first)
+    const objection = link.hello === undefined ? this.#objection(peer, first) : undefined
     // A process that does not belong to the mesh must not set its clock.
     if (objection !== undefined) return this.#refuse(peer, objection)
+    this.#hasMetMesh ||= isOfMesh
+    if (link.hello !== undefined) return this.#isInTime(peer, clockMs, link.hello, isOfMesh)
     const hello = first as MessageOf<'hello'>
-    // The peer knows data members, so it has the clock of their mesh. It may be none itself: a thread meets its application.
-    const isJoining = (viewHash !== 0 || this.#clockVote.refusal !== undefined) && this.peers().length === 0
+    // Without any data member, only the refusal of several peers shows that they have the clock of a mesh.
+    const isJoining = isOfMesh || (this.peers().length === 0 && this.#clockVote.refusal !== undefined)
     if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.met(peer, clockMs)
     // A peer that has just started takes over the clock of this member now. Its second hello shows that.
-    else if (isFirstHello || !this.#isInTime(peer, clockMs, hello)) return false
+    else if (isFirstHello || !this.#isInTime(peer, clockMs, hello, isOfMesh)) return false
     link.hello = hello
     this.#deps.outbox.accept(peer, this.#deps.hello(), Math.min(WIRE_VERSION, hello.record.speaks))
     return true
   }
 
-  #isInTime(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>): boolean {
-    if (this.#deps.meshClock.hear(clockMs) || this.#clockVote.follow(peer, clockMs, record.instanceId)) return true
+  #isInTime(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>, isOfMesh: boolean): boolean {
+    const { meshClock } = this.#deps
+    if (meshClock.hear(clockMs, isOfMesh) || this.#clockVote.follow(peer, clockMs, record.instanceId)) return true
     return this.#close(peer, 'its clock is more than a minute ahead of that of this member')
   }
 

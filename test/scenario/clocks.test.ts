@@ -155,6 +155,25 @@ describe('a machine with a wrong wall clock', () => {
     }
   )
 
+  it.each([30_000, 5 * MINUTE_MS])(
+    'has two processes that meet each other before the mesh (%i ms off)',
+    async offMs => {
+      const t = await formed(5, { seed: 5_222, start })
+      await t.until(writeAll(t, 0, 'v'))
+      const clockMs = (): number => t.partsOf(0).meshClock.now() - t.now
+      const beforeMs = clockMs()
+      for (const member of [3, 4]) t.crash(member)
+      await t.run('4s')
+      t.cut([3, 4], [0, 1, 2])
+      for (const member of [3, 4]) t.restart(member, { clockAheadMs: offMs })
+      await t.run('300ms')
+      t.heal()
+      await t.run('8s')
+      expect(clockMs() - beforeMs).toBeLessThan(100)
+      expect(memberCounts(t)).toEqual([5, 5, 5, 5, 5])
+    }
+  )
+
   it('can be among members that start together', async () => {
     for (const offMs of [-50 * 365 * DAY_MS, 3 * DAY_MS]) {
       startsOffMs.set('member-1', offMs)
