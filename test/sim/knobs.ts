@@ -88,6 +88,8 @@ export interface Knobs {
   readonly renewals: boolean
   /** The primary of such a value may stand still for less than a second. */
   readonly stalls: boolean
+  /** A pause stops all members of a machine. */
+  readonly machinePauses: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -146,7 +148,8 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     newIds: half(),
     stores: half(),
     renewals: half(),
-    stalls: half() || half()
+    stalls: half() || half(),
+    machinePauses: half()
   }
 }
 

@@ -234,10 +234,12 @@ export class Trouble {
   }
 
   #pause(member: number, mayStopClocks = true): void {
-    this.#stalled.delete(member)
-    this.#cluster.pause(member, {
-      withClocks: mayStopClocks && this.#knobs.stoppedClocks && this.#clockRandom.float() < 0.5
-    })
+    const withClocks = mayStopClocks && this.#knobs.stoppedClocks && this.#clockRandom.float() < 0.5
+    const machine = this.#all().filter(index => machineOf(index, this.#knobs) === machineOf(member, this.#knobs))
+    for (const index of this.#knobs.machinePauses ? machine : [member]) {
+      this.#stalled.delete(index)
+      this.#cluster.pause(index, { withClocks })
+    }
   }
 
   #breakPath(member: number): void {
