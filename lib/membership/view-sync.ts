@@ -16,8 +16,8 @@
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
  * behind. It does not call itself certain then, and that is over when a peer syncs after all.
  *
- * A peer may have stalled together with this member, like the thread of the same process. So if the dead data members are as
- * many as those on this side, this member trusts its view again, but not its records.
+ * A peer may have stalled together with this member, like the thread of the same process. So if half of the data members
+ * are dead, this member trusts its view again, but not its records.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -222,35 +222,32 @@ export class ViewSync {
   #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
-    const { view, peerStates } = this.#memberTable
-    const isDead = (id: PeerId): boolean => view.get(id)?.status === 'dead'
-    const mayDie = (id: PeerId): boolean => {
-      const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
-      const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined
-      return isPresentIn(view, id) && (isSilent || contestedDeath !== undefined)
-    }
-    const isSmaller = this.#isOutnumbered(isPeerCertain, isDead)
-    // Silent members answer or are dead in a moment, and that decides about the records.
-    const isDecided = isSmaller === this.#isOutnumbered(isPeerCertain, id => isDead(id) || mayDie(id))
-    if (isDecided && (isPeerCertain || this.isCertain)) {
+    const side = isPeerCertain || this.isCertain ? this.#side(isPeerCertain) : 'open'
+    if (side !== 'open') {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
-      const wasThere = before?.status === 'alive' && before.instanceId === view.get(peer)?.instanceId
+      const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
       if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
-      return this.#becomeCertain(false, isSmaller)
+      return this.#becomeCertain(false, side === 'smaller')
     }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
     if (next !== undefined) next.isSyncWanted = true
   }
 
-  /**
-   * Of the data members from before the stall, as many are missing as are on this side. A certain peer speaks for all that
-   * are not missing. Otherwise only those count that have synced.
-   */
-  #isOutnumbered(isPeerCertain: boolean, isMissing: (id: PeerId) => boolean): boolean {
+  /** Counts the data members from before the stall. The side is open while silent ones could make it the smaller one. */
+  #side(isPeerCertain: boolean): 'smaller' | 'larger' | 'open' {
+    const { view, peerStates } = this.#memberTable
     const members = this.#trusted?.dataMembers() ?? []
     const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
-    const missing = unsynced.filter(({ id }) => isMissing(id)).length
-    return missing > 0 && missing >= members.length - (isPeerCertain ? missing : unsynced.length)
+    const dead = unsynced.filter(({ id }) => view.get(id)?.status === 'dead').length
+    if (dead > 0 && dead * 2 >= members.length) return 'smaller'
+    const silent = unsynced.filter(({ id }) => {
+      const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
+      const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined
+      return isPresentIn(view, id) && (isSilent || contestedDeath !== undefined)
+    }).length
+    // A certain peer speaks for all others. Without one, only those count that have synced.
+    const here = members.length - (isPeerCertain ? dead + silent : unsynced.length)
+    return silent > 0 && dead + silent >= here ? 'open' : 'larger'
   }
 }

@@ -293,3 +293,14 @@ it('a member that was left behind asks again, also if all views are equal', () =
   const asked = t.pass(4_000, () => [...t.heard('a'), ...t.heard('b')])
   expect(only(t.agrees('a', asked), 'certain')).toEqual([{ type: 'certain', isLeftBehind: false }])
 })
+
+it('a member that was left behind confirms no other while more members may die', () => {
+  const t = TestMember.linkedTo('a', 'b', 'c', 'd')
+  const hear = (): Effect[] => ['a', 'b', 'c', 'd'].flatMap(peer => t.heard(peer))
+  t.agrees('a', t.step({ type: 'lapsed' }), false)
+  const asked = t.pass(3_200, hear)
+  for (const peer of ['b', 'c', 'd']) t.linkDown(peer)
+  t.gossip('a', record('b', { status: 'dead' }), record('c', { status: 'dead' }))
+  t.agrees('a', [...asked, ...t.tick()], false)
+  expect(sent(t.message('a', { type: 'view', round: 1, stateHash: 1 }), 'digest', 'a')[0]?.certain).toBe(false)
+})
