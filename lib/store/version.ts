@@ -133,9 +133,9 @@ export class MeshClock {
    * Takes the clock of a peer into account. The answer is false if that clock is invalid, or too far ahead. Nothing has
    * changed then.
    *
-   * `isJoining`: this member has no other links, and the peer belongs to a mesh that serves. If this member has made no
-   * version, it takes over that clock, even a lower one. So a host with a wrong wall clock does not pull a running mesh into
-   * the future. Members that start together take the latest of their clocks.
+   * `isJoining`: the peer belongs to a mesh that serves. If this member has made no version, it takes over the first such
+   * clock, even a lower one. So a host with a wrong wall clock does not pull a running mesh into the future. Members that
+   * start together take the latest of their clocks.
    *
    * `isFirst`: the peer has not heard of this member yet. It may take over this clock, so this one does not follow.
    */
