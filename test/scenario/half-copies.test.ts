@@ -1,7 +1,8 @@
 /** A member that joins has a part of its copies. If another one crashes then, the older copy must not win (PROTOCOL P3). */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { formed, mesh, orOurError, times } from './story.ts'
+import { keysOfOnePartition } from '../placed.ts'
+import { formed, mesh, orOurError, products, times, withProducts } from './story.ts'
 
 /** Keys of both caches that share a partition. Member 0 is its primary, member 1 a backup, and the newcomer will rank before it. */
 function keysInSharedPartitions(t: Cluster): { one: string; two: string[] }[] {
@@ -54,4 +55,18 @@ it('a write that a backup has confirmed survives the crash of its primary while 
       .getMany(partitions.map(({ one: key }) => key))
   )
   expect(values).toEqual(partitions.map(() => 'new'))
+})
+
+it('a leave loses no value if the next primary has a half copy, and has heard of an invalidated tag', async () => {
+  const t = await withProducts(3, 1, { backups: 0 }, { options: { memory: '64mb', transferRate: '1mb' } })
+  const partitions = times(24, partition => keysOfOnePartition('sim', 'products', 41, partition))
+  for (const [tagged, ...keys] of partitions) {
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'x'.repeat(20_000)])))
+    await t.until(products(t, 1).set(tagged as string, 'x', { tags: ['sale'] }))
+  }
+  await t.until(products(t, 1).invalidateTag('sale'))
+  await t.run('2s')
+  // The copies get half of the deadline. The next primary fetches the rest.
+  await t.until(mesh(t, 0).leave({ deadline: '10s' }))
+  expect(await t.until(products(t, 1).size())).toBe(24 * 40)
 })

@@ -153,8 +153,10 @@ export class OtherLogs<P extends NewPrimary> {
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const { log } = this.#deps
     const { number, epoch } = this.#primary
+    // A half copy has heard of the losses of its primary, and lacks records that this one has kept.
+    const known = knownUpTo(state, before)
     const lost =
-      before.gone.position > since ? recordsOf(epoch.member, before, since, log.printsIn(number, 0)) : undefined
+      before.gone.position > known ? recordsOf(epoch.member, before, known, log.printsIn(number, 0)) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
