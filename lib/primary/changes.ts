@@ -19,7 +19,7 @@ import {
   softened,
   withShadow
 } from '../store/lifetime.ts'
-import { ASIDE, type StoredRecord, tombstoneFor } from '../store/record.ts'
+import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import { keepTermsOf } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
@@ -29,6 +29,10 @@ const NO_BYTES = new Uint8Array(0)
 /** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
 const TOUCH_SLACK_SHARE = 0.001
 const TOUCH_SLACK_MS_MAX = 1_000
+/** The shadows of a split take this part of the room for tombstones. The rest is for copies, deletes and new values. */
+const SHADOW_SHARE_MAX = 1 / 4
+/** A value whose TTL is `tombstoneTtl` needs no shadow, although the clock has moved since its expiry was set. */
+const SHADOW_MS_MIN = 100
 
 /** A key, and the number of its backups if the request names one. */
 export interface Target {
@@ -80,6 +84,8 @@ export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'c
 export class Changes {
   readonly rowVersions: RowVersions
   readonly #deps: ChangesDeps
+  /** The tombstones that the shadows of this split will leave. */
+  #shadowBytes = 0
 
   constructor(deps: ChangesDeps) {
     this.#deps = deps
@@ -233,7 +239,7 @@ export class Changes {
     const { catalog, meshClock, topology, loads, store } = this.#deps
     loads.changed(namespace, key)
     if (!isNews) this.setAside(namespace, key)
-    const { expiresAtMs, lifetime } = topology.losses.isAnyCutOff() ? this.#shadowedInSplit(expiry) : expiry
+    const { expiresAtMs, lifetime } = this.#shadowedInSplit(namespace, key, expiry)
     const record = store.shadowed({
       namespace,
       key,
@@ -251,10 +257,24 @@ export class Changes {
     return record
   }
 
-  /** The other side of a split may have an older value that this side has never seen (PROTOCOL T1). */
-  #shadowedInSplit(expiry: Expiry): Expiry {
-    const untilMs = this.#deps.meshClock.now() + this.#deps.tombstoneTtlMs
-    return expiry.expiresAtMs < untilMs ? withShadow(expiry, untilMs) : expiry
+  /**
+   * The other side of a split may have an older value that this side has never seen (PROTOCOL T1). The tombstones must
+   * cause no eviction, because each one would cost that side its earlier writes (P7).
+   */
+  #shadowedInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
+    const { topology, meshClock, store, tombstoneTtlMs } = this.#deps
+    if (!topology.losses.isAnyCutOff()) {
+      this.#shadowBytes = 0
+      return expiry
+    }
+    const untilMs = meshClock.now() + tombstoneTtlMs
+    if (expiry.expiresAtMs + SHADOW_MS_MIN > untilMs) return expiry
+    // A key that has a shadow leaves a tombstone anyway.
+    if (store.shadowOver(namespace, key, expiry.expiresAtMs) === 0) {
+      if (this.#shadowBytes >= store.tombstoneRoom(namespace) * SHADOW_SHARE_MAX) return expiry
+      this.#shadowBytes += entryBytes({ key, bytes: NO_BYTES })
+    }
+    return withShadow(expiry, untilMs)
   }
 
   /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */

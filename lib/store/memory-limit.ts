@@ -135,6 +135,12 @@ export class Evictor {
     return true
   }
 
+  /** More tombstones may take so many bytes before a record has to make room. */
+  tombstoneRoom(usage: CacheUsage | undefined): number {
+    const room = tombstoneRoomIn(this.#index, this.#bytesMax)
+    return usage === undefined ? room : Math.min(room, tombstoneRoomIn(usage, usage.bytesMax))
+  }
+
   /** Evicts records after the limit of the cache was lowered. */
   enforceLimit(usage: CacheUsage): void {
     while (mustEvict(usage, 0, false)) {
@@ -312,6 +318,10 @@ export class Evictor {
     this.#largestUses = LARGEST_USES_MAX
     return this.#largest.valueBytes > 0 ? this.#largest : usages.largestBy(({ tombstoneBytes }) => tombstoneBytes)
   }
+}
+
+function tombstoneRoomIn(used: Pick<CacheUsage, 'bytes' | 'tombstoneBytes'>, bytesMax: number): number {
+  return Math.min(bytesMax - used.bytes, bytesMax * TOMBSTONE_SHARE_MAX - used.tombstoneBytes)
 }
 
 function isOwnShareLow(ownBytes: number, copyBytes: number): boolean {

@@ -143,6 +143,11 @@ export class Store {
     return recordBytes > recordBytesMax ? { recordBytes, recordBytesMax } : undefined
   }
 
+  /** More tombstones of this cache may take so many bytes before a record has to make room. */
+  tombstoneRoom(namespace: string): number {
+    return this.#evictor.tombstoneRoom(this.#usages.get(namespace))
+  }
+
   /** Sets the limit of a cache. Any other cache has no limit of its own. */
   limit(namespace: string, bytesMax: number): void {
     const usage = this.#usages.getOrAdd(namespace)

@@ -169,3 +169,24 @@ it.each([
   await t.run('15s')
   expect(await t.until(products(t, 2).getMany(pairs.flat()))).toEqual(pairs.flatMap(() => [undefined, 'old']))
 })
+
+it.each([
+  ['its memory', { memory: '512kb' }, {}],
+  ['the limit of its cache', {}, { maxBytes: '512kb' }]
+] as const)(
+  'short-lived keys of one side that would fill %s cost the other side no value',
+  async (_, options, limit) => {
+    const t = await withProducts(2, 8432, { backups: 1, ...limit }, { options })
+    const keys = times(200, i => `key-${i}`)
+    t.cut([0], [1])
+    await t.run('8s')
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'kept'] as const)))
+    for (let second = 0; second < 10; second++) {
+      await t.until(products(t, 0).setMany(times(300, i => [`lock-${second}-${i}`, 1, { ttl: '1s' }] as const)))
+      await t.run('1s')
+    }
+    t.heal()
+    await t.run('15s')
+    expect(await t.until(products(t, 0).size())).toBe(keys.length)
+  }
+)
