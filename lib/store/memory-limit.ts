@@ -247,6 +247,11 @@ export class Evictor {
     assert(id !== NO_RECORD, 'a store that is full holds something')
     if (this.#index.reorder(id)) return
     this.#stats.tombstonesEvictedTotal++
+    this.#lose(usage, id)
+  }
+
+  /** Removes a record, and leaves no tombstone. The hooks and the `NewsReader` hear of the loss. */
+  #lose(usage: CacheUsage, id: number): void {
     if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, this.#index.records.partitionOf(id))
     this.#addPending(usage, id)
     this.#index.remove(usage, id)
@@ -258,8 +263,7 @@ export class Evictor {
     const partition = this.#index.records.partitionOf(id)
     if (partition === sparedPartition) return false
     if (this.hooks.isUnread?.(partition) === true) {
-      this.#addPending(usage, id)
-      this.#index.remove(usage, id)
+      this.#lose(usage, id)
       return true
     }
     this.#stats.backupPartitionsDroppedTotal++

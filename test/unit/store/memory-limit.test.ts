@@ -88,6 +88,17 @@ describe('room in a store with copies', () => {
     expect([setup.store.countOf(1, 0), setup.store.countOf(2, 0), setup.store.size]).toEqual([0, 10, 16])
   })
 
+  it('is made by single records of an unread log, and the reader of news hears that one is missing', () => {
+    const [setup, forgotten] = [storeFor(20), [] as number[]]
+    const { store } = setup
+    store.removalHooks.isUnread = () => true
+    store.keepNewsFor({ isUntold: () => true, forgotten: (_, partition) => forgotten.push(partition) })
+    store.setRole(1, false)
+    for (let i = 0; i < 20; i++) follow(store, record(keyOf(i), { partition: 1, isNews: true }))
+    store.put(record('new'))
+    expect([setup.givenUp, setup.evicted.map(({ key }) => key), forgotten]).toEqual([[], ['k00'], [1]])
+  })
+
   it('is not made by the partition that needs it: the copy is refused, and the store does not loop', () => {
     const setup = storeFor(20)
     fill(setup, 4, { 1: 16 })
