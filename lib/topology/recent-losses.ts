@@ -105,6 +105,8 @@ export class RecentLosses {
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
   #recent(): Map<PeerId, Departure> {
+    // The loss of this member ends too. Otherwise it would count together with each later one.
+    if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, this.#leftBehindMs) === 0) this.leftBehindStamp = 0
     for (const [id, { atMs }] of this.#departures)
       if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, atMs) === 0) this.#departures.delete(id)
     return this.#departures

@@ -324,3 +324,24 @@ it('a member on the smaller side still doubts its records after it has stalled a
   t.resume(1)
   await expectNoListReplaced(t)
 })
+
+/** Member 0 of four stands still, while the machines of members 2 and 3 lose their power. */
+async function loseHalfDuringStall(): Promise<Cluster> {
+  const t = await withProducts(4, 1, { backups: 3 }, { newIds: true })
+  await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))
+  t.pause(0)
+  for (const index of [2, 3]) t.losePower(index)
+  await t.run('2s')
+  return t
+}
+
+it('a member that was on the smaller side long ago refuses nothing after one crash', async () => {
+  const t = await loseHalfDuringStall()
+  await t.run('7s')
+  t.resume(0)
+  await t.run('90s')
+  t.crash(1)
+  await t.run('4s')
+  const updates = KEYS.map(key => lists(t, 0).update(`new ${key}`, () => ['new']))
+  expect(await t.until(Promise.all(updates))).toEqual(KEYS.map(() => ['new']))
+})
