@@ -16,8 +16,8 @@
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
  * behind. It does not call itself certain then, and that is over when a peer syncs after all.
  *
- * A peer may have stalled together with this member, like the thread of the same process. So if half of the data members
- * are dead, this member trusts its view again, but not its records.
+ * A peer may have stalled together with this member, like the thread of the same process. So if as many data members
+ * have died as are here, this member trusts its view again, but not its records.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -240,7 +240,7 @@ export class ViewSync {
     const members = this.#trusted?.dataMembers() ?? []
     const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
     const dead = unsynced.filter(({ id }) => view.get(id)?.status === 'dead').length
-    if (dead > 0 && dead * 2 >= members.length) return 'smaller'
+    if (dead > 0 && dead >= view.dataMembers().length) return 'smaller'
     const silent = unsynced.filter(({ id }) => {
       const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
       const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined

@@ -345,3 +345,13 @@ it('a member that was on the smaller side long ago refuses nothing after one cra
   const updates = KEYS.map(key => lists(t, 0).update(`new ${key}`, () => ['new']))
   expect(await t.until(Promise.all(updates))).toEqual(KEYS.map(() => ['new']))
 })
+
+it('a member trusts its records if the members that were lost during its stall have been replaced', async () => {
+  const t = await loseHalfDuringStall()
+  for (const index of [2, 3]) t.restart(index)
+  await t.run('7s')
+  t.resume(0)
+  await t.run('8s')
+  const updates = KEYS.map(key => lists(t, 0).update(key, now => [...(now ?? []), 'second']))
+  expect(await t.until(Promise.all(updates))).toEqual(KEYS.map(() => ['first', 'second']))
+})
