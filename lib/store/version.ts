@@ -75,6 +75,8 @@ export class MeshClock {
   #lastStamp = 0
   /** Records have stamps of this clock, so it must not go back. */
   #hasVersions = false
+  /** The versions from the files of this member reach up to this time, so the clock must not go back behind it. */
+  filesUntilMs = Number.NEGATIVE_INFINITY
   /** This member has joined a mesh that serves, and has the clock of that mesh. */
   #isBound = false
   /** How far peers had moved this clock at `#movedAtMs`. */
@@ -140,7 +142,8 @@ export class MeshClock {
    * `isFirst`: the peer has not heard of this member yet. It may take over this clock, so this one does not follow.
    */
   hear(peerMs: number, isJoining = false, isFirst = false): boolean {
-    const isFree = !this.#isBound && !this.#hasVersions
+    const isBehindFiles = peerMs < this.filesUntilMs
+    const isFree = !this.#isBound && !this.#hasVersions && !isBehindFiles
     const aheadMs = peerMs - this.#clock.monotonic() - this.#offsetMs
     if (isFree && (isJoining || (aheadMs > 0 && !isFirst))) {
       const isValid = this.takeOver(peerMs)

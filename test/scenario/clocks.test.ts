@@ -195,6 +195,21 @@ describe('a machine with a wrong wall clock', () => {
     await check(t, 'v')
   })
 
+  it('does not take the clock of a member back behind the values from its files', async () => {
+    const t = await formed(2, { seed: 5_233, start, options: index => (index === 1 ? { persist: 'cache' } : {}) })
+    await t.until(writeAll(t, 0, 'v'))
+    await t.run('2s')
+    for (const member of [0, 1]) t.crash(member)
+    t.cut([0], [1])
+    for (const member of [0, 1]) t.restart(member, { clockAheadMs: -50_000 })
+    await t.run('16s')
+    t.heal()
+    await t.run('5s')
+    await check(t, 'v')
+    await t.until(products(t, 1).clear())
+    expect(await t.until(products(t, 1).getMany(KEYS))).toEqual(KEYS.map(() => undefined))
+  })
+
   it('does not matter to running members when all wall clocks are corrected', async () => {
     const t = await formed(3, { seed: 5_231, start })
     await t.until(writeAll(t, 0, 'v'))

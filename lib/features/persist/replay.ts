@@ -104,6 +104,7 @@ export class Replay {
     const aheadMs = atMs + CLOCK_AHEAD_MS
     if (aheadMs > meshClock.now() && !meshClock.hear(aheadMs))
       throw new DamagedFile('they are from the future by the clock of this machine')
+    meshClock.filesUntilMs = atMs
     // Range tombstones must remove their records before they end.
     while (store.isBehind) {
       store.expire(atMs)
