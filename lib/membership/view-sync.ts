@@ -218,7 +218,7 @@ export class ViewSync {
     if (!hasFailed) this.#synced(peerState, runningSync.isPeerCertain)
   }
 
-  /** One certain peer is enough. A member that was left behind makes do with any peer, because all may have stalled. */
+  /** One certain peer is enough. A member that was left behind accepts any peer, because all may have stalled. */
   #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return

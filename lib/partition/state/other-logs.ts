@@ -153,7 +153,7 @@ export class OtherLogs<P extends NewPrimary> {
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const { log } = this.#deps
     const { number, epoch } = this.#primary
-    // A half copy has heard of the losses of its primary, and lacks records that this one has kept.
+    // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
     const known = knownUpTo(state, before)
     const lost =
       before.gone.position > known ? recordsOf(epoch.member, before, known, log.printsIn(number, 0)) : undefined
