@@ -3,7 +3,7 @@ import { nodeTracing } from './adapters/diagnostics.ts'
 import { detachHere, drained } from './adapters/node-runtime.ts'
 import { checkNames, refuse, wholeNumber } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
-import { MEMBERS_MAX } from './rpc/messages.ts'
+import { MEMBERS_MAX } from './rpc/fields.ts'
 import { Cluster, type ClusterOptions } from './sim/cluster.ts'
 
 export type { ClusterOptions, MemberOptions } from './sim/cluster.ts'

@@ -15,8 +15,7 @@
  */
 import { BackupsError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { ACKS_ALL } from '../rpc/fields.ts'
-import { MEMBERS_MAX } from '../rpc/messages.ts'
+import { ACKS_ALL, MEMBERS_MAX } from '../rpc/fields.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'

@@ -134,8 +134,7 @@ function connect(modules: Modules): void {
   })
   membership.declaredDead.on(({ wasAsleep }) => partitions.declaredDead(wasAsleep))
   membership.certain.on(({ isLeftBehind }) => {
-    if (isLeftBehind) topology.losses.leftBehind()
-    else topology.losses.caughtUp()
+    topology.losses.woke(isLeftBehind)
     partitions.certain()
     server.release()
     topology.changed()

@@ -127,6 +127,10 @@ export class Protocol {
     return heard
   }
 
+  get stallEndedAtMs(): number {
+    return this.#memberTable.stallEndedAtMs
+  }
+
   lastReceivedAtMs(peer: PeerId): number {
     return this.#memberTable.peerStates.get(peer)?.lastReceivedAtMs ?? 0
   }

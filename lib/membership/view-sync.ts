@@ -16,8 +16,8 @@
  * departed, or for 3 s. If some of them are silent or dead by then, the rest of the mesh has probably left this member
  * behind. It does not call itself certain then, and that is over when a peer syncs after all.
  *
- * A peer may have stalled together with this member, like the thread of the same process. So if as many data members
- * have died as are here, this member trusts its view again, but not its records.
+ * A peer may have stalled together with this member, like the thread of the same process. So it ends the uncertainty only
+ * when it is clear how many members are lost. `topology/recent-losses.ts` then decides which records this member trusts.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -118,16 +118,16 @@ export class ViewSync {
     this.#becomeCertain(isAnswerPossible || unsynced.includes('dead'))
   }
 
-  /** This member does not trust its view, or not its records. */
+  /** This member does not trust its view, or only because nobody has answered. */
   get isInDoubt(): boolean {
     return this.#isLeftBehind || !this.isCertain
   }
 
-  #becomeCertain(isLeftBehind: boolean, areRecordsOld = isLeftBehind): void {
+  #becomeCertain(isLeftBehind: boolean): void {
     if (!this.isInDoubt) return
     this.#isLeftBehind = isLeftBehind
     this.#memberTable.uncertainSinceMs = undefined
-    this.#memberTable.do({ type: 'certain', isLeftBehind: areRecordsOld })
+    this.#memberTable.do({ type: 'certain', isLeftBehind })
   }
 
   #beginIfDue(peerState: PeerState, nowMs: number): void {
@@ -222,25 +222,24 @@ export class ViewSync {
   #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
-    const side = isPeerCertain || this.isCertain ? this.#side(isPeerCertain) : 'open'
-    if (side !== 'open') {
+    if ((isPeerCertain || this.isCertain) && !this.#isSideOpen(isPeerCertain)) {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
       const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
       if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
-      return this.#becomeCertain(false, side === 'smaller')
+      return this.#becomeCertain(false)
     }
     const next = this.#memberTable.linked().find(other => this.#isUnasked(other))
     if (next !== undefined) next.isSyncWanted = true
   }
 
   /** Counts the data members from before the stall. The side is open while silent ones could make it the smaller one. */
-  #side(isPeerCertain: boolean): 'smaller' | 'larger' | 'open' {
+  #isSideOpen(isPeerCertain: boolean): boolean {
     const { view, peerStates } = this.#memberTable
     const members = this.#trusted?.dataMembers() ?? []
     const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
     const dead = unsynced.filter(({ id }) => view.get(id)?.status === 'dead').length
-    if (dead > 0 && dead >= view.dataMembers().length) return 'smaller'
+    if (dead > 0 && dead >= view.dataMembers().length) return false
     const silent = unsynced.filter(({ id }) => {
       const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
       const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined
@@ -248,6 +247,6 @@ export class ViewSync {
     }).length
     // A certain peer speaks for all others. Without one, only those count that have synced.
     const here = members.length - (isPeerCertain ? dead + silent : unsynced.length)
-    return silent > 0 && dead + silent >= here ? 'open' : 'larger'
+    return silent > 0 && dead + silent >= here
   }
 }

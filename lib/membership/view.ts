@@ -14,7 +14,8 @@
  */
 import { hash52 } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { MEMBERS_MAX, type MemberFields } from '../rpc/messages.ts'
+import { MEMBERS_MAX } from '../rpc/fields.ts'
+import type { MemberFields } from '../rpc/messages.ts'
 
 export type MemberRecord = Omit<MemberFields, 'firstHand'>
 

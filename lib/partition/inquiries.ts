@@ -125,6 +125,7 @@ export class Inquiries {
     this.#deps.onEpoch(reply.lastEpoch)
     tombstoneNews.heard(reply.tombstones)
     topology.losses.heard(reply.lost, topology.table())
+    if (reply.stall !== undefined) topology.losses.heardStall(reply.stall)
     for (const writer of reply.writers) writeLog.close(writer)
     const states = new Map(reply.states.map(state => [state.partition, state]))
     const refused = new Set(reply.refused)

@@ -105,6 +105,7 @@ export class PeerRequests {
       states,
       refused,
       lost: request.isNew ? topology.losses.lostIn(partitions) : [],
+      stall: request.isNew ? topology.losses.lastStall() : undefined,
       lastEpoch: this.#deps.takeovers.lastEpochStamp,
       writers: writeLog.openNumbers(),
       tombstones: this.#deps.tombstoneNews.answerTo(peer)

@@ -68,8 +68,8 @@ export class Primary {
     const { partitions, topology } = this.#deps
     const { losses } = topology
     // Every read comes here, so the usual case takes one comparison.
-    const isFromBefore = record.stamp < losses.leftBehindStamp
-    return (isFromBefore && losses.mayBeReplaced(record.stamp)) || partitions.mayBeOld(record)
+    const isFromBefore = record.stamp < losses.wokeStamp
+    return (isFromBefore && losses.mayBeReplaced(record)) || partitions.mayBeOld(record)
   }
 
   /** The value that a read may get, stale or not. */
@@ -158,7 +158,7 @@ export class Primary {
   /** The reply for a stored value. Undefined if the read needs a new one. A refresh begins if it is due. */
   #replyWith(peer: PeerId, request: LoadRequest, found: StoredRecord): Reply | undefined {
     const { meshClock, topology, loadRules } = this.#deps
-    if (request.mode !== 'stored' && topology.losses.mayBeReplaced(found.stamp)) return undefined
+    if (request.mode !== 'stored' && topology.losses.mayBeReplaced(found)) return undefined
     const nowMs = meshClock.now()
     if (!isGoodEnough(found, request, nowMs)) return undefined
     const isStale = freshUntil(found) <= nowMs

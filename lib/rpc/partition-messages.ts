@@ -17,6 +17,7 @@ import {
   flag,
   keyText,
   listOf,
+  MEMBERS_MAX,
   name,
   namespaceText,
   object,
@@ -111,6 +112,10 @@ const state = object({ partition: count, ...logState })
 const lostHolders = { partition: count, backups, holders: listOf(peerText, BACKUPS_MAX + 1, 'holders'), atMs: real }
 export type LostHolders = Fields<typeof lostHolders>
 
+/** A member stalled until `wokeMs`. The members in `cutOff` were lost then, and may have newer records. */
+const stall = { wokeMs: real, cutOff: listOf(peerText, MEMBERS_MAX, 'cutOff') }
+export type Stall = Fields<typeof stall>
+
 /**
  * A range or tag tombstone, made at `atMs`. It kills older records of a cache:
  * - `prefix`: those whose key begins with `text`
@@ -157,8 +162,9 @@ export const REPLICA_LAYOUTS = {
     states: listOf(state, PARTITIONS_MAX, 'states'),
     /** Partitions for which the sender has heard of a higher epoch. */
     refused: listOf(count, PARTITIONS_MAX, 'refused'),
-    /** Empty unless the question has `isNew`. */
+    /** Both are empty unless the question has `isNew`. */
     lost: listOf(object(lostHolders), BACKUPS_MAX * PARTITIONS_MAX, 'lost'),
+    stall: optional(object(stall)),
     /** The highest stamp of an epoch that the sender has heard of. A new epoch must be higher. */
     lastEpoch: real,
     writers,

@@ -70,13 +70,14 @@ export class PartitionMap {
   constructor(deps: PartitionMapDeps) {
     this.#deps = deps
     const { membership } = deps
-    const statusOf = (peer: PeerId) => membership.view.get(peer)?.status
+    const statusOf = (peer: PeerId) => membership.view.get(peer)?.status ?? 'dead'
     this.losses = new RecentLosses({
       self: deps.self,
       isGone: peer => statusOf(peer) === 'dead' || (statusOf(peer) === 'left' && !membership.peers.isLinked(peer)),
       isSuspect: peer => membership.peers.isSuspect(peer),
       hasEnded: peer => statusOf(peer) === 'left' || membership.peers.hasEnded(peer),
       countMembers: () => this.table.ids.length,
+      sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
       nowMs: () => deps.meshClock.now()
     })
     this.partitioner = new Partitioner(deps.mesh)

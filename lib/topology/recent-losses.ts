@@ -15,23 +15,26 @@
  * A member that leaves counts as lost too, unless it says that others have all its records. A primary that hangs makes no
  * new copies, so the leaving backup may take the only other one with it.
  *
- * A member that stalled, and then gets no answer from the others, is probably the one that was left behind. It counts
- * itself as lost too, because others may have replaced its records.
+ * A stall counts as a loss of this member, because others have gone on without it. If they are lost too before it has caught
+ * up, its own records are no better than none. So a key with an older record is unknown too:
+ *
+ *   - if the other replicas of the key are lost
+ *   - if nobody answers, or as many members are cut off as are here. Those that are here may have stalled too.
  *
  * After the end of all processes, some may come back from the disk sooner than others. Until as many are here as before,
  * a key that has no value here may have one on a disk that is still missing. So it is unknown too.
  *
  * A member that joins later has not seen the loss. The others tell it when it asks them for a partition.
  *
- * Not promised: a newcomer trusts the old records that it gets, and so does a majority that stalled together. After a minute
- * all of this ends, and only `minMembers` protects against it.
+ * Not promised: a majority that stalled together trusts its old records. After a minute all of this ends, and only
+ * `minMembers` protects against it.
  */
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
-import type { LostHolders } from '../rpc/partition-messages.ts'
+import type { LostHolders, Stall } from '../rpc/partition-messages.ts'
 import { stampOf } from '../store/version.ts'
 
 /** Losses that are further apart do not count together. By then the remaining replicas have made new backups. */
@@ -42,7 +45,7 @@ const NEVER = Number.NEGATIVE_INFINITY
 
 export interface RecentLossesDeps {
   readonly self: PeerId
-  /** True if the peer is dead, or has left and has no link any more. */
+  /** True if the peer is dead or unknown, or has left and has no link any more. */
   readonly isGone: (peer: PeerId) => boolean
   /** A second lost member may not count as dead yet. */
   readonly isSuspect: (peer: PeerId) => boolean
@@ -50,6 +53,7 @@ export interface RecentLossesDeps {
   readonly hasEnded: (peer: PeerId) => boolean
   /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
+  readonly sinceStallMs: () => number
   readonly nowMs: () => number
 }
 
@@ -68,6 +72,8 @@ interface Departure {
   /** The last table with the member names the holders of each key. If it was back only briefly, the first one counts too. */
   readonly tables: readonly PartitionTable[]
   readonly atMs: number
+  /** It counts together with a stall of this member. */
+  readonly isAfterStall: boolean
 }
 
 export class RecentLosses {
@@ -78,9 +84,12 @@ export class RecentLosses {
   readonly #told = new Map<number, LostHolders>()
   /** When this member got its place in the table. */
   #joinedMs = NEVER
-  #leftBehindMs = NEVER
-  /** Others may have replaced older versions than this without this member. 0 if they cannot have. */
-  leftBehindStamp = 0
+  /** When the last stall ended. */
+  #wokeMs = NEVER
+  /** No member has answered since then. */
+  #isLeftBehind = false
+  /** `mayBeReplaced` is false from this version on. */
+  wokeStamp = 0
   /** The members before the end of all, and when this one came back from its disk. */
   #before = { members: 0, backMs: NEVER }
 
@@ -93,20 +102,17 @@ export class RecentLosses {
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
     if (!before.has(this.#deps.self)) this.#joinedMs = atMs
+    const isAfterStall = this.#deps.sinceStallMs() <= TOGETHER_MS
     for (const id of before.ids.filter(id => !after.has(id))) {
       const earlier = departures.get(id)
       const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
-      departures.set(id, { tables: [...first, before], atMs })
+      departures.set(id, { tables: [...first, before], atMs, isAfterStall })
     }
     for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
-    // A member that joins tells this one what it has missed.
-    if (after.ids.some(id => !before.has(id))) this.caughtUp()
   }
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
   #recent(): Map<PeerId, Departure> {
-    // The loss of this member ends too. Otherwise it would count together with each later one.
-    if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, this.#leftBehindMs) === 0) this.leftBehindStamp = 0
     for (const [id, { atMs }] of this.#departures)
       if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, atMs) === 0) this.#departures.delete(id)
     return this.#departures
@@ -129,6 +135,19 @@ export class RecentLosses {
     return all
   }
 
+  /** The stall of this member, if members were lost with it. A new member gets the old records, so it must doubt them too. */
+  lastStall(): Stall | undefined {
+    const cutOff = this.#cutOffAfterStall()
+    return cutOff.length === 0 ? undefined : { wokeMs: this.#wokeMs, cutOff }
+  }
+
+  heardStall({ wokeMs, cutOff }: Stall): void {
+    const atMs = Math.min(wokeMs, this.#deps.nowMs())
+    if (atMs > this.#wokeMs) this.#wakeAt(atMs)
+    for (const id of cutOff)
+      if (!this.#departures.has(id)) this.#departures.set(id, { tables: [], atMs, isAfterStall: true })
+  }
+
   /** Keeps the losses that another member has named. `table` is the own one. */
   heard(all: readonly LostHolders[], table: PartitionTable): void {
     // A time in the future would refuse writes for longer than a minute.
@@ -147,10 +166,15 @@ export class RecentLosses {
     this.#departures.delete(peer)
   }
 
-  /** This member stalled, and no other has told it what it has missed. */
-  leftBehind(): void {
-    this.#leftBehindMs = this.#deps.nowMs()
-    this.leftBehindStamp = stampOf(this.#leftBehindMs)
+  /** This member trusts its view again after a stall. `isLeftBehind`: only because nobody has answered. */
+  woke(isLeftBehind: boolean): void {
+    this.#isLeftBehind = isLeftBehind
+    this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
+  }
+
+  #wakeAt(wokeMs: number): void {
+    this.#wokeMs = wokeMs
+    this.wokeStamp = stampOf(wokeMs)
   }
 
   /** This member came back from its disk. Before the end of all, the mesh had so many members. */
@@ -158,19 +182,25 @@ export class RecentLosses {
     this.#before = { members, backMs: this.#deps.nowMs() }
   }
 
-  /** A peer has told this member what it has missed. On the smaller side, that peer may have missed the same. */
-  caughtUp(): void {
-    const cutOff = [...this.#recent().keys()].filter(id => this.#isCutOff(id))
-    if (cutOff.length < this.#deps.countMembers()) this.leftBehindStamp = 0
-  }
-
   #isCutOff(id: PeerId): boolean {
     return this.#deps.isGone(id) && !this.#deps.hasEnded(id)
   }
 
+  #cutOffAfterStall(): PeerId[] {
+    return [...this.#recent()].filter(([id, { isAfterStall }]) => isAfterStall && this.#isCutOff(id)).map(([id]) => id)
+  }
+
+  #isOnSmallerSide(): boolean {
+    return this.#isLeftBehind || this.#cutOffAfterStall().length >= Math.max(1, this.#deps.countMembers())
+  }
+
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
-  mayBeReplaced(stamp: number): boolean {
-    return stamp < this.leftBehindStamp && this.#leftMs(UNKNOWN_MS_MAX, this.#leftBehindMs) > 0
+  mayBeReplaced({ partition, backups, stamp }: Pick<Wanted, 'partition' | 'backups' | 'stamp'>): boolean {
+    if (stamp >= this.wokeStamp) return false
+    if (this.#leftMs(UNKNOWN_MS_MAX, this.#wokeMs) === 0) this.wokeStamp = 0
+    // Each read of an older record comes here for a minute, so the usual case is first.
+    if (this.wokeStamp === 0 || (!this.#isLeftBehind && this.#departures.size === 0)) return false
+    return this.#isOnSmallerSide() || this.#lostHolders(partition, backups) !== undefined
   }
 
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
@@ -188,11 +218,12 @@ export class RecentLosses {
   }
 
   /** How long the value of a key stays unknown, or 0 if it is known. */
-  unknownMs({ partition, backups, stamp, lifeMs, isPersisted }: Wanted): number {
-    const ms = Math.min(UNKNOWN_MS_MAX, lifeMs)
-    if (stamp > 0) return this.mayBeReplaced(stamp) ? this.#leftMs(ms, this.#leftBehindMs) : 0
-    const awaySinceMs = isPersisted && this.#areHoldersAway(backups) ? this.#before.backMs : NEVER
-    return this.#leftMs(ms, Math.max(this.#lostHolders(partition, backups)?.atMs ?? NEVER, awaySinceMs))
+  unknownMs(wanted: Wanted): number {
+    const { partition, backups, stamp, lifeMs, isPersisted } = wanted
+    const sinceMs = [this.mayBeReplaced(wanted) ? this.#wokeMs : NEVER]
+    if (stamp === 0) sinceMs.push(this.#lostHolders(partition, backups)?.atMs ?? NEVER)
+    if (stamp === 0 && isPersisted && this.#areHoldersAway(backups)) sinceMs.push(this.#before.backMs)
+    return this.#leftMs(Math.min(UNKNOWN_MS_MAX, lifeMs), Math.max(...sinceMs))
   }
 
   /** Among so many missing members may be all that held the key. */
@@ -202,14 +233,15 @@ export class RecentLosses {
 
   /** The holders that were lost last, if all were lost together and one of them may come back. */
   #lostHolders(partition: number, backups: number): LostHolders | undefined {
-    // A cache without backups loses values with each crash, so only being left behind counts there.
-    if (backups === 0 && this.leftBehindStamp === 0) return undefined
-    const { hasEnded } = this.#deps
+    // A cache without backups loses values with each crash.
+    if (backups === 0) return undefined
+    const { self, hasEnded } = this.#deps
     const told = this.#told.get(placeOf(partition, backups))
     let latest = told === undefined || told.holders.every(hasEnded) ? undefined : told
-    for (const { tables, atMs } of this.#recent().values())
+    for (const { tables, atMs, isAfterStall } of this.#recent().values())
       for (const table of tables) {
-        const holders = table.replicas(partition).slice(0, backups + 1)
+        const awake = table.replicas(partition).filter(id => !isAfterStall || id !== self)
+        const holders = awake.slice(0, backups + 1)
         const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
         if (lastMs - atMs <= TOGETHER_MS && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
           latest = { partition, backups, holders, atMs: lastMs }
@@ -219,8 +251,7 @@ export class RecentLosses {
 
   /** Infinity if the member is not lost. */
   #lostAtMs(id: PeerId): number {
-    const { self, isGone, isSuspect, nowMs } = this.#deps
-    if (id === self) return this.leftBehindStamp > 0 ? this.#leftBehindMs : Number.POSITIVE_INFINITY
+    const { isGone, isSuspect, nowMs } = this.#deps
     if (isGone(id)) return this.#departures.get(id)?.atMs ?? Number.POSITIVE_INFINITY
     return isSuspect(id) ? nowMs() : Number.POSITIVE_INFINITY
   }

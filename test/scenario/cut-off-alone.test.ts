@@ -107,7 +107,7 @@ it('a member that is cut off accepts all updates again after a minute', async ()
   for (const key of KEYS) expect(await t.until(lists(t, 4).update(key, now => now ?? ['new']))).toHaveLength(1)
 })
 
-/** The keys that member 0 cannot update. None of them has a value. */
+/** The keys that member 0 cannot update. */
 async function refusedKeys(t: Cluster, keys: readonly string[]): Promise<string[]> {
   const settled = await t.until(Promise.allSettled(keys.map(key => lists(t, 0).update(key, () => ['new']))))
   return keys.filter((_, i) => settled[i]?.status === 'rejected')
@@ -323,6 +323,58 @@ it('a member on the smaller side still doubts its records after it has stalled a
   await t.run('5s')
   t.resume(1)
   await expectNoListReplaced(t)
+})
+
+it('a process that starts on the smaller side after a stall doubts the old records that it gets', async () => {
+  const t = await stallMachine()
+  for (const index of [0, 1]) t.resume(index)
+  await t.run('6s')
+  t.restart(1)
+  await t.run('5s')
+  await expectNoListReplaced(t)
+})
+
+it.each([
+  ['the larger side, before the stall ends', 5, 0],
+  ['the smaller side, before the stall ends', 4, 0],
+  ['the smaller side, before the records are here', 4, 10]
+])('stalled members replace nothing that they have missed: on %s', async (_, size, splitAfterMs) => {
+  const t = await withProducts(size, 1)
+  const [stalled, others] =
+    size === 5
+      ? [[0], [3, 4]]
+      : [
+          [0, 1],
+          [2, 3]
+        ]
+  const keys = times(200, i => `key-${i}`)
+  await t.until(lists(t, 0).setMany(keys.slice(100).map(key => [key, ['first']] as const)))
+  await t.run('2s')
+  for (const index of stalled) t.pause(index)
+  await t.run('8s')
+  await t.until(lists(t, 2).setMany(keys.map(key => [key, ['second']] as const)))
+  for (const index of stalled) t.resume(index)
+  if (splitAfterMs > 0) await t.run(splitAfterMs)
+  t.cut(
+    times(size - 2, index => index),
+    others
+  )
+  await t.run('6s')
+  await t.until(Promise.all(keys.map(key => orOurError(lists(t, 0).update(key, now => [...(now ?? []), 'bolt'])))))
+  t.heal()
+  await t.run('10s')
+  expect((await t.until(lists(t, 2).getMany(keys))).map(list => list?.[0])).toEqual(keys.map(() => 'second'))
+})
+
+it('a member trusts its records if the other one is lost more than 10 s after its stall', async () => {
+  const t = await startWithLists(2, 1)
+  t.pause(0)
+  await t.run('8s')
+  t.resume(0)
+  await t.run('10s')
+  t.losePower(1)
+  await t.run('5s')
+  expect(await refusedKeys(t, KEYS)).toEqual([])
 })
 
 /** Member 0 of four stands still, while the machines of members 2 and 3 lose their power. */

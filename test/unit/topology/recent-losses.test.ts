@@ -6,13 +6,15 @@ import { RecentLosses } from '../../../lib/topology/recent-losses.ts'
 const held = (...ids: string[]): PartitionTable =>
   ({ ids, has: (id: string) => ids.includes(id), replicas: () => ids }) as unknown as PartitionTable
 
+const sinceStallMs = (): number => Number.POSITIVE_INFINITY
+
 /** Members that are `lost`. The processes of those that have `ended` will not come back. */
 function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
   const isGone = (id: string): boolean => lost.has(id)
   const isSuspect = (id: string): boolean => suspects.has(id)
   const hasEnded = (id: string): boolean => ended.has(id)
   const deps = { self: 'us', isGone, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
-  return new RecentLosses(deps)
+  return new RecentLosses({ ...deps, sinceStallMs })
 }
 
 const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
@@ -46,7 +48,7 @@ it('a table is dropped when its departure is over, even if no other table follow
   let nowMs = 0
   const [yes, no] = [() => true, () => false]
   const deps = { self: 'us', isGone: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
-  const losses = new RecentLosses(deps)
+  const losses = new RecentLosses({ ...deps, sinceStallMs })
   const before = held('a', 'b', 'us')
   losses.tableChanged(before, held('us'))
   nowMs = 120_000
