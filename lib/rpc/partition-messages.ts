@@ -112,8 +112,8 @@ const state = object({ partition: count, ...logState })
 const lostHolders = { partition: count, backups, holders: listOf(peerText, BACKUPS_MAX + 1, 'holders'), atMs: real }
 export type LostHolders = Fields<typeof lostHolders>
 
-/** A member stalled until `wokeMs`. The members in `cutOff` were lost then, and may have newer records. */
-const stall = { wokeMs: real, cutOff: listOf(peerText, MEMBERS_MAX, 'cutOff') }
+/** A member stalled until `wokeMs`. If it was the sender, `lost` has the members that it has lost since. */
+const stall = { wokeMs: real, lost: listOf(peerText, MEMBERS_MAX, 'lost') }
 export type Stall = Fields<typeof stall>
 
 /**

@@ -123,7 +123,8 @@ export class PartitionMap {
     const { lost, won, isLost } = this.#movesTo(after)
     this.table = after
     this.#owned = undefined
-    if (after !== before) this.losses.tableChanged(before, after)
+    const hasReturned = joined.some(id => after.has(id) && viewBefore.get(id)?.status === 'dead')
+    if (after !== before) this.losses.tableChanged(before, after, hasReturned)
     this.changed.emit({ before, after, joined, departed, lost, won, isLost: partition => isLost[partition] === 1 })
   }
 

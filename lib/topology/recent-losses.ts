@@ -15,11 +15,11 @@
  * A member that leaves counts as lost too, unless it says that others have all its records. A primary that hangs makes no
  * new copies, so the leaving backup may take the only other one with it.
  *
- * A stall counts as a loss of this member, because others have gone on without it. If they are lost too before it has caught
- * up, its own records are no better than none. So a key with an older record is unknown too:
+ * A stall counts as a loss too, because others have gone on without the member. If they are lost before it has caught up,
+ * its records are no better than none, and neither are the copies that it makes. So a key with an older record is unknown:
  *
- *   - if the other replicas of the key are lost
- *   - if nobody answers, or as many members are cut off as are here. Those that are here may have stalled too.
+ *   - if the replicas are lost that the key had without this member
+ *   - at this member, if nobody answers, or as many are lost as are here. Those that are here may have stalled too.
  *
  * After the end of all processes, some may come back from the disk sooner than others. Until as many are here as before,
  * a key that has no value here may have one on a disk that is still missing. So it is unknown too.
@@ -68,9 +68,11 @@ export interface Wanted {
   readonly isPersisted: boolean
 }
 
+type Placement = Pick<PartitionTable, 'replicas'>
+
 interface Departure {
   /** The last table with the member names the holders of each key. If it was back only briefly, the first one counts too. */
-  readonly tables: readonly PartitionTable[]
+  readonly tables: readonly Placement[]
   readonly atMs: number
   /** It counts together with a stall of this member. */
   readonly isAfterStall: boolean
@@ -84,10 +86,14 @@ export class RecentLosses {
   readonly #told = new Map<number, LostHolders>()
   /** When this member got its place in the table. */
   #joinedMs = NEVER
-  /** When the last stall ended. */
+  /** When the last stall ended, of this member or of another one. */
   #wokeMs = NEVER
-  /** No member has answered since then. */
+  /** No member has answered since the stall of this one. */
   #isLeftBehind = false
+  /** A machine that was paused with its clocks notices no stall, until others tell it. */
+  #declaredDeadMs = NEVER
+  /** The table without the dead members that have come back in the last 10 s. */
+  #beforeReturn: { readonly table: Placement; readonly atMs: number } | undefined
   /** `mayBeReplaced` is false from this version on. */
   wokeStamp = 0
   /** The members before the end of all, and when this one came back from its disk. */
@@ -97,18 +103,29 @@ export class RecentLosses {
     this.#deps = deps
   }
 
-  tableChanged(before: PartitionTable, after: PartitionTable): void {
+  /** `hasReturned`: one of the new members counted as dead. */
+  tableChanged(before: PartitionTable, after: PartitionTable, hasReturned = false): void {
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
-    const [departures, atMs] = [this.#recent(), this.#deps.nowMs()]
+    const atMs = this.#deps.nowMs()
     if (!before.has(this.#deps.self)) this.#joinedMs = atMs
-    const isAfterStall = this.#deps.sinceStallMs() <= TOGETHER_MS
-    for (const id of before.ids.filter(id => !after.has(id))) {
-      const earlier = departures.get(id)
-      const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
-      departures.set(id, { tables: [...first, before], atMs, isAfterStall })
+    if (atMs - (this.#beforeReturn?.atMs ?? NEVER) > TOGETHER_MS) this.#beforeReturn = undefined
+    if (hasReturned) {
+      this.#beforeReturn = { table: this.#beforeReturn?.table ?? before, atMs }
+      this.#wakeAt(atMs)
     }
+    for (const id of before.ids) if (!after.has(id)) this.#departed(id, before, atMs)
     for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
+  }
+
+  #departed(id: PeerId, table: Placement, atMs: number): void {
+    const { self, sinceStallMs } = this.#deps
+    const earlier = this.#recent().get(id)
+    const tables = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
+    const isAfterStall = Math.min(sinceStallMs(), atMs - this.#declaredDeadMs) <= TOGETHER_MS
+    tables.push(isAfterStall ? without(self, table) : table)
+    if (this.#beforeReturn !== undefined) tables.push(this.#beforeReturn.table)
+    this.#departures.set(id, { tables, atMs, isAfterStall })
   }
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
@@ -135,16 +152,16 @@ export class RecentLosses {
     return all
   }
 
-  /** The stall of this member, if members were lost with it. A new member gets the old records, so it must doubt them too. */
+  /** A new member gets the old records, so it must doubt them too. */
   lastStall(): Stall | undefined {
-    const cutOff = this.#cutOffAfterStall()
-    return cutOff.length === 0 ? undefined : { wokeMs: this.#wokeMs, cutOff }
+    const isRecent = this.#leftMs(UNKNOWN_MS_MAX, this.#wokeMs) > 0
+    return isRecent ? { wokeMs: this.#wokeMs, lost: this.#lostAfterStall() } : undefined
   }
 
-  heardStall({ wokeMs, cutOff }: Stall): void {
+  heardStall({ wokeMs, lost }: Stall): void {
     const atMs = Math.min(wokeMs, this.#deps.nowMs())
-    if (atMs > this.#wokeMs) this.#wakeAt(atMs)
-    for (const id of cutOff)
+    this.#wakeAt(atMs)
+    for (const id of lost)
       if (!this.#departures.has(id)) this.#departures.set(id, { tables: [], atMs, isAfterStall: true })
   }
 
@@ -172,9 +189,14 @@ export class RecentLosses {
     this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
   }
 
+  declaredDead(): void {
+    this.#declaredDeadMs = this.#deps.nowMs()
+    this.#wakeAt(this.#declaredDeadMs)
+  }
+
   #wakeAt(wokeMs: number): void {
-    this.#wokeMs = wokeMs
-    this.wokeStamp = stampOf(wokeMs)
+    this.#wokeMs = Math.max(this.#wokeMs, wokeMs)
+    this.wokeStamp = stampOf(this.#wokeMs)
   }
 
   /** This member came back from its disk. Before the end of all, the mesh had so many members. */
@@ -186,12 +208,15 @@ export class RecentLosses {
     return this.#deps.isGone(id) && !this.#deps.hasEnded(id)
   }
 
-  #cutOffAfterStall(): PeerId[] {
-    return [...this.#recent()].filter(([id, { isAfterStall }]) => isAfterStall && this.#isCutOff(id)).map(([id]) => id)
+  /** Members that have ended count only beside one that is cut off, because that one may have their records. */
+  #lostAfterStall(): PeerId[] {
+    const lost: PeerId[] = []
+    for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.isGone(id)) lost.push(id)
+    return lost.every(this.#deps.hasEnded) ? [] : lost
   }
 
   #isOnSmallerSide(): boolean {
-    return this.#isLeftBehind || this.#cutOffAfterStall().length >= Math.max(1, this.#deps.countMembers())
+    return this.#isLeftBehind || this.#lostAfterStall().length >= Math.max(1, this.#deps.countMembers())
   }
 
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
@@ -199,7 +224,7 @@ export class RecentLosses {
     if (stamp >= this.wokeStamp) return false
     if (this.#leftMs(UNKNOWN_MS_MAX, this.#wokeMs) === 0) this.wokeStamp = 0
     // Each read of an older record comes here for a minute, so the usual case is first.
-    if (this.wokeStamp === 0 || (!this.#isLeftBehind && this.#departures.size === 0)) return false
+    if (this.wokeStamp === 0 || !(this.#isLeftBehind || this.isAnyCutOff())) return false
     return this.#isOnSmallerSide() || this.#lostHolders(partition, backups) !== undefined
   }
 
@@ -235,13 +260,12 @@ export class RecentLosses {
   #lostHolders(partition: number, backups: number): LostHolders | undefined {
     // A cache without backups loses values with each crash.
     if (backups === 0) return undefined
-    const { self, hasEnded } = this.#deps
+    const { hasEnded } = this.#deps
     const told = this.#told.get(placeOf(partition, backups))
     let latest = told === undefined || told.holders.every(hasEnded) ? undefined : told
-    for (const { tables, atMs, isAfterStall } of this.#recent().values())
+    for (const { tables, atMs } of this.#recent().values())
       for (const table of tables) {
-        const awake = table.replicas(partition).filter(id => !isAfterStall || id !== self)
-        const holders = awake.slice(0, backups + 1)
+        const holders = table.replicas(partition).slice(0, backups + 1)
         const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
         if (lastMs - atMs <= TOGETHER_MS && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
           latest = { partition, backups, holders, atMs: lastMs }
@@ -259,6 +283,10 @@ export class RecentLosses {
   #leftMs(ms: number, sinceMs: number): number {
     return Math.max(0, sinceMs + ms - this.#deps.nowMs())
   }
+}
+
+function without(id: PeerId, table: Placement): Placement {
+  return { replicas: partition => table.replicas(partition).filter(other => other !== id) }
 }
 
 function placeOf(partition: number, backups: number): number {
