@@ -7,6 +7,7 @@
  * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
+ * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -21,9 +22,10 @@ import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
 import { runSplits, type SplitKnobs } from './splits.ts'
+import { runStalls, type StallKnobs } from './stalls.ts'
 
 const USAGE =
-  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys | --splits]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys | --splits]"
+  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys | --splits | --stalls]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys | --splits | --stalls]"
 
 /** The result of one seed, as a job reports it. */
 interface Outcome {
@@ -32,7 +34,7 @@ interface Outcome {
   readonly failures: readonly string[]
 }
 
-type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs>
+type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs>
 
 type Judge = (seed: number) => Promise<Outcome>
 
@@ -62,7 +64,7 @@ function currentCommit(): string {
 }
 
 function failureOf({ seed, violation, knobs }: Run): string {
-  const mode = (['regions', 'deploys', 'restarts', 'splits'] as const).find(name => args[name])
+  const mode = (['regions', 'deploys', 'restarts', 'splits', 'stalls'] as const).find(name => args[name])
   const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}`
   return `\nFAILED seed ${seed} at commit ${currentCommit()}\n  ${violation?.stack}\n  knobs ${knobs}\n  replay: ${command}\n`
 }
@@ -71,6 +73,7 @@ function play(seed: number): Promise<Run> {
   if (args.regions) return runRegions(seed, options)
   if (args.deploys) return runDeploys(seed, options)
   if (args.splits) return runSplits(seed, options)
+  if (args.stalls) return runStalls(seed, options)
   return args.restarts ? runRestarts(seed, options) : runSeed(seed, options)
 }
 
@@ -150,7 +153,8 @@ const args = commandLine(
     restarts: { type: 'boolean', default: false },
     regions: { type: 'boolean', default: false },
     deploys: { type: 'boolean', default: false },
-    splits: { type: 'boolean', default: false }
+    splits: { type: 'boolean', default: false },
+    stalls: { type: 'boolean', default: false }
   },
   USAGE
 )

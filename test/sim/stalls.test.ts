@@ -1,0 +1,25 @@
+import { expect, it } from 'vitest'
+import { RecentLosses } from '../../lib/topology/recent-losses.ts'
+import { plant } from '../plant.ts'
+import { withSeeds } from '../seeds.ts'
+import { expectFoundIn } from './planted.ts'
+import { runStalls } from './stalls.ts'
+
+withSeeds('members that wake in a split replace nothing that they have missed', { from: 1, count: 4 }, async seed => {
+  expect((await runStalls(seed)).violation, `replay: npm run sim -- --stalls --seed ${seed}`).toBeUndefined()
+})
+
+it('random stalls find a member that does not count its own death as a stall', { tags: ['long'] }, async () => {
+  plant(RecentLosses.prototype, 'declaredDead', () => {})
+  const knobs = { withClocks: true, splitAfterMs: 30 }
+  await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
+})
+
+it('random stalls find a member that trusts the copies of one that has stalled', { tags: ['long'] }, async () => {
+  const { tableChanged } = RecentLosses.prototype
+  plant(RecentLosses.prototype, 'tableChanged', function (this: RecentLosses, before, after) {
+    tableChanged.call(this, before, after, false)
+  })
+  const knobs = { members: 5, backups: 1, stalled: 1, splitAfterMs: 0, next: 'leave' } as const
+  await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
+})
