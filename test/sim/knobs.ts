@@ -90,6 +90,8 @@ export interface Knobs {
   readonly stalls: boolean
   /** A pause stops all members of a machine. */
   readonly machinePauses: boolean
+  /** Faults end one after the other, so that members wake behind a split, or stay paused when it ends. */
+  readonly partialEnds: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -149,7 +151,8 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     stores: half(),
     renewals: half(),
     stalls: half() || half(),
-    machinePauses: half()
+    machinePauses: half(),
+    partialEnds: half()
   }
 }
 

@@ -50,6 +50,7 @@ export class Trouble {
   readonly #writerRandom: Random
   readonly #clockRandom: Random
   readonly #stallRandom: Random
+  readonly #endRandom: Random
   readonly #losses: Losses
   readonly #hooks: TroubleHooks
   #faults = 0
@@ -74,6 +75,7 @@ export class Trouble {
     this.#writerRandom = random.fork('writers')
     this.#clockRandom = random.fork('clocks')
     this.#stallRandom = random.fork('stalls')
+    this.#endRandom = random.fork('ends')
     this.#losses = losses
     this.#hooks = hooks
   }
@@ -90,7 +92,7 @@ export class Trouble {
     // A leave does not count as a fault, because a healthy mesh must cope with it.
     if (this.#knobs.leave && roll < 0.2 && this.#cluster.isAlive(member)) return void this.#leave(member)
     const others = this.#all().filter(index => index !== member)
-    if (this.#faults > 0 && roll < 0.6) return this.endFaults()
+    if (this.#faults > 0 && roll < 0.6) return this.#endSomeFaults(member, others)
     this.#faults++
     if (this.#knobs.crash && roll < 0.7) this.#crashOrRestart(member)
     else this.#cutOrPause(roll, member, others)
@@ -187,6 +189,16 @@ export class Trouble {
   /** A virtual machine is paused for some time, and then goes on as if no time had passed. */
   stopMachine(): void {
     this.#cluster.pause(this.#clockRandom.integer(this.#knobs.members), { withClocks: true })
+    this.#separationBegan()
+  }
+
+  #endSomeFaults(member: number, others: readonly number[]): void {
+    const roll = this.#endRandom.float()
+    const isAnyPaused = this.#all().some(index => this.#cluster.isAlive(index) && !this.#cluster.canReach(index, index))
+    if (!this.#knobs.partialEnds || !this.isSeparated || !isAnyPaused || roll < 0.3) return this.endFaults()
+    if (roll < 0.5) this.#cluster.heal()
+    else for (const index of this.#all()) this.#cluster.resume(index)
+    if (roll > 0.6 && this.#knobs.split) this.#split(member, others)
     this.#separationBegan()
   }
 
