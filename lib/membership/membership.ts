@@ -66,7 +66,7 @@ export class Membership {
   /** See `Protocol.certainUntilMs`. */
   certainUntilMs = Number.POSITIVE_INFINITY
   /** The wall clock at the last tick. It goes on while a machine sleeps, and the monotonic clock stands still. */
-  tickedWallMs = 0
+  tickedWallMs = Number.POSITIVE_INFINITY
   /** How late the event loop of this process has run lately. */
   eventLoopDelayMs = 0
   /** The member in the thread of this process. A process with nobody else is alone (`thread: true`). */
@@ -263,12 +263,22 @@ export class Membership {
 
   #step(event: MembershipEvent): void {
     if (this.#stopped.signal.aborted) return
+    // After a sleep, a frame may come before the tick. The losses that it tells count together with the stall (PROTOCOL Q8).
+    this.#noticeLapse()
     const effects = this.#protocol.step(event, this.#deps.clock.monotonic())
     this.view = this.#protocol.view
     this.certainUntilMs = this.#protocol.certainUntilMs
     this.#deps.outbox.viewHash = this.view.hash
     for (const effect of effects) this.#perform(effect)
     this.#waits.recheck()
+  }
+
+  /** Callers wait by the same rule (`Topology.isCertain`), and only the end of an uncertainty wakes them. */
+  #noticeLapse(): void {
+    const wallMs = this.#deps.clock.wall()
+    if (wallMs - this.tickedWallMs < LEASE_MS) return
+    this.tickedWallMs = wallMs
+    this.#step({ type: 'lapsed' })
   }
 
   #perform(effect: Effect): void {
@@ -390,10 +400,8 @@ export class Membership {
       // Nobody waits for a member without keys, or for one that is alone.
       if (this.self.weight > 0 && this.view.present().length > 1)
         this.#busyWarning.ticked(nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs, nowMs)
-      // Callers wait by the same rule (`Topology.isCertain`), and only the end of an uncertainty wakes them.
-      const hasLapsed = clock.wall() - this.tickedWallMs >= LEASE_MS
+      this.#noticeLapse()
       this.tickedWallMs = clock.wall()
-      if (hasLapsed) this.#step({ type: 'lapsed' })
       this.#stepHeard(sinceMs)
       this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0 })
       if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)
