@@ -86,7 +86,7 @@ export function buildContext(ports: Ports, settings: MeshSettings): Built {
   const links = new Links({ ...runtime, transport, outbox, client, server, hello, hasOtherRegions })
 
   const membership = new Membership({ ...runtime, transport, random, outbox, links, sources }, protocol)
-  const partitionMap = new PartitionMap({ ...runtime, membership, tableOf })
+  const partitionMap = new PartitionMap({ ...runtime, minMembers, membership, tableOf })
   const topology = new Topology({
     ...{ ...runtime, minMembers, client, links, membership },
     partitionMap

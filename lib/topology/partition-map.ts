@@ -45,6 +45,7 @@ export interface PartitionChange {
 
 export interface PartitionMapDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock' | 'meshClock'> {
   readonly membership: Pick<Membership, 'view' | 'peers'>
+  readonly minMembers: number
   readonly tableOf?: typeof buildTable | undefined
 }
 
@@ -73,6 +74,7 @@ export class PartitionMap {
     const statusOf = (peer: PeerId) => membership.view.get(peer)?.status ?? 'dead'
     this.losses = new RecentLosses({
       self: deps.self,
+      minMembers: deps.minMembers,
       isGone: peer => statusOf(peer) === 'dead' || (statusOf(peer) === 'left' && !membership.peers.isLinked(peer)),
       isSuspect: peer => membership.peers.isSuspect(peer),
       hasEnded: peer => statusOf(peer) === 'left' || membership.peers.hasEnded(peer),

@@ -45,6 +45,7 @@ const NEVER = Number.NEGATIVE_INFINITY
 
 export interface RecentLossesDeps {
   readonly self: PeerId
+  readonly minMembers: number
   /** True if the peer is dead or unknown, or has left and has no link any more. */
   readonly isGone: (peer: PeerId) => boolean
   /** A second lost member may not count as dead yet. */
@@ -118,12 +119,14 @@ export class RecentLosses {
     for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
   }
 
-  #departed(id: PeerId, table: Placement, atMs: number): void {
-    const { self, sinceStallMs } = this.#deps
+  #departed(id: PeerId, table: PartitionTable, atMs: number): void {
+    const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
     const tables = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
     const isAfterStall = Math.min(sinceStallMs(), atMs - this.#declaredDeadMs) <= TOGETHER_MS
-    tables.push(isAfterStall ? without(self, table) : table)
+    // With `minMembers`, each loss of one of two members is a stall. But the other one cannot have gone on alone.
+    const wasReplaced = isAfterStall && (minMembers <= 1 || table.ids.length > 2)
+    tables.push(wasReplaced ? without(self, table) : table)
     if (this.#beforeReturn !== undefined) tables.push(this.#beforeReturn.table)
     this.#departures.set(id, { tables, atMs, isAfterStall })
   }
