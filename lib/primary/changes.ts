@@ -139,7 +139,9 @@ export class Changes {
   #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
     const found = this.valueAt(request)
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
-    if (request.soft && found !== undefined) return this.#soften(request, found)
+    // A new version of an old value would win over the one that others wrote during a stall (PROTOCOL Q8).
+    if (request.soft && found !== undefined && !this.#deps.topology.losses.mayBeReplaced(found))
+      return this.#soften(request, found)
     const record = this.delete(request, mark)
     return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
   }
