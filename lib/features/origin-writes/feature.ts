@@ -6,12 +6,12 @@
  */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
-import { stampMs } from '../../store/version.ts'
+import { stampMs, stampOf } from '../../store/version.ts'
 import { FencingTokens } from './fencing-tokens.ts'
 import { MovedWrites, type OpenWrite } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
-import { WriteBehind } from './write-behind.ts'
+import { WriteBehind, type WriteBehindDeps } from './write-behind.ts'
 
 /** After this time, other regions may load the key without asking this one, and so get the old row (PROTOCOL R6). */
 const LATE_MS = 5_000
@@ -21,7 +21,13 @@ export function originWrites(modules: Modules): Feature {
   const moved = new MovedWrites(modules)
   const onStored = (write: OpenWrite) => tellStored(modules, write)
   const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
-  const behind = new WriteBehind({ ...modules, random: random.fork('behind'), moved, onStored })
+  const behind = new WriteBehind({
+    ...modules,
+    random: random.fork('behind'),
+    moved,
+    onStored,
+    ...laterWrites(modules)
+  })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
   return {
@@ -48,6 +54,25 @@ export function originWrites(modules: Modules): Feature {
         tokens.stop()
         moved.stop()
       }
+    }
+  }
+}
+
+/** Others go on without a member that they have declared dead. It learns their writes when it takes its keys again (M7). */
+function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplaced'> {
+  const { membership, meshClock, topology, partitions, store } = modules
+  let backStamp = 0
+  membership.declaredDead.on(() => {
+    backStamp = stampOf(meshClock.now())
+  })
+  return {
+    mayBeReplaced: ({ partition, stamp }) =>
+      !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
+    isReplaced: ({ namespace, key, stamp, bytes }) => {
+      const found = stamp < backStamp ? store.record(namespace, key) : undefined
+      if (found === undefined || found.stamp <= stamp || !found.isNews) return false
+      // A `touch` or a soft delete gives the same value a later version, and stores nothing.
+      return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
     }
   }
 }

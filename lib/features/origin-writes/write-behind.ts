@@ -12,6 +12,8 @@
  * delay any more. When a partition moves, its waiting writes are stored at once. The new primary knows of them
  * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
+ * After a stall, another primary may have stored a later write. So this member first hears the others.
+ *
  * The queue is limited in keys and bytes. Beyond that, writes of other keys are refused.
  *
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
@@ -32,12 +34,17 @@ const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
 /** A member that leaves has no time to wait until the origin recovers. */
 const RETRY_LEAVING_MS_MAX = 500
+const NO_CALL: StoreCall = { failed: Promise.resolve(undefined), abort: () => {} }
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
   readonly moved: Pick<MovedWrites, 'tell' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
   /** Called when the last queued write of a key is stored. Undefined if nobody must be told. */
   readonly onStored: (write: PendingWrite) => Promise<void> | undefined
+  /** Other members may have changed the key in place of this one, and this one has not heard them yet. */
+  readonly mayBeReplaced: (write: PendingWrite) => boolean
+  /** They have changed it, so the write would land over a later one. */
+  readonly isReplaced: (write: PendingWrite) => boolean
 }
 
 export interface PendingWrite extends OpenWrite {
@@ -236,7 +243,7 @@ export class WriteBehind {
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
-      if (this.#waitForOlder(queue, queued)) continue
+      if (this.#waitForOlder(queue, queued) || this.#waitForLater(queue, queued)) continue
       queue.storing++
       void this.#store(queue, queued, definition)
     }
@@ -267,10 +274,18 @@ export class WriteBehind {
     return true
   }
 
+  /** False if this member knows whether the key has a later write. */
+  #waitForLater(queue: CacheQueue, queued: QueuedWrite): boolean {
+    const mustWait = this.#deps.mayBeReplaced(queued.write) && this.#deps.clock.monotonic() < this.#blockedUntilMs
+    if (mustWait) this.#schedule(queue, queued, RETRY_MS_MIN)
+    return mustWait
+  }
+
   async #store(queue: CacheQueue, queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { write } = queued
     queued.state = 'storing'
-    const call = this.#deps.detach(() => startStore(this.#deps, definition, write, definition.storeTimeoutMs))
+    const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
+    const call = this.#deps.isReplaced(write) ? NO_CALL : this.#deps.detach(start)
     queued.call = { ...call, stamp: write.stamp }
     const failed = await call.failed
     queued.call = undefined

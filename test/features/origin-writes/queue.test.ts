@@ -35,7 +35,8 @@ function declare(terms: WriteBehindOptions = {}): void {
   const throttledLog = new ThrottledLog({ clock, log: noLog, stats })
   const context = { clock, random, catalog, stats, throttledLog, tracing: noTracing }
   const moved = { tell: () => false, stampsOf: () => [], whenChanged: () => undefined, wakeAll: () => {} }
-  behind = new WriteBehind({ ...context, moved, detach: fn => fn(), onStored: () => undefined })
+  const later = { mayBeReplaced: () => false, isReplaced: () => false }
+  behind = new WriteBehind({ ...context, ...later, moved, detach: fn => fn(), onStored: () => undefined })
 }
 
 beforeEach(() => {

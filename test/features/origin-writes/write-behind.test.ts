@@ -212,6 +212,31 @@ describe('write-behind', () => {
     expect(origin.calls).toBe(0)
   })
 
+  it.each(['stood still', 'was cut off from all'])(
+    'stores no write over a later one, after its primary %s',
+    async fault => {
+      const { t, origin } = await startMesh(3098)
+      const keys = keysOf(t, 0, 4)
+      const [changed, deleted, touched] = keys as [string, string, string]
+      await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'] as const)))
+      if (fault === 'stood still') t.pause(0)
+      else t.cut([0], [1, 2])
+      origin.fails = (_key, value) => value === 'old'
+      await t.run('8s')
+      await t.until(products(t, 1).set(changed, 'new'))
+      await t.until(products(t, 1).delete(deleted))
+      await t.until(products(t, 1).touch(touched, '10m'))
+      await t.run('1s')
+      t.heal()
+      if (fault === 'stood still') t.resume(0)
+      else await t.run('3s')
+      origin.fails = () => false
+      await t.run('30s')
+      expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], [undefined], ['old'], ['old']])
+      expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', undefined, 'old', 'old'])
+    }
+  )
+
   it('deletes once, however late it stores', async () => {
     const { t } = await startMesh(3092, { members: 1, writeBehind: { delay: '10s' } })
     let deletes = 0
