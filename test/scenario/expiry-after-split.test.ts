@@ -99,6 +99,25 @@ it('a touch outlasts a split in which the other side merges the value and lets i
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => 'new'))
 })
 
+it.each([0, 1])('a touch of member %i outlasts the tombstone that the value leaves on the other side', async by => {
+  const t = await withProducts(3, 8425, { ttl: '20s', backups: 1 })
+  const pairs = times(20, partition => keysOfOnePartition('sim', 'products', 2, partition) as [string, string])
+  const keys = pairs.map(([key]) => key)
+  // A silent machine may be the other side of a split, so the values get a shadow.
+  t.losePower(2)
+  await t.run('6s')
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'session'] as const)))
+  await t.run('1s')
+  t.cut([0], [1])
+  await t.run('8s')
+  for (const key of keys) await t.until(products(t, by).touch(key, '10m'))
+  await t.until(products(t, 1 - by).setMany(pairs.map(([, neighbour]) => [neighbour, 1] as const)))
+  await t.run('20s')
+  t.heal()
+  await t.run('20s')
+  expect(await t.until(products(t, 0).getMany(keys))).toEqual(times(20, () => 'session'))
+})
+
 it('an overwritten value stays gone, if its successor meets a later value of a third side, and both are over', async () => {
   const t = await withProducts(3, 8424, { backups: 1 })
   const [key, neighbour] = keysOfOnePartition('sim', 'products', 2) as [string, string]

@@ -119,7 +119,9 @@ export class ForeignChanges {
   }
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
-    return value !== undefined && this.#deps.meshClock.now() + value.ttlMs > freshUntil(own) + WAY_MS_MAX
+    if (value === undefined) return false
+    // The copy has ended here, and its tombstone may last longer than the touched value (PROTOCOL C3).
+    return own.kind === 'tombstone' || this.#deps.meshClock.now() + value.ttlMs > freshUntil(own) + WAY_MS_MAX
   }
 
   #remove(target: Pick<ForeignChange, 'namespace' | 'key'>, backups: number, mark: Mark): void {

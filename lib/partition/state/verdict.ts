@@ -21,10 +21,11 @@ export function verdictOf(
   isHeld = false
 ): Verdict {
   const { since, gone } = terms
-  const { stamp, expiresAtMs } = other.record
+  const { stamp, kind, expiresAtMs } = other.record
   if (own === undefined) return !isHeld && mayBeGone(gone, other.record) ? 'keep' : 'take'
   if (stamp === own.record.stamp) {
-    if (expiresAtMs > own.record.expiresAtMs) return 'take'
+    // A tombstone with the version of a value only stands for its end, and a `touch` may have put that off.
+    if (kind === own.record.kind ? expiresAtMs > own.record.expiresAtMs : kind === 'value') return 'take'
     return own.position > since ? 'keep' : 'renew'
   }
   if (own.position > since && other.position > since) return 'both'

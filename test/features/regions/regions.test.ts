@@ -858,6 +858,21 @@ describe('regions with copies', () => {
     expect(await t.until(products(t, 5).get('ada'))).toBeUndefined()
   })
 
+  it('get a touched value back that has left a tombstone during a cut', async () => {
+    const t = await sessions(14)
+    // A silent machine may be the other side of a split, so the copy gets a shadow.
+    t.losePower(5)
+    await t.run('6s')
+    await t.until(products(t, 0).set('ada', { cart: ['lamp'] }))
+    await t.run('55s')
+    t.cut(EU, US)
+    await t.until(products(t, 0).touch('ada', '10m'))
+    await t.run('15s')
+    t.heal()
+    await t.run('10s')
+    expect(await t.until(products(t, 3).get('ada'))).toEqual({ cart: ['lamp'] })
+  })
+
   it('agree on the later value after a cut', async () => {
     const t = await sessions(15)
     t.cut(EU, US)
