@@ -39,7 +39,7 @@ export interface Explanation {
         readonly negative: boolean
       })
     | undefined
-  /** When the key was deleted, if the primary still remembers it. */
+  /** When the key was deleted, if the primary still remembers it. Some values that have ended leave the time of their write. */
   readonly deletedAt: number | undefined
   /** The running load of the key. */
   readonly fill:

@@ -27,7 +27,8 @@ export function storyOf(explanation: Explanation, names: Names, nowMs: number): 
 
 function answerOf({ entry, deletedAt }: Explanation, nowMs: number): string {
   if (entry === undefined) {
-    return deletedAt === undefined ? 'There is no value.' : `It was deleted ${timeText(nowMs - deletedAt)} ago.`
+    if (deletedAt === undefined) return 'There is no value.'
+    return `It was deleted ${timeText(nowMs - deletedAt)} ago, or written then and has ended since.`
   }
   const what = entry.negative ? 'The database has nothing for this key. That is known' : 'There is a value. It is fresh'
   if (!entry.stale) return `${what} ${untilText(entry.expiresAt - nowMs)}.`

@@ -43,7 +43,7 @@ describe('the story of a key', () => {
   })
 
   it.each([
-    ['was deleted 3 s ago', { deletedAt: NOW - 3_000 }],
+    ['was deleted 3 s ago, or written then', { deletedAt: NOW - 3_000 }],
     [
       'web[2] has been loading it for 40 ms, and 9 callers wait',
       { fill: { member: 'id2', waiters: 9, ms: 40, reason: 'miss' } }
