@@ -58,6 +58,8 @@ interface Link {
   readonly relay: PeerId | undefined
   /** This member accepts the peer. */
   hello: MessageOf<'hello'> | undefined
+  /** The hello, even if its clock was too far ahead. Other frames may overtake the second one. */
+  firstHello?: MessageOf<'hello'>
   /** Both accept each other. */
   isUp: boolean
   /** The region of the peer, if it is another one. */
@@ -242,13 +244,14 @@ export class Links implements LinkEvents {
     const isOfMesh = viewHash !== 0
     // Two processes of one machine meet before they find the mesh. The later one must not bring their clock into it.
     if (link.isUp && !isOfMesh && this.#hasMetMesh) return true
-    const first = messages[0]?.message
+    const first = link.firstHello ?? messages[0]?.message
     const objection = link.hello === undefined ? this.#objection(peer, first) : undefined
     // A process that does not belong to the mesh must not set its clock.
     if (objection !== undefined) return this.#refuse(peer, objection)
     this.#hasMetMesh ||= isOfMesh
     if (link.hello !== undefined) return this.#isInTime(peer, clockMs, link.hello, isOfMesh)
     const hello = first as MessageOf<'hello'>
+    link.firstHello = hello
     // Without any data member, only the refusal of several peers shows that they have the clock of a mesh.
     const isJoining = isOfMesh || (this.peers().length === 0 && this.#clockVote.refusal !== undefined)
     if (this.#deps.meshClock.hear(clockMs, isJoining, isFirstHello)) this.#clockVote.met(peer, clockMs)

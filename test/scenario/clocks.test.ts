@@ -87,6 +87,19 @@ describe('a paused machine whose clocks stood still', () => {
     expect(t.meshes.map(member => member.health().ready)).toEqual(times(size, () => ({ ok: true, reasons: [] })))
   })
 
+  it('refuses no link whose second hello comes late', async () => {
+    const t = await withProducts(8, 1)
+    const codes: string[] = []
+    for (const member of t.meshes) member.on('warning', ({ code }) => codes.push(code))
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1] as const)))
+    for (const index of [0, 1, 2, 3]) t.pause(index, { withClocks: true })
+    await t.run('10m')
+    for (const index of [0, 1, 2, 3]) t.resume(index)
+    await t.run('10s')
+    expect(t.meshes.map(({ members }) => members.length)).toEqual(times(8, () => 8))
+    expect(codes).not.toContain('CACHEMESH_LINK_REFUSED')
+  })
+
   it('does so each time, also after many short pauses', async () => {
     const t = await formed(4, { seed: 5_211, start })
     for (const value of times(5, i => `${i}`)) {
