@@ -285,7 +285,13 @@ export class WriteBehind {
     const { write } = queued
     queued.state = 'storing'
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
-    const call = this.#deps.isReplaced(write) ? NO_CALL : this.#deps.detach(start)
+    const isReplaced = this.#deps.isReplaced(write)
+    if (isReplaced)
+      this.#lost(
+        1,
+        `values of cache '${definition.name}' were dropped, because others changed their keys while this member was away`
+      )
+    const call = isReplaced ? NO_CALL : this.#deps.detach(start)
     queued.call = { ...call, stamp: write.stamp }
     const failed = await call.failed
     queued.call = undefined

@@ -234,6 +234,7 @@ describe('write-behind', () => {
       await t.run('30s')
       expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], [undefined], ['old'], ['old']])
       expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', undefined, 'old', 'old'])
+      expect(t.partsOf(0).stats.storesLostTotal).toBe(2)
     }
   )
 
