@@ -211,11 +211,11 @@ export class RecentLosses {
     return this.#deps.isGone(id) && !this.#deps.hasEnded(id)
   }
 
-  /** Members that have ended count only beside one that is cut off, because that one may have their records. */
+  /** Members that have ended count too. Their changes are gone, but the older records here are still outdated. */
   #lostAfterStall(): PeerId[] {
     const lost: PeerId[] = []
     for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.isGone(id)) lost.push(id)
-    return lost.every(this.#deps.hasEnded) ? [] : lost
+    return lost
   }
 
   #isOnSmallerSide(): boolean {
@@ -226,9 +226,9 @@ export class RecentLosses {
   mayBeReplaced({ partition, backups, stamp }: Pick<Wanted, 'partition' | 'backups' | 'stamp'>): boolean {
     if (stamp >= this.wokeStamp) return false
     if (this.#leftMs(UNKNOWN_MS_MAX, this.#wokeMs) === 0) this.wokeStamp = 0
-    // Each read of an older record comes here for a minute, so the usual case is first.
-    if (this.wokeStamp === 0 || !(this.#isLeftBehind || this.isAnyCutOff())) return false
-    return this.#isOnSmallerSide() || this.#lostHolders(partition, backups) !== undefined
+    if (this.wokeStamp === 0) return false
+    // Each read of an older record comes here for a minute, also after a split has ended.
+    return this.#isOnSmallerSide() || (this.isAnyCutOff() && this.#lostHolders(partition, backups) !== undefined)
   }
 
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */

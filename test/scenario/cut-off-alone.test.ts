@@ -467,3 +467,16 @@ it('a soft delete after a stall does not bring back a value that others have rep
   await t.run('10s')
   expect(await t.until(Promise.all(KEYS.map(key => lists(t, 1).get(key))))).not.toContainEqual(['first'])
 })
+
+it('stalled members load again if the others have changed the keys, and were then killed', async () => {
+  let row = 'old'
+  const t = await startWithLists(4, 1, () => [row])
+  for (const index of [0, 1]) t.pause(index)
+  await t.run('8s')
+  row = 'new'
+  await t.until(lists(t, 2).deleteMany(KEYS))
+  for (const index of [2, 3]) t.crash(index)
+  for (const index of [0, 1]) t.resume(index)
+  await t.run('7s')
+  expect(await t.until(lists(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => ['new']))
+})
