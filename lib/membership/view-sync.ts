@@ -203,11 +203,12 @@ export class ViewSync {
     peerState.viewHash = peerState.stateHash = undefined
   }
 
-  /** The views are equal or the link is down, so a wanted sync has nothing left to do. */
+  /** The views are equal or the link is down, so a wanted sync has nothing left to do, unless it has to end a doubt. */
   #cancelRequest(peerState: PeerState): void {
-    if (!peerState.isSyncWanted) return
+    const { peer, isSyncWanted, isLinked } = peerState
+    if (!isSyncWanted || (isLinked && this.isInDoubt && this.#unsynced.has(peer))) return
     peerState.isSyncWanted = false
-    this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
+    this.#memberTable.do({ type: 'viewSyncEnded', peer })
   }
 
   end(peerState: PeerState, hasFailed = false): void {

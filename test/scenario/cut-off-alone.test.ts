@@ -480,3 +480,17 @@ it('stalled members load again if the others have changed the keys, and were the
   await t.run('7s')
   expect(await t.until(lists(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => ['new']))
 })
+
+it('no member counts as left behind if all have stalled together', async () => {
+  const t = await withProducts(12, 1)
+  await t.run('15s')
+  const members = times(12, index => index)
+  const ends: boolean[] = []
+  for (const index of members)
+    t.partsOf(index).membership.certain.on(({ isLeftBehind }) => void ends.push(isLeftBehind))
+  for (const index of members) t.pause(index)
+  await t.run('30s')
+  for (const index of members) t.resume(index)
+  await t.run('2s')
+  expect(ends).toEqual(members.map(() => false))
+})
