@@ -79,13 +79,23 @@ describe('links', () => {
     proxy.freeze()
     const hanging = b.transport.connect(proxy.address).catch((error: Error) => error.message)
     await settle(() => proxy.sockets.length === 2, 'the first dial hangs')
+    // Its first bytes may not have reached the proxy yet.
+    proxy.sockets[0]!.pause()
     proxy.freeze(false)
     expect(await b.transport.connect(proxy.address, { anew: true })).toBe(a.transport.self)
-    expect(await hanging).toMatch(/a later dial has taken its place/)
+    expect(await hanging).toBe('no answer in time')
     expect(b.events.history).toEqual(['up'])
     await settle(() => a.events.history.length === 1, 'up')
     expect(await b.transport.connect(proxy.address)).toBe(a.transport.self)
     expect(a.events.history).toEqual(['up'])
+  })
+
+  test('a slow dial makes its link, although a later dial has begun', async () => {
+    const [a, b] = [await member(), await member()]
+    const slow = b.transport.connect(a.address)
+    const later = b.transport.connect(a.address, { anew: true })
+    expect(await Promise.all([slow, later])).toEqual([a.transport.self, a.transport.self])
+    expect(b.events.history).toEqual(['up'])
   })
 
   test('a frame over the limit ends the link and is not delivered', async () => {

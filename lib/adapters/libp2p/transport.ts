@@ -74,11 +74,6 @@ const DIALS_MAX = 1_024
 /** A dial ends a little earlier than `CONNECT_MS_MAX`, because its timer may fire late. */
 const DIAL_MS_MAX = CONNECT_MS_MAX - 100
 
-interface Dial {
-  readonly result: Promise<PeerId>
-  readonly controller: AbortController
-}
-
 class Libp2pTransport implements Transport {
   readonly self: PeerId
   readonly pubsub: Libp2pPubSub
@@ -88,8 +83,8 @@ class Libp2pTransport implements Transport {
   readonly #tcp: Tcp
   readonly #relay: Relay
   readonly #events: OrderedEvents<LinkEvents>
-  /** The dials under way. A second `connect` to the same address joins the first. */
-  readonly #dials = new Map<Address, Dial>()
+  /** The latest dial to each address, while it is under way. A second `connect` joins it. */
+  readonly #dials = new Map<Address, Promise<PeerId>>()
   readonly #stopped = new AbortController()
   #ownAddresses: readonly Address[] = []
   #state: 'new' | 'started' | 'stopped' = 'new'
@@ -145,14 +140,12 @@ class Libp2pTransport implements Transport {
 
   connect(address: Address, { anew } = { anew: false }): Promise<PeerId> {
     const before = this.#dials.get(address)
-    if (before !== undefined && !anew) return before.result
-    before?.controller.abort(new Error('no answer, and a later dial has taken its place'))
-    const controller = new AbortController()
-    const result = this.#connect(address, controller).finally(() => {
-      if (this.#dials.get(address)?.controller === controller) this.#dials.delete(address)
+    if (before !== undefined && !anew) return before
+    const dial = this.#connect(address).finally(() => {
+      if (this.#dials.get(address) === dial) this.#dials.delete(address)
     })
-    this.#dials.set(address, { result, controller })
-    return result
+    this.#dials.set(address, dial)
+    return dial
   }
 
   async connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
@@ -160,7 +153,7 @@ class Libp2pTransport implements Transport {
     if (this.#links.isUp(peer)) return
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
-    await this.#dial(new AbortController(), async signal => {
+    await this.#dial(async signal => {
       await this.#links.join(await this.#relay.dial(carrier, peer, signal), signal)
     })
   }
@@ -202,13 +195,13 @@ class Libp2pTransport implements Transport {
 
   // Dialing ---------------------------------------------------------------------------------------------------------
 
-  async #connect(address: Address, controller: AbortController): Promise<PeerId> {
+  async #connect(address: Address): Promise<PeerId> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
     if (this.#ownAddresses.includes(address)) return this.self
     const known = this.#links.peerAt(address)
     if (known !== undefined) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
-    return await this.#dial(controller, async signal => {
+    return await this.#dial(async signal => {
       const admitted = await this.#tcp.dial(address, signal)
       const id = admitted.peer.toString()
       if (id === this.self) admitted.socket.destroy()
@@ -219,7 +212,8 @@ class Libp2pTransport implements Transport {
   }
 
   /** Ends a dial at its deadline or at the stop, and gives its errors the form that `Transport` promises. */
-  async #dial<T>(controller: AbortController, dial: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  async #dial<T>(dial: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const controller = new AbortController()
     const timer = setTimeout(() => controller.abort(new NoAnswer('no answer in time')), DIAL_MS_MAX)
     const cancel = whenAborted(this.#stopped.signal, () => controller.abort(this.#stopped.signal.reason))
     try {
