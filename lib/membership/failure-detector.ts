@@ -6,6 +6,8 @@
  *        others are asked      one of them hears it:    suspect      dead
  *        whether they hear it  a relay makes a new link (nobody hears it)
  *
+ * After 1.5 s the peer is dialled too, in case only its connection is broken (`reconnect.ts`).
+ *
  * A suspect counts for nothing until it answers. A process that stood still for 2.5 s distrusts itself too, so it stops
  * before others take its place. One exception makes a crash short: if the host of the peer refuses a connection, its
  * process has ended, and nobody has to wait.
@@ -235,16 +237,12 @@ export class FailureDetector {
     this.#suspect(peerState, isHeardByOthers !== true && silentMs >= LEASE_MS)
     const isGone = isHeardByOthers === false && (silentMs >= TAKEOVER_MS || (hasEnded && !isLinked))
     if (isGone && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
-    if (isLinked && silentMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS)) this.#closeSilent(peerState)
+    if (isLinked && silentMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
+      this.#memberTable.closeSilent(peerState.peer)
   }
 
   #isPresent({ peer }: PeerState): boolean {
     const known = this.#memberTable.view.get(peer)
     return known !== undefined && isPresent(known)
-  }
-
-  #closeSilent(peerState: PeerState): void {
-    this.#memberTable.stats.linksSilentTotal++
-    this.#memberTable.do({ type: 'close', peer: peerState.peer, reason: 'silent for too long' })
   }
 }

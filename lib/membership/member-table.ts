@@ -102,6 +102,11 @@ export class MemberTable {
     this.do({ type: 'send', peer, message })
   }
 
+  closeSilent(peer: PeerId): void {
+    this.stats.linksSilentTotal++
+    this.do({ type: 'close', peer, reason: 'silent for too long' })
+  }
+
   /** Returns the effects since the last call. */
   takeEffects(): Effect[] {
     const effects = this.#effects

@@ -322,7 +322,7 @@ export class Membership {
   async #dial(peer: PeerId, addresses: readonly Address[]): Promise<void> {
     const dial = Symbol()
     const isLatest = (): boolean => this.#latestDials.get(peer) === dial
-    const anew = this.#latestDials.has(peer)
+    const anew = this.#latestDials.has(peer) || this.#protocol.isLinked(peer)
     this.#latestDials.set(peer, dial)
     const failed = new Map<Address, string>()
     const { isLinked, foundOther, hasEnded } = await this.#dialEach(peer, addresses, anew, isLatest, failed)
@@ -330,7 +330,7 @@ export class Membership {
     if (!isLatest()) return
     this.#latestDials.delete(peer)
     if (failed.size > 0 && !isLinked && !foundOther) this.#warnIfRelayed(peer, failed)
-    if (!isLinked) this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
+    this.#step(isLinked ? { type: 'dialAnswered', peer } : { type: 'dialFailed', peer, foundOther, hasEnded })
   }
 
   #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {

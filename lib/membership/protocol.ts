@@ -45,6 +45,7 @@ export type MembershipEvent =
   | { type: 'gossip'; teller: PeerId; records: readonly MemberFields[] }
   /** `foundOther`: another member has answered at an address. `hasEnded`: each address has refused, or has another member. */
   | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasEnded: boolean }
+  | { type: 'dialAnswered'; peer: PeerId }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }
   /** `awaited`: a caller waits until other members hold the same view. */
@@ -216,6 +217,8 @@ export class Protocol {
         return
       case 'dialFailed':
         return this.#withPeer(event.peer, peerState => this.#dialFailed(peerState, event, nowMs))
+      case 'dialAnswered':
+        return this.#withPeer(event.peer, peerState => this.#reconnects.dialAnswered(peerState, nowMs))
       case 'syncView':
         return this.#syncView(event.peer, nowMs)
       case 'tick':

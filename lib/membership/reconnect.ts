@@ -4,6 +4,9 @@
  *
  * If a present member cannot be dialled, the path to it may be broken for this member only. Then others are asked to
  * relay a link (PROTOCOL M9). The direct path is dialled again now and then, and its link replaces the relayed one.
+ *
+ * A peer whose link is silent is dialled too, because a firewall may have forgotten only that connection. The link stays
+ * until the dial is answered. The peer may only stand still, and would lose its leases with the link.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MemberTable } from './member-table.ts'
@@ -23,8 +26,10 @@ const DIALS_MAX = 64
 /** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
 const DIALS_MAX_FOR_ABSENT = 32
 const RELAYS_MAX = 3
-/** A peer with a relayed link is dialled this often. */
+/** A peer with a link is dialled this often, while the dials fail. */
 const DIRECT_EVERY_MS = 10_000
+/** A peer is dialled although it has a link, if it is silent for so long. A new link is up before it is a suspect. */
+const SILENT_LINK_MS = 1_500
 /** After so many failures, a departed member is dialled only where a member has answered before. */
 const FAILURES_MAX = 5
 
@@ -40,7 +45,7 @@ export class Reconnects {
   linkUp(peerState: PeerState, relay: PeerId | undefined, nowMs: number): void {
     peerState.isLinked = true
     peerState.relay = relay
-    peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
+    peerState.nextDialAtMs = relay === undefined ? nowMs : nowMs + DIRECT_EVERY_MS
     peerState.hasEnded = false
     peerState.linkedAtMs = nowMs
     this.#runningDials.delete(peerState.peer)
@@ -70,6 +75,14 @@ export class Reconnects {
     peerState.nextDialAtMs = nowMs + this.#redialMs(peerState, nowMs)
   }
 
+  /** The peer has answered a dial. A peer that stood still has answered its pings before, so a silent link is broken. */
+  dialAnswered(peerState: PeerState, nowMs: number): void {
+    const { peer, isLinked } = peerState
+    if (!isLinked) return
+    this.#runningDials.delete(peer)
+    if (isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
+  }
+
   /** Asks a few members to relay a link to a present member that this one cannot reach. */
   relay({ peer, isLinked }: PeerState): void {
     if (isLinked || this.#memberTable.hasLeft || !isPresentIn(this.#memberTable.view, peer)) return
@@ -86,7 +99,7 @@ export class Reconnects {
   tick(nowMs: number): void {
     const due: { readonly peerState: PeerState; readonly everyMs: number }[] = []
     for (const peerState of this.#memberTable.peerStates.values()) {
-      if (peerState.isLinked ? peerState.relay === undefined : !this.#adjustToRecord(peerState, nowMs)) continue
+      if (peerState.isLinked ? hasGoodLink(peerState, nowMs) : !this.#adjustToRecord(peerState, nowMs)) continue
       if (nowMs >= peerState.nextDialAtMs) due.push({ peerState, everyMs: this.#redialMsMax(peerState, nowMs) })
     }
     due.sort((a, b) => a.everyMs - b.everyMs || a.peerState.nextDialAtMs - b.peerState.nextDialAtMs)
@@ -108,9 +121,8 @@ export class Reconnects {
   }
 
   dialIfDue(peerState: PeerState, nowMs: number): void {
-    const { peer, isLinked, relay, addresses, nextDialAtMs, dialFailures } = peerState
-    const hasDirectLink = isLinked && relay === undefined
-    if (hasDirectLink || nowMs < nextDialAtMs || addresses.length === 0) return
+    const { peer, addresses, nextDialAtMs, dialFailures } = peerState
+    if (hasGoodLink(peerState, nowMs) || nowMs < nextDialAtMs || addresses.length === 0) return
     if (this.#memberTable.hasLeft || this.#memberTable.view.get(peer)?.status === 'left') return
     const sinceMs = this.#runningDials.get(peer)
     const isAbsent = !isPresentIn(this.#memberTable.view, peer)
@@ -133,4 +145,12 @@ export class Reconnects {
     if (isPresentIn(this.#memberTable.view, peer)) return REDIAL_MS_MAX_PRESENT
     return nowMs - (silentSinceMs ?? nowMs) < RECENT_DEPARTURE_MS ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
   }
+}
+
+function isSilent({ silentSinceMs }: PeerState, nowMs: number): boolean {
+  return nowMs - (silentSinceMs ?? nowMs) >= SILENT_LINK_MS
+}
+
+function hasGoodLink(peerState: PeerState, nowMs: number): boolean {
+  return peerState.isLinked && peerState.relay === undefined && !isSilent(peerState, nowMs)
 }

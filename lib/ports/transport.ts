@@ -22,6 +22,7 @@
  *    - A link that the peer has just closed may still count as up here. `onDown` then follows.
  *    - With `anew` it does not wait for an earlier dial of the same address. That dial may hang although the path is
  *      free again. It goes on all the same, because it may only be slow.
+ *    - With `anew` the peer must answer, even if it has a link. A link that is up at both ends stays.
  * 6. `close` leads to `onDown` here and, if the peer can be reached, there. A closed peer may connect again.
  * 7. No event is delivered from inside a call of `start`, `send`, `connect` or `close`, and none after `stop`.
  * 8. A peer that cannot prove the secret of the mesh never leads to `onUp`, and `connect` to it rejects. The dialled

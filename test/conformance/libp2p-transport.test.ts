@@ -90,6 +90,15 @@ describe('links', () => {
     expect(a.events.history).toEqual(['up'])
   })
 
+  test('a dial with the option anew needs an answer of a linked peer, and leaves its link as it is', async () => {
+    const [a, b] = [await member(), await member()]
+    const proxy = await proxyTo(a.address)
+    await b.transport.connect(proxy.address)
+    expect(await b.transport.connect(proxy.address, { anew: true })).toBe(a.transport.self)
+    expect(proxy.sockets).toHaveLength(4)
+    expect([a.events.history, b.events.history]).toEqual([['up'], ['up']])
+  })
+
   test('a slow dial makes its link, although a later dial has begun', async () => {
     const [a, b] = [await member(), await member()]
     const slow = b.transport.connect(a.address)

@@ -1,4 +1,4 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import type { Mesh, MeshEvents } from '../../lib/api/mesh.ts'
 import { formed, keyOf, mesh, products, times, withProducts } from './story.ts'
 
@@ -94,4 +94,29 @@ it('the relay is a data member, and not the busy application on its host', async
   await t.run('6s')
   const relays = t.meshes.flatMap(({ members }) => members.flatMap(({ relay }) => relay ?? []))
   expect(relays).toEqual(times(8, () => mesh(t, DATA_MEMBER).id))
+})
+
+describe('a silent link', () => {
+  it.each([2, 5])('is made anew without a split, if a firewall forgets all connections of %i members', async size => {
+    const t = await withProducts(size, 7_315)
+    const departed: string[] = []
+    for (const member of t.meshes) member.on('leave', ({ id }) => departed.push(id))
+    const send = t.network.send.bind(t.network)
+    const sent = vi.spyOn(t.network, 'send')
+    await t.run('3s')
+    const forgotten = new Set(sent.mock.calls.map(([, link]) => link))
+    sent.mockImplementation((from, link, lane, frame) => forgotten.has(link) || send(from, link, lane, frame))
+    await t.until(products(t, 0).set(keyOf(t, 1), 'value'))
+    await t.run('10s')
+    expect(departed).toEqual([])
+  })
+
+  it('stays if its peer has only stood still', async () => {
+    const t = await withProducts(2, 7_316)
+    t.pause(1)
+    await t.run('2700ms')
+    t.resume(1)
+    await t.run('5s')
+    expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
+  })
 })

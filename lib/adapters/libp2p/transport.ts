@@ -141,7 +141,7 @@ class Libp2pTransport implements Transport {
   connect(address: Address, { anew } = { anew: false }): Promise<PeerId> {
     const before = this.#dials.get(address)
     if (before !== undefined && !anew) return before
-    const dial = this.#connect(address).finally(() => {
+    const dial = this.#connect(address, anew).finally(() => {
       if (this.#dials.get(address) === dial) this.#dials.delete(address)
     })
     this.#dials.set(address, dial)
@@ -195,11 +195,11 @@ class Libp2pTransport implements Transport {
 
   // Dialing ---------------------------------------------------------------------------------------------------------
 
-  async #connect(address: Address): Promise<PeerId> {
+  async #connect(address: Address, anew: boolean): Promise<PeerId> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
     if (this.#ownAddresses.includes(address)) return this.self
     const known = this.#links.peerAt(address)
-    if (known !== undefined) return known
+    if (known !== undefined && !anew) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
     return await this.#dial(async signal => {
       const admitted = await this.#tcp.dial(address, signal)
