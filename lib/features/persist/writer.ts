@@ -132,11 +132,10 @@ export class DiskWriter {
     if (this.#state !== 'broken')
       log.warn(
         { code: 'CACHEMESH_DISK', err: error },
-        `this member cannot write its files in ${disk.folder}, and removes them: ${reason}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there`
+        `this member cannot write its files in ${disk.folder}: ${reason}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
       )
     this.#state = 'broken'
-    // If the disk is gone, so are the files.
-    void disk.discard().catch(() => {})
+    void disk.discard().catch(err => log.debug({ err }, 'the files stay until the next try'))
     this.#fileBytes = 0
     this.#olderBytes = 0
   }

@@ -3,7 +3,9 @@ import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import type { Disk } from '../../../lib/ports/disk.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
+import { SimDisk } from '../../../lib/sim/disk.ts'
 import { Store } from '../../../lib/store/store.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../placed.ts'
@@ -689,6 +691,26 @@ describe('a disk', () => {
     killAll(t)
     await startAll(t)
     expect(await countOf(t, 'x'.repeat(1_000))).toBe(KEYS.length)
+  })
+
+  it('that turns read-only keeps old values, so the process warns, and replaces them as soon as it can', async () => {
+    const usedBy = vi.spyOn(SimDisk.prototype, 'usedBy')
+    const t = await onDisks(1, 9426)
+    const disk: Disk = usedBy.mock.results[0]?.value
+    usedBy.mockRestore()
+    const warnings: string[] = []
+    mesh(t, 0).on('warning', ({ message }) => warnings.push(message))
+    await write(t, 'old')
+    await t.run('2s')
+    const refusals = (['append', 'discard'] as const).map(call => vi.spyOn(disk, call).mockRejectedValue('EROFS'))
+    await write(t, 'new')
+    await t.run('2m')
+    expect(warnings).toEqual([expect.stringMatching(/EROFS.* may bring old values back: delete them/)])
+    for (const refusal of refusals) refusal.mockRestore()
+    await t.run('62s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
   it('whose files are removed or taken over gets them again at once', async () => {
