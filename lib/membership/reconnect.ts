@@ -26,7 +26,7 @@ const DIALS_MAX = 64
 /** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
 const DIALS_MAX_FOR_ABSENT = 32
 const RELAYS_MAX = 3
-/** A peer with a link is dialled this often, while the dials fail. */
+/** A peer with a relayed or silent link is dialled this often. New links must not keep a silent peer alive for ever. */
 const DIRECT_EVERY_MS = 10_000
 /** A peer is dialled although it has a link, if it is silent for so long. A new link is up before it is a suspect. */
 const SILENT_LINK_MS = 1_500
@@ -45,7 +45,7 @@ export class Reconnects {
   linkUp(peerState: PeerState, relay: PeerId | undefined, nowMs: number): void {
     peerState.isLinked = true
     peerState.relay = relay
-    peerState.nextDialAtMs = relay === undefined ? nowMs : nowMs + DIRECT_EVERY_MS
+    peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
     peerState.hasEnded = false
     peerState.linkedAtMs = nowMs
     this.#runningDials.delete(peerState.peer)

@@ -103,7 +103,7 @@ describe('a silent link', () => {
     for (const member of t.meshes) member.on('leave', ({ id }) => departed.push(id))
     const send = t.network.send.bind(t.network)
     const sent = vi.spyOn(t.network, 'send')
-    await t.run('3s')
+    await t.run('10s')
     const forgotten = new Set(sent.mock.calls.map(([, link]) => link))
     sent.mockImplementation((from, link, lane, frame) => forgotten.has(link) || send(from, link, lane, frame))
     await t.until(products(t, 0).set(keyOf(t, 1), 'value'))
@@ -111,8 +111,17 @@ describe('a silent link', () => {
     expect(departed).toEqual([])
   })
 
+  it('is made anew only once, so a peer that answers nothing but dials is declared dead', async () => {
+    const t = await withProducts(2, 7_317)
+    await t.run('10s')
+    await t.until(t.partsOf(1).membership.stop())
+    await t.run('7s')
+    expect(mesh(t, 0).members).toHaveLength(1)
+  })
+
   it('stays if its peer has only stood still', async () => {
     const t = await withProducts(2, 7_316)
+    await t.run('10s')
     t.pause(1)
     await t.run('2700ms')
     t.resume(1)
