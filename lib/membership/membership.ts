@@ -2,7 +2,7 @@
  * Drives the membership protocol: passes events to it, and performs its effects. All decisions are made in `protocol.ts`.
  * This file has the dials, the gossip and the ticks. Each has a deadline, and none of them can block the others.
  */
-import { within } from '../base/async.ts'
+import { pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
 import { Discovery } from '../discovery/discovery.ts'
@@ -35,6 +35,8 @@ const REFUTE_MS_MAX = 500
 const SILENT_MS_MAX = 30_000
 /** A relay that has not made a link by then may still do so, and the next one is asked too. */
 const RELAY_MS_MAX = 1_000
+/** A peer that wakes may answer a dial before it has read the pings on its link. */
+const PONG_MS_MAX = 200
 /** With this factor for each tick, a delay of the event loop is forgotten in some ten seconds. */
 const DELAY_FADES = 0.95
 
@@ -322,15 +324,18 @@ export class Membership {
   async #dial(peer: PeerId, addresses: readonly Address[]): Promise<void> {
     const dial = Symbol()
     const isLatest = (): boolean => this.#latestDials.get(peer) === dial
-    const anew = this.#latestDials.has(peer) || this.#protocol.isLinked(peer)
+    const hasSilentLink = this.#protocol.isLinked(peer) && this.#protocol.relayOf(peer) === undefined
+    const anew = this.#latestDials.has(peer) || hasSilentLink
     this.#latestDials.set(peer, dial)
     const failed = new Map<Address, string>()
     const { isLinked, foundOther, hasEnded } = await this.#dialEach(peer, addresses, anew, isLatest, failed)
+    if (isLinked && hasSilentLink) await pause(this.#deps.clock, PONG_MS_MAX)
     // The result of a dial is worthless once a later one has replaced it.
     if (!isLatest()) return
     this.#latestDials.delete(peer)
     if (failed.size > 0 && !isLinked && !foundOther) this.#warnIfRelayed(peer, failed)
-    this.#step(isLinked ? { type: 'dialAnswered', peer } : { type: 'dialFailed', peer, foundOther, hasEnded })
+    if (!isLinked) this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
+    else if (hasSilentLink) this.#step({ type: 'dialAnswered', peer })
   }
 
   #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {

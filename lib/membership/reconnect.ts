@@ -75,12 +75,11 @@ export class Reconnects {
     peerState.nextDialAtMs = nowMs + this.#redialMs(peerState, nowMs)
   }
 
-  /** The peer has answered a dial. A peer that stood still has answered its pings before, so a silent link is broken. */
+  /** A peer with a silent link has answered a dial, and has had the time to answer its pings. */
   dialAnswered(peerState: PeerState, nowMs: number): void {
     const { peer, isLinked } = peerState
-    if (!isLinked) return
     this.#runningDials.delete(peer)
-    if (isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
+    if (isLinked && isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
   }
 
   /** Asks a few members to relay a link to a present member that this one cannot reach. */

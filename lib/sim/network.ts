@@ -177,9 +177,7 @@ export class Network {
         // The handshake needs both directions.
         if (this.#isCutVia(relay, target, from)) return
         const link = this.#accept(from, target, relay)
-        // A real handshake takes more round trips, so it does not overtake the frames of a link that works.
-        const handshakeMs = link.end(from).state === 'up' ? 2 * this.faults.delayMsMax : 0
-        const settleMs = this.#distanceMs(from, target) + handshakeMs
+        const settleMs = this.#distanceMs(from, target)
         this.#settleDial(from, cancelTimeout, settleMs, () => {
           if (link.end(target).state !== 'up') return reject(new Error('it has closed the link'))
           from.bringUp(link)
