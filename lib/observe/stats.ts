@@ -41,7 +41,7 @@ export class Stats {
   storesFailedTotal = 0
   /** Keys left without a value, because this member could not know which value the origin has. */
   storesContestedTotal = 0
-  /** Values for write-behind that the origin never got, because `retryFor` was over or this member left first. */
+  /** Values for write-behind that the origin never got, because `retryFor` was over, this member left first, or others changed the key while it was away. */
   storesLostTotal = 0
   /** Writes refused because too many waited for the origin. */
   storesRefusedTotal = 0
