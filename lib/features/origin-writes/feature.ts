@@ -70,7 +70,8 @@ function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 
       !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
     isReplaced: ({ namespace, key, stamp, bytes }) => {
       const found = stamp < backStamp ? store.record(namespace, key) : undefined
-      if (found === undefined || found.stamp <= stamp || !found.isNews) return false
+      // A change after the return has waited for this write, or is an invalidation or a merge, which store nothing.
+      if (found === undefined || found.stamp <= stamp || found.stamp > backStamp || !found.isNews) return false
       // A `touch` or a soft delete gives the same value a later version, and stores nothing.
       return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
     }

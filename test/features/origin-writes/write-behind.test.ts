@@ -238,6 +238,22 @@ describe('write-behind', () => {
     }
   )
 
+  it.each(['invalidated', 'merged'])('stores a write whose key is %s after a split has healed', async change => {
+    const { t, origin } = await startMesh(3099, { merge: (a, b) => `${a.value} and ${b.value}` })
+    const key = keyOf(t, 0)
+    origin.fails = () => true
+    t.cut([0], [1, 2])
+    await t.run('6s')
+    if (change === 'merged') await t.until(products(t, 1).set(key, 'other'))
+    await t.until(products(t, 0).set(key, 'value'))
+    t.heal()
+    await t.run('5s')
+    if (change === 'invalidated') await t.until(products(t, 1).invalidate(key))
+    origin.fails = () => false
+    await t.run('30s')
+    expect(origin.valuesOf(key)).toContain('value')
+  })
+
   it('deletes once, however late it stores', async () => {
     const { t } = await startMesh(3092, { members: 1, writeBehind: { delay: '10s' } })
     let deletes = 0
