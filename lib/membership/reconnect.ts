@@ -79,7 +79,10 @@ export class Reconnects {
   dialAnswered(peerState: PeerState, nowMs: number): void {
     const { peer, isLinked } = peerState
     this.#runningDials.delete(peer)
-    if (isLinked && isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
+    if (!isLinked) return
+    // A peer that stalls again and again has no time for a handshake with each member after each stall.
+    peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
+    if (isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
   }
 
   /** Asks a few members to relay a link to a present member that this one cannot reach. */

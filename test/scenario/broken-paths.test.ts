@@ -119,6 +119,19 @@ describe('a silent link', () => {
     expect(mesh(t, 0).members).toHaveLength(1)
   })
 
+  it('costs a peer that stalls again and again one handshake in 10 s', async () => {
+    const t = await withProducts(2, 7_318)
+    await t.run('10s')
+    const dials = vi.spyOn(t.network, 'connect')
+    for (let stalls = 0; stalls < 3; stalls++) {
+      t.pause(1)
+      await t.run('2400ms')
+      t.resume(1)
+      await t.run('600ms')
+    }
+    expect(dials).toHaveBeenCalledTimes(1)
+  })
+
   it('stays if its peer has only stood still', async () => {
     const t = await withProducts(2, 7_316)
     await t.run('10s')
