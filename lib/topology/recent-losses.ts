@@ -93,8 +93,8 @@ export class RecentLosses {
   #isLeftBehind = false
   /** A machine that was paused with its clocks notices no stall, until others tell it. */
   #declaredDeadMs = NEVER
-  /** The table without the dead members that have come back in the last 10 s. */
-  #beforeReturn: { readonly table: Placement; readonly atMs: number } | undefined
+  /** The table without the dead members that have come back. It counts until 10 s after `#wokeMs`. */
+  #beforeReturn: PartitionTable | undefined
   /** `mayBeReplaced` is false from this version on. */
   wokeStamp = 0
   /** The members before the end of all, and when this one came back from its disk. */
@@ -110,10 +110,9 @@ export class RecentLosses {
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const atMs = this.#deps.nowMs()
     if (!before.has(this.#deps.self)) this.#joinedMs = atMs
-    if (atMs - (this.#beforeReturn?.atMs ?? NEVER) > TOGETHER_MS) this.#beforeReturn = undefined
     if (hasReturned) {
-      this.#beforeReturn = { table: this.#beforeReturn?.table ?? before, atMs }
       this.#wakeAt(atMs)
+      this.#beforeReturn ??= before
     }
     for (const id of before.ids) if (!after.has(id)) this.#departed(id, before, atMs)
     for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
@@ -123,11 +122,14 @@ export class RecentLosses {
     const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
     const tables = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
-    const isAfterStall = Math.min(sinceStallMs(), atMs - this.#declaredDeadMs) <= TOGETHER_MS
+    const beforeReturn = atMs - this.#wokeMs <= TOGETHER_MS ? this.#beforeReturn : undefined
+    // After a split, each side has declared the other one dead. This member was awake then.
+    const wasSplit = beforeReturn?.has(id) === false && earlier?.isAfterStall !== true
+    const isAfterStall = sinceStallMs() <= TOGETHER_MS || (atMs - this.#declaredDeadMs <= TOGETHER_MS && !wasSplit)
     // With `minMembers`, each loss of one of two members is a stall. But the other one cannot have gone on alone.
     const wasReplaced = isAfterStall && (minMembers <= 1 || table.ids.length > 2)
     tables.push(wasReplaced ? without(self, table) : table)
-    if (this.#beforeReturn !== undefined) tables.push(this.#beforeReturn.table)
+    if (beforeReturn !== undefined) tables.push(beforeReturn)
     this.#departures.set(id, { tables, atMs, isAfterStall })
   }
 
@@ -198,6 +200,7 @@ export class RecentLosses {
   }
 
   #wakeAt(wokeMs: number): void {
+    if (wokeMs - this.#wokeMs > TOGETHER_MS) this.#beforeReturn = undefined
     this.#wokeMs = Math.max(this.#wokeMs, wokeMs)
     this.wokeStamp = stampOf(this.#wokeMs)
   }

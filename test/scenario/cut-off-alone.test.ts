@@ -377,6 +377,18 @@ it('a member trusts its records if the other one is lost more than 10 s after it
   expect(await refusedKeys(t, KEYS)).toEqual([])
 })
 
+it.each(['crash', 'losePower'] as const)('one of two members refuses nothing after a split and a %s', async loss => {
+  const t = await startWithLists(2, 1)
+  t.cut([0], [1])
+  await t.run('12s')
+  t.heal()
+  while (mesh(t, 0).members.length < 2) await t.run('100ms')
+  await t.run('3s')
+  t[loss](1)
+  await t.run('7s')
+  expect(await refusedKeys(t, KEYS)).toEqual([])
+})
+
 /** Member 0 of four stands still, while the machines of members 2 and 3 lose their power. */
 async function loseHalfDuringStall(): Promise<Cluster> {
   const t = await withProducts(4, 1, { backups: 3 }, { newIds: true })
