@@ -126,8 +126,9 @@ export class RecentLosses {
     // After a split, each side has declared the other one dead. This member was awake then.
     const wasSplit = beforeReturn?.has(id) === false && earlier?.isAfterStall !== true
     const isAfterStall = sinceStallMs() <= TOGETHER_MS || (atMs - this.#declaredDeadMs <= TOGETHER_MS && !wasSplit)
-    // With `minMembers`, each loss of one of two members is a stall. But the other one cannot have gone on alone.
-    const wasReplaced = isAfterStall && (minMembers <= 1 || table.ids.length > 2)
+    // The last other member has gone on alone only if `minMembers` allows it, and if no third one was with it.
+    const mayBeAlone = minMembers <= 1 && this.#lostAfterStall().every(other => other === id)
+    const wasReplaced = isAfterStall && (table.ids.length > 2 || mayBeAlone)
     tables.push(wasReplaced ? without(self, table) : table)
     if (beforeReturn !== undefined) tables.push(beforeReturn)
     this.#departures.set(id, { tables, atMs, isAfterStall })

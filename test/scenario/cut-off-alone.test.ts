@@ -389,6 +389,19 @@ it.each(['crash', 'losePower'] as const)('one of two members refuses nothing aft
   expect(await refusedKeys(t, KEYS)).toEqual([])
 })
 
+it.each([1, 2])('one of three members refuses nothing after a stall and a split if only %i stays lost', async lost => {
+  const t = await startWithLists(3, 1)
+  t.pause(0)
+  t.cut([0], [1, 2])
+  await t.run('5s')
+  t.resume(0)
+  await t.run('6s')
+  t.losePower(lost)
+  t.heal()
+  await t.run('10s')
+  expect(await refusedKeys(t, KEYS)).toEqual([])
+})
+
 /** Member 0 of four stands still, while the machines of members 2 and 3 lose their power. */
 async function loseHalfDuringStall(): Promise<Cluster> {
   const t = await withProducts(4, 1, { backups: 3 }, { newIds: true })
