@@ -41,6 +41,8 @@ import { stampOf } from '../store/version.ts'
 const TOGETHER_MS = 10_000
 /** A restarted switch or firewall is back by then. A member that is still missing has most likely crashed. */
 const UNKNOWN_MS_MAX = 60_000
+/** A member becomes a suspect without a new table. That takes 2.5 s, so an answer may lag behind by this much. */
+const ANSWER_MS = 100
 const NEVER = Number.NEGATIVE_INFINITY
 
 export interface RecentLossesDeps {
@@ -97,6 +99,9 @@ export class RecentLosses {
   #beforeReturn: PartitionTable | undefined
   /** `mayBeReplaced` is false from this version on. */
   wokeStamp = 0
+  /** The answers of `mayBeReplaced`, by `placeOf`. Each read of an older record asks, and each lost member costs time. */
+  readonly #answers = new Map<number, boolean>()
+  #answersUntilMs = NEVER
   /** The members before the end of all, and when this one came back from its disk. */
   #before = { members: 0, backMs: NEVER }
 
@@ -109,6 +114,7 @@ export class RecentLosses {
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
     if (after.ids.length >= this.#before.members) this.#before.members = 0
     const atMs = this.#deps.nowMs()
+    this.#answers.clear()
     if (!before.has(this.#deps.self)) this.#joinedMs = atMs
     if (hasReturned) {
       this.#wakeAt(atMs)
@@ -136,8 +142,8 @@ export class RecentLosses {
 
   /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
   #recent(): Map<PeerId, Departure> {
-    for (const [id, { atMs }] of this.#departures)
-      if (this.#leftMs(TOGETHER_MS + UNKNOWN_MS_MAX, atMs) === 0) this.#departures.delete(id)
+    const overMs = this.#deps.nowMs() - TOGETHER_MS - UNKNOWN_MS_MAX
+    for (const [id, { atMs }] of this.#departures) if (atMs <= overMs) this.#departures.delete(id)
     return this.#departures
   }
 
@@ -173,6 +179,7 @@ export class RecentLosses {
 
   /** Keeps the losses that another member has named. `table` is the own one. */
   heard(all: readonly LostHolders[], table: PartitionTable): void {
+    this.#answers.clear()
     // A time in the future would refuse writes for longer than a minute.
     const nowMs = this.#deps.nowMs()
     for (const lost of all)
@@ -187,6 +194,7 @@ export class RecentLosses {
   /** The peer has left, and other members have all its records. */
   handedOver(peer: PeerId): void {
     this.#departures.delete(peer)
+    this.#answers.clear()
   }
 
   /** This member trusts its view again after a stall. `isLeftBehind`: only because nobody has answered. */
@@ -204,6 +212,7 @@ export class RecentLosses {
     if (wokeMs - this.#wokeMs > TOGETHER_MS) this.#beforeReturn = undefined
     this.#wokeMs = Math.max(this.#wokeMs, wokeMs)
     this.wokeStamp = stampOf(this.#wokeMs)
+    this.#answers.clear()
   }
 
   /** This member came back from its disk. Before the end of all, the mesh had so many members. */
@@ -229,9 +238,19 @@ export class RecentLosses {
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
   mayBeReplaced({ partition, backups, stamp }: Pick<Wanted, 'partition' | 'backups' | 'stamp'>): boolean {
     if (stamp >= this.wokeStamp) return false
-    if (this.#leftMs(UNKNOWN_MS_MAX, this.#wokeMs) === 0) this.wokeStamp = 0
+    const nowMs = this.#deps.nowMs()
+    if (nowMs >= this.#wokeMs + UNKNOWN_MS_MAX) this.wokeStamp = 0
     if (this.wokeStamp === 0) return false
-    // Each read of an older record comes here for a minute, also after a split has ended.
+    if (nowMs >= this.#answersUntilMs) {
+      this.#answers.clear()
+      this.#answersUntilMs = nowMs + ANSWER_MS
+    }
+    const place = placeOf(partition, backups)
+    if (!this.#answers.has(place)) this.#answers.set(place, this.#isInDoubt(partition, backups))
+    return this.#answers.get(place) === true
+  }
+
+  #isInDoubt(partition: number, backups: number): boolean {
     return this.#isOnSmallerSide() || (this.isAnyCutOff() && this.#lostHolders(partition, backups) !== undefined)
   }
 

@@ -57,6 +57,26 @@ it('a table is dropped when its departure is over, even if no other table follow
   expect(replicas).not.toHaveBeenCalled()
 })
 
+it('reads of old records share one look at the losses, until a new table comes or 100 ms have passed', () => {
+  let nowMs = 1_000
+  const [lost, suspects, no] = [new Set(['a']), new Set<string>(), () => false]
+  const isGone = vi.fn((id: string) => lost.has(id))
+  const isSuspect = (id: string): boolean => suspects.has(id)
+  const deps = { self: 'us', isGone, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
+  const losses = new RecentLosses({ ...deps, minMembers: 1, sinceStallMs: () => 0 })
+  losses.woke(false)
+  expect(losses.mayBeReplaced(WANTED)).toBe(false)
+  suspects.add('b')
+  losses.tableChanged(held('us', 'a', 'b'), held('us', 'b'))
+  expect(losses.mayBeReplaced(WANTED)).toBe(true)
+  isGone.mockClear()
+  expect(losses.mayBeReplaced(WANTED)).toBe(true)
+  expect(isGone).not.toHaveBeenCalled()
+  suspects.clear()
+  nowMs += 100
+  expect(losses.mayBeReplaced(WANTED)).toBe(false)
+})
+
 it('a newcomer takes over the losses that it is told, until a holder is back', () => {
   const witness = lossesOf(new Set(['a', 'b']), new Set())
   witness.tableChanged(held('a', 'b', 'us', 'old'), held('us', 'old'))
