@@ -74,7 +74,12 @@ export interface Wanted {
 type Placement = Pick<PartitionTable, 'replicas'>
 
 interface Departure {
-  /** The last table with the member names the holders of each key. If it was back only briefly, the first one counts too. */
+  /**
+   * Each table names holders of a key, and the loss of any such group counts:
+   *   - the last table with the member. After a stall, this member is left out
+   *   - the table of its earlier departure, if it was back only briefly
+   *   - the table without the dead members that have just come back, because they may not have caught up
+   */
   readonly tables: readonly Placement[]
   readonly atMs: number
   /** It counts together with a stall of this member. */
@@ -103,16 +108,18 @@ export class RecentLosses {
   readonly #answers = new Map<number, boolean>()
   #answersUntilMs = NEVER
   /** The members before the end of all, and when this one came back from its disk. */
-  #before = { members: 0, backMs: NEVER }
+  #restart = { members: 0, backMs: NEVER }
 
   constructor(deps: RecentLossesDeps) {
     this.#deps = deps
   }
 
+  // ── losses and stalls that this member sees ──
+
   /** `hasReturned`: one of the new members counted as dead. */
   tableChanged(before: PartitionTable, after: PartitionTable, hasReturned = false): void {
     // All are back from their disks. A member that goes from now on hands its records over, or is a loss like any other.
-    if (after.ids.length >= this.#before.members) this.#before.members = 0
+    if (after.ids.length >= this.#restart.members) this.#restart.members = 0
     const atMs = this.#deps.nowMs()
     this.#answers.clear()
     if (!before.has(this.#deps.self)) this.#joinedMs = atMs
@@ -127,25 +134,48 @@ export class RecentLosses {
   #departed(id: PeerId, table: PartitionTable, atMs: number): void {
     const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
-    const tables = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables.slice(0, 1) : []
+    const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables[0] : undefined
     const beforeReturn = atMs - this.#wokeMs <= TOGETHER_MS ? this.#beforeReturn : undefined
     // After a split, each side has declared the other one dead. This member was awake then.
     const wasSplit = beforeReturn?.has(id) === false && earlier?.isAfterStall !== true
     const isAfterStall = sinceStallMs() <= TOGETHER_MS || (atMs - this.#declaredDeadMs <= TOGETHER_MS && !wasSplit)
     // The last other member has gone on alone only if `minMembers` allows it, and if no third one was with it.
     const mayBeAlone = minMembers <= 1 && this.#lostAfterStall().every(other => other === id)
-    const wasReplaced = isAfterStall && (table.ids.length > 2 || mayBeAlone)
-    tables.push(wasReplaced ? without(self, table) : table)
-    if (beforeReturn !== undefined) tables.push(beforeReturn)
+    const last = isAfterStall && (table.ids.length > 2 || mayBeAlone) ? without(self, table) : table
+    const tables = [first, last, beforeReturn].filter(each => each !== undefined)
     this.#departures.set(id, { tables, atMs, isAfterStall })
   }
 
-  /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
-  #recent(): Map<PeerId, Departure> {
-    const overMs = this.#deps.nowMs() - TOGETHER_MS - UNKNOWN_MS_MAX
-    for (const [id, { atMs }] of this.#departures) if (atMs <= overMs) this.#departures.delete(id)
-    return this.#departures
+  /** The peer has left, and other members have all its records. */
+  handedOver(peer: PeerId): void {
+    this.#departures.delete(peer)
+    this.#answers.clear()
   }
+
+  /** This member trusts its view again after a stall. `isLeftBehind`: only because nobody has answered. */
+  woke(isLeftBehind: boolean): void {
+    this.#isLeftBehind = isLeftBehind
+    this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
+  }
+
+  declaredDead(): void {
+    this.#declaredDeadMs = this.#deps.nowMs()
+    this.#wakeAt(this.#declaredDeadMs)
+  }
+
+  #wakeAt(wokeMs: number): void {
+    if (wokeMs - this.#wokeMs > TOGETHER_MS) this.#beforeReturn = undefined
+    this.#wokeMs = Math.max(this.#wokeMs, wokeMs)
+    this.wokeStamp = stampOf(this.#wokeMs)
+    this.#answers.clear()
+  }
+
+  /** This member came back from its disk. Before the end of all, the mesh had so many members. */
+  cameBack(members: number): void {
+    this.#restart = { members, backMs: this.#deps.nowMs() }
+  }
+
+  // ── those that a new member is told ──
 
   /** This member has joined so recently that losses from before may still count. */
   get isNew(): boolean {
@@ -191,49 +221,7 @@ export class RecentLosses {
     return this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0 && !holders.some(id => table.has(id))
   }
 
-  /** The peer has left, and other members have all its records. */
-  handedOver(peer: PeerId): void {
-    this.#departures.delete(peer)
-    this.#answers.clear()
-  }
-
-  /** This member trusts its view again after a stall. `isLeftBehind`: only because nobody has answered. */
-  woke(isLeftBehind: boolean): void {
-    this.#isLeftBehind = isLeftBehind
-    this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
-  }
-
-  declaredDead(): void {
-    this.#declaredDeadMs = this.#deps.nowMs()
-    this.#wakeAt(this.#declaredDeadMs)
-  }
-
-  #wakeAt(wokeMs: number): void {
-    if (wokeMs - this.#wokeMs > TOGETHER_MS) this.#beforeReturn = undefined
-    this.#wokeMs = Math.max(this.#wokeMs, wokeMs)
-    this.wokeStamp = stampOf(this.#wokeMs)
-    this.#answers.clear()
-  }
-
-  /** This member came back from its disk. Before the end of all, the mesh had so many members. */
-  cameBack(members: number): void {
-    this.#before = { members, backMs: this.#deps.nowMs() }
-  }
-
-  #isCutOff(id: PeerId): boolean {
-    return this.#deps.isGone(id) && !this.#deps.hasEnded(id)
-  }
-
-  /** Members that have ended count too. Their changes are gone, but the older records here are still outdated. */
-  #lostAfterStall(): PeerId[] {
-    const lost: PeerId[] = []
-    for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.isGone(id)) lost.push(id)
-    return lost
-  }
-
-  #isOnSmallerSide(): boolean {
-    return this.#isLeftBehind || this.#lostAfterStall().length >= Math.max(1, this.#deps.countMembers())
-  }
+  // ── which keys are unknown ──
 
   /** True if others may have replaced this version during the stall, and none of them can be asked. */
   mayBeReplaced({ partition, backups, stamp }: Pick<Wanted, 'partition' | 'backups' | 'stamp'>): boolean {
@@ -251,16 +239,18 @@ export class RecentLosses {
   }
 
   #isInDoubt(partition: number, backups: number): boolean {
-    return this.#isOnSmallerSide() || (this.isAnyCutOff() && this.#lostHolders(partition, backups) !== undefined)
+    const isOnSmallerSide = this.#lostAfterStall().length >= Math.max(1, this.#deps.countMembers())
+    if (this.#isLeftBehind || isOnSmallerSide) return true
+    return this.isAnyCutOff() && this.#lostHolders(partition, backups) !== undefined
   }
 
   /** True if a data member was lost in the last minute, and may still serve on the other side of a split. */
   isAnyCutOff(): boolean {
     // Each write asks this.
     if (this.#departures.size + this.#told.size === 0) return false
-    const { hasEnded } = this.#deps
+    const { isGone, hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
-      if (this.#isCutOff(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
     for (const [place, { holders, atMs }] of this.#told) {
       if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
       this.#told.delete(place)
@@ -273,13 +263,13 @@ export class RecentLosses {
     const { partition, backups, stamp, lifeMs, isPersisted } = wanted
     const sinceMs = [this.mayBeReplaced(wanted) ? this.#wokeMs : NEVER]
     if (stamp === 0) sinceMs.push(this.#lostHolders(partition, backups)?.atMs ?? NEVER)
-    if (stamp === 0 && isPersisted && this.#areHoldersAway(backups)) sinceMs.push(this.#before.backMs)
+    if (stamp === 0 && isPersisted && this.#areHoldersAway(backups)) sinceMs.push(this.#restart.backMs)
     return this.#leftMs(Math.min(UNKNOWN_MS_MAX, lifeMs), Math.max(...sinceMs))
   }
 
   /** Among so many missing members may be all that held the key. */
   #areHoldersAway(backups: number): boolean {
-    return this.#before.members - this.#deps.countMembers() > backups
+    return this.#restart.members - this.#deps.countMembers() > backups
   }
 
   /** The holders that were lost last, if all were lost together and one of them may come back. */
@@ -297,6 +287,20 @@ export class RecentLosses {
           latest = { partition, backups, holders, atMs: lastMs }
       }
     return latest
+  }
+
+  /** Members that have ended count too. Their changes are gone, but the older records here are still outdated. */
+  #lostAfterStall(): PeerId[] {
+    const lost: PeerId[] = []
+    for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.isGone(id)) lost.push(id)
+    return lost
+  }
+
+  /** Drops the departures that are over. Each has a table, and would slow down every update of a new key. */
+  #recent(): Map<PeerId, Departure> {
+    const overMs = this.#deps.nowMs() - TOGETHER_MS - UNKNOWN_MS_MAX
+    for (const [id, { atMs }] of this.#departures) if (atMs <= overMs) this.#departures.delete(id)
+    return this.#departures
   }
 
   /** Infinity if the member is not lost. */
