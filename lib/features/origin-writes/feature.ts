@@ -70,8 +70,10 @@ function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 
       !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
     isReplaced: ({ namespace, key, stamp, bytes }) => {
       const found = stamp < backStamp ? store.record(namespace, key) : undefined
-      // A change after the return has waited for this write, or is an invalidation or a merge, which store nothing.
-      if (found === undefined || found.stamp <= stamp || found.stamp > backStamp || !found.isNews) return false
+      // A tombstone may stand for an invalidation, which has stored nothing.
+      if (found?.kind !== 'value' || !found.isNews) return false
+      // A change after the return has waited for this write, or is a merge.
+      if (found.stamp <= stamp || found.stamp > backStamp) return false
       // A `touch` or a soft delete gives the same value a later version, and stores nothing.
       return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
     }

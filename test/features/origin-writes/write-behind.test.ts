@@ -217,14 +217,14 @@ describe('write-behind', () => {
     async fault => {
       const { t, origin } = await startMesh(3098)
       const keys = keysOf(t, 0, 4)
-      const [changed, deleted, touched] = keys as [string, string, string]
+      const [changed, invalidated, touched] = keys as [string, string, string]
       await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'] as const)))
       if (fault === 'stood still') t.pause(0)
       else t.cut([0], [1, 2])
       origin.fails = (_key, value) => value === 'old'
       await t.run('8s')
       await t.until(products(t, 1).set(changed, 'new'))
-      await t.until(products(t, 1).delete(deleted))
+      await t.until(products(t, 1).invalidate(invalidated))
       await t.until(products(t, 1).touch(touched, '10m'))
       await t.run('1s')
       t.heal()
@@ -232,9 +232,9 @@ describe('write-behind', () => {
       else await t.run('3s')
       origin.fails = () => false
       await t.run('30s')
-      expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], [undefined], ['old'], ['old']])
-      expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', undefined, 'old', 'old'])
-      expect(t.partsOf(0).stats.storesLostTotal).toBe(2)
+      expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], ['old'], ['old'], ['old']])
+      expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', 'old', 'old', 'old'])
+      expect(t.partsOf(0).stats.storesLostTotal).toBe(1)
     }
   )
 
