@@ -132,10 +132,7 @@ function connect(modules: Modules): void {
     partitions.viewChanged([])
     topology.changed()
   })
-  membership.declaredDead.on(({ wasAsleep }) => {
-    topology.losses.declaredDead()
-    partitions.declaredDead(wasAsleep)
-  })
+  membership.declaredDead.on(({ wasAsleep }) => partitions.declaredDead(wasAsleep))
   membership.certain.on(({ isLeftBehind }) => {
     topology.losses.woke(isLeftBehind)
     partitions.certain()

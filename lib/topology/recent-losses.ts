@@ -26,8 +26,8 @@
  *
  * A member that joins later has not seen the loss. The others tell it when it asks them for a partition.
  *
- * Not promised: a majority that stalled together trusts its old records. After a minute all of this ends, and only
- * `minMembers` protects against it.
+ * Not promised: a majority that stalled together trusts its old records, and so does a machine whose clocks stood still.
+ * After a minute all of this ends, and only `minMembers` protects against it.
  */
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
@@ -98,8 +98,6 @@ export class RecentLosses {
   #wokeMs = NEVER
   /** No member has answered since the stall of this one. */
   #isLeftBehind = false
-  /** A machine that was paused with its clocks notices no stall, until others tell it. */
-  #declaredDeadMs = NEVER
   /** The table without the dead members that have come back. It counts until 10 s after `#wokeMs`. */
   #beforeReturn: PartitionTable | undefined
   /** `mayBeReplaced` is false from this version on. */
@@ -136,9 +134,7 @@ export class RecentLosses {
     const earlier = this.#recent().get(id)
     const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables[0] : undefined
     const beforeReturn = atMs - this.#wokeMs <= TOGETHER_MS ? this.#beforeReturn : undefined
-    // After a split, each side has declared the other one dead. This member was awake then.
-    const wasSplit = beforeReturn?.has(id) === false && earlier?.isAfterStall !== true
-    const isAfterStall = sinceStallMs() <= TOGETHER_MS || (atMs - this.#declaredDeadMs <= TOGETHER_MS && !wasSplit)
+    const isAfterStall = sinceStallMs() <= TOGETHER_MS
     // The last other member has gone on alone only if `minMembers` allows it, and if no third one was with it.
     const mayBeAlone = minMembers <= 1 && this.#lostAfterStall().every(other => other === id)
     const last = isAfterStall && (table.ids.length > 2 || mayBeAlone) ? without(self, table) : table
@@ -156,11 +152,6 @@ export class RecentLosses {
   woke(isLeftBehind: boolean): void {
     this.#isLeftBehind = isLeftBehind
     this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
-  }
-
-  declaredDead(): void {
-    this.#declaredDeadMs = this.#deps.nowMs()
-    this.#wakeAt(this.#declaredDeadMs)
   }
 
   #wakeAt(wokeMs: number): void {

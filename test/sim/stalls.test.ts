@@ -9,9 +9,9 @@ withSeeds('members that wake in a split replace nothing that they have missed', 
   expect((await runStalls(seed)).violation, `replay: npm run sim -- --stalls --seed ${seed}`).toBeUndefined()
 })
 
-it('random stalls find a member that does not count its own death as a stall', { tags: ['long'] }, async () => {
-  plant(RecentLosses.prototype, 'declaredDead', () => {})
-  const knobs = { withClocks: true, splitAfterMs: 30 }
+it('random stalls find a member that trusts its old records', { tags: ['long'] }, async () => {
+  plant(RecentLosses.prototype, 'woke', () => {})
+  const knobs = { members: 2, splitAfterMs: 0 }
   await expectFoundIn(seed => runStalls(seed, { knobs }), /nothing unseen is replaced/)
 })
 

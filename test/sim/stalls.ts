@@ -17,8 +17,6 @@ export interface StallKnobs {
   readonly backups: number
   /** The number of members that stall. */
   readonly stalled: number
-  /** Their clocks stand still too. Then the split comes late enough that they hear of their death. */
-  readonly withClocks: boolean
   /** The time from the end of the stall to the split. Negative if the split is first. */
   readonly splitAfterMs: number
   /** What one member does during the split. */
@@ -41,13 +39,11 @@ class StallHistory implements History {
   constructor(seed: number, knobs: Partial<StallKnobs>) {
     this.#random = cluster(1, { seed }).random.fork('stalls')
     const members = knobs.members ?? 2 + this.#random.integer(5)
-    const splitAfterMs = this.#pick([-5_000, -1_000, 0, 3, 10, 30, 100, 1_000])
     this.#knobs = {
       members,
       backups: this.#pick([1, 1, 2]),
       stalled: 1 + this.#random.integer(Math.floor(members / 2)),
-      withClocks: splitAfterMs >= 30 && this.#pick([false, true]),
-      splitAfterMs,
+      splitAfterMs: this.#pick([-5_000, -1_000, 0, 3, 10, 30, 100, 1_000]),
       next: this.#pick(['nothing', 'restart', 'leave', 'stall']),
       ...knobs
     }
@@ -64,13 +60,13 @@ class StallHistory implements History {
   }
 
   async play(): Promise<void> {
-    const { stalled: count, withClocks } = this.#knobs
+    const count = this.#knobs.stalled
     const [stalled, awake] = [this.#members.slice(0, count), this.#members.slice(count)]
     await this.#t.run('3s')
     // The other half of the lists begins during the stall.
     await this.#add(this.#members, KEYS.slice(KEYS.length / 2), true)
     await this.#t.run('70s')
-    for (const index of stalled) this.#t.pause(index, { withClocks })
+    for (const index of stalled) this.#t.pause(index)
     await this.#t.run(this.#pick(['5s', '15s']))
     await this.#add(awake, KEYS, true)
     const sides = this.#sides(stalled)
