@@ -225,8 +225,9 @@ export class FailureDetector {
 
   #inquiryEnded(peerState: PeerState, isHeardByOthers: boolean, nowMs: number): void {
     peerState.inquiry = undefined
-    // The silence counts from when nobody hears the peer. One of the others may only have lost its link for a moment.
-    if (peerState.isHeardByOthers === true && !isHeardByOthers) peerState.silentSinceMs = nowMs
+    // The silence counts anew when the answer changes. One of the others may only have lost its link for a moment. Or the
+    // peer has just woken, and has answered another member first.
+    if (peerState.isHeardByOthers === !isHeardByOthers) peerState.silentSinceMs = nowMs
     peerState.isHeardByOthers = isHeardByOthers
     this.#judge(peerState, nowMs)
   }

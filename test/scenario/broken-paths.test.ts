@@ -141,4 +141,15 @@ describe('a silent link', () => {
     await t.run('5s')
     expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
   })
+
+  it('stays if a peer wakes, and another member hears that first', async () => {
+    const t = await withProducts(10, 7_317)
+    for (let stallMs = 1_500; stallMs < 2_500; stallMs += 50) {
+      t.pause(1)
+      await t.run(stallMs)
+      t.resume(1)
+      await t.run('3s')
+    }
+    expect(t.meshes.filter(member => member.stats().linksSilentTotal > 0)).toHaveLength(0)
+  })
 })
