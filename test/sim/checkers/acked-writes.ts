@@ -61,7 +61,12 @@ export function ackedWritesSurvive(
   return {
     ...newcomers.hooks,
     memberDied: member => {
-      for (const write of [...writes.values()].flat()) if (write.member === member) write.hasDied = true
+      for (const write of [...writes.values()].flat()) if (write.member === member) write.isPastFlushes = true
+    },
+    callFailed: (error, { kind, cache, member }) => {
+      if (kind !== 'flush' || (error as { outcome?: string }).outcome !== 'unknown') return
+      for (const [name, writesOfKey] of writes)
+        for (const write of writesOfKey) write.isPastFlushes ||= write.member === member && name.startsWith(`${cache}/`)
     },
     callBegan: call => deletes.began(call),
     callEnded: call => {
@@ -87,7 +92,7 @@ export function ackedWritesSurvive(
             backups,
             acked,
             wasAlone,
-            hasDied: false
+            isPastFlushes: false
           }
         ])
       } else if (call.kind === 'get' && isJudged(call) && call.failed === undefined) {
@@ -114,8 +119,8 @@ interface Acked extends Pick<ClientCall, 'member' | 'beganMs' | 'endedMs'> {
   readonly wasAlone: boolean
   readonly version: string
   readonly backups: number
-  /** The writer has died. A flush of its successor says nothing about this write. */
-  hasDied: boolean
+  /** Later flushes say nothing about this write. The writer has died, or a flush has reported a departed member. */
+  isPastFlushes: boolean
   /** The number of backups that are known to have the write. A flush may raise it. */
   acked: number
   ackedMs: number
@@ -126,7 +131,7 @@ function flushed(writes: ReadonlyMap<string, Acked[]>, flush: ClientCall): void 
   for (const [name, writesOfKey] of writes) {
     if (!name.startsWith(`${flush.cache}/`)) continue
     for (const write of writesOfKey)
-      if (write.member === flush.member && !write.hasDied && write.endedMs < flush.beganMs)
+      if (write.member === flush.member && !write.isPastFlushes && write.endedMs < flush.beganMs)
         write.acked = Math.max(write.acked, Math.min(write.backups, Number(flush.acks)))
   }
 }
