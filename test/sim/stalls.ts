@@ -11,6 +11,7 @@ import { mesh, orOurError, times } from '../scenario/story.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = times(60, i => `key-${i}`)
+const DRAWS_MAX = 1_000
 
 export interface StallKnobs {
   readonly members: number
@@ -19,7 +20,7 @@ export interface StallKnobs {
   readonly stalled: number
   /** The time from the end of the stall to the split. Negative if the split is first. */
   readonly splitAfterMs: number
-  /** What one member does during the split. */
+  /** One member does this during the split. */
   readonly next: 'nothing' | 'restart' | 'leave' | 'stall'
 }
 
@@ -81,12 +82,13 @@ class StallHistory implements History {
 
   /** Several members that stalled are never on the larger side together. They would trust each other. */
   #sides(stalled: readonly number[]): [number[], number[]] {
-    for (;;) {
+    for (let draws = 0; draws < DRAWS_MAX; draws++) {
       const one = this.#members.filter(() => this.#pick([true, false]))
       const other = this.#members.filter(index => !one.includes(index))
       const isFair = one.length === other.length || one.filter(index => stalled.includes(index)).length < 2
       if (one.length >= other.length && other.length > 0 && isFair) return [one, other]
     }
+    throw new Error('No split fits these knobs. Use two members or more, and let at most half of them stall.')
   }
 
   async #wakeAndSplit(stalled: readonly number[], sides: [number[], number[]]): Promise<void> {
