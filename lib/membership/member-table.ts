@@ -49,7 +49,7 @@ export type Effect =
    * copies may be outdated too.
    */
   | { type: 'declaredDead'; wasAsleep: boolean }
-  /** This member trusts its view again. `isLeftBehind`: only because nobody has answered (PROTOCOL M6). */
+  /** This member trusts its view again. `isLeftBehind`: it has given up waiting for an answer (PROTOCOL M6). */
   | { type: 'certain'; isLeftBehind: boolean }
 
 export class MemberTable {

@@ -67,7 +67,10 @@ export class Membership {
   view: View
   /** See `Protocol.certainUntilMs`. */
   certainUntilMs = Number.POSITIVE_INFINITY
-  /** The wall clock at the last tick. It goes on while a machine sleeps, and the monotonic clock stands still. */
+  /**
+   * The wall clock at the last tick, or Infinity before the start. It goes on while a machine sleeps, and the monotonic
+   * clock stands still.
+   */
   tickedWallMs = Number.POSITIVE_INFINITY
   /** How late the event loop of this process has run lately. */
   eventLoopDelayMs = 0

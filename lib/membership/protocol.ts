@@ -45,6 +45,7 @@ export type MembershipEvent =
   | { type: 'gossip'; teller: PeerId; records: readonly MemberFields[] }
   /** `foundOther`: another member has answered at an address. `hasEnded`: each address has refused, or has another member. */
   | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasEnded: boolean }
+  /** A peer whose link is silent has answered a dial. */
   | { type: 'dialAnswered'; peer: PeerId }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }

@@ -118,7 +118,7 @@ export class ViewSync {
     this.#becomeCertain(isAnswerPossible || unsynced.includes('dead'))
   }
 
-  /** This member does not trust its view, or only because nobody has answered. */
+  /** This member does not trust its view, or no member has answered since its stall. */
   get isInDoubt(): boolean {
     return this.#isLeftBehind || !this.isCertain
   }
@@ -234,7 +234,7 @@ export class ViewSync {
     if (next !== undefined) next.isSyncWanted = true
   }
 
-  /** Counts the data members from before the stall. The side is open while silent ones could make it the smaller one. */
+  /** True while silent members could still make this side the smaller one. It counts the data members from before the stall. */
   #isSideOpen(isPeerCertain: boolean): boolean {
     const { view, peerStates } = this.#memberTable
     const members = this.#trusted?.dataMembers() ?? []

@@ -135,7 +135,8 @@ export class RecentLosses {
     const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables[0] : undefined
     const beforeReturn = atMs - this.#wokeMs <= TOGETHER_MS ? this.#beforeReturn : undefined
     const isAfterStall = sinceStallMs() <= TOGETHER_MS
-    // The last other member has gone on alone only if `minMembers` allows it, and if no third one was with it.
+    // Without this member, a table of two has one holder for all keys. That is true only if the mesh had no third member,
+    // and if `minMembers` has let the other one serve alone.
     const mayBeAlone = minMembers <= 1 && this.#lostAfterStall().every(other => other === id)
     const last = isAfterStall && (table.ids.length > 2 || mayBeAlone) ? without(self, table) : table
     const tables = [first, last, beforeReturn].filter(each => each !== undefined)
@@ -148,7 +149,7 @@ export class RecentLosses {
     this.#answers.clear()
   }
 
-  /** This member trusts its view again after a stall. `isLeftBehind`: only because nobody has answered. */
+  /** This member trusts its view again after a stall. `isLeftBehind`: it has given up waiting for an answer. */
   woke(isLeftBehind: boolean): void {
     this.#isLeftBehind = isLeftBehind
     this.#wakeAt(this.#deps.nowMs() - this.#deps.sinceStallMs())
@@ -166,7 +167,7 @@ export class RecentLosses {
     this.#restart = { members, backMs: this.#deps.nowMs() }
   }
 
-  // ── those that a new member is told ──
+  // ── losses and stalls that a new member is told ──
 
   /** This member has joined so recently that losses from before may still count. */
   get isNew(): boolean {
