@@ -41,11 +41,12 @@ export interface Target {
   readonly backups?: number
 }
 
-/** How the record of a change is marked, for the `NewsReader` of the store. */
+/** How the record of a change is marked. */
 export interface Mark {
   /** The tombstone of a delete keeps this text. */
   readonly note?: string
   readonly isNews: boolean
+  readonly negative?: boolean
   /** Undefined for a new one. */
   readonly stamp?: number | undefined
 }
@@ -236,7 +237,7 @@ export class Changes {
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
     expiry: Expiry,
-    { isNews, stamp }: Mark = OWN_CHANGE
+    { isNews, negative = false, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
     const { catalog, meshClock, topology, loads, store } = this.#deps
     loads.changed(namespace, key)
@@ -250,7 +251,7 @@ export class Changes {
       kind,
       bytes,
       expiresAtMs,
-      negative: false,
+      negative,
       isNews,
       backups: backups ?? catalog.definition(namespace)?.backups ?? BACKUPS_MAX,
       lifetime

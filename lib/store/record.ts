@@ -13,7 +13,10 @@ export interface StoredRecord {
   readonly bytes: Uint8Array
   /** A time of the mesh clock, set once by the primary. `Infinity` never expires. */
   readonly expiresAtMs: number
-  /** The loader has found nothing. The record spares the origin the next call, and `has` answers false. */
+  /**
+   * The origin has no row. A value says that the loader has found none, and spares the origin the next call. A tombstone
+   * says that the row is deleted too, and not only the key in the cache.
+   */
   readonly negative: boolean
   /** Other regions must hear of the record, because the application has changed the key in this region. */
   readonly isNews: boolean

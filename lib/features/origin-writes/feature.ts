@@ -70,10 +70,11 @@ function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 
       !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
     isReplaced: ({ namespace, key, stamp, bytes }) => {
       const found = stamp < backStamp ? store.record(namespace, key) : undefined
-      // A tombstone may stand for an invalidation, which has stored nothing.
-      if (found?.kind !== 'value' || !found.isNews) return false
+      if (found?.isNews !== true) return false
       // A change after the return has waited for this write, or is a merge.
       if (found.stamp <= stamp || found.stamp > backStamp) return false
+      // An invalidation leaves a tombstone too, but stores nothing.
+      if (found.kind === 'tombstone') return found.negative && bytes !== undefined
       // A `touch` or a soft delete gives the same value a later version, and stores nothing.
       return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
     }

@@ -3,7 +3,7 @@
  * queued. A write-through is in the origin already, and is cached only if its fencing token is still good.
  */
 import type { StorableWrite } from '../../api/feature-calls.ts'
-import { type ChangeRules, type Changes, type Made, only, type Target } from '../../primary/changes.ts'
+import { type ChangeRules, type Changes, type Made, type Mark, only, type Target } from '../../primary/changes.ts'
 import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
 import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../../rpc/messages.ts'
@@ -16,6 +16,8 @@ import type { FencingTokens } from './fencing-tokens.ts'
 import type { MovedWrites } from './moved-writes.ts'
 import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
+
+const ROW_DELETED: Mark = { isNews: true, negative: true }
 
 export interface OriginChangesDeps
   extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions' | 'tombstoneTtlMs'> {
@@ -106,7 +108,7 @@ export class OriginChanges implements ChangeRules {
 
   #inCache(write: StorableWrite): Made<MessageOf<'written' | 'removed' | 'compared' | 'tooLarge'>> {
     if (write.type === 'write') return this.#changes.write(write)
-    return write.type === 'remove' ? this.#changes.remove(write) : this.#changes.compareAndSet(write)
+    return write.type === 'remove' ? this.#changes.remove(write, ROW_DELETED) : this.#changes.compareAndSet(write)
   }
 
   /** The versions of a comparison were compared when its token was issued. */
@@ -114,7 +116,7 @@ export class OriginChanges implements ChangeRules {
     const { namespace, key } = write
     const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
-    if (write.type === 'remove') return this.#changes.remove(write)
+    if (write.type === 'remove') return this.#changes.remove(write, ROW_DELETED)
     const { bytes, ttlMs, keep } = write
     // The value may have been touched while `store` ran. If it has ended, the new one ends at once: `ttlMs` is 0.
     const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined

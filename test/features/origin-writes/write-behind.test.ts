@@ -216,14 +216,15 @@ describe('write-behind', () => {
     'stores no write over a later one, after its primary %s',
     async fault => {
       const { t, origin } = await startMesh(3098)
-      const keys = keysOf(t, 0, 4)
-      const [changed, invalidated, touched] = keys as [string, string, string]
+      const keys = keysOf(t, 0, 5)
+      const [changed, deleted, invalidated, touched] = keys as [string, string, string, string]
       await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'] as const)))
       if (fault === 'stood still') t.pause(0)
       else t.cut([0], [1, 2])
       origin.fails = (_key, value) => value === 'old'
       await t.run('8s')
       await t.until(products(t, 1).set(changed, 'new'))
+      await t.until(products(t, 1).delete(deleted))
       await t.until(products(t, 1).invalidate(invalidated))
       await t.until(products(t, 1).touch(touched, '10m'))
       await t.run('1s')
@@ -232,9 +233,9 @@ describe('write-behind', () => {
       else await t.run('3s')
       origin.fails = () => false
       await t.run('30s')
-      expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], ['old'], ['old'], ['old']])
-      expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', 'old', 'old', 'old'])
-      expect(t.partsOf(0).stats.storesLostTotal).toBe(1)
+      expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], [undefined], ['old'], ['old'], ['old']])
+      expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', undefined, 'old', 'old', 'old'])
+      expect(t.partsOf(0).stats.storesLostTotal).toBe(2)
     }
   )
 
