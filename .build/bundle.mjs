@@ -9,7 +9,7 @@
  * class must exist only once.
  */
 import { rmSync, writeFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname, join, sep } from 'node:path'
 import { rolldown } from 'rolldown'
 import { writeInventory } from './inventory.mjs'
 
@@ -62,6 +62,6 @@ function remove(id) {
 
 /** The folders of the packages that the bundle contains. */
 function packageFolders() {
-  const matches = inside.map(id => /^(.*node_modules\/(?:@[^/]+\/)?[^/]+)\//.exec(id))
+  const matches = inside.map(id => /^(.*node_modules\/(?:@[^/]+\/)?[^/]+)\//.exec(id.replaceAll(sep, '/')))
   return [...new Set(matches.flatMap(match => match?.[1] ?? []))]
 }

@@ -6,7 +6,7 @@
  * process has each class only once.
  */
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { isAbsolute, join, sep } from 'node:path'
 import { rolldown } from 'rolldown'
 import { dts } from 'rolldown-plugin-dts'
 
@@ -50,7 +50,7 @@ async function writeCode(modules) {
   const bundle = await rolldown({
     ...inputOf(modules, '.js'),
     // All other modules do nothing when they are loaded. So an entry loads only what it uses.
-    treeshake: { moduleSideEffects: id => id.includes('/adapters/') },
+    treeshake: { moduleSideEffects: id => id.split(sep).includes('adapters') },
     plugins: [{ name: 'code', transform: correctPaths, generateBundle: inAscii }]
   })
   const { output } = await bundle.write({
@@ -99,6 +99,6 @@ async function writeTypes(modules) {
 
 function inputOf(modules, ending) {
   const files = Object.entries(modules).map(([name, module]) => [name, join(DIST, 'lib', `${module}${ending}`)])
-  return { input: Object.fromEntries(files), platform: 'node', external: /^(node:|[^./])/ }
+  return { input: Object.fromEntries(files), platform: 'node', external: id => !id.startsWith('.') && !isAbsolute(id) }
 }
 
