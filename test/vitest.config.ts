@@ -1,4 +1,5 @@
 import { availableParallelism } from 'node:os'
+import { resolve } from 'node:path'
 import { defineConfig } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { FailuresFirst } from './reporter.ts'
@@ -46,7 +47,7 @@ class WaitingFirst extends BaseSequencer {
  * time, so a busy machine makes them slow, and never red.
  */
 export default defineConfig({
-  root: new URL('..', import.meta.url).pathname,
+  root: resolve(import.meta.dirname, '..'),
   test: {
     reporters: [new FailuresFirst()],
     sequence: { sequencer: WaitingFirst },

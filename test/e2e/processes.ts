@@ -8,6 +8,7 @@ import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { pathToFileURL } from 'node:url'
 import { AskedProcess } from './asked.ts'
 import type { Commands, Load, OriginAnswer, OriginReply, OriginRequest, Plan } from './member.ts'
 
@@ -28,8 +29,11 @@ export const PROGRAMS = import.meta.filename.endsWith('.ts')
  */
 export function plainEnv(dir: string, extraEnv: NodeJS.ProcessEnv = {}): NodeJS.ProcessEnv {
   const { PATH, USER, NODE_WARNINGS } = process.env
-  const watched = NODE_WARNINGS && { NODE_WARNINGS, NODE_OPTIONS: `--import=${join(PROGRAMS, 'warned.js')}` }
-  return { PATH, USER, HOME: dir, TMPDIR: dir, ...watched, ...extraEnv }
+  const watched = NODE_WARNINGS && {
+    NODE_WARNINGS,
+    NODE_OPTIONS: `--import=${pathToFileURL(join(PROGRAMS, 'warned.js'))}`
+  }
+  return { PATH, USER, HOME: dir, TMPDIR: dir, TEMP: dir, ...watched, ...extraEnv }
 }
 
 export class MemberProcess extends AskedProcess<Commands> {
