@@ -16,7 +16,7 @@ import type { Cancel, Clock, Logger, Random } from '../ports/runtime.ts'
 import { type Address, NobodyListens, type PeerId, type Transport } from '../ports/transport.ts'
 import { Gossip } from '../rpc/gossip.ts'
 import type { Links } from '../rpc/links.ts'
-import { MEMBERSHIP_MESSAGES, type MemberGossip, type MessageOf, readGossip, writeGossip } from '../rpc/messages.ts'
+import { MEMBERSHIP_MESSAGES, type MemberGossip, type MessageOf, memberGossip } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
 import type { MeshClock } from '../store/version.ts'
 import type { Effect } from './member-table.ts'
@@ -109,7 +109,7 @@ export class Membership {
       onRoundOver: () => this.#waits.recheck()
     })
     this.#busyWarning = new BusyWarning(deps.log)
-    this.#gossip = new Gossip({ name: 'members', write: writeGossip, read: readGossip }, deps)
+    this.#gossip = new Gossip('members', memberGossip, deps)
     this.#waits = new Waits(deps.clock, this.#stopped.signal)
     deps.links.listen(MEMBERSHIP_MESSAGES, (peer, message) => this.#step({ type: 'message', peer, message }))
     deps.links.viewHashReceived.on(({ peer, viewHash }) => this.#step({ type: 'viewHash', peer, viewHash }))

@@ -18,7 +18,7 @@ import type { Key } from '../codec/keys.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import { Gossip } from '../rpc/gossip.ts'
-import { CHANGES_MAX, type Changed, DELETED, readChanges, writeChanges } from '../rpc/gossip-messages.ts'
+import { CHANGES_MAX, type Changed, changesGossip, DELETED } from '../rpc/gossip-messages.ts'
 import { freshUntil } from '../store/lifetime.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -69,7 +69,7 @@ export class NearCaches {
 
   constructor(deps: NearCachesDeps) {
     this.#deps = deps
-    this.#gossip = new Gossip({ name: 'changes', write: writeChanges, read: readChanges }, deps)
+    this.#gossip = new Gossip('changes', changesGossip, deps)
     this.hotKeys = new HotKeys(deps)
     deps.catalog.declared.on(definition => this.declare(definition))
     deps.store.tombstoneAdded.on(tombstone => this.cleared(tombstone))

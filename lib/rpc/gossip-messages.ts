@@ -3,7 +3,7 @@
  *
  * Applications publish messages to topics. A number for each batch of one publisher shows duplicates.
  */
-import { type ByteReader, type ByteWriter, Malformed } from '../base/bytes.ts'
+import { Malformed } from '../base/bytes.ts'
 import {
   bytes,
   type Field,
@@ -22,7 +22,7 @@ export const CHANGES_MAX = 4_096
 /** The `expiresAtMs` of a change that leaves no value. */
 export const DELETED = 0
 
-const changesField = listOf(
+export const changesGossip = listOf(
   object({
     /**
      * `key`: this key has changed. The other kinds are range and tag tombstones, which kill all records below the
@@ -41,17 +41,7 @@ const changesField = listOf(
   CHANGES_MAX,
   'changes'
 )
-export type Changed = ValueOf<typeof changesField>[number]
-
-export function writeChanges(to: ByteWriter, changes: readonly Changed[]): void {
-  changesField.write(to, changes)
-}
-
-export function readChanges(from: ByteReader): readonly Changed[] {
-  const changes = changesField.read(from)
-  from.end('changes')
-  return changes
-}
+export type Changed = ValueOf<typeof changesGossip>[number]
 
 /** Larger data belongs into a cache, and its key into the message. */
 export const TOPIC_MESSAGE_BYTES_MAX = 64 * 1024
@@ -69,21 +59,10 @@ const batchNumber: Field<number> = {
 }
 
 /** A batch of messages to one topic. */
-const publishedField = object({
+export const topicGossip = object({
   publisher: peerText,
   instanceId: real,
   number: batchNumber,
   messages: listOf(bytes(TOPIC_MESSAGE_BYTES_MAX, 'message'), TOPIC_MESSAGES_MAX, 'messages')
 })
-export type Published = ValueOf<typeof publishedField>
-
-export function writePublished(to: ByteWriter, published: Published): void {
-  publishedField.write(to, published)
-}
-
-/** The messages are views of the bytes that are read. */
-export function readPublished(from: ByteReader): Published {
-  const published = publishedField.read(from)
-  from.end('what was published')
-  return published
-}
+export type Published = ValueOf<typeof topicGossip>

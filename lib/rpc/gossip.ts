@@ -7,11 +7,13 @@
  *
  * Members of several releases get the same bytes. So they have the oldest wire version of the sender, which stands first.
  */
+
 import { ByteReader, ByteWriter } from '../base/bytes.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { PubSub } from '../ports/pubsub.ts'
 import type { Cancel } from '../ports/runtime.ts'
+import { type Field, readWhole } from './fields.ts'
 import { readVersion, WIRE_VERSION_MIN } from './frame.ts'
 
 export interface GossipDeps {
@@ -23,29 +25,25 @@ export interface GossipDeps {
   readonly throttledLog: ThrottledLog
 }
 
-export interface GossipKind<T> {
-  /** Names the topic, together with the name of the mesh. */
-  readonly name: string
-  readonly write: (to: ByteWriter, value: T) => void
-  readonly read: (from: ByteReader) => T
-}
-
 export class Gossip<T> {
   readonly #deps: GossipDeps
-  readonly #kind: GossipKind<T>
+  readonly #name: string
+  readonly #field: Field<T>
   readonly #topic: string
 
-  constructor(kind: GossipKind<T>, deps: GossipDeps) {
+  /** The topic has this name, behind that of the mesh. */
+  constructor(name: string, field: Field<T>, deps: GossipDeps) {
     this.#deps = deps
-    this.#kind = kind
-    this.#topic = ['cachemesh', deps.mesh, ...(deps.region ? [deps.region] : []), kind.name].join('/')
+    this.#name = name
+    this.#field = field
+    this.#topic = ['cachemesh', deps.mesh, ...(deps.region ? [deps.region] : []), name].join('/')
   }
 
   tell(value: T): void {
     const to = new ByteWriter()
     to.version = WIRE_VERSION_MIN
     to.u8(to.version)
-    this.#kind.write(to, value)
+    this.#field.write(to, value)
     this.#deps.pubsub.publish(this.#topic, to.finish())
   }
 
@@ -61,11 +59,11 @@ export class Gossip<T> {
     try {
       const from = new ByteReader(bytes)
       readVersion(from)
-      return this.#kind.read(from)
+      return readWhole(this.#field, from)
     } catch (error) {
       this.#deps.stats.linksRefusedTotal++
-      const complaint = { err: error, type: `gossip of ${this.#kind.name}`, code: 'CACHEMESH_GOSSIP_REFUSED' }
-      this.#deps.throttledLog.warn(complaint, `refused a malformed gossip message about ${this.#kind.name}`)
+      const complaint = { err: error, type: `gossip of ${this.#name}`, code: 'CACHEMESH_GOSSIP_REFUSED' }
+      this.#deps.throttledLog.warn(complaint, `refused a malformed gossip message about ${this.#name}`)
       return undefined
     }
   }

@@ -18,16 +18,10 @@ import { customCodec, defaultCodec } from '../../lib/codec/values.ts'
 import { expandRange } from '../../lib/discovery/sources.ts'
 import { Refusal } from '../../lib/integrations/redis/replies.ts'
 import { RequestReader } from '../../lib/integrations/redis/requests.ts'
+import { readWhole } from '../../lib/rpc/fields.ts'
 import { type Frame, FrameBuilder, readFrame } from '../../lib/rpc/frame.ts'
-import {
-  type Published,
-  readChanges,
-  readPublished,
-  TOPIC_MESSAGE_BYTES_MAX,
-  writeChanges,
-  writePublished
-} from '../../lib/rpc/gossip-messages.ts'
-import { MESSAGE_TYPES, type MessageOf, type MessageType, readGossip, writeGossip } from '../../lib/rpc/messages.ts'
+import { changesGossip, type Published, TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../lib/rpc/gossip-messages.ts'
+import { MESSAGE_TYPES, type MessageOf, type MessageType, memberGossip } from '../../lib/rpc/messages.ts'
 import type { Dice } from './dice.ts'
 import { assemble, type Draft, draftOf, type Part, partOf, randomFrom, randomMessage } from './messages.ts'
 import { concat, mutated } from './mutate.ts'
@@ -83,10 +77,10 @@ export const DECODERS: readonly Decoder[] = [
       return 'accepted'
     }
   },
-  pubsubDecoder('gossip', 12, RECORDS, randomGossip, readGossip, writeGossip),
-  pubsubDecoder('changes', 6, RECORDS, randomChanges, readChanges, writeChanges),
+  pubsubDecoder('gossip', 12, RECORDS, randomGossip, from => readWhole(memberGossip, from), memberGossip.write),
+  pubsubDecoder('changes', 6, RECORDS, randomChanges, from => readWhole(changesGossip, from), changesGossip.write),
   // Each published message becomes a `Uint8Array`, and an empty message has only four bytes.
-  pubsubDecoder('published', 4, VIEWS, randomPublished, readNumbered, writePublished),
+  pubsubDecoder('published', 4, VIEWS, randomPublished, readNumbered, topicGossip.write),
   {
     name: 'greeting',
     share: 6,
@@ -264,11 +258,11 @@ function encodedFrame({ clockMs, viewHash, messages }: Frame): Uint8Array {
 
 export function randomGossip(dice: Dice): Draft {
   const { records } = randomMessage(dice, 'news') as MessageOf<'news'>
-  return draftOf(to => writeGossip(to, { teller: randomFrom(dice, from => from.text(256, 'teller')), records }))
+  return draftOf(to => memberGossip.write(to, { teller: randomFrom(dice, from => from.text(256, 'teller')), records }))
 }
 
 function randomChanges(dice: Dice): Draft {
-  return draftOf(to => writeChanges(to, randomFrom(dice, readChanges)))
+  return draftOf(to => changesGossip.write(to, randomFrom(dice, changesGossip.read)))
 }
 
 function randomPublished(dice: Dice): Draft {
@@ -280,11 +274,11 @@ function randomPublished(dice: Dice): Draft {
     randomFrom(dice, from => from.f64())
   ]
   const number = dice.chance(0.9) ? 1 + dice.below(1_000_000) : dice.number()
-  return draftOf(to => writePublished(to, { publisher, instanceId, number, messages }))
+  return draftOf(to => topicGossip.write(to, { publisher, instanceId, number, messages }))
 }
 
 function readNumbered(from: ByteReader): Published {
-  const published = readPublished(from)
+  const published = readWhole(topicGossip, from)
   if (!Number.isSafeInteger(published.number)) throw new Error('the number is not a safe integer')
   return published
 }

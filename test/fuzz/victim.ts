@@ -19,8 +19,9 @@ import { buildTable } from '../../lib/placement/partition-table.ts'
 import type { Clock } from '../../lib/ports/runtime.ts'
 import type { LinkEvents } from '../../lib/ports/transport.ts'
 import { Client } from '../../lib/rpc/client.ts'
+import { readWhole } from '../../lib/rpc/fields.ts'
 import { readFrame, WIRE_VERSION } from '../../lib/rpc/frame.ts'
-import { type Message, type MessageOf, readGossip } from '../../lib/rpc/messages.ts'
+import { type Message, type MessageOf, memberGossip } from '../../lib/rpc/messages.ts'
 import { Server } from '../../lib/rpc/server.ts'
 import { Process, seededRandom, World } from '../../lib/sim/world.ts'
 import { Store } from '../../lib/store/store.ts'
@@ -147,7 +148,7 @@ export class Victim {
   }
 
   hearGossip(bytes: Uint8Array): Verdict {
-    const isGossip = reads(() => readGossip(new ByteReader(bytes)))
+    const isGossip = reads(() => readWhole(memberGossip, new ByteReader(bytes)))
     const before = isGossip ? '' : this.#fingerprint()
     this.#hearGossip?.(concat(Uint8Array.of(WIRE_VERSION), bytes))
     if (!isGossip) this.#checkRefusal(before, 1)

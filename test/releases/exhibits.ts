@@ -9,10 +9,10 @@ import { defaultCodec } from '../../lib/codec/values.ts'
 import { readDiskFrame, writeDiskFrame } from '../../lib/features/persist/frame.ts'
 import { run } from '../../lib/features/structures/run.ts'
 import { CHANGE_LAYOUTS, CHANGE_REPLY_LAYOUTS } from '../../lib/rpc/change-messages.ts'
-import { object } from '../../lib/rpc/fields.ts'
+import { type Field, object, readWhole } from '../../lib/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../lib/rpc/frame.ts'
-import { readChanges, readPublished, writeChanges, writePublished } from '../../lib/rpc/gossip-messages.ts'
-import { LAYOUTS, MESSAGE_TYPES, type Message, readGossip, writeGossip } from '../../lib/rpc/messages.ts'
+import { changesGossip, topicGossip } from '../../lib/rpc/gossip-messages.ts'
+import { LAYOUTS, MESSAGE_TYPES, type Message, memberGossip } from '../../lib/rpc/messages.ts'
 import { Dice } from '../fuzz/dice.ts'
 import { randomFrom, randomMessage } from '../fuzz/messages.ts'
 import { record } from '../member-record.ts'
@@ -41,9 +41,9 @@ const FORMATS: Readonly<Record<string, Format>> = {
       return builder.finish(HEADER)
     }
   },
-  members: formatOf(readGossip, writeGossip),
-  changes: formatOf(readChanges, writeChanges),
-  topic: formatOf(readPublished, writePublished),
+  members: formatOf(memberGossip),
+  changes: formatOf(changesGossip),
+  topic: formatOf(topicGossip),
   greeting: { read: decodeGreeting, write: encodeGreeting },
   file: { read: readDiskFrame, write: frame => writeDiskFrame(frame, new Uint8Array(1_024)) },
   value: {
@@ -52,17 +52,17 @@ const FORMATS: Readonly<Record<string, Format>> = {
   }
 }
 
-function formatOf<T>(read: (from: ByteReader) => T, write: (to: ByteWriter, value: T) => void): Format {
+function formatOf<T>(field: Field<T>): Format {
   return {
     read: (bytes, version) => {
       const from = new ByteReader(bytes)
       from.version = version
-      return read(from)
+      return readWhole(field, from)
     },
     write: (value: T, version) => {
       const to = new ByteWriter()
       to.version = version
-      write(to, value)
+      field.write(to, value)
       return to.finish()
     }
   }
@@ -117,7 +117,7 @@ function gossip(): Sample[] {
   const dice = new Dice('gossip')
   return [
     ['members', { teller: 'a', records: [record('b', { zone: 'z', seat: 's' })] }],
-    ['changes', randomFrom(dice, readChanges)],
+    ['changes', randomFrom(dice, changesGossip.read)],
     ['topic', { publisher: 'a', instanceId: 5, number: 6, messages: [Uint8Array.of(1, 2), Uint8Array.of(3)] }],
     ['greeting', { kind: 'accept', offer: 258 }]
   ]

@@ -7,7 +7,18 @@
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
  */
 import { ByteReader, ByteWriter } from '../../base/bytes.ts'
-import { count, type Fields, flag, listOf, name, object, optional, peerText, real } from '../../rpc/fields.ts'
+import {
+  count,
+  type Fields,
+  flag,
+  listOf,
+  name,
+  object,
+  optional,
+  peerText,
+  readWhole,
+  real
+} from '../../rpc/fields.ts'
 import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
 import { entry, logState, tombstone } from '../../rpc/partition-messages.ts'
 
@@ -57,7 +68,5 @@ export function writeDiskFrame(frame: DiskFrame, memory: Uint8Array): Uint8Array
 export function readDiskFrame(bytes: Uint8Array): DiskFrame {
   const from = new ByteReader(bytes)
   readVersion(from, WIRE_VERSION_MIN)
-  const frame = FIELDS.read(from)
-  from.end('a frame')
-  return frame
+  return readWhole(FIELDS, from)
 }

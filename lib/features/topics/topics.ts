@@ -22,7 +22,7 @@ import type { MemberRecord } from '../../membership/view.ts'
 import { Emitter } from '../../observe/events.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { Gossip } from '../../rpc/gossip.ts'
-import { type Published, readPublished, TOPIC_MESSAGES_MAX, writePublished } from '../../rpc/gossip-messages.ts'
+import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../rpc/gossip-messages.ts'
 import type { Context } from '../../topology/context.ts'
 
 /** The pause after each batch: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
@@ -173,7 +173,7 @@ export class Topics {
   }
 
   #gossipOf(topic: string): Gossip<Published> {
-    return new Gossip({ name: `topic/${topic}`, write: writePublished, read: readPublished }, this.#deps)
+    return new Gossip(`topic/${topic}`, topicGossip, this.#deps)
   }
 }
 

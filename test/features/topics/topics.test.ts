@@ -10,7 +10,7 @@ import { defaultCodec } from '../../../lib/codec/values.ts'
 import { LISTENED_MAX, WAITING_MAX } from '../../../lib/features/topics/topics.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
 import { WIRE_VERSION_MIN } from '../../../lib/rpc/frame.ts'
-import { TOPIC_MESSAGE_BYTES_MAX, writePublished } from '../../../lib/rpc/gossip-messages.ts'
+import { TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/rpc/gossip-messages.ts'
 import { Process } from '../../../lib/sim/world.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, mesh, times } from '../../scenario/story.ts'
@@ -309,7 +309,7 @@ function publishAs(t: Cluster, publisher: string, instanceId: number, number = 1
   const to = new ByteWriter()
   const message = bytes ?? defaultCodec.encode('said', { topic: 'prices' })
   to.u8(WIRE_VERSION_MIN)
-  writePublished(to, { publisher, instanceId, number, messages: [message] })
+  topicGossip.write(to, { publisher, instanceId, number, messages: [message] })
   outsider(t).publish('cachemesh/sim/topic/prices', to.finish())
 }
 

@@ -2,14 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { ByteReader, ByteWriter, Malformed } from '../../../lib/base/bytes.ts'
 import { object, since, text } from '../../../lib/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../../lib/rpc/frame.ts'
-import {
-  KEYS_MAX,
-  MESSAGE_TYPES,
-  type MemberFields,
-  type Message,
-  readGossip,
-  writeGossip
-} from '../../../lib/rpc/messages.ts'
+import { KEYS_MAX, MESSAGE_TYPES, type MemberFields, type Message } from '../../../lib/rpc/messages.ts'
 import { record } from '../../member-record.ts'
 
 /** Frames that a member must refuse. `test/fuzz` sends random frames, and each message with random fields. */
@@ -87,13 +80,6 @@ describe('frames', () => {
     expectLimit(4_096, news)
     expectLimit(4_096, prints)
   })
-})
-
-it('gossip with an extra byte is malformed', () => {
-  const to = new ByteWriter()
-  writeGossip(to, { teller: 'a', records: [] })
-  const input = Uint8Array.from([...to.finish(), 0])
-  expect(() => readGossip(new ByteReader(input))).toThrow(Malformed)
 })
 
 it('a field of a later release is left out for older members, and has its value from before then', () => {

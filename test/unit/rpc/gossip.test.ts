@@ -2,6 +2,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { ThrottledLog } from '../../../lib/observe/log.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import type { Logger } from '../../../lib/ports/runtime.ts'
+import { real } from '../../../lib/rpc/fields.ts'
 import { Gossip } from '../../../lib/rpc/gossip.ts'
 import { ManualClock } from './manual-clock.ts'
 
@@ -27,10 +28,7 @@ beforeEach(() => {
       }
     }
   }
-  gossip = new Gossip(
-    { name: 'numbers', write: (to, told) => to.f64(told), read: from => from.f64() },
-    { mesh: 'shop', pubsub, stats, throttledLog }
-  )
+  gossip = new Gossip('numbers', real, { mesh: 'shop', pubsub, stats, throttledLog })
 })
 
 describe('gossip of one kind', () => {
@@ -51,6 +49,13 @@ describe('gossip of one kind', () => {
     listener?.(Uint8Array.of(1))
     expect([heard, stats.linksRefusedTotal]).toEqual([[], 1])
     expect(lines).toEqual(['refused a malformed gossip message about numbers'])
+  })
+
+  it('is malformed with an extra byte', () => {
+    gossip.listen(() => {})
+    gossip.tell(7)
+    listener?.(Uint8Array.of(...(published[0]?.message ?? []), 0))
+    expect(stats.linksRefusedTotal).toBe(1)
   })
 
   it('is not counted as malformed if a listener throws', () => {
