@@ -1,8 +1,10 @@
 /** `cachemesh/testing`: a whole mesh in one test, without sockets and without real time. */
+
 import { nodeTracing } from './adapters/diagnostics.ts'
 import { detachHere, drained } from './adapters/node-runtime.ts'
-import { checkNames, refuse, wholeNumber } from './api/validate.ts'
+import { checkNames, wholeNumber } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
+import { refuse } from './base/errors.ts'
 import { MEMBERS_MAX } from './rpc/fields.ts'
 import { Cluster, type ClusterOptions } from './sim/cluster.ts'
 

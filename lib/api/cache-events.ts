@@ -2,13 +2,13 @@
  * The listeners of one cache. Events of keys come from the event bus of the member. This file subscribes to it only
  * while the application listens.
  */
+import { refuse } from '../base/errors.ts'
 import { decodeKey, type Key } from '../codec/keys.ts'
 import { type CacheEventBus, type CacheEventMap, KEY_EVENTS } from '../observe/cache-events.ts'
 import { Emitter, guarded } from '../observe/events.ts'
 import type { Cancel, Logger } from '../ports/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
-import { refuse } from './validate.ts'
 import type { Warmed } from './warm-up.ts'
 
 export interface CacheListenersDeps {

@@ -5,7 +5,7 @@
  * To add an option, add a row to `CACHE_OPTIONS`, and a field to `CacheDefinition` for the code that uses it. An option
  * whose type depends on the keys or values also gets that type in `CacheOptions`.
  */
-import { MeshError } from '../base/errors.ts'
+import { MeshError, refuse } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs, ttlMs } from '../base/units.ts'
 import type { Key } from '../codec/keys.ts'
 import { customCodec, defaultCodec, type UserCodec, VALUE_BYTES_MAX } from '../codec/values.ts'
@@ -25,7 +25,7 @@ import {
 } from '../topology/cache-definition.ts'
 import { BITS_MAX, bitsFor } from './exists.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
-import { acksOf, type BackupAcks, checkText, isName, refuse, timerMs, wholeNumber } from './validate.ts'
+import { acksOf, type BackupAcks, checkText, isName, timerMs, wholeNumber } from './validate.ts'
 
 /** Near entries of hot keys, if the cache does not ask for any. */
 const NEAR_FOR_HOT_KEYS = Object.freeze({ maxEntries: 128, maxBytes: 1024 ** 2, isForHot: true })

@@ -3,7 +3,7 @@
  * refused, and the error shows the line to write instead.
  */
 import { unlessAborted } from '../base/async.ts'
-import { got, MeshError } from '../base/errors.ts'
+import { got, MeshError, refuse } from '../base/errors.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
 import { TIMEOUT_FACTOR } from '../client/read.ts'
 import { encodeKey, encodePrefix, type Key, type KeyPart } from '../codec/keys.ts'
@@ -177,7 +177,7 @@ interface AnyOptions extends GetOptions, SetOptions, DeleteOptions, FlushOptions
 
 export function checkCall(given: unknown, call: CallName, kind: CallKind, name: string): void {
   if (given === undefined) return
-  if (!isOptions(given)) throw notOptions(given, call, kind, name)
+  if (!isOptions(given)) return refuseOptions(given, call, kind, name)
   const where = kind === 'mesh' ? `${call} of the mesh` : `${call} of ${kind} '${name}'`
   if (LOADING_CALLS.has(call) && 'backupAcks' in given) throw onlyForWrites(where, name)
   checkNames(given, (kind === 'counter' && OF_COUNTER[call]) || SHAPES[call].options, where)
@@ -214,15 +214,12 @@ function isOptions(given: unknown): given is object {
   return Object.prototype.toString.call(given) === '[object Object]'
 }
 
-function notOptions(given: unknown, call: CallName, kind: CallKind, name: string): MeshError {
+function refuseOptions(given: unknown, call: CallName, kind: CallKind, name: string): never {
   const { before, options } = SHAPES[call]
   const line = `${kind}.${call}(${[...before, `{ ${optionMeantBy(given, options)} }`].join(', ')})`
   const unit = typeof given === 'number' ? '; a number is milliseconds' : ''
-  return new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected the ${ORDINALS[before.length]} argument of ${call} to be an object, got ${got(given)}. Write ${line}${unit}.`,
-    kind === 'mesh' ? {} : { cache: name }
-  )
+  const what = `the ${ORDINALS[before.length]} argument of ${call}`
+  return refuse(what, 'an object', given, `Write ${line}${unit}.`, kind === 'mesh' ? undefined : name)
 }
 
 /** The option that a caller most likely means with this argument, as code. */
@@ -333,10 +330,13 @@ export function entriesOf(
   const list = isIterable ? [...entries] : []
   const wrongAt = list.findIndex(entry => !Array.isArray(entry) || entry.length < 2 || entry.length > 3)
   if (isIterable && wrongAt === -1) return list
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected the entries of setMany of cache '${cache}' to be [key, value] or [key, value, { ttl }] each, got ${got(isIterable ? list[wrongAt] : entries)}. Write cache.setMany([['a', 1], ['b', 2]]).`,
-    { cache }
+  const [what, expected] = [`the entries of setMany of cache '${cache}'`, '[key, value] or [key, value, { ttl }] each']
+  return refuse(
+    what,
+    expected,
+    isIterable ? list[wrongAt] : entries,
+    "Write cache.setMany([['a', 1], ['b', 2]]).",
+    cache
   )
 }
 
@@ -347,8 +347,7 @@ export function encodeKeys(keys: unknown, call: CallName, cache: string): string
 }
 
 export function checkFunction(fn: unknown, what: string, line: string, cache: string): void {
-  if (typeof fn === 'function') return
-  throw new MeshError('ERR_MESH_OPTION', `Expected ${what} to be a function, got ${got(fn)}. Write ${line}.`, { cache })
+  if (typeof fn !== 'function') refuse(what, 'a function', fn, `Write ${line}.`, cache)
 }
 
 /** Keys may come from a stream. */
@@ -356,20 +355,14 @@ export function checkIterable(keys: unknown, call: CallName, cache: string): voi
   const isIterable =
     typeof keys === 'object' && keys !== null && (Symbol.iterator in keys || Symbol.asyncIterator in keys)
   if (isIterable) return
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected the keys of ${call} of cache '${cache}' to be an iterable of keys, got ${got(keys)}. Write cache.${call}(['a', 'b']), or use a stream of keys.`,
-    { cache }
-  )
+  const advice = `Write cache.${call}(['a', 'b']), or use a stream of keys.`
+  refuse(`the keys of ${call} of cache '${cache}'`, 'an iterable of keys', keys, advice, cache)
 }
 
 export function checkCursor(cursor: unknown, cache: string): void {
   if (typeof cursor === 'number' && Number.isInteger(cursor) && cursor >= 0) return
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected the cursor for scan of cache '${cache}' to be 0 or the cursor of the last call, got ${got(cursor)}. Write cache.scan(0).`,
-    { cache }
-  )
+  const what = `the cursor for scan of cache '${cache}'`
+  refuse(what, '0 or the cursor of the last call', cursor, 'Write cache.scan(0).', cache)
 }
 
 /** The version that the stored value must have. A stamp of 0 means that there must be no value. */

@@ -2,7 +2,7 @@
  * Counters: the interface that an application uses, and the class behind it. The primary of a key adds in one step, so
  * that no two adds overwrite each other.
  */
-import { got, MeshError } from '../base/errors.ts'
+import { MeshError, refuse } from '../base/errors.ts'
 import type { Duration } from '../base/units.ts'
 import { STORED } from '../client/read-request.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
@@ -100,13 +100,8 @@ export class CounterHandle implements Counter<Key> {
 
   async add(key: Key, by = 1, options?: AddOptions): Promise<Count> {
     this.#beginCall('add', options)
-    if (typeof by !== 'number' || !Number.isFinite(by)) {
-      throw new MeshError(
-        'ERR_MESH_OPTION',
-        `Expected what is added to counter '${this.name}' to be a finite number, got ${got(by)}. Write counter.add(key, 1).`,
-        { cache: this.name }
-      )
-    }
+    if (!Number.isFinite(by))
+      refuse(`what is added to counter '${this.name}'`, 'a finite number', by, 'Write counter.add(key, 1).', this.name)
     const ttlMs = ttlMsOf(this.definition, options)
     const backupTerms = backupTermsOf(this.definition, 'counter', options)
     const add = { type: 'add', ...addressOf(this.definition, key), by, ttlMs, ...backupTerms } as const
@@ -120,11 +115,8 @@ export class CounterHandle implements Counter<Key> {
   async set(key: Key, value: number, options?: AddOptions): Promise<void> {
     this.#beginCall('set', options)
     if (typeof value !== 'number' || !isExact(value)) {
-      throw new MeshError(
-        'ERR_MESH_OPTION',
-        `Expected the value for counter '${this.name}' to be a number within ±${Number.MAX_SAFE_INTEGER}, got ${got(value)}. Write counter.set(key, 5).`,
-        { cache: this.name }
-      )
+      const expected = `a number within ±${Number.MAX_SAFE_INTEGER}`
+      refuse(`the value for counter '${this.name}'`, expected, value, 'Write counter.set(key, 5).', this.name)
     }
     const count = { bytes: encodeCount(value), ttlMs: ttlMsOf(this.definition, options), keep: undefined }
     const backupTerms = backupTermsOf(this.definition, 'counter', options)

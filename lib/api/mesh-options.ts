@@ -2,7 +2,7 @@
  * The options of a mesh. They are checked once, when the mesh is created, and become frozen settings in which nothing is
  * optional. To add an option, add a row to `MESH_OPTIONS`, and a field to `MeshSettings` for the code that uses it.
  */
-import { MeshError } from '../base/errors.ts'
+import { MeshError, refuse } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs } from '../base/units.ts'
 import { asSource } from '../discovery/sources.ts'
 import type { Discovery, DiscoverySource } from '../ports/discovery.ts'
@@ -10,7 +10,7 @@ import type { Logger } from '../ports/runtime.ts'
 import { isLoopback } from '../ports/transport.ts'
 import { WEIGHT_MAX } from '../rpc/fields.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
-import { checkText, isName, refuse, timerMs, wholeNumber } from './validate.ts'
+import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
 
 export interface MeshSettings {
   readonly name: string

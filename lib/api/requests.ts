@@ -2,7 +2,7 @@
  * Builds the request of a call from its arguments, its options and the definition of the cache. All of them are checked
  * here, before anything is sent.
  */
-import { MeshError } from '../base/errors.ts'
+import { MeshError, refuse } from '../base/errors.ts'
 import { type Duration, ttlMs } from '../base/units.ts'
 import { type ReadOptions, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
@@ -31,7 +31,6 @@ import {
   ttlMsOf,
   withRemainingTtl
 } from './call-options.ts'
-import { refuse } from './validate.ts'
 
 export function writeOf(
   definition: CacheDefinition,

@@ -2,7 +2,7 @@
  * Checks that all options share. Each error says what was expected, what was given and what to write instead. A wrong
  * option is never replaced by a default, because nobody would notice.
  */
-import { got, MeshError } from '../base/errors.ts'
+import { got, MeshError, refuse } from '../base/errors.ts'
 import { durationMs, TIMER_MS_MAX } from '../base/units.ts'
 import { isWellFormed, utf8Bytes } from '../codec/text.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
@@ -71,10 +71,6 @@ export function timerMs(value: unknown, what: string): number {
   const ms = durationMs(value, what)
   if (ms <= TIMER_MS_MAX) return ms
   throw new MeshError('ERR_MESH_OPTION', `Expected ${what} to be at most 24 days, got ${got(value)}.`)
-}
-
-export function refuse(what: string, expected: string, value: unknown, advice: string): never {
-  throw new MeshError('ERR_MESH_OPTION', `Expected ${what} to be ${expected}, got ${got(value)}. ${advice}`)
 }
 
 /** A whole number in this range, ends included. */

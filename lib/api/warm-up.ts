@@ -3,7 +3,7 @@
  * for go first. The keys may be a long stream, because only a few of them are in memory at a time.
  */
 import { orAborted, pause, unlessAborted } from '../base/async.ts'
-import { got, isMeshError, MeshError } from '../base/errors.ts'
+import { isMeshError, MeshError, refuse } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Logger } from '../ports/runtime.ts'
 import type { Topology } from '../topology/topology.ts'
@@ -98,11 +98,8 @@ export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUp
 export function warmRate(rate: unknown, cache: string): number {
   if (rate === undefined) return DEFAULT_RATE
   if (typeof rate === 'number' && Number.isFinite(rate) && rate > 0) return rate
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected rate of warm of cache '${cache}' to be a number of keys a second above 0, got ${got(rate)}. Write cache.warm(keys, { rate: 200 }).`,
-    { cache }
-  )
+  const advice = 'Write cache.warm(keys, { rate: 200 }).'
+  return refuse(`rate of warm of cache '${cache}'`, 'a number of keys a second above 0', rate, advice, cache)
 }
 
 function noDataMember(cache: string): MeshError {

@@ -232,6 +232,11 @@ export function isMeshError(error: unknown, code?: ErrorCode): error is MeshErro
   return code === undefined || (error as MeshError).code === code
 }
 
+/** Throws the error for a wrong option or argument. */
+export function refuse(what: string, expected: string, value: unknown, advice: string, cache?: string): never {
+  throw new MeshError('ERR_MESH_OPTION', `Expected ${what} to be ${expected}, got ${got(value)}. ${advice}`, { cache })
+}
+
 /** Describes a refused value for a message: its type, and the value itself if it is short and harmless. */
 export function got(value: unknown): string {
   if (value === null || value === undefined) return `${value}`

@@ -2,7 +2,7 @@
  * Durations and sizes as people write them, like `'30s'` and `'64kb'`. They are converted once, where options come in.
  * All other code counts in milliseconds and bytes, and its names say so.
  */
-import { got, MeshError } from './errors.ts'
+import { refuse } from './errors.ts'
 
 /** A number is milliseconds. */
 export type Duration = number | `${number}${'ms' | 's' | 'm' | 'h' | 'd'}`
@@ -22,13 +22,9 @@ export function durationMs(
   alternative = ''
 ): number {
   const ms = parse(value, MS_PER)
-  if (ms === undefined || (min === 'positive' && ms === 0)) {
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected ${name} to be a duration ${min === 'zero' ? 'of 0 or more' : 'above 0'}${alternative}, got ${got(value)}. Write milliseconds or a text like '500ms', '30s', '5m', '1h' or '7d'.`
-    )
-  }
-  return ms
+  if (ms !== undefined && (ms > 0 || min === 'zero')) return ms
+  const expected = `a duration ${min === 'zero' ? 'of 0 or more' : 'above 0'}${alternative}`
+  return refuse(name, expected, value, "Write milliseconds or a text like '500ms', '30s', '5m', '1h' or '7d'.")
 }
 
 export function ttlMs(value: unknown, name: string): number {
@@ -37,13 +33,8 @@ export function ttlMs(value: unknown, name: string): number {
 
 export function byteCount(value: unknown, name: string): number {
   const bytes = parse(value, BYTES_PER)
-  if (bytes === undefined || bytes < 1) {
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected ${name} to be a size above 0, got ${got(value)}. Write bytes or a text like '64kb', '256mb' or '1gb'.`
-    )
-  }
-  return Math.floor(bytes)
+  if (bytes !== undefined && bytes >= 1) return Math.floor(bytes)
+  return refuse(name, 'a size above 0', value, "Write bytes or a text like '64kb', '256mb' or '1gb'.")
 }
 
 function parse(value: unknown, units: Readonly<Record<string, number>>): number | undefined {

@@ -20,7 +20,7 @@ import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { isIP } from 'node:net'
 import { unlessAborted } from '../../base/async.ts'
-import { got, MeshError } from '../../base/errors.ts'
+import { refuse } from '../../base/errors.ts'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address } from '../../ports/transport.ts'
 import { formatAddress } from '../listen-address.ts'
@@ -184,12 +184,9 @@ function searchList(resolvConf: string): { domains: readonly string[]; ndots: nu
 function checkName(name: unknown): void {
   const isName = typeof name === 'string' && name.length <= NAME_CHARACTERS_MAX && DNS_NAME.test(name)
   if (isName && isIP(name) === 0) return
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected the name for dns() to be a DNS name, got ${got(name)}. Write it without a port, like ` +
-      "dns('cache.shop.svc', { port: 7700 }) or dns('_mesh._tcp.cache.shop.svc', { port: 7700 }); fixed addresses " +
-      "belong in seeds(['10.0.0.5:7700'])."
-  )
+  const advice =
+    "Write it without a port, like dns('cache.shop.svc', { port: 7700 }) or dns('_mesh._tcp.cache.shop.svc', { port: 7700 }); fixed addresses belong in seeds(['10.0.0.5:7700'])."
+  refuse('the name for dns()', 'a DNS name', name, advice)
 }
 
 function checkOptions(name: string, o: unknown): void {
@@ -197,9 +194,6 @@ function checkOptions(name: string, o: unknown): void {
   checkOptionNames(o, ['port'], where, `dns('${name}', { port: 7700 })`)
   const { port } = o as { port?: unknown }
   if (Number.isInteger(port) && (port as number) >= 1 && (port as number) <= PORT_MAX) return
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected port of ${where} to be a whole number from 1 to ${PORT_MAX}, got ${got(port)}. Give the port the ` +
-      'members listen on, like { port: 7700 }.'
-  )
+  const advice = 'Give the port the members listen on, like { port: 7700 }.'
+  refuse(`port of ${where}`, `a whole number from 1 to ${PORT_MAX}`, port, advice)
 }

@@ -1,13 +1,9 @@
 /** The check of the options of a source. With a misspelt option, a member would look in another place without a word. */
-import { got, MeshError } from '../../base/errors.ts'
+import { MeshError, refuse } from '../../base/errors.ts'
 
 /** `where` names the call, and `example` is a correct one. */
 export function checkOptionNames(o: unknown, known: readonly string[], where: string, example: string): void {
-  if (typeof o !== 'object' || o === null)
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected the options of ${where} to be an object, got ${got(o)}. Write ${example}.`
-    )
+  if (typeof o !== 'object' || o === null) refuse(`the options of ${where}`, 'an object', o, `Write ${example}.`)
   const unknown = Object.keys(o).find(option => !known.includes(option))
   if (unknown !== undefined)
     throw new MeshError('ERR_MESH_OPTION', `Unknown option '${unknown}' of ${where}. Known are ${known.join(', ')}.`)

@@ -1,9 +1,9 @@
 /** Topics: messages to all processes that listen. This file checks the calls, and `topics.ts` sends the messages. */
 import { type Member, memberOf } from '../../api/member.ts'
 import type { Topic } from '../../api/topic.ts'
-import { checkText, refuse } from '../../api/validate.ts'
+import { checkText } from '../../api/validate.ts'
 import { waitUntil } from '../../base/async.ts'
-import { MeshError } from '../../base/errors.ts'
+import { MeshError, refuse } from '../../base/errors.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
