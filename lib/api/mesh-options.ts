@@ -264,7 +264,7 @@ function checkSecrets(given: unknown, listen: string | false, isInsecure: boolea
 }
 
 function checkSecret(secret: unknown): void {
-  if (typeof secret === 'string' && new TextEncoder().encode(secret).length >= SECRET_BYTES_MIN) return
+  if (typeof secret === 'string' && Buffer.byteLength(secret) >= SECRET_BYTES_MIN) return
   // The error never quotes the secret.
   const got = typeof secret === 'string' ? `${secret.length} characters` : typeof secret
   throw new MeshError(

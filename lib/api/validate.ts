@@ -4,7 +4,7 @@
  */
 import { got, MeshError, refuse } from '../base/errors.ts'
 import { durationMs, TIMER_MS_MAX } from '../base/units.ts'
-import { isWellFormed, utf8Bytes } from '../codec/text.ts'
+import { isWellFormed } from '../codec/text.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 
 const NAME_BYTES_MAX = 200
@@ -111,5 +111,5 @@ export function checkText(value: unknown, what: string, advice: string): string 
 /** Names are sent in messages and shown in reports. So they must be short and printable, and UTF-8 must not change them. */
 export function isName(value: unknown): value is string {
   if (typeof value !== 'string' || value === '' || /\p{Cc}/u.test(value)) return false
-  return isWellFormed(value) && utf8Bytes(value) <= NAME_BYTES_MAX
+  return isWellFormed(value) && Buffer.byteLength(value) <= NAME_BYTES_MAX
 }

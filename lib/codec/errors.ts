@@ -9,7 +9,7 @@
  * Encoding trusts no part of an error, because applications and drivers write them. Getters may throw, and a message
  * may be a whole page. Decoding accepts any text, because it may come from another process.
  */
-import { cutText, utf8Bytes } from './text.ts'
+import { cutText } from './text.ts'
 
 /** The largest encoded failure, in bytes of UTF-8. A longer one is reduced to name, code and a part of the message. */
 export const FAILURE_BYTES_MAX = 8 * 1024
@@ -41,7 +41,7 @@ interface Encoded {
 export function encodeFailure(thrown: unknown): string {
   const whole = describe(thrown, CAUSES_MAX)
   const text = JSON.stringify(whole)
-  if (utf8Bytes(text) <= FAILURE_BYTES_MAX) return text
+  if (Buffer.byteLength(text) <= FAILURE_BYTES_MAX) return text
   const { name, message, code } = whole
   return JSON.stringify({ name, message: cutText(message, SHORT_MESSAGE_UNITS_MAX), code })
 }

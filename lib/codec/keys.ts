@@ -12,7 +12,7 @@
  * never quote a long key.
  */
 import { got, MeshError } from '../base/errors.ts'
-import { isWellFormed, utf8Bytes } from './text.ts'
+import { isWellFormed } from './text.ts'
 
 export type KeyPart = string | number | boolean
 
@@ -116,7 +116,7 @@ function encodePart(part: unknown, index: number, cache: string): string {
 
 function checkSize(encoded: string, cache: string): void {
   const units = encoded.length - 1
-  const bytes = units > KEY_BYTES_MAX ? units : utf8Bytes(encoded) - 1
+  const bytes = units > KEY_BYTES_MAX ? units : Buffer.byteLength(encoded) - 1
   if (bytes > KEY_BYTES_MAX)
     throw refusal(
       cache,

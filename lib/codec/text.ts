@@ -1,5 +1,5 @@
 /**
- * Checks of a string before it becomes bytes: whether it survives, and how long it will be.
+ * Checks of a string before it becomes bytes: whether it survives, and where it may be cut.
  *
  * UTF-8 has no place for half of a surrogate pair. Encoders silently write U+FFFD instead, so two different strings
  * become one. Callers refuse the text if that matters.
@@ -13,22 +13,6 @@ interface WellFormed {
 export function isWellFormed(text: string): boolean {
   // Every supported Node has this method, but the type library of this project does not.
   return (text as unknown as WellFormed).isWellFormed()
-}
-
-/** The number of UTF-8 bytes of a text. A lone surrogate counts as the three bytes of U+FFFD. */
-export function utf8Bytes(text: string): number {
-  let bytes = text.length
-  for (let i = 0; i < text.length; i++) {
-    const unit = text.charCodeAt(i)
-    if (unit < 0x80) continue
-    // A pair takes four bytes for its two units: one more for each half.
-    bytes += unit < 0x800 || opensPair(text, i) ? 1 : 2
-    if (opensPair(text, i)) {
-      bytes += 1
-      i += 1
-    }
-  }
-  return bytes
 }
 
 /** Shortens a text to `unitsMax` code units. A shortened text ends with an ellipsis, and never with half a pair. */

@@ -19,7 +19,6 @@
  */
 import { prefixWithLength } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
-import { utf8Bytes } from '../codec/text.ts'
 import type { Stats } from '../observe/stats.ts'
 
 export const TOMBSTONES_MAX = { prefix: 1_024, tag: 32_768 } as const
@@ -231,7 +230,7 @@ export class RangeTombstones {
 }
 
 function bytesOf({ namespace, text }: RangeTombstone): number {
-  return OVERHEAD_BYTES + utf8Bytes(namespace) + utf8Bytes(text)
+  return OVERHEAD_BYTES + Buffer.byteLength(namespace) + Buffer.byteLength(text)
 }
 
 export function bytesOfTombstones(tombstones: readonly RangeTombstone[]): number {
