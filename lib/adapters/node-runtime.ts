@@ -4,12 +4,14 @@
  * Clocks, timers and `Math.random` are taken when this module loads. So the tests of an application may replace them.
  * This neither freezes its member nor makes all members choose alike.
  */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
 import { hasCallers } from '../base/async.ts'
 import { got } from '../base/errors.ts'
+import { TIMER_MS_MAX } from '../base/units.ts'
 import type { Cancel, Clock, Detach, Logger, Random } from '../ports/runtime.ts'
 
 const monotonicMs = performance.now.bind(performance)
@@ -26,9 +28,6 @@ const LATE_MS = 50
 
 /** A longer timer gets a millisecond more. Otherwise it would often fire too early, and wake the process twice. */
 const LONG_MS = 100
-
-/** The longest timeout of the platform. A longer one would fire at once, so a long wait takes several timers. */
-const TIMER_MS_MAX = 2 ** 31 - 1
 
 /**
  * The clock of this process. Its timers do not keep the process alive; `keepAliveForCallers` does that for calls under
@@ -51,6 +50,7 @@ function after(ms: number, fn: () => void): Cancel {
   let isCancelled = false
   let timer = arm(ms < LONG_MS ? ms : ms + 1)
 
+  // A timer above the limit would fire at once, so a long wait takes several timers.
   function arm(waitMs: number) {
     return startTimer(onTimer, Math.min(Math.ceil(waitMs), TIMER_MS_MAX)).unref()
   }

@@ -244,7 +244,7 @@ export class ByteReader {
   }
 }
 
-const NO_BYTES = new Uint8Array(0)
+export const NO_BYTES = new Uint8Array(0)
 
 /** Memory that is not zeroed: the writer writes each byte before anybody reads it. */
 function uninitialised(capacity: number): Uint8Array {

@@ -14,7 +14,7 @@
  * - Getters are read here and once more by the encoder.
  * - Named properties of an array with more than `NAMED_ITEMS_MAX` items are dropped.
  */
-import { kindOf, nameOf, type RichKind } from './rich-types.ts'
+import { kindOf, nameOf, type RichKind, startsWithMark } from './rich-types.ts'
 import { isWellFormed } from './text.ts'
 
 /** The most objects that may be nested in one another. Data is rarely deeper than ten, and a cycle has no end. */
@@ -27,7 +27,6 @@ export const DEPTH_MAX = 64
 const BYTES_MAX = 16 * 1024 * 1024
 
 const NAMED_ITEMS_MAX = 64
-const BYTE_ORDER_MARK = 0xfeff
 
 export interface EncodeRefusal {
   readonly path: string
@@ -87,7 +86,7 @@ function checkText(text: string, walk: Walk): Problem | undefined {
   if (!isWellFormed(text)) return newProblem('holds half of a surrogate pair: use toWellFormed() on it')
   walk.bytes += text.length
   // Decoders drop a leading byte order mark.
-  if (text.charCodeAt(0) === BYTE_ORDER_MARK) walk.isRich = true
+  if (startsWithMark(text)) walk.isRich = true
   return undefined
 }
 

@@ -214,7 +214,7 @@ function bytesOf(value: ArrayBufferView | ArrayBuffer): Buffer {
     : Buffer.from(value, 0, value.byteLength)
 }
 
-function startsWithMark(text: string): boolean {
+export function startsWithMark(text: string): boolean {
   return text.charCodeAt(0) === BYTE_ORDER_MARK
 }
 

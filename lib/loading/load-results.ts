@@ -8,7 +8,7 @@
  * A failure goes to each waiter once, and begins a pause for the key (PROTOCOL F6). A waiter that accepts a stale value
  * gets that instead.
  */
-import { recordName } from '../base/bytes.ts'
+import { NO_BYTES, recordName } from '../base/bytes.ts'
 import { decodeFailure } from '../codec/errors.ts'
 import { hasOneOf, NO_TAGS } from '../codec/tags.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
@@ -31,7 +31,6 @@ const LOCAL_RESULT_MS = 2_000
 const LOCAL_RESULT_BYTES_MAX = 64 * 1024
 /** How long a load may take if this member has not declared the cache. */
 export const LOAD_MS_MAX = 10 * 60_000
-const NO_BYTES = new Uint8Array(0)
 
 export interface LoadResultsDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'stats' | 'cacheEvents' | 'topology' | 'versions'> {

@@ -12,10 +12,12 @@
  *
  * `load-results.ts` stores the result and answers the waiters.
  */
+
 import { decodeKey } from '../codec/keys.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
-import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
+import type { LoadReason, MessageOf } from '../rpc/messages.ts'
+import type { Respond } from '../rpc/server.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
@@ -26,7 +28,6 @@ import type { PendingLoad, Waiter } from './single-flight.ts'
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
 
-type Respond = (reply: Reply) => void
 export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads'>
 /** The reason for a load, by the freshness that the read asks for. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const

@@ -5,6 +5,7 @@
  * and all must get the same. So values and errors are encoded even for this process. Otherwise `instanceof` would work
  * only for keys that are loaded where the caller is.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { got, isMeshError, LoadError, MeshError } from '../base/errors.ts'
 import { ttlMs } from '../base/units.ts'
 import { decodeFailure, encodeFailure } from '../codec/errors.ts'
@@ -69,14 +70,13 @@ export interface LoadRun {
 
 class LateLoad extends Error {}
 
-const NO_BYTES = new Uint8Array(0)
 /** The longest part of a key in a message. `error.key` has the whole key. */
 const KEY_UNITS_MAX = 100
 
 /** The result of a load that was aborted. No caller reads it. */
 export const ABORTED: LoadResult = {
-  ...{ code: 'ERR_MESH_LOAD_TIMEOUT', failure: 'nobody waits for this load any more', bytes: NO_BYTES },
-  ...{ negative: false, ttlMs: 0, keep: undefined, backups: 0, isAborted: true }
+  ...refused('ERR_MESH_LOAD_TIMEOUT', 'nobody waits for this load any more'),
+  isAborted: true
 }
 
 /** Loaders that wait for loads of their own cache may hold all permits. The gate cannot tell that from a slow origin. */

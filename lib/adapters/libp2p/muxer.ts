@@ -26,6 +26,7 @@
  * Not promised: that a dead peer is noticed. This file sends no pings. The failure detector does, and the keep-alive of
  * TCP frees dead connections.
  */
+import { NO_BYTES } from '../../base/bytes.ts'
 import './polyfill.ts'
 import { once } from 'node:events'
 import type {
@@ -185,8 +186,6 @@ export function lanesOf({ streams: [data, bulk] }: Pick<Connection, 'streams'>):
  * stream is reset, and `pubsub.ts` opens it again.
  */
 const WRITE_BYTES_MAX = 4 * 1024 * 1024
-
-export const NO_BYTES = new Uint8Array(0)
 
 /** One stream. Frames use `write` and `onBytes`. libp2p's own protocols use the inherited `send` and events. */
 export class MuxStream extends AbstractStream {

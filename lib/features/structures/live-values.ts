@@ -2,7 +2,10 @@
  * The hashes, sets and lists that commands have used last, decoded. A version names the bytes of a record. So a value that
  * was written in another way meanwhile is not found here.
  */
+
 import { LRUCache } from 'lru-cache'
+import { recordName } from '../../base/bytes.ts'
+import type { RecordKey } from '../../store/scan.ts'
 import { countOfParts, kindOf } from './parts.ts'
 import type { LiveValue } from './run.ts'
 
@@ -10,17 +13,12 @@ const BYTES_MAX = 32 * 1024 ** 2
 /** About the memory of a decoded value: for itself, for each of its parts, and for each encoded byte. */
 const BYTES_PER = { value: 1_024, part: 64, byte: 3 } as const
 
-interface Place {
-  readonly namespace: string
-  readonly key: string
-}
-
 export class LiveValues {
   readonly #values = new LRUCache<string, { live: LiveValue | undefined; stamp: number }>({ maxSize: BYTES_MAX })
 
   /** Takes the value out, because a command may change it. */
-  take({ namespace, key, stamp }: Place & { readonly stamp: number }): LiveValue | undefined {
-    const found = this.#values.get(`${namespace}\n${key}`)
+  take({ namespace, key, stamp }: RecordKey & { readonly stamp: number }): LiveValue | undefined {
+    const found = this.#values.get(recordName(namespace, key))
     if (found === undefined) return undefined
     const { live } = found
     found.live = undefined
@@ -28,10 +26,10 @@ export class LiveValues {
   }
 
   /** A text or a number is decoded faster than it is found here. */
-  keep({ namespace, key }: Place, stamp: number, live: LiveValue | undefined, bytes: Uint8Array): void {
+  keep({ namespace, key }: RecordKey, stamp: number, live: LiveValue | undefined, bytes: Uint8Array): void {
     if (live === undefined || kindOf(live.value) === 'string') return
     const size =
       BYTES_PER.value + BYTES_PER.part * countOfParts(live.value) + BYTES_PER.byte * (key.length + bytes.length)
-    this.#values.set(`${namespace}\n${key}`, { live, stamp }, { size })
+    this.#values.set(recordName(namespace, key), { live, stamp }, { size })
   }
 }

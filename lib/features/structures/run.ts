@@ -5,6 +5,7 @@
  *
  * So a small change of a large hash neither decodes nor encodes all of it.
  */
+import { NO_BYTES } from '../../base/bytes.ts'
 import { isMeshError } from '../../base/errors.ts'
 import type { Edit } from '../../codec/edits.ts'
 import { GrowingValue } from '../../codec/growing-value.ts'
@@ -55,7 +56,6 @@ interface EncodedOutcome {
 }
 
 const AT = { cache: 'commands', key: '' }
-const NO_REPLY = new Uint8Array(0)
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
 
@@ -99,7 +99,7 @@ export function run(
     // The bytes of a value may belong to the codec of an application, and a structure may be too large for any value.
     const isOfValue = isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')
     if (!(error instanceof Refusal) && !isOfValue) throw error
-    return { reply: NO_REPLY, refusal: error.message.slice(0, REFUSAL_LENGTH_MAX) }
+    return { reply: NO_BYTES, refusal: error.message.slice(0, REFUSAL_LENGTH_MAX) }
   }
 }
 
