@@ -11,7 +11,7 @@ import * as hashes from './hashes.ts'
 import { expire, persist, timeLeft } from './lifetimes.ts'
 import * as lists from './lists.ts'
 import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, type Terms } from './outcome.ts'
-import { kindOf, randomParts } from './parts.ts'
+import { countNames, hasName, kindOf, randomParts, removeParts } from './parts.ts'
 import * as sets from './sets.ts'
 import * as sortedSets from './sorted-sets.ts'
 import * as strings from './strings.ts'
@@ -61,27 +61,27 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   HGETALL: [0, 0, hashes.getAll],
   HKEYS: [0, 0, hashes.listFields],
   HVALS: [0, 0, hashes.listValues],
-  HLEN: [0, 0, hashes.countFields],
+  HLEN: [0, 0, countNames('hash')],
   HSTRLEN: [1, 1, hashes.lengthOfField],
-  HEXISTS: [1, 1, hashes.hasField],
-  HDEL: [1, MANY, hashes.deleteFields],
+  HEXISTS: [1, 1, hasName('hash')],
+  HDEL: [1, MANY, removeParts('hash')],
   HINCRBY: [2, 2, hashes.addToField],
   HINCRBYFLOAT: [2, 2, hashes.addDecimalToField],
   HRANDFIELD: [0, MANY, randomParts('hash', 'WITHVALUES')],
 
   SADD: [1, MANY, sets.addMembers],
-  SREM: [1, MANY, sets.removeMembers],
-  SISMEMBER: [1, 1, sets.hasMember],
+  SREM: [1, MANY, removeParts('set')],
+  SISMEMBER: [1, 1, hasName('set')],
   SMISMEMBER: [1, MANY, sets.hasMembers],
   SMEMBERS: [0, 0, sets.listMembers],
-  SCARD: [0, 0, sets.countMembers],
+  SCARD: [0, 0, countNames('set')],
   SPOP: [0, 1, sets.popMembers],
   SRANDMEMBER: [0, MANY, randomParts('set')],
 
   ZADD: [2, MANY, sortedSets.addScores],
   ZINCRBY: [2, 2, sortedSets.addToScore],
-  ZREM: [1, MANY, sortedSets.removeMembers],
-  ZCARD: [0, 0, sortedSets.countMembers],
+  ZREM: [1, MANY, removeParts('zset')],
+  ZCARD: [0, 0, countNames('zset')],
   ZSCORE: [1, 1, sortedSets.getScore],
   ZMSCORE: [1, MANY, sortedSets.getScores],
   ZRANK: [1, 1, sortedSets.rank(false)],
@@ -120,7 +120,8 @@ export const COMMAND_NAMES: ReadonlySet<string> = new Set(Object.keys(COMMANDS))
 
 /** Runs a command on a decoded value. */
 export function outcomeOf(name: string, given: readonly Uint8Array[], held: Held | undefined, terms: Terms): Outcome {
-  const [least, most, command] = rowOf(name)
+  if (!COMMAND_NAMES.has(name)) throw new Refusal(`ERR unknown command '${name}'`)
+  const [least, most, command] = COMMANDS[name as CommandName]
   if (given.length < least || given.length > most)
     throw new Refusal(`ERR wrong number of arguments for '${name.toLowerCase()}' command`)
   const outcome = command(given.map(bufferOf), held, terms)
@@ -131,9 +132,4 @@ export function outcomeOf(name: string, given: readonly Uint8Array[], held: Held
 
 function changesOnlyLifetime({ change }: Outcome): boolean {
   return typeof change === 'object' && change.value === undefined && change.edits === undefined
-}
-
-function rowOf(name: string): Row {
-  if (Object.hasOwn(COMMANDS, name)) return COMMANDS[name as CommandName]
-  throw new Refusal(`ERR unknown command '${name}'`)
 }

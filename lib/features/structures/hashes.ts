@@ -2,7 +2,7 @@
 import type { Edit } from '../../codec/edits.ts'
 import { exactSum, sumOf } from './decimals.ts'
 import { bytesOf, type Command, type CommandReply, integerOf, Refusal, replyLimit, textOf } from './outcome.ts'
-import { bytesOfName, copied, edited, nameOf, namesIn, partsOf } from './parts.ts'
+import { bytesOfName, copied, edited, nameOf, partsOf } from './parts.ts'
 
 /** `HSET` and `HMSET`. `replyOf` gets the number of new fields. */
 export function setFields(name: string, replyOf: (added: number) => CommandReply): Command {
@@ -47,18 +47,9 @@ export const listFields: Command = (_, held) => ({ reply: [...partsOf('hash', he
 
 export const listValues: Command = (_, held) => ({ reply: [...partsOf('hash', held).values()].map(bytesOf) })
 
-export const countFields: Command = (_, held) => ({ reply: partsOf('hash', held).size })
-
 export const lengthOfField: Command = ([field], held) => ({
   reply: valueIn(partsOf('hash', held), field)?.length ?? 0
 })
-
-export const hasField: Command = ([field], held) => ({ reply: Number(partsOf('hash', held).has(nameOf(field))) })
-
-export const deleteFields: Command = (given, held) => {
-  const deleted = namesIn(partsOf('hash', held), given)
-  return { reply: deleted.length, ...edited('hash', held, deleted) }
-}
 
 export const addToField: Command = ([field, given], held) => {
   const by = integerOf(given)

@@ -34,6 +34,9 @@ interface Structures {
 /** The types of values, in the words of Redis. */
 export type Kind = keyof Structures | 'string'
 
+/** The parts of these types have names. */
+type Named = 'hash' | 'set' | 'zset'
+
 const EMPTY: { readonly [K in keyof Structures]: () => Structures[K] } = {
   hash: () => new Map(),
   set: () => new Set(),
@@ -87,9 +90,23 @@ export function countOfParts(value: unknown): number {
   return value instanceof Set ? value.size : (value as unknown[]).length
 }
 
-/** The edits that delete those of the names that exist. */
-export function namesIn(parts: { has(name: string): boolean }, given: readonly Buffer[]): Edit[] {
-  return [...new Set(given.map(nameOf))].filter(name => parts.has(name)).map(name => [name])
+/** `HDEL`, `SREM` and `ZREM`. They delete those of the names that exist. */
+export function removeParts(kind: Named): Command {
+  return (given, held) => {
+    const parts = partsOf(kind, held)
+    const edits = [...new Set(given.map(nameOf))].filter(name => parts.has(name)).map(name => [name])
+    return { reply: edits.length, ...edited(kind, held, edits) }
+  }
+}
+
+/** `HLEN`, `SCARD` and `ZCARD`. */
+export function countNames(kind: Named): Command {
+  return (_, held) => ({ reply: partsOf(kind, held).size })
+}
+
+/** `HEXISTS` and `SISMEMBER`. */
+export function hasName(kind: Named): Command {
+  return ([name], held) => ({ reply: Number(partsOf(kind, held).has(nameOf(name))) })
 }
 
 /** An argument is a part of a message, and would hold all of it. */
@@ -133,7 +150,7 @@ export function textOfScore(score: number): string {
  * `HRANDFIELD` and its relatives. Without a count they return one name, or null. `option` is the word that asks for the
  * values too.
  */
-export function randomParts(kind: 'hash' | 'set' | 'zset', option?: string): Command {
+export function randomParts(kind: Named, option?: string): Command {
   return ([count, word, ...more], held, { random }) => {
     const wanted = count === undefined ? 1 : integerOf(count)
     if (more.length > 0 || (word !== undefined && wordOf(word) !== option)) throw new Refusal(SYNTAX_ERROR)

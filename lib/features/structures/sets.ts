@@ -1,6 +1,6 @@
 /** Commands on a set, which is a Set of members. */
 import { type Command, countOf } from './outcome.ts'
-import { bytesOfName, chosenFrom, edited, nameOf, namesIn, partsOf } from './parts.ts'
+import { bytesOfName, chosenFrom, edited, nameOf, partsOf } from './parts.ts'
 
 export const addMembers: Command = (given, held) => {
   const members = partsOf('set', held)
@@ -9,21 +9,12 @@ export const addMembers: Command = (given, held) => {
   return { reply: added.length, ...edited('set', held, edits) }
 }
 
-export const removeMembers: Command = (given, held) => {
-  const removed = namesIn(partsOf('set', held), given)
-  return { reply: removed.length, ...edited('set', held, removed) }
-}
-
-export const hasMember: Command = ([member], held) => ({ reply: Number(partsOf('set', held).has(nameOf(member))) })
-
 export const hasMembers: Command = (given, held) => {
   const members = partsOf('set', held)
   return { reply: given.map(member => Number(members.has(nameOf(member)))) }
 }
 
 export const listMembers: Command = (_, held) => ({ reply: new Set([...partsOf('set', held)].map(bytesOfName)) })
-
-export const countMembers: Command = (_, held) => ({ reply: partsOf('set', held).size })
 
 /** Takes members out by chance. Without a count it takes one, and returns it alone. */
 export const popMembers: Command = ([count], held, { random }) => {

@@ -11,7 +11,7 @@ import {
   textOf,
   wordOf
 } from './outcome.ts'
-import { bytesOfName, edited, nameOf, namesIn, partsOf, textOfScore } from './parts.ts'
+import { bytesOfName, edited, nameOf, partsOf, textOfScore } from './parts.ts'
 import { firstPlace, type Places, placesBetween, type Ranked, type Select, scoreOf, selectBetween } from './ranges.ts'
 
 type Scores = ReadonlyMap<string, number>
@@ -104,13 +104,6 @@ function addOptionsOf(given: CommandArguments) {
 }
 
 export const addToScore: Command = (given, ...rest) => addScores([Buffer.from('INCR'), ...given], ...rest)
-
-export const removeMembers: Command = (given, held) => {
-  const removed = namesIn(partsOf('zset', held), given)
-  return { reply: removed.length, ...edited('zset', held, removed) }
-}
-
-export const countMembers: Command = (_, held) => ({ reply: partsOf('zset', held).size })
 
 export const getScores: Command = (given, held) => {
   const scores = partsOf('zset', held)
