@@ -6,14 +6,15 @@ import { Persistence } from './persistence.ts'
 export function persistOn(disk: Disk): MakeFeature {
   return modules => {
     const persistence = new Persistence({ ...modules, disk })
+    const { writer } = persistence
     return {
       life: {
         joined: () => persistence.restore(),
         allowsWeight: () => !persistence.isReturning,
-        gauges: () => ({ diskBytes: persistence.bytes, diskLagMs: persistence.lagMs }),
-        resigned: () => persistence.close(),
-        isBusy: () => persistence.isBusy,
-        stop: () => persistence.stop()
+        gauges: () => ({ diskBytes: writer.bytes, diskLagMs: writer.lagMs }),
+        resigned: () => writer.close(),
+        isBusy: () => writer.isBusy,
+        stop: () => writer.stop()
       }
     }
   }

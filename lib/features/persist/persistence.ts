@@ -12,18 +12,15 @@
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
-import type { Partitions } from '../../partition/partitions.ts'
-import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile, type Disk, type LeftFrames } from '../../ports/disk.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
-import type { Store } from '../../store/store.ts'
 import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { placementHashOf } from '../../topology/partition-map.ts'
 import { countWithKeys } from '../../topology/recent-losses.ts'
 import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
-import { Replay } from './replay.ts'
+import { Replay, type ReplayDeps } from './replay.ts'
 import { DiskWriter } from './writer.ts'
 
 /** Files of another container may belong to a running process. One that writes nothing for so long has ended. */
@@ -32,11 +29,7 @@ const OPEN_MS_MAX = 3_500
 const OTHERS_MS_MAX = 5_000
 const DISK_MS_MAX = 10_000
 
-export interface PersistenceDeps
-  extends Pick<Context, 'self' | 'mesh' | 'clock' | 'meshClock' | 'topology' | 'versions' | 'log'> {
-  readonly store: Store
-  readonly partitions: Partitions
-  readonly writeLog: WriteLog
+export interface PersistenceDeps extends ReplayDeps, Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'log'> {
   readonly disk: Disk
 }
 
@@ -50,10 +43,11 @@ interface Restored {
 export class Persistence {
   /** This member cannot say yet what is in its files, so others wait for it (PROTOCOL D3). */
   isReturning = true
+  readonly writer: DiskWriter
   readonly #deps: PersistenceDeps
   readonly #placement: number
   readonly #follower: DiskFollower
-  readonly #writer: DiskWriter
+
   readonly #startedMs: number
   /** Whether each cache is written. An entry outlasts the declaration, because records in the files still need their changes. */
   readonly #isWritten = new Map<string, boolean>()
@@ -61,28 +55,17 @@ export class Persistence {
   constructor(deps: PersistenceDeps) {
     this.#deps = deps
     const { mesh, clock, store, versions } = deps
-    const placement = placementHashOf(mesh)
-    const follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#isPersisted(namespace) })
-    this.#placement = placement
-    this.#follower = follower
-    this.#writer = new DiskWriter({ ...deps, placement, follower })
+    this.#placement = placementHashOf(mesh)
+    this.#follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#isPersisted(namespace) })
+    this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower })
     this.#startedMs = clock.monotonic()
     deps.partitions.requests.hold()
     versions.learned.on(({ namespace, persist }) => {
       const wasWritten = this.#isPersisted(namespace) === true
       this.#isWritten.set(namespace, persist)
-      if (wasWritten && !persist) this.#writer.purge()
-      else if (!wasWritten && persist && store.usageOf(namespace).records > 0) follower.writeAllAgain()
+      if (wasWritten && !persist) this.writer.purge()
+      else if (!wasWritten && persist && store.usageOf(namespace).records > 0) this.#follower.writeAllAgain()
     })
-  }
-
-  /** Bytes of the files. */
-  get bytes(): number {
-    return this.#writer.bytes
-  }
-
-  get lagMs(): number {
-    return this.#writer.lagMs
   }
 
   /** Undefined if no member has declared the cache, and the files had no record of it. */
@@ -102,11 +85,11 @@ export class Persistence {
       restored = left && (await this.#read(left))
       await this.#inTime(disk.begin())
     } catch (error) {
-      this.#writer.broke(error)
+      this.writer.broke(error)
     }
     partitions.requests.release()
     const last = restored?.last
-    this.#writer.start(last, restored?.bytes, restored?.frames)
+    this.writer.start(last, restored?.bytes, restored?.frames)
     const areOthersHere = (): boolean =>
       countWithKeys(topology.members()) >= (last?.members ?? 0) || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
@@ -124,24 +107,6 @@ export class Persistence {
     log.warn(
       { code: 'CACHEMESH_NOT_BACK' },
       `${missing} of ${members} processes are not back from the disk. Values that only they had are missing until then. For a minute, changes that depend on such a value are refused, so that they do not begin it anew. If there are fewer processes now, ignore this.`
-    )
-  }
-
-  /** The files keep the records that this member hands over to others. */
-  close(): Promise<void> {
-    return this.#writer.close()
-  }
-
-  get isBusy(): boolean {
-    return this.#writer.isBusy
-  }
-
-  stop(): void {
-    const { log, disk } = this.#deps
-    if (!this.isBusy) return
-    log.warn(
-      { code: 'CACHEMESH_DISK' },
-      `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer deadline`
     )
   }
 
@@ -217,12 +182,11 @@ export class Persistence {
   async *#eachInTime(frames: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const iterator = frames[Symbol.asyncIterator]()
     try {
-      for (
-        let next = await this.#inTime(iterator.next());
-        next.done !== true;
-        next = await this.#inTime(iterator.next())
-      )
+      for (;;) {
+        const next = await this.#inTime(iterator.next())
+        if (next.done === true) return
         yield next.value
+      }
     } finally {
       await this.#inTime(Promise.resolve(iterator.return?.()))
     }
@@ -233,7 +197,7 @@ export class Persistence {
     for (const namespace of namespaces) {
       const isPersisted = this.#isPersisted(namespace)
       if (isPersisted === undefined) this.#isWritten.set(namespace, true)
-      else if (!isPersisted) this.#writer.purge()
+      else if (!isPersisted) this.writer.purge()
     }
   }
 }

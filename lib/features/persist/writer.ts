@@ -118,11 +118,21 @@ export class DiskWriter {
     this.#mustBeginFile = true
   }
 
-  /** Writes what is missing, and ends. */
+  /** Writes what is missing, and ends. The files keep the records that this member hands over to others. */
   async close(): Promise<void> {
     this.#isClosing = true
     this.#endPause()
     await Promise.race([this.#writing, pause(this.#deps.clock, CLOSE_MS_MAX)])
+  }
+
+  /** The member ends. It warns if the files still lack something. */
+  stop(): void {
+    const { log, disk } = this.#deps
+    if (!this.isBusy) return
+    log.warn(
+      { code: 'CACHEMESH_DISK' },
+      `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer deadline`
+    )
   }
 
   /** Half of the files would bring old values back, so all of them go. */
