@@ -16,10 +16,11 @@
  * member gets only messages that are published while it listens. Members that have just joined may not be in its view yet.
  */
 
+import { LRUCache } from 'lru-cache'
 import { MeshError } from '../../base/errors.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { MemberRecord } from '../../membership/view.ts'
-import { Emitter } from '../../observe/events.ts'
+import { guarded, tellEach } from '../../observe/events.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { Gossip } from '../../rpc/gossip.ts'
 import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../rpc/gossip-messages.ts'
@@ -33,19 +34,20 @@ const LAST_NUMBERS_MAX = 16_384
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
 export const LISTENED_MAX = 128
 
-export interface TopicsDeps
-  extends Pick<
-    Context,
-    'self' | 'instanceId' | 'mesh' | 'clock' | 'detach' | 'log' | 'pubsub' | 'stats' | 'throttledLog' | 'topology'
-  > {}
+export type TopicsDeps = Pick<
+  Context,
+  'self' | 'instanceId' | 'mesh' | 'clock' | 'detach' | 'log' | 'pubsub' | 'stats' | 'throttledLog' | 'topology'
+>
 
 type OnMessage = (message: unknown, from: MemberRecord) => unknown
 
+/** Gets each message of a topic, still as bytes. */
+type Listener = (message: { readonly bytes: Uint8Array; readonly from: MemberRecord }) => void
+
 /** A topic with listeners in this member. */
 interface Listened {
-  readonly events: Emitter<Record<string, { readonly bytes: Uint8Array; readonly from: MemberRecord }>>
+  readonly listeners: Set<Listener>
   readonly stop: Cancel
-  listeners: number
 }
 
 export class Topics {
@@ -53,7 +55,7 @@ export class Topics {
   readonly #outgoing = new Outgoing()
   readonly #listened = new Map<string, Listened>()
   /** The number of the last batch of each process and topic. Gossip may double a batch, or deliver it late. */
-  readonly #lastNumbers = new Map<string, number>()
+  readonly #lastNumbers = new LRUCache<string, number>({ maxSize: LAST_NUMBERS_MAX, sizeCalculation: () => 1 })
   #number = 0
   /** Numbers the messages of this member. A new listener does not get those that were published before it. */
   readonly #publishNumbers = new WeakMap<Uint8Array, number>()
@@ -82,19 +84,15 @@ export class Topics {
   /** Each listener gets a copy of its own. The returned function ends the subscription. */
   listen(topic: string, onMessage: OnMessage): Cancel {
     const listened = this.#listened.get(topic) ?? this.#beginListening(topic)
-    listened.listeners++
     const since = this.#published
-    const stop = listened.events.on(topicEvent(topic), ({ bytes, from }) => {
+    const listener: Listener = guarded(this.#deps.log, `topic ${topic}`, ({ bytes, from }) => {
       if ((this.#publishNumbers.get(bytes) ?? Infinity) <= since) return
       const read = this.#read(topic, bytes)
       return read === undefined ? undefined : onMessage(read.message, from)
     })
-    let isSubscribed = true
+    listened.listeners.add(listener)
     return () => {
-      if (!isSubscribed) return
-      isSubscribed = false
-      stop()
-      if (--listened.listeners > 0) return
+      if (!listened.listeners.delete(listener) || listened.listeners.size > 0) return
       listened.stop()
       this.#listened.delete(topic)
     }
@@ -116,11 +114,8 @@ export class Topics {
         `This member listens to ${LISTENED_MAX} topics already, which is the limit, so it cannot listen to '${topic}'. Use fewer topics, and tell messages apart by their content.`
       )
     }
-    const listened: Listened = {
-      events: new Emitter(this.#deps.log),
-      stop: this.#gossipOf(topic).listen(published => this.#receive(topic, published)),
-      listeners: 0
-    }
+    const stop = this.#gossipOf(topic).listen(published => this.#receive(topic, published))
+    const listened = { listeners: new Set<Listener>(), stop }
     this.#listened.set(topic, listened)
     return listened
   }
@@ -144,19 +139,22 @@ export class Topics {
     if (record !== undefined) this.#deliver(topic, messages, record)
   }
 
-  #receive(topic: string, published: Published): void {
-    const { publisher, instanceId, messages } = published
+  #receive(topic: string, { publisher, instanceId, number, messages }: Published): void {
     const record = this.#deps.topology.recordOf(publisher)
     if (record === undefined || record.instanceId !== instanceId || record.status === 'dead') return
-    if (isNew(topic, published, this.#lastNumbers)) this.#deliver(topic, messages, record)
+    // This batch or a later one of the same process may have arrived before. Each topic takes its own paths.
+    const name = `${publisher} ${instanceId} ${topic}`
+    if (number <= (this.#lastNumbers.peek(name) ?? 0)) return
+    this.#lastNumbers.set(name, number)
+    this.#deliver(topic, messages, record)
   }
 
   /** Listeners run outside any request context. Otherwise they would see that of the first publisher in this turn. */
   #deliver(topic: string, messages: readonly Uint8Array[], from: MemberRecord): void {
-    const events = this.#listened.get(topic)?.events
-    if (events === undefined) return
+    const listeners = this.#listened.get(topic)?.listeners
+    if (listeners === undefined) return
     this.#deps.detach(() => {
-      for (const bytes of messages) events.emit(topicEvent(topic), { bytes, from })
+      for (const bytes of messages) tellEach(listeners, listener => listener({ bytes, from }))
     })
   }
 
@@ -175,20 +173,6 @@ export class Topics {
   #gossipOf(topic: string): Gossip<Published> {
     return new Gossip(`topic/${topic}`, topicGossip, this.#deps)
   }
-}
-
-/** False if this batch or a later one of the same process has arrived before. Each topic takes its own paths. */
-function isNew(topic: string, { publisher, instanceId, number }: Published, lastNumbers: Map<string, number>): boolean {
-  const name = `${publisher} ${instanceId} ${topic}`
-  if (number <= (lastNumbers.get(name) ?? 0)) return false
-  lastNumbers.delete(name)
-  lastNumbers.set(name, number)
-  if (lastNumbers.size > LAST_NUMBERS_MAX) lastNumbers.delete(lastNumbers.keys().next().value as string)
-  return true
-}
-
-function topicEvent(topic: string): string {
-  return `topic ${topic}`
 }
 
 /** Messages of all topics that may wait in one member. */
