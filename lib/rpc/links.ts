@@ -67,6 +67,8 @@ interface Link {
   lastFrameAtMs: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
+  /** Ends the wait for its hello. */
+  readonly disarm: Cancel
 }
 
 export class Links implements LinkEvents {
@@ -88,7 +90,6 @@ export class Links implements LinkEvents {
   readonly #deps: LinksDeps
   readonly #listeners = new Map<string, (peer: PeerId, message: never) => void>()
   readonly #links = new Map<PeerId, Link>()
-  readonly #helloDeadlines = new Map<PeerId, Cancel>()
   readonly #clockVote: ClockVote
   readonly #inbox: Inbox
   #hasMetMesh = false
@@ -156,16 +157,20 @@ export class Links implements LinkEvents {
   }
 
   onUp(peer: PeerId, relay?: PeerId): void {
-    const link = { relay, hello: undefined, isUp: false, region: undefined, lastFrameAtMs: 0, viewHash: undefined }
+    const { clock, outbox, hello } = this.#deps
+    const tooLate = `it has not accepted this member within ${HELLO_MS_MAX} ms`
+    outbox.open(peer, hello())
+    const disarm = clock.after(HELLO_MS_MAX, () => void this.#refuse(peer, tooLate))
+    const link = {
+      relay,
+      hello: undefined,
+      isUp: false,
+      region: undefined,
+      lastFrameAtMs: 0,
+      viewHash: undefined,
+      disarm
+    }
     this.#links.set(peer, link)
-    this.#deps.outbox.open(peer, this.#deps.hello())
-    this.#helloDeadlines.set(
-      peer,
-      this.#deps.clock.after(
-        HELLO_MS_MAX,
-        () => void this.#refuse(peer, `it has not accepted this member within ${HELLO_MS_MAX} ms`)
-      )
-    )
   }
 
   onDown(peer: PeerId, reason: string): void {
@@ -173,7 +178,7 @@ export class Links implements LinkEvents {
     this.#inbox.finish()
     const link = this.#links.get(peer)
     this.#links.delete(peer)
-    this.#helloArrived(peer)
+    link?.disarm()
     this.#deps.outbox.close(peer)
     this.#deps.log.debug({ peer, reason }, 'link down')
     if (link?.hello === undefined || !link.isUp) return this.refused.emit(peer)
@@ -271,7 +276,7 @@ export class Links implements LinkEvents {
   #greeted(peer: PeerId, link: Link): void {
     const hello = link.hello as MessageOf<'hello'>
     link.isUp = true
-    this.#helloArrived(peer)
+    link.disarm()
     this.#clockVote.linkUp(peer)
     const { region } = hello
     if (this.#isNear(region)) return this.up.emit({ peer, hello, relay: link.relay })
@@ -283,11 +288,6 @@ export class Links implements LinkEvents {
   #isNear(region: string): boolean {
     const own = this.#deps.hello().region
     return region === own || region === '' || own === ''
-  }
-
-  #helloArrived(peer: PeerId): void {
-    this.#helloDeadlines.get(peer)?.()
-    this.#helloDeadlines.delete(peer)
   }
 
   /** The reason to refuse the link. It ends up in logs, so text of the peer is quoted and cannot forge a line. */

@@ -47,25 +47,17 @@ export interface ServerDeps {
 const OVERLOADED = { type: 'overloaded' } as const
 
 export class Server {
-  readonly #self: PeerId
-  readonly #outbox: Outbox
-  readonly #stats: Stats
-  readonly #throttledLog: ThrottledLog
+  readonly #deps: ServerDeps
   readonly #handlers = new Map<string, Handler<never>>()
   readonly #open = new Map<PeerId, Map<number, Cancel>>()
   /** Requests that wait until this member trusts its view. Their callers limit the wait. */
   readonly #held = new Set<() => void>()
   /** The trace of the next request of a peer. */
   readonly #traceparents = new Map<PeerId, { readonly call: number; readonly text: string }>()
-  readonly #tracing: Pick<Tracing, 'serve'>
   #admission: Admission | undefined
 
   constructor(deps: ServerDeps) {
-    this.#self = deps.self
-    this.#tracing = deps.tracing
-    this.#outbox = deps.outbox
-    this.#stats = deps.stats
-    this.#throttledLog = deps.throttledLog
+    this.#deps = deps
   }
 
   /** Registers the handler for a type of request. */
@@ -103,13 +95,13 @@ export class Server {
     // A peer that uses a call number twice must not leave the earlier request open for ever.
     this.cancel(peer, call)
     if (open.size >= REQUESTS_PER_PEER_MAX) return void this.#refuse(peer, call)
-    this.#stats.requestsServedTotal++
+    this.#deps.stats.requestsServedTotal++
     let last: Reply | undefined
     const respond = (reply: Reply): void => {
       if (last !== undefined) return
       if (reply.type !== 'waiting' && !('last' in reply && !reply.last)) last = reply
       if (last !== undefined) open.delete(call)
-      if (!this.#outbox.post(peer, call, reply)) this.#refuse(peer, call, reply.type === 'changed')
+      if (!this.#deps.outbox.post(peer, call, reply)) this.#refuse(peer, call, reply.type === 'changed')
     }
     const serve = () => this.#guarded(peer, request, respond, () => this.serve(peer, request, respond))
     const withdraw = this.#traceparents.size === 0 ? serve() : this.#inTrace(peer, call, request, serve)
@@ -118,7 +110,7 @@ export class Server {
   }
 
   traceparent(peer: PeerId, call: number, text: string): void {
-    if (this.#tracing.serve.isHeard) this.#traceparents.set(peer, { call, text })
+    if (this.#deps.tracing.serve.isHeard) this.#traceparents.set(peer, { call, text })
   }
 
   /** A load that the request begins belongs to the trace of the caller. */
@@ -128,7 +120,7 @@ export class Server {
     this.#traceparents.delete(peer)
     let withdraw: Cancel | undefined
     const context = { request: type, member: peer, traceparent: traceparent.text }
-    void this.#tracing.serve.trace(context, async () => {
+    void this.#deps.tracing.serve.trace(context, async () => {
       withdraw = serve()
     })
     return withdraw
@@ -144,7 +136,7 @@ export class Server {
 
   /** Serves a request of this member itself. */
   serveSelf(request: Request, respond: Respond): void {
-    this.#handle(this.#self, request, respond)
+    this.#handle(this.#deps.self, request, respond)
   }
 
   #handle(peer: PeerId, request: Request, respond: Respond): Cancel | undefined {
@@ -189,7 +181,8 @@ export class Server {
     try {
       return work()
     } catch (error) {
-      this.#throttledLog.error({ err: error, peer, type }, 'a request of another member failed inside cachemesh')
+      const complaint = { err: error, peer, type }
+      this.#deps.throttledLog.error(complaint, 'a request of another member failed inside cachemesh')
       respond({ type: 'internalError', reason: `${(error as Error).name} while serving ${type}` })
       return undefined
     }
@@ -197,9 +190,9 @@ export class Server {
 
   /** If even this message finds no room, the caller waits until its deadline. */
   #refuse(peer: PeerId, call: number, hasChanged = false): void {
-    this.#stats.requestsOverloadedTotal++
+    this.#deps.stats.requestsOverloadedTotal++
     // After `overloaded`, the caller would take its changes for not made.
     const reply = hasChanged ? ({ type: 'internalError', reason: 'no room for the answer' } as const) : OVERLOADED
-    this.#outbox.post(peer, call, reply)
+    this.#deps.outbox.post(peer, call, reply)
   }
 }
