@@ -47,16 +47,8 @@ export function encodeFailure(thrown: unknown): string {
 }
 
 export function decodeFailure(text: string): LoadFailure {
-  const encoded = text.length <= FAILURE_BYTES_MAX ? parse(text) : undefined
+  const encoded = text.length <= FAILURE_BYTES_MAX ? attempt((): unknown => JSON.parse(text)) : undefined
   return rebuild(isObject(encoded) ? encoded : { message: 'the loader failed; how is not known' }, CAUSES_MAX)
-}
-
-function parse(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    return undefined
-  }
 }
 
 /** A short text for anything that a function of the application has thrown. */
@@ -93,7 +85,7 @@ function stackFrames(stack: unknown): string | undefined {
 }
 
 function fieldsOf(object: object): Record<string, unknown> {
-  const names = ownNames(object).slice(0, FIELDS_MAX).filter(isFieldName)
+  const names = attempt(() => Object.keys(object).slice(0, FIELDS_MAX).filter(isFieldName)) ?? []
   return Object.fromEntries(names.map(name => [name, flat(read(object, name), TEXT_UNITS_MAX)]))
 }
 
@@ -114,17 +106,14 @@ function isFieldName(name: string): boolean {
   return !RESERVED_FIELDS.has(name) && !(name in Error.prototype) && name.length <= NAME_UNITS_MAX
 }
 
-function ownNames(object: object): readonly string[] {
-  try {
-    return Object.keys(object)
-  } catch {
-    return []
-  }
+function read(object: object, name: string): unknown {
+  return attempt(() => (object as Record<string, unknown>)[name])
 }
 
-function read(object: object, name: string): unknown {
+/** Undefined if it throws, as a getter, a proxy or a damaged text may. */
+function attempt<T>(work: () => T): T | undefined {
   try {
-    return (object as Record<string, unknown>)[name]
+    return work()
   } catch {
     return undefined
   }

@@ -38,10 +38,9 @@ export function encodeKey(key: unknown, cache: string): string {
 
 /** The inverse of `encodeKey`. It throws ERR_MESH_KEY for anything that `encodeKey` would not have written. */
 export function decodeKey(encoded: string): Key {
-  const key = encoded.startsWith('s') ? encoded.slice(1) : parseArrayKey(encoded)
-  if (key === undefined || !isEncodingOf(key, encoded))
-    throw new MeshError('ERR_MESH_KEY', `expected an encoded key, got ${encoded.length} characters that are none`)
-  return key
+  const key = keyOf(encoded)
+  if (key !== undefined) return key
+  throw new MeshError('ERR_MESH_KEY', `expected an encoded key, got ${encoded.length} characters that are none`)
 }
 
 /**
@@ -125,20 +124,13 @@ function checkSize(encoded: string, cache: string): void {
     )
 }
 
-function parseArrayKey(encoded: string): readonly KeyPart[] | undefined {
-  if (!encoded.startsWith('a[')) return undefined
+/** Undefined if no key has this encoding. */
+function keyOf(encoded: string): Key | undefined {
   try {
-    return JSON.parse(encoded.slice(1)) as readonly KeyPart[]
+    const key = encoded.startsWith('s') ? encoded.slice(1) : (JSON.parse(encoded.slice(1)) as Key)
+    return encodeKey(key, '') === encoded ? key : undefined
   } catch {
     return undefined
-  }
-}
-
-function isEncodingOf(key: Key, encoded: string): boolean {
-  try {
-    return encodeKey(key, '') === encoded
-  } catch {
-    return false
   }
 }
 
