@@ -4,7 +4,6 @@
  */
 import { got, MeshError, refuse } from '../base/errors.ts'
 import { durationMs, TIMER_MS_MAX } from '../base/units.ts'
-import { isWellFormed } from '../codec/text.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 
 const NAME_BYTES_MAX = 200
@@ -111,5 +110,5 @@ export function checkText(value: unknown, what: string, advice: string): string 
 /** Names are sent in messages and shown in reports. So they must be short and printable, and UTF-8 must not change them. */
 export function isName(value: unknown): value is string {
   if (typeof value !== 'string' || value === '' || /\p{Cc}/u.test(value)) return false
-  return isWellFormed(value) && Buffer.byteLength(value) <= NAME_BYTES_MAX
+  return value.isWellFormed() && Buffer.byteLength(value) <= NAME_BYTES_MAX
 }

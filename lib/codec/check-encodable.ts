@@ -15,7 +15,6 @@
  * - Named properties of an array with more than `NAMED_ITEMS_MAX` items are dropped.
  */
 import { kindOf, nameOf, type RichKind, startsWithMark } from './rich-types.ts'
-import { isWellFormed } from './text.ts'
 
 /** The most objects that may be nested in one another. Data is rarely deeper than ten, and a cycle has no end. */
 export const DEPTH_MAX = 64
@@ -83,7 +82,7 @@ function check(value: unknown, depth: number, walk: Walk): Problem | undefined {
 }
 
 function checkText(text: string, walk: Walk): Problem | undefined {
-  if (!isWellFormed(text)) return newProblem('holds half of a surrogate pair: use toWellFormed() on it')
+  if (!text.isWellFormed()) return newProblem('holds half of a surrogate pair: use toWellFormed() on it')
   walk.bytes += text.length
   // Decoders drop a leading byte order mark.
   if (startsWithMark(text)) walk.isRich = true

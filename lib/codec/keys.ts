@@ -12,7 +12,6 @@
  * never quote a long key.
  */
 import { got, MeshError } from '../base/errors.ts'
-import { isWellFormed } from './text.ts'
 
 export type KeyPart = string | number | boolean
 
@@ -84,7 +83,7 @@ export function prefixWithLength(key: string, length: number): string | undefine
 
 function encodeTextKey(key: string, cache: string): string {
   if (key === '') throw refusal(cache, `expected ${EXPECTED}, got an empty string`, 'give the entry a name')
-  if (!isWellFormed(key)) throw halfPair(cache, 'the key')
+  if (!key.isWellFormed()) throw halfPair(cache, 'the key')
   const encoded = `s${key}`
   if (key.length > UNCHECKED_UNITS_MAX) checkSize(encoded, cache)
   return encoded
@@ -109,7 +108,7 @@ function encodePart(part: unknown, index: number, cache: string): string {
       `expected a string, a finite number or a boolean at [${index}], got ${got(part)}`,
       advice(part)
     )
-  if (!isWellFormed(part)) throw halfPair(cache, `the string at [${index}]`)
+  if (!part.isWellFormed()) throw halfPair(cache, `the string at [${index}]`)
   return JSON.stringify(part)
 }
 

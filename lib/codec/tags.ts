@@ -4,7 +4,6 @@
  */
 import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { isWellFormed } from './text.ts'
 
 /** Tags are few and short, because they are stored with each value. */
 export const TAGS_MAX = 64
@@ -54,7 +53,7 @@ export function decodeTags(bytes: Uint8Array): readonly string[] {
 }
 
 export function isTag(tag: unknown): boolean {
-  return typeof tag === 'string' && tag !== '' && isWellFormed(tag) && Buffer.byteLength(tag) <= TAG_BYTES_MAX
+  return typeof tag === 'string' && tag !== '' && tag.isWellFormed() && Buffer.byteLength(tag) <= TAG_BYTES_MAX
 }
 
 export function hasOneOf(encoded: Uint8Array | undefined, tags: readonly string[]): boolean {

@@ -234,9 +234,7 @@ function bufferOf(bytes: Uint8Array): Buffer {
 
 /** Copies the body. `bytes.slice` would not do, because it makes a view if `bytes` is a Buffer. */
 function bodyOf(bytes: Uint8Array): Uint8Array<ArrayBuffer> {
-  const body = new Uint8Array(bytes.byteLength - 1)
-  body.set(bytes.subarray(1))
-  return body
+  return new Uint8Array(bytes.subarray(1))
 }
 
 function refusalError({ path, reason, isTooLarge }: EncodeRefusal, at: ValueLocation): MeshError {
