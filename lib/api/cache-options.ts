@@ -32,6 +32,7 @@ const NEAR_FOR_HOT_KEYS = Object.freeze({ maxEntries: 128, maxBytes: 1024 ** 2, 
 /** More than any origin can serve at once. */
 const WHOLE_MAX = 1_000_000
 const NEGATIVE_TTL_MS = 5_000
+const NO_TTL = undefined as Duration | 'forever' | undefined
 
 type Fn = (...args: never[]) => unknown
 type Context = CheckContext<CacheDefinition>
@@ -98,10 +99,7 @@ export type WriteBehindOptions = GivenOptions<typeof WRITE_BEHIND_OPTIONS>
 /** All options of a cache. */
 export const CACHE_OPTIONS = {
   /** How long a value is fresh after it was stored. Required. */
-  ttl: option(undefined as Duration | 'forever' | undefined, (given, what) => {
-    if (given !== undefined) return { ttlMs: ttlMs(given, what) }
-    throw missingTtl(what, 'Say how long values are kept')
-  }),
+  ttl: option(NO_TTL, requiredTtl('Say how long values are kept')),
   /** The shape of the values. Another version is another cache, so a deploy never mixes two shapes. Default 1. */
   version: option(1 as string | number, (given, what) => ({ version: versionOf(given, what) })),
   /** Loaded values live shorter by up to this share, so that they do not expire together. Default 0.1. */
@@ -244,10 +242,7 @@ export interface CacheOptions<V, K extends Key> extends GivenOptions<typeof CACH
 /** All options of a counter. */
 const COUNTER_OPTIONS = {
   /** How long a count lives after its first `add`. Required. */
-  ttl: option(undefined as Duration | 'forever' | undefined, (given, what) => {
-    if (given !== undefined) return { ttlMs: ttlMs(given, what) }
-    throw missingTtl(what, 'Say how long a count lives after its first add')
-  }),
+  ttl: option(NO_TTL, requiredTtl('Say how long a count lives after its first add')),
   /** Members that keep a copy of each count besides its primary. From 0 to 3. Default 1. */
   backups: CACHE_OPTIONS.backups,
   /** Backups that must have an `add` before it resolves: a number, 'all' or 'quorum'. Default 0. */
@@ -280,11 +275,12 @@ export function bareDefinition(name: unknown): CacheDefinition {
   return Object.freeze({ ...cacheDefinition(name, { ttl: 'forever' }), ttlMs: Number.NaN, isBare: true })
 }
 
-function missingTtl(what: string, advice: string): MeshError {
-  return new MeshError(
-    'ERR_MESH_OPTION',
-    `Expected ${what}, got nothing. ${advice}, like { ttl: '1h' }, or { ttl: 'forever' }.`
-  )
+function requiredTtl(advice: string) {
+  return (given: unknown, what: string): Pick<CacheDefinition, 'ttlMs'> => {
+    if (given !== undefined) return { ttlMs: ttlMs(given, what) }
+    const message = `Expected ${what}, got nothing. ${advice}, like { ttl: '1h' }, or { ttl: 'forever' }.`
+    throw new MeshError('ERR_MESH_OPTION', message)
+  }
 }
 
 function versionOf(given: unknown, what: string): string | number {

@@ -6,13 +6,12 @@ import { got, MeshError } from '../base/errors.ts'
 import type { KeyPart } from '../codec/keys.ts'
 import { CacheCounters, type CacheStats, totalsOf } from '../observe/cache-counters.ts'
 import type { CallTotals } from '../observe/stats.ts'
-import { directly, noTracing } from '../ports/tracing.ts'
+import { directly, noTracing, type Within } from '../ports/tracing.ts'
 import {
   type CacheDefinition,
   cacheNameOf,
   checkRedefinition,
   isCache,
-  type LoadMany,
   type May
 } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
@@ -34,6 +33,8 @@ const LIFETIMES = ['ttl', 'negativeTtl', 'staleWhileRevalidate', 'staleIfError']
 
 const NO_USAGE = { evictions: 0, records: 0, bytes: 0 }
 
+/** `load` or `loadMany`. */
+type Loader<K, C, R> = (key: K, context: C, within?: Within) => R
 type SharedDeps = CacheHandleDeps & Pick<Context, 'catalog' | 'detach'>
 
 /** A function with a cache for its results. The key is the list of its arguments. */
@@ -69,8 +70,8 @@ export class CacheRegistry {
     const current = {
       ...definition,
       counters: counters ?? definition.counters,
-      load: this.#detachedLoad(definition.load) ?? load,
-      loadMany: this.#detachedLoadMany(definition.loadMany) ?? loadMany,
+      load: this.#detached(definition.load) ?? load,
+      loadMany: this.#detached(definition.loadMany) ?? loadMany,
       store: definition.store ?? store,
       tagsOf: definition.tagsOf ?? tagsOf,
       codec: options?.codec === undefined ? (codec ?? definition.codec) : definition.codec,
@@ -118,7 +119,9 @@ export class CacheRegistry {
     fn: (...args: KeyPart[]) => May<unknown>,
     options: CacheOptions<never, never>
   ): Cached<KeyPart[], unknown> {
-    checkCached(name, fn, options)
+    const problem = problemOfCached(name, fn, options)
+    if (problem !== undefined) throw new MeshError('ERR_MESH_OPTION', problem, { cache: name })
+
     const load = (args: readonly KeyPart[]): May<unknown> => fn(...args)
     const cache = this.cache(name, { ...options, load: load as never })
     const call = async (...args: KeyPart[]): Promise<unknown> => {
@@ -145,16 +148,12 @@ export class CacheRegistry {
     return counter
   }
 
-  /** The registered loader works for callers of all members, so it runs outside the async context of any of them. */
-  #detachedLoad(load: CacheDefinition['load']): CacheDefinition['load'] {
+  /**
+   * The registered loader works for callers of all members, so it runs outside the async context of any of them. It is
+   * wrapped once for each declaration, because keys share a call of `loadMany` only if their function is the same.
+   */
+  #detached<K, C, R>(load: Loader<K, C, R> | undefined): Loader<K, C, R> | undefined {
     return load && ((key, context, within = directly) => this.#deps.detach(() => within(() => load(key, context))))
-  }
-
-  /** Wraps `loadMany` once for each declaration, because keys share a call only if their function is the same. */
-  #detachedLoadMany(loadMany: LoadMany | undefined): LoadMany | undefined {
-    return (
-      loadMany && ((keys, context, within = directly) => this.#deps.detach(() => within(() => loadMany(keys, context))))
-    )
   }
 
   /** A merge has no caller, so it must not see the async context of an unrelated request. */
@@ -163,28 +162,17 @@ export class CacheRegistry {
   }
 }
 
-function checkCached(name: string, fn: unknown, options: unknown): void {
-  if (typeof fn !== 'function' || typeof options !== 'object' || options === null) {
-    const what = typeof fn !== 'function' ? 'second argument of cached to be a function' : 'options of cached'
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `Expected the ${what}, got ${got(typeof fn !== 'function' ? fn : options)}. Write mesh.cached('${name}', id => db.product(id), { ttl: '1h' }).`,
-      { cache: name }
-    )
-  }
-  if ('exists' in options) {
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `A cached function has a result for all arguments, so '${name}' takes no exists. Leave exists out, or declare mesh.cache('${name}', { load, exists }).`,
-      { cache: name }
-    )
-  }
-  if (!('load' in options)) return
-  throw new MeshError(
-    'ERR_MESH_OPTION',
-    `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`,
-    { cache: name }
-  )
+function problemOfCached(name: string, fn: unknown, options: unknown): string | undefined {
+  const advice = `Write mesh.cached('${name}', id => db.product(id), { ttl: '1h' }).`
+  if (typeof fn !== 'function')
+    return `Expected the second argument of cached to be a function, got ${got(fn)}. ${advice}`
+  if (typeof options !== 'object' || options === null)
+    return `Expected the options of cached, got ${got(options)}. ${advice}`
+  if ('exists' in options)
+    return `A cached function has a result for all arguments, so '${name}' takes no exists. Leave exists out, or declare mesh.cache('${name}', { load, exists }).`
+  if ('load' in options)
+    return `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`
+  return undefined
 }
 
 function withoutArguments(name: string): MeshError {

@@ -7,7 +7,7 @@ import type { Duration } from '../base/units.ts'
 import { STORED } from '../client/read-request.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
-import { CACHE_ONLY } from '../rpc/messages.ts'
+import { CACHE_ONLY, type Change, type ReplyTo } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { CacheHandleDeps } from './cache-handle.ts'
 import {
@@ -105,11 +105,10 @@ export class CounterHandle implements Counter<Key> {
     const ttlMs = ttlMsOf(this.definition, options)
     const backupTerms = backupTermsOf(this.definition, 'counter', options)
     const add = { type: 'add', ...addressOf(this.definition, key), by, ttlMs, ...backupTerms } as const
-    const { writeClient, meshClock } = this.#deps
-    const { done, value, expiresAtMs } = await this.#runWrite(options, ms => writeClient.run(this.definition, add, ms))
+    const { done, value, expiresAtMs } = await this.#send(add, options)
     if (!done) throw this.#beyondExact(key, by, value)
     this.definition.counters.writes++
-    return { value, expiresAt: Math.round(meshClock.wallOf(expiresAtMs)) }
+    return { value, expiresAt: Math.round(this.#deps.meshClock.wallOf(expiresAtMs)) }
   }
 
   async set(key: Key, value: number, options?: AddOptions): Promise<void> {
@@ -120,14 +119,8 @@ export class CounterHandle implements Counter<Key> {
     }
     const count = { bytes: encodeCount(value), ttlMs: ttlMsOf(this.definition, options), keep: undefined }
     const backupTerms = backupTermsOf(this.definition, 'counter', options)
-    const write = {
-      type: 'write',
-      ...addressOf(this.definition, key),
-      ...count,
-      ...backupTerms,
-      ...CACHE_ONLY
-    } as const
-    await this.#runWrite(options, ms => this.#deps.writeClient.run(this.definition, write, ms))
+    const address = addressOf(this.definition, key)
+    await this.#send({ type: 'write', ...address, ...count, ...backupTerms, ...CACHE_ONLY }, options)
     this.definition.counters.writes++
   }
 
@@ -157,7 +150,7 @@ export class CounterHandle implements Counter<Key> {
     this.#beginCall('reset', options)
     const remove = removeOf(this.definition, key, undefined)
     this.definition.counters.deletes++
-    await this.#runWrite(options, ms => this.#deps.writeClient.run(this.definition, remove, ms))
+    await this.#send(remove, options)
   }
 
   async flush(options?: AckOptions): Promise<{ readonly acked: number }> {
@@ -165,7 +158,7 @@ export class CounterHandle implements Counter<Key> {
     const backupAcks = flushAcksOf(this.definition, 'counter', options)
     const { flushTracker, longCalls } = this.#deps
     const flush = (ms: number) => longCalls.track(flushTracker.flush(this.definition, backupAcks, ms))
-    return { acked: await this.#runWrite(options, flush) }
+    return { acked: await runWrite(this.#deps.timeoutMs, options, flush) }
   }
 
   #beginCall(call: CallName, options: CallOptions | undefined): void {
@@ -173,8 +166,8 @@ export class CounterHandle implements Counter<Key> {
     checkCall(options, call, 'counter', this.name)
   }
 
-  #runWrite<T>(options: CallOptions | undefined, work: (timeoutMs: number) => Promise<T>): Promise<T> {
-    return runWrite(this.#deps.timeoutMs, options, work)
+  #send<C extends Change>(change: C, options: CallOptions | undefined): Promise<ReplyTo<C>> {
+    return runWrite(this.#deps.timeoutMs, options, ms => this.#deps.writeClient.run(this.definition, change, ms))
   }
 
   #beyondExact(key: Key, by: number, value: number): MeshError {
