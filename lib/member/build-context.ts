@@ -43,13 +43,7 @@ export interface Ports {
   readonly tableOf?: typeof buildTable
 }
 
-export interface Built {
-  readonly context: Context
-  readonly membership: Membership
-  readonly partitionMap: PartitionMap
-}
-
-export function buildContext(ports: Ports, settings: MeshSettings): Built {
+export function buildContext(ports: Ports, settings: MeshSettings) {
   const { transport, tableOf } = ports
   const runtime = buildRuntime(ports, settings)
   const { self, instanceId, clock, stats } = runtime
@@ -94,7 +88,7 @@ export function buildContext(ports: Ports, settings: MeshSettings): Built {
   server.admitBy(topology)
   const catalog = new CacheCatalog()
   const versions = new CacheVersions({ ...runtime, outbox, links, topology, catalog })
-  const context = { ...runtime, outbox, client, server, links, topology, catalog, versions }
+  const context: Context = { ...runtime, outbox, client, server, links, topology, catalog, versions }
   return { context, membership, partitionMap }
 }
 

@@ -9,14 +9,14 @@
 import type { Cache, LoadingCache } from '../api/cache.ts'
 import type { CacheOptions, CounterOptions } from '../api/cache-options.ts'
 import type { Cached } from '../api/cache-registry.ts'
-import type { DeleteOptions } from '../api/call-options.ts'
+import { callTimeoutMs, type DeleteOptions } from '../api/call-options.ts'
 import type { Counter } from '../api/counter.ts'
 import { type Health, healthOf } from '../api/health.ts'
 import { type Member, memberOf } from '../api/member.ts'
 import type { MemberStats, Mesh, MeshEvents, MeshStats, ReadyOptions, StatsOptions, Warning } from '../api/mesh.ts'
 import type { MeshSettings } from '../api/mesh-options.ts'
 import type { Topic } from '../api/topic.ts'
-import { checkNames, checkSignal, checkText, timerMs } from '../api/validate.ts'
+import { checkNames, checkSignal, checkText } from '../api/validate.ts'
 import { awaited, pause, unlessAborted, waitUntil } from '../base/async.ts'
 import { got, MeshError, refuse } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
@@ -131,7 +131,7 @@ export class LocalMember implements Mesh {
     name: string,
     options?: CacheOptions<Exclude<R, undefined>, K> | undefined
   ): LoadingCache<R, K> & Cache<R, K> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     return this.modules.caches.cache(name, options as never) as never
   }
 
@@ -140,12 +140,12 @@ export class LocalMember implements Mesh {
     fn: (...args: A) => May<R>,
     options: Omit<CacheOptions<Exclude<R, undefined>, A>, 'load' | 'exists'>
   ): Cached<A, R> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     return this.modules.caches.cached(name, fn as never, options as never) as never
   }
 
   counter<K extends Key = Key>(name: string, options: CounterOptions): Counter<K> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     return this.modules.caches.counter(name, options) as never
   }
 
@@ -154,14 +154,14 @@ export class LocalMember implements Mesh {
   }
 
   topic<T>(name: string): Topic<T> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     return this.modules.calls.topic(name) as Topic<T>
   }
 
   async ready(options: ReadyOptions = {}): Promise<void> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     checkNames(options, READY, 'ready')
-    const { members = this.#settings.minMembers, warm = 0, signal, timeout } = options
+    const { members = this.#settings.minMembers, warm = 0, signal } = options
     if (!Number.isInteger(members) || members < 1) {
       throw new MeshError(
         'ERR_MESH_OPTION',
@@ -171,7 +171,7 @@ export class LocalMember implements Mesh {
     if (!(typeof warm === 'number' && warm >= 0 && warm <= 1))
       refuse('warm of ready', 'a number from 0 to 1', warm, '0.9 is nine tenths of the partitions of this member.')
     checkSignal(signal, 'ready')
-    const timeoutMs = timeout === undefined ? undefined : timerMs(timeout, 'timeout')
+    const timeoutMs = callTimeoutMs(options)
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
     const count = (): number => this.#countForReady(options.members !== undefined)
     await this.modules.membership.whenReady(members, count, { signal, timeoutMs })
@@ -194,7 +194,7 @@ export class LocalMember implements Mesh {
   }
 
   protected async leaveWithin(deadlineMs: number): Promise<Remaining> {
-    const handedOver = await this.handOver(deadlineMs)
+    const handedOver = await this.#handOver(deadlineMs)
     await this.close()
     return handedOver
   }
@@ -257,9 +257,9 @@ export class LocalMember implements Mesh {
   }
 
   async statsOfAll(options: StatsOptions = {}): Promise<MemberStats[]> {
-    this.#checkOpen()
+    this.modules.topology.checkOpen()
     checkNames(options, STATS_OF_ALL, 'statsOfAll')
-    const timeoutMs = options.timeout === undefined ? this.#settings.timeoutMs : timerMs(options.timeout, 'timeout')
+    const timeoutMs = callTimeoutMs(options) ?? this.#settings.timeoutMs
     const isAsked = ({ self, host }: Member): boolean =>
       !self && (options.sameHost !== true || host === this.#settings.host)
     const others = this.members.filter(isAsked).map(({ id }) => id)
@@ -312,7 +312,7 @@ export class LocalMember implements Mesh {
       if (leftMs <= 0) throw this.#notSynced(share)
       const pauseMs = Math.min(SYNC_CHECK_MS, leftMs)
       await unlessAborted(signal, () => pause(clock, pauseMs))
-      this.#checkOpen()
+      this.modules.topology.checkOpen()
     }
   }
 
@@ -322,7 +322,7 @@ export class LocalMember implements Mesh {
   }
 
   /** Gives everything to other members. Until `close`, this member still serves its own callers through them. */
-  async handOver(deadlineMs: number): Promise<Remaining> {
+  async #handOver(deadlineMs: number): Promise<Remaining> {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
     const { topology, membership, partitions, lives, longCalls } = this.modules
@@ -339,7 +339,7 @@ export class LocalMember implements Mesh {
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
     await membership.leave(untilMs - this.#ports.clock.monotonic())
     for (const life of lives) await life.resigned?.()
-    await this.finishCalls(untilMs)
+    await this.#finishCalls(untilMs)
     const handedOver = await partitions.handOver(untilMs)
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates } = this.modules
@@ -370,17 +370,12 @@ export class LocalMember implements Mesh {
    * Waits until the open calls of this member have ended, and the loads for which other members wait. Otherwise those
    * members would have to call the origin again.
    */
-  protected async finishCalls(untilMs: number): Promise<void> {
+  async #finishCalls(untilMs: number): Promise<void> {
     const { clock } = this.#ports
     const hasOpenCalls = this.modules.client.watch()
     const isBusy = (): boolean =>
       this.modules.singleFlight.awaited + this.modules.leasedLoads.size > 0 || hasOpenCalls()
     await waitUntil(clock, untilMs, () => !isBusy())
-  }
-
-  /** Unlike `checkServing`, it allows these calls with fewer than `minMembers` members. */
-  #checkOpen(): void {
-    this.modules.topology.checkOpen()
   }
 
   #notSynced(share: number): MeshError {
