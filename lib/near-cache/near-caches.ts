@@ -17,7 +17,7 @@
 import type { Key } from '../codec/keys.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { Cancel } from '../ports/runtime.ts'
-import { Gossip } from '../rpc/gossip.ts'
+import { Gossip, type GossipDeps } from '../rpc/gossip.ts'
 import { CHANGES_MAX, type Changed, changesGossip, DELETED } from '../rpc/gossip-messages.ts'
 import { freshUntil } from '../store/lifetime.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
@@ -34,19 +34,8 @@ const GATHER_MS = 3
 const MESSAGE_TEXT_MAX = 32 * 1024
 
 export interface NearCachesDeps
-  extends Pick<
-    Context,
-    | 'self'
-    | 'mesh'
-    | 'clock'
-    | 'meshClock'
-    | 'pubsub'
-    | 'stats'
-    | 'throttledLog'
-    | 'cacheEvents'
-    | 'topology'
-    | 'catalog'
-  > {
+  extends GossipDeps,
+    Pick<Context, 'clock' | 'meshClock' | 'cacheEvents' | 'topology' | 'catalog'> {
   readonly store: Store
 }
 
@@ -77,12 +66,8 @@ export class NearCaches {
   }
 
   /** Creates the near cache of a declared cache. One for hot keys stays empty until a key is hot. */
-  declare({
-    namespace,
-    near,
-    counters,
-    refreshAhead
-  }: Pick<CacheDefinition, 'namespace' | 'near' | 'counters' | 'refreshAhead'>): void {
+  declare(definition: Pick<CacheDefinition, 'namespace' | 'near' | 'counters' | 'refreshAhead'>): void {
+    const { namespace, near, counters, refreshAhead } = definition
     if (near === undefined || this.#caches.has(namespace)) return
     const { store } = this.#deps
     const cache = new NearCache(near, {

@@ -27,34 +27,32 @@ export interface LogLine {
   readonly quietMs?: number
 }
 
+type ThrottledLogDeps = { readonly clock: Clock; readonly log: Logger; readonly stats: Stats }
+
 export class ThrottledLog {
-  readonly #clock: Clock
-  readonly #log: Logger
-  readonly #stats: Stats
+  readonly #deps: ThrottledLogDeps
   /** The complaints that were logged, and the time until which each is withheld. */
   readonly #logged = new Map<string, { readonly type: string; readonly quietUntilMs: number }>()
 
-  constructor(deps: { clock: Clock; log: Logger; stats: Stats }) {
-    this.#clock = deps.clock
-    this.#log = deps.log
-    this.#stats = deps.stats
+  constructor(deps: ThrottledLogDeps) {
+    this.#deps = deps
   }
 
   warn(line: LogLine, message: string): void {
-    if (this.#isDue(line)) this.#log.warn(line, message)
+    if (this.#isDue(line)) this.#deps.log.warn(line, message)
   }
 
   error(line: LogLine, message: string): void {
-    if (this.#isDue(line)) this.#log.error(line, message)
+    if (this.#isDue(line)) this.#deps.log.error(line, message)
   }
 
   #isDue({ err, peer, type, quietMs = QUIET_MS }: LogLine): boolean {
-    const nowMs = this.#clock.monotonic()
+    const nowMs = this.#deps.clock.monotonic()
     for (const [key, { quietUntilMs }] of this.#logged) if (quietUntilMs <= nowMs) this.#logged.delete(key)
     // With the kind of error in the key, a bug is not hidden by another mistake of the same peer.
     const key = JSON.stringify([type, kindOf(err), peer])
     if (this.#logged.has(key) || this.#linesOf(type) >= LINES_PER_TYPE_MAX) {
-      this.#stats.logLinesWithheldTotal++
+      this.#deps.stats.logLinesWithheldTotal++
       return false
     }
     this.#logged.set(key, { type, quietUntilMs: nowMs + quietMs })

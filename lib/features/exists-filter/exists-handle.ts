@@ -9,18 +9,16 @@
  * only when the mesh is complete, and is made again until then.
  */
 
+import type { CacheHandle } from '../../api/cache-handle.ts'
 import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeoutMs } from '../../api/call-options.ts'
 import type { Exists } from '../../api/exists.ts'
 import { awaited, orAborted, pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { LongCalls } from '../../client/long-calls.ts'
 import { encodeKey, type Key } from '../../codec/keys.ts'
+import type { Modules } from '../../member/build-member.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { withoutVersion } from '../../placement/partitioner.ts'
-import type { Clock, Logger, Random } from '../../ports/runtime.ts'
-import type { MeshClock } from '../../store/version.ts'
 import type { CacheDefinition } from '../../topology/cache-definition.ts'
-import type { Topology } from '../../topology/topology.ts'
 import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED, withKeys } from './bloom-filter.ts'
 import { type ExistsFilters, filterKeyOf } from './filters.ts'
 import { GRACE_MS } from './quorum.ts'
@@ -28,23 +26,12 @@ import { GRACE_MS } from './quorum.ts'
 /** Undefined leaves the record as it is. */
 type Change = (before: PartitionFilter) => PartitionFilter | undefined
 
-/** The cache with the filters of all caches. */
-interface FilterCache {
-  update(key: Key, fn: (before: unknown) => unknown, options: CallOptions): Promise<unknown>
-  clear(options: CallOptions & { readonly prefix: Key }): Promise<void>
-}
-
-export interface ExistsDeps {
-  readonly filterCache: FilterCache
+export interface ExistsDeps
+  extends Pick<Modules, 'clock' | 'meshClock' | 'random' | 'log' | 'timeoutMs' | 'topology' | 'longCalls'> {
+  /** The cache with the filters of all caches. */
+  readonly filterCache: Pick<CacheHandle, 'update' | 'clear'>
   readonly filters: Pick<ExistsFilters, 'isComplete'>
-  readonly longCalls: LongCalls
-  readonly clock: Clock
-  readonly meshClock: MeshClock
-  readonly random: Random
-  readonly log: Logger
-  readonly timeoutMs: number
   readonly definition: () => CacheDefinition
-  readonly topology: Pick<Topology, 'checkOpen' | 'checkServing' | 'partitionOf'>
 }
 
 const FILL_TIMEOUT_MS = 30_000

@@ -7,25 +7,19 @@
  * So a stable mesh never denies a key after its `add`, for the same reason as it never returns an old value. A split
  * needs more (`quorum.ts`), because each side has its own records.
  */
+
 import { encodeKey, type Key } from '../../codec/keys.ts'
 import { defaultCodec } from '../../codec/values.ts'
-import type { LoadRules } from '../../loading/load-rules.ts'
-import type { Membership } from '../../membership/membership.ts'
+import type { Modules } from '../../member/build-member.ts'
 import type { View } from '../../membership/view.ts'
-import type { Partitions } from '../../partition/partitions.ts'
 import { NUMBERED, withoutVersion } from '../../placement/partitioner.ts'
-import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { mayExist, type PartitionFilter } from './bloom-filter.ts'
 import { FilterQuorum } from './quorum.ts'
 
 export interface ExistsFiltersDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'> {
-  readonly membership: Pick<Membership, 'peers'>
-  readonly store: Pick<Store, 'valueInPlace'>
-  readonly partitions: Pick<Partitions, 'isSyncing' | 'mayBeOld'>
-  readonly loadRules: Pick<LoadRules, 'isInformed'>
-}
+  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'>,
+    Pick<Modules, 'membership' | 'store' | 'partitions' | 'loadRules'> {}
 
 export class ExistsFilters {
   readonly #deps: ExistsFiltersDeps

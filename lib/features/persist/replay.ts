@@ -4,14 +4,12 @@
  * The store lives through its past once more: each frame is applied at the time when it was written. So a value that a
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
+
 import { pause } from '../../base/async.ts'
-import type { Partitions } from '../../partition/partitions.ts'
+import type { Modules } from '../../member/build-member.ts'
 import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/state/entries.ts'
 import { goneOf, joined } from '../../partition/state/gone-records.ts'
-import type { WriteLog } from '../../partition/write-log.ts'
 import { DamagedFile } from '../../ports/disk.ts'
-import type { Store } from '../../store/store.ts'
-import type { Context } from '../../topology/context.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
 /** The last second before the end may be missing here, and another member may have it. */
@@ -19,11 +17,7 @@ const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
 
-export interface ReplayDeps extends Pick<Context, 'clock' | 'meshClock'> {
-  readonly store: Store
-  readonly partitions: Partitions
-  readonly writeLog: WriteLog
-}
+export type ReplayDeps = Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'>
 
 export class Replay {
   readonly namespaces = new Set<string>()

@@ -22,7 +22,7 @@ import { defaultCodec } from '../../codec/values.ts'
 import type { MemberRecord } from '../../membership/view.ts'
 import { guarded, tellEach } from '../../observe/events.ts'
 import type { Cancel } from '../../ports/runtime.ts'
-import { Gossip } from '../../rpc/gossip.ts'
+import { Gossip, type GossipDeps } from '../../rpc/gossip.ts'
 import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../rpc/gossip-messages.ts'
 import type { Context } from '../../topology/context.ts'
 
@@ -34,10 +34,7 @@ const LAST_NUMBERS_MAX = 16_384
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
 export const LISTENED_MAX = 128
 
-export type TopicsDeps = Pick<
-  Context,
-  'self' | 'instanceId' | 'mesh' | 'clock' | 'detach' | 'log' | 'pubsub' | 'stats' | 'throttledLog' | 'topology'
->
+export type TopicsDeps = GossipDeps & Pick<Context, 'self' | 'instanceId' | 'clock' | 'detach' | 'log' | 'topology'>
 
 type OnMessage = (message: unknown, from: MemberRecord) => unknown
 
