@@ -57,21 +57,13 @@ export class LeasedLoads {
     return waitsForPrimary ? sent : done
   }
 
-  /** Gives an unused lease back. */
-  #decline({ primary, lease, instanceId }: Lease): void {
-    const { self, loads, outbox } = this.#deps
-    const notice = { type: 'releaseLease', lease, instanceId } as const
-    if (primary === self) loads.leaseReleased(primary, notice)
-    else outbox.post(primary, 0, notice)
-  }
-
   /** Returns whether the primary has stored the result. */
   async #sendResult(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<boolean> {
     if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
     const reply = await this.#deps.client.ask(primary, result, { timeoutMs: RESULT_MS_MAX })
     if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
     // The primary is overloaded. So another caller may load.
-    this.#decline({ primary, lease: result.lease, instanceId: result.instanceId })
+    this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false
   }
 }
