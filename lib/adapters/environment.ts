@@ -87,3 +87,14 @@ export function pidNamespace(): string {
     return 'all'
   }
 }
+
+/** Whether a process of this namespace has the id. */
+export function isRunning(pid: number): boolean {
+  try {
+    process.kill(pid, 0)
+    return true
+  } catch (error) {
+    // Any other error means that the process runs, and that this one may not signal it.
+    return (error as NodeJS.ErrnoException).code !== 'ESRCH'
+  }
+}

@@ -27,13 +27,13 @@
  * other.
  */
 import { createHash } from 'node:crypto'
-import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes } from 'node:fs/promises'
+import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes, writeFile } from 'node:fs/promises'
 import { hostname } from 'node:os'
 import { dirname, join } from 'node:path'
 import { clearInterval, setInterval } from 'node:timers'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
-import { pidNamespace } from '../environment.ts'
+import { isRunning, pidNamespace } from '../environment.ts'
 import { checkOptionNames } from './option-names.ts'
 import { makePrivateDirectory, socketPath, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
 
@@ -177,23 +177,14 @@ async function refresh(path: string, member: Member): Promise<void> {
 async function writeMember(path: string, member: Member, triesLeft = 3): Promise<void> {
   try {
     await makePrivateDirectory(dirname(path))
-    await replaceFile(path, JSON.stringify(member))
+    const unfinished = `${path}.${process.pid}.tmp`
+    await writeFile(unfinished, JSON.stringify(member), { mode: 0o600 })
+    await rename(unfinished, path)
   } catch (error) {
     // Another member left as the last one and removed the directory meanwhile.
     if (codeOf(error) !== 'ENOENT' || triesLeft === 1) throw error
     await writeMember(path, member, triesLeft - 1)
   }
-}
-
-async function replaceFile(path: string, content: string): Promise<void> {
-  const unfinished = `${path}.${process.pid}.tmp`
-  const file = await open(unfinished, 'w', 0o600)
-  try {
-    await file.writeFile(content)
-  } finally {
-    await file.close()
-  }
-  await rename(unfinished, path)
 }
 
 /** `known`: the files that were read before, by name. It is brought up to date. */
@@ -302,15 +293,7 @@ function isPidValidHere({ host, pidNamespace }: Member): boolean {
 }
 
 function hasExited(member: Member): boolean {
-  if (!isPidValidHere(member)) return false
-  if (member.pid <= 0) return true
-  try {
-    process.kill(member.pid, 0)
-    return false
-  } catch (error) {
-    // Any other error means that the process runs, and that this one may not signal it.
-    return codeOf(error) === 'ESRCH'
-  }
+  return isPidValidHere(member) && (member.pid <= 0 || !isRunning(member.pid))
 }
 
 /** The time when a file was last touched, or now if it is missing. */

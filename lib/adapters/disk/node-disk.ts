@@ -19,7 +19,7 @@ import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
-import { pidNamespace } from '../environment.ts'
+import { isRunning, pidNamespace } from '../environment.ts'
 import { makeFolder } from '../make-folder.ts'
 import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
 
@@ -247,16 +247,6 @@ function startOf(pid: number): string | undefined {
   } catch {
     // The process has ended, or the system is not Linux.
     return undefined
-  }
-}
-
-function isRunning(pid: number): boolean {
-  try {
-    process.kill(pid, 0)
-    return true
-  } catch (error) {
-    // The process of another user.
-    return (error as NodeJS.ErrnoException).code === 'EPERM'
   }
 }
 

@@ -91,10 +91,6 @@ export class Libp2pLinks {
     return this.#links.values()
   }
 
-  isUp(id: PeerId): boolean {
-    return this.#links.has(id)
-  }
-
   send(id: PeerId, lane: Lane, frame: Uint8Array): boolean {
     const link = this.#links.get(id)
     return link?.isReported === true && link.lanes[lane].send(frame)

@@ -150,7 +150,7 @@ class Libp2pTransport implements Transport {
 
   async connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
-    if (this.#links.isUp(peer)) return
+    if (this.#links.connectionTo(peer) !== undefined) return
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
     await this.#dial(async signal => {
