@@ -112,8 +112,7 @@ export class Network {
     this.#cuts.clear()
     for (const link of this.#links) {
       for (const [from, end] of link.ends) {
-        for (const { lane, parcel } of end.out.heldBack.splice(0))
-          this.#transmit(from, link, lane, parcel, RETRANSMIT_MS)
+        for (const { lane, parcel } of end.heldBack.splice(0)) this.#transmit(from, link, lane, parcel, RETRANSMIT_MS)
       }
     }
   }
@@ -191,8 +190,8 @@ export class Network {
 
   send(from: SimTransport, link: Link, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.length <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
-    const { out } = link.end(from)
-    const state = out.lanes[lane]
+    const end = link.end(from)
+    const state = end.lanes[lane]
     if (state.inFlightBytes > 0 && state.inFlightBytes + frame.length > IN_FLIGHT_BYTES_MAX) {
       state.isBlocked = true
       return false
@@ -201,7 +200,7 @@ export class Network {
     const to = link.otherEnd(from)
     const copy = frame.length > COPIED_FRAME_BYTES_MAX ? frame : new Uint8Array(frame)
     const parcel = { bytes: frame.length, deliver: () => to.receive(link, lane, copy) }
-    if (this.#isCutVia(link.relay, from, to)) out.heldBack.push({ lane, parcel })
+    if (this.#isCutVia(link.relay, from, to)) end.heldBack.push({ lane, parcel })
     else this.#transmit(from, link, lane, parcel, 0)
     return true
   }
@@ -242,10 +241,6 @@ export class Network {
   noteLink(what: string): void {
     this.lastLinkChangeMs = this.world.nowMs
     this.world.note(what)
-  }
-
-  add(link: Link): void {
-    this.#links.add(link)
   }
 
   forget(link: Link): void {
@@ -292,7 +287,7 @@ export class Network {
     }
     if (known !== undefined) target.takeDown(known, 'replaced')
     const link = new Link(from, target, relay)
-    this.add(link)
+    this.#links.add(link)
     from.dialled(link)
     target.bringUp(link)
     return link
@@ -301,13 +296,13 @@ export class Network {
   #reportDown(link: Link, closed: SimTransport, reason: string): void {
     const other = link.otherEnd(closed)
     const parcel = { bytes: 0, deliver: () => other.takeDown(link, reason) }
-    if (this.#isCutVia(link.relay, closed, other)) link.end(closed).out.heldBack.push({ lane: 'data', parcel })
+    if (this.#isCutVia(link.relay, closed, other)) link.end(closed).heldBack.push({ lane: 'data', parcel })
     else this.#transmit(closed, link, 'data', parcel, 0)
   }
 
   #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs: number): void {
     const to = link.otherEnd(from)
-    const state = link.end(from).out.lanes[lane]
+    const state = link.end(from).lanes[lane]
     const carryMs = parcel.bytes * MS_PER_BYTE
     const delayMs = this.#delayMsVia(link.relay) + extraMs + this.#stallMs() + this.#distanceMs(from, to)
     const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs) + carryMs
@@ -529,7 +524,10 @@ class End {
   state: EndState = 'opening'
   /** `onUp` has been called. A frame that is sent before belongs to an older link. */
   isReported = false
-  readonly out = new Pipe()
+  /** The lanes in which this end sends. */
+  readonly lanes = { data: new LaneState(), bulk: new LaneState() }
+  /** Parcels that a cut holds back. */
+  readonly heldBack: { lane: Lane; parcel: Parcel }[] = []
 }
 
 function isOpen(state: EndState): boolean {
@@ -538,13 +536,6 @@ function isOpen(state: EndState): boolean {
 
 /** `closing`: the end sends nothing any more, and `onDown` is about to be called. */
 type EndState = 'opening' | 'up' | 'closing' | 'down'
-
-/** One direction of a link. */
-class Pipe {
-  readonly lanes = { data: new LaneState(), bulk: new LaneState() }
-  /** Parcels that a cut holds back. */
-  readonly heldBack: { lane: Lane; parcel: Parcel }[] = []
-}
 
 class LaneState {
   lastArrivalMs = 0

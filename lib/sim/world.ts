@@ -21,7 +21,11 @@ const START_MS = 10_000
 /** The wall time when the simulation begins. Any fixed day will do. */
 const WALL_START_MS = 1_800_000_000_000
 
-interface ScheduledEvent extends Timed {
+interface ScheduledEvent {
+  /** Must not change while the event is in the queue. */
+  atMs: number
+  /** Set by the queue. */
+  order: number
   readonly process: Process | undefined
   readonly isTimer: boolean
   readonly waitMs: number
@@ -55,7 +59,7 @@ export class Process {
 }
 
 export class World {
-  readonly #queue = new EventQueue<ScheduledEvent>()
+  readonly #queue = new EventQueue()
   readonly #drain: () => Promise<void>
   readonly #lastNotes: string[] = []
   #traceLow = 0
@@ -254,50 +258,43 @@ export class World {
   }
 }
 
-interface Timed {
-  /** Must not change while the event is in the queue. */
-  atMs: number
-  /** Set by the queue. */
-  order: number
-}
-
 /**
  * A queue of events by time. Events at the same time come in the order in which they were added. It is a binary heap
  * with the earliest event at the front. No event is later than its two children.
  */
-class EventQueue<E extends Timed> {
-  readonly #heap: E[] = []
+class EventQueue {
+  readonly #heap: ScheduledEvent[] = []
   #order = 0
 
-  get first(): E | undefined {
+  get first(): ScheduledEvent | undefined {
     return this.#heap[0]
   }
 
   /** All events, in no order. */
-  get all(): readonly E[] {
+  get all(): readonly ScheduledEvent[] {
     return this.#heap
   }
 
   /** Removes and returns all events, the earliest first. */
-  takeAll(): E[] {
+  takeAll(): ScheduledEvent[] {
     return this.#heap.splice(0).sort((a, b) => (isBefore(a, b) ? -1 : 1))
   }
 
-  push(event: E): void {
+  push(event: ScheduledEvent): void {
     event.order = this.#order++
     const heap = this.#heap
     let index = heap.push(event) - 1
     while (index > 0) {
       const parent = (index - 1) >> 1
-      if (!isBefore(event, heap[parent] as E)) break
-      heap[index] = heap[parent] as E
+      if (!isBefore(event, heap[parent] as ScheduledEvent)) break
+      heap[index] = heap[parent] as ScheduledEvent
       index = parent
     }
     heap[index] = event
   }
 
   /** Removes and returns the first event. */
-  pop(): E | undefined {
+  pop(): ScheduledEvent | undefined {
     const heap = this.#heap
     const first = heap[0]
     const last = heap.pop()
@@ -306,9 +303,11 @@ class EventQueue<E extends Timed> {
     for (;;) {
       let child = index * 2 + 1
       if (child >= heap.length) break
-      if (child + 1 < heap.length && isBefore(heap[child + 1] as E, heap[child] as E)) child++
-      if (!isBefore(heap[child] as E, last)) break
-      heap[index] = heap[child] as E
+      const right = heap[child + 1]
+      if (right !== undefined && isBefore(right, heap[child] as ScheduledEvent)) child++
+      const earlier = heap[child] as ScheduledEvent
+      if (!isBefore(earlier, last)) break
+      heap[index] = earlier
       index = child
     }
     heap[index] = last
@@ -316,7 +315,7 @@ class EventQueue<E extends Timed> {
   }
 }
 
-function isBefore(a: Timed, b: Timed): boolean {
+function isBefore(a: ScheduledEvent, b: ScheduledEvent): boolean {
   return a.atMs !== b.atMs ? a.atMs < b.atMs : a.order < b.order
 }
 
