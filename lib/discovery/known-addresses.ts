@@ -9,23 +9,21 @@
  * - A departed member that does not answer is dialled only where a member has answered before. A split still heals:
  *   one side of each link has dialled the other, so it knows the right address.
  */
+import { LRUCache } from 'lru-cache'
 import { type Address, isLoopback, type PeerId } from '../ports/transport.ts'
 
 const ADDRESSES_MAX = 4096
 
 export class KnownAddresses {
-  /** The member that answered at each address, or this one. The latest answer is the last. */
-  readonly #peers = new Map<Address, PeerId>()
+  /** The member that answered at each address, or this one.  The oldest answers are forgotten first. */
+  readonly #peers = new LRUCache<Address, PeerId>({ maxSize: ADDRESSES_MAX, sizeCalculation: () => 1 })
 
   answered(address: Address, peer: PeerId): void {
-    this.#peers.delete(address)
     this.#peers.set(address, peer)
-    const [oldest = ''] = this.#peers.keys()
-    if (this.#peers.size > ADDRESSES_MAX) this.#peers.delete(oldest)
   }
 
   peerAt(address: Address): PeerId | undefined {
-    return this.#peers.get(address)
+    return this.#peers.peek(address)
   }
 
   /** The addresses from a member's record that may be dialled. `isGone`: it has departed and does not answer. */

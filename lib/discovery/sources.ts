@@ -4,7 +4,7 @@
  *
  * All sources are asked again for as long as the member lives. So two meshes that were started apart find each other.
  */
-import { whenAborted } from '../base/async.ts'
+import { orAborted, whenAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
 import { messageOf } from '../codec/errors.ts'
 import { type Discovery, type DiscoverySource, remakeable } from '../ports/discovery.ts'
@@ -56,10 +56,10 @@ export async function findInTime(
   const unsubscribe = whenAborted(o.signal, () => controller.abort(new Error('this member has left')))
   const { signal } = controller
   // A source may ignore the signal, and a plain function does not get it.
-  const aborted = () => new Promise<never>((_, reject) => whenAborted(signal, () => reject(signal.reason)))
+  const found = orAborted(signal, async () => source.find({ ...o, signal }))
   try {
     // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
-    return [(await Promise.race([source.find({ ...o, signal }), aborted()])) ?? []].flat().map(String)
+    return [(await found) ?? []].flat().map(String)
   } finally {
     unsubscribe()
     disarm()
