@@ -31,7 +31,7 @@ import { memberLog } from '../observe/log.ts'
 import type { Remaining } from '../observe/stats.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { sweep } from '../store/expiry-timer.ts'
-import { cacheNameOf, type May } from '../topology/cache-definition.ts'
+import type { May } from '../topology/cache-definition.ts'
 import type { Ports } from './build-context.ts'
 import { buildMember, type MakeFeature, type Modules } from './build-member.ts'
 import { countOf, SplitWarning } from './split-warning.ts'
@@ -71,7 +71,7 @@ export class LocalMember implements Mesh {
     this.#events = new Emitter(this.#ports.log)
     this.modules = buildMember(this.#ports, settings, features)
     this.#reports = new MemberReports({ ...this.modules, own: () => this.memberStats() })
-    this.#splitWarning = this.#warnOfSplits()
+    this.#splitWarning = new SplitWarning(this.modules)
     this.modules.topology.membersChanged.on(changes => this.#viewChanged(changes))
     this.modules.membership.suspicion.on(({ peer, isSuspect }) => this.#suspicionChanged(peer, isSuspect))
     this.modules.partitions.rebalanced.on(rebalanced => this.#events.emit('rebalanced', rebalanced))
@@ -384,22 +384,6 @@ export class LocalMember implements Mesh {
       'ERR_MESH_TIMEOUT',
       `This member of the mesh '${this.name}' has ${percent} % of its partitions in full, and ready waits for ${share * 100} %. A new member gets copies of its keys first. Raise timeout, or serve without waiting: the other members answer until then.`
     )
-  }
-
-  #warnOfSplits(): SplitWarning {
-    const { clock, throttledLog, topology, membership, partitions } = this.modules
-    const warning = new SplitWarning({
-      ...{ clock, throttledLog, minMembers: this.#settings.minMembers },
-      view: () => membership.view,
-      isAnySilent: () => topology.isAnySilent(),
-      hasEnded: peer => membership.peers.hasEnded(peer),
-      isServing: () => topology.state === 'ready' && membership.self.weight > 0,
-      isSyncing: () => partitions.syncing > 0
-    })
-    partitions.lost.on(({ record, isApart }) => {
-      if (isApart) warning.writeLost(cacheNameOf(record.namespace), record)
-    })
-    return warning
   }
 
   #viewChanged(changes: ViewChanges): void {

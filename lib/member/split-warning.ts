@@ -14,10 +14,11 @@
  * Only members with keys count. So a process with a thread for its keys counts once, and `npx cachemesh` never.
  */
 
-import { isPresentIn, type MemberRecord, type View, type ViewChanges } from '../membership/view.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Clock } from '../ports/runtime.ts'
+import { isPresentIn, type MemberRecord, type ViewChanges } from '../membership/view.ts'
 import type { PeerId } from '../ports/transport.ts'
+import type { StoredRecord } from '../store/record.ts'
+import { cacheNameOf } from '../topology/cache-definition.ts'
+import type { Modules } from './build-member.ts'
 
 /** Members of the other side of a split are suspected or dead within this time. */
 const TOGETHER_MS = 5_000
@@ -27,19 +28,10 @@ const NAMES_MAX = 5
 /** Further writes are not counted. */
 const WRITES_MAX = 10_000
 
-export interface SplitWarningDeps {
-  readonly clock: Clock
-  readonly throttledLog: ThrottledLog
-  readonly minMembers: number
-  readonly view: () => View
-  readonly isAnySilent: () => boolean
-  /** The process of the peer has certainly ended. */
-  readonly hasEnded: (peer: PeerId) => boolean
-  /** This member has keys, and neither joins nor leaves. */
-  readonly isServing: () => boolean
-  /** Records of other members are still on their way to this one. */
-  readonly isSyncing: () => boolean
-}
+export type SplitWarningDeps = Pick<
+  Modules,
+  'clock' | 'throttledLog' | 'settings' | 'topology' | 'membership' | 'partitions'
+>
 
 /** Members that were lost at about the same time. */
 interface Loss {
@@ -64,6 +56,14 @@ export class SplitWarning {
 
   constructor(deps: SplitWarningDeps) {
     this.#deps = deps
+    deps.partitions.lost.on(({ record, isApart }) => {
+      if (isApart) this.#writeLost(record)
+    })
+  }
+
+  /** This member has keys, and neither joins nor leaves. */
+  get #isServing(): boolean {
+    return this.#deps.topology.state === 'ready' && this.#deps.membership.self.weight > 0
   }
 
   viewChanged(changes: ViewChanges): void {
@@ -77,36 +77,39 @@ export class SplitWarning {
   }
 
   /** Both sides have written a key of this member, and this write has lost. Several members may tell of the same one. */
-  writeLost(cache: string, { partition, stamp }: { readonly partition: number; readonly stamp: number }): void {
+  #writeLost({ namespace, partition, stamp }: StoredRecord): void {
     if (this.#reunion === undefined || this.#reunion.writes.size >= WRITES_MAX) return
     this.#reunion.writes.add(`${partition} ${stamp}`)
-    this.#reunion.caches.add(cache)
+    this.#reunion.caches.add(cacheNameOf(namespace))
   }
 
   #begin(departed: number): Loss {
+    const { topology, membership } = this.#deps
     // Further members may be about to be lost.
-    this.#whenSettled(TOGETHER_MS, this.#deps.isAnySilent, () => this.#judge())
-    return { members: this.#deps.view().dataMembers().length + departed, lost: new Map() }
+    const isAnySilent = (): boolean => topology.isAnySilent()
+    this.#whenSettled(TOGETHER_MS, isAnySilent, () => this.#judge())
+    return { members: membership.view.dataMembers().length + departed, lost: new Map() }
   }
 
   /** Only a member that serves waits longer. One that has left hears nobody, so its timer would repeat for ever. */
   #whenSettled(ms: number, isPending: () => boolean, then: () => void): void {
-    const { clock, isServing } = this.#deps
-    clock.after(ms, () => (isServing() && isPending() ? this.#whenSettled(ms, isPending, then) : then()))
+    const { clock } = this.#deps
+    clock.after(ms, () => (this.#isServing && isPending() ? this.#whenSettled(ms, isPending, then) : then()))
   }
 
   #judge(): void {
-    const { throttledLog, isServing, view, hasEnded } = this.#deps
+    const { throttledLog, membership } = this.#deps
+    const { view, peers } = membership
     const { members, lost } = this.#loss as Loss
     this.#loss = undefined
-    const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view(), id))
-    const haveEnded = missing.every(({ id }) => hasEnded(id))
+    const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view, id))
+    const haveEnded = missing.every(({ id }) => peers.hasEnded(id))
     const isOrdinary = haveEnded && missing.length < 2
-    const isLarge = (members - view().dataMembers().length) * 2 >= members
-    if (!isServing() || isOrdinary || !isLarge) return
+    const isLarge = (members - view.dataMembers().length) * 2 >= members
+    if (!this.#isServing || isOrdinary || !isLarge) return
     this.#missing = new Set(missing.map(({ id }) => id))
     const share = `${missing.length} of ${members} members`
-    const names = listOf(missing.map(record => view().nameOf(record)))
+    const names = listOf(missing.map(record => view.nameOf(record)))
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },
       haveEnded
@@ -116,23 +119,24 @@ export class SplitWarning {
   }
 
   #costOfSplit(): string {
-    const { view, minMembers } = this.#deps
-    return view().listening().length < minMembers
+    const { minMembers } = this.#deps.settings
+    return this.#deps.membership.view.listening().length < minMembers
       ? `Calls fail here until ${minMembers} members are here (minMembers).`
       : 'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
   }
 
   #meet(): Reunion {
-    this.#whenSettled(SETTLE_MS, this.#deps.isSyncing, () => this.#tell())
+    const isSyncing = (): boolean => this.#deps.partitions.syncing > 0
+    this.#whenSettled(SETTLE_MS, isSyncing, () => this.#tell())
     return { members: 0, writes: new Set(), caches: new Set() }
   }
 
   #tell(): void {
-    const { throttledLog, isServing, view } = this.#deps
+    const { throttledLog, membership } = this.#deps
     const { members, writes, caches } = this.#reunion as Reunion
     this.#reunion = undefined
-    const isAwaited = [...this.#missing].some(id => view().get(id)?.status === 'alive')
-    if (!isServing() || (writes.size === 0 && !isAwaited)) return
+    const isAwaited = [...this.#missing].some(id => membership.view.get(id)?.status === 'alive')
+    if (!this.#isServing || (writes.size === 0 && !isAwaited)) return
     this.#missing = new Set()
     const count = writes.size < WRITES_MAX ? writes.size : `${WRITES_MAX} or more`
     const cost =
