@@ -44,11 +44,6 @@ export class LoadBackoffs {
     this.#clock = clock
   }
 
-  /** Keys that are remembered, even if their pause is over. */
-  get size(): number {
-    return this.#failedKeys.size
-  }
-
   of(namespace: string, key: string): LoadBackoff | undefined {
     const failed = this.#failedKeys.peek(recordName(namespace, key))
     const leftMs = failed === undefined ? 0 : failed.untilMs - this.#clock.monotonic()

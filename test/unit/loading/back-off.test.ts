@@ -12,13 +12,15 @@ it.each([
   for (let i = 0; i < keysMax; i++) fail(`k${i}`)
   fail('k0')
   fail('last')
-  expect(loadBackoffs.size).toBe(keysMax)
+  const keys = [...Array.from({ length: keysMax }, (_, i) => `k${i}`), 'last']
+  expect(keys.filter(key => loadBackoffs.of('n', key) !== undefined).length).toBe(keysMax)
   expect(['k0', 'k1', 'last'].map(key => loadBackoffs.of('n', key) !== undefined)).toEqual([true, false, true])
 })
 
 it('long keys count with their length', () => {
   const loadBackoffs = new LoadBackoffs(new ManualClock())
   const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'no' } as const
-  for (let i = 0; i < 1_000; i++) loadBackoffs.failed('n', String(i).padEnd(8_000), last, 100)
-  expect(loadBackoffs.size).toBe(499)
+  const keys = Array.from({ length: 1_000 }, (_, i) => String(i).padEnd(8_000))
+  for (const key of keys) loadBackoffs.failed('n', key, last, 100)
+  expect(keys.filter(key => loadBackoffs.of('n', key) !== undefined).length).toBe(499)
 })
