@@ -4,7 +4,6 @@
  * Clocks, timers and `Math.random` are taken when this module loads. So the tests of an application may replace them.
  * This neither freezes its member nor makes all members choose alike.
  */
-
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'

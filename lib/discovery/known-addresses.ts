@@ -15,7 +15,7 @@ import { type Address, isLoopback, type PeerId } from '../ports/transport.ts'
 const ADDRESSES_MAX = 4096
 
 export class KnownAddresses {
-  /** The member that answered at each address, or this one.  The oldest answers are forgotten first. */
+  /** The member that answered at each address, or this one. The oldest answers are forgotten first. */
   readonly #peers = new LRUCache<Address, PeerId>({ maxSize: ADDRESSES_MAX, sizeCalculation: () => 1 })
 
   answered(address: Address, peer: PeerId): void {

@@ -47,7 +47,6 @@ export class Persistence {
   readonly #deps: PersistenceDeps
   readonly #placement: number
   readonly #follower: DiskFollower
-
   readonly #startedMs: number
   /** Whether each cache is written. An entry outlasts the declaration, because records in the files still need their changes. */
   readonly #isWritten = new Map<string, boolean>()

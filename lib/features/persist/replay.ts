@@ -4,7 +4,6 @@
  * The store lives through its past once more: each frame is applied at the time when it was written. So a value that a
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
-
 import { pause } from '../../base/async.ts'
 import type { Modules } from '../../member/build-member.ts'
 import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/state/entries.ts'
