@@ -71,10 +71,13 @@ export class StoreLog implements Log {
     return { entries, isComplete }
   }
 
-  follow(_: number, { position, record, writes }: Entry): boolean {
+  follow(partition: number, { position, record, writes }: Entry): boolean {
     const { store, writeLog, meshClock } = this.#deps
     const nowMs = meshClock.now()
     for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
+    // The store refuses a cleared record. Its primary may hand the partition on before it has noted the loss (PROTOCOL P7).
+    if (store.tombstoneOver(record, record.stamp) !== undefined)
+      store.removalHooks.cleared?.(partition, position, record, false)
     return store.follow({ position, record }, nowMs)
   }
 

@@ -6,6 +6,7 @@ import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import type { Version } from '../../lib/topology/cache-definition.ts'
+import { products, withProducts } from './story.ts'
 
 const KEYS = Array.from({ length: 120 }, (_, i) => `key-${i}`)
 
@@ -116,4 +117,22 @@ it('a member that is declared dead in a short stall keeps its records, although 
   await t.run('1s')
   expect((t.meshes[3] as Mesh).stats().recordsOutdatedTotal).toBe(0)
   expect(await t.until(numbers(t, 3).getMany(KEYS))).toEqual(KEYS.map((_, i) => i))
+})
+
+/** The primary still has the invalidated records when it copies them, because its sweep comes later (PROTOCOL P7). */
+it('an earlier value of the other side stays replaced if a newcomer takes over right after an invalidation', async () => {
+  const t = await withProducts(3, 722)
+  t.crash(2)
+  t.cut([0], [1, 2])
+  await t.run('8s')
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'earlier'] as const)))
+  // The next sweep is 600 ms away.
+  await t.run('1400ms')
+  await t.until(Promise.all(KEYS.map(key => products(t, 1).set(key, 'later', { tags: ['sale'] }))))
+  await t.until(products(t, 1).invalidateTag('sale'))
+  t.restart(2)
+  await t.run('5s')
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(products(t, 0).getMany(KEYS))).not.toContain('earlier')
 })
