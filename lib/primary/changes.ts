@@ -172,15 +172,10 @@ export class Changes {
    * earlier expiry needs a new version (PROTOCOL C3). A shadow needs none, because it comes from older versions.
    */
   #touch(request: ChangeOf<'touch'>): Made {
-    const { store, meshClock, versions } = this.#deps
-    const found = this.valueAt(request)
-    // A stale value may come from a soft delete, and must not become fresh again.
-    if (found === undefined || freshUntil(found) <= meshClock.now()) return only({ type: 'touched', existed: false })
-    const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
-    const asked = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
-    const cutMs = found.expiresAtMs - asked.expiresAtMs
-    const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
-    const expiry = isSlight ? expiryWithTags(found) : asked
+    const { store, versions } = this.#deps
+    const touched = this.#touched(request)
+    if (touched === undefined) return only({ type: 'touched', existed: false })
+    const { found, expiry } = touched
     const reply = { type: 'touched', existed: true } as const
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
@@ -190,6 +185,25 @@ export class Changes {
     const backups = Math.max(found.backups, request.backups)
     const record = store.shadowed({ ...found, ...expiry, isNews, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
+  }
+
+  /** True if this `touch` would give the value a new version. */
+  shortens(request: ChangeOf<'touch'>): boolean {
+    const touched = this.#touched(request)
+    return touched !== undefined && touched.expiry.expiresAtMs < touched.found.expiresAtMs
+  }
+
+  /** The fresh value, and its expiry after this `touch`. */
+  #touched(request: ChangeOf<'touch'>): { readonly found: StoredRecord; readonly expiry: Expiry } | undefined {
+    const { meshClock, versions } = this.#deps
+    const found = this.valueAt(request)
+    // A stale value may come from a soft delete, and must not become fresh again.
+    if (found === undefined || freshUntil(found) <= meshClock.now()) return undefined
+    const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
+    const asked = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
+    const cutMs = found.expiresAtMs - asked.expiresAtMs
+    const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
+    return { found, expiry: isSlight ? expiryWithTags(found) : asked }
   }
 
   /** The TTL begins with the first `add`, so that the window of a rate limiter ends. */

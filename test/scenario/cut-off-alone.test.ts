@@ -519,3 +519,15 @@ it('no member counts as left behind if all have stalled together', async () => {
   await t.run('2s')
   expect(ends).toEqual(members.map(() => false))
 })
+
+it('a touch after a stall may prolong an old list, but not shorten it', async () => {
+  const t = await wakeCutOff(1)
+  await t.run('7s')
+  const touchAll = (ttl: '2h' | '30m') => t.until(Promise.all(KEYS.map(key => orOurError(lists(t, 4).touch(key, ttl)))))
+  expect(await touchAll('2h')).toContain(true)
+  const shortened = await touchAll('30m')
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(lists(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => ['first', 'second']))
+  expect(shortened).not.toContain(true)
+})
