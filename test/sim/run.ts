@@ -300,7 +300,7 @@ class Simulation {
       ...(this.#ledger === undefined ? [] : [updatesAreStored(this.#ledger.rows)]),
       backupsGoForward(this.#losses),
       loadersAreEnough(this.#paths, knobs),
-      reachableValuesAreRead(this.#paths, this.#losses, call => holdersOf(this.#cluster, call)),
+      reachableValuesAreRead(this.#paths, this.#losses, call => holdersOf(this.#cluster, call), knobs),
       shopKeepsAll(history, this.#paths, knobs)
     ]
   }

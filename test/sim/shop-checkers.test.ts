@@ -34,9 +34,12 @@ describe('the checker of reachable values', () => {
   const judge = (
     holders: readonly number[],
     openSinceMs: (one: number, other: number) => number,
-    isInSync = true
+    isInSync = true,
+    { minMembers = false, withMajorityMs = 0 } = {}
   ): void => {
-    const checker = reachableValuesAreRead({ openSinceMs }, { wasInSync: () => isInSync }, () => holders)
+    const paths = { openSinceMs, lastWithMs: () => withMajorityMs }
+    const knobs = { members: 3, minMembers }
+    const checker = reachableValuesAreRead(paths, { wasInSync: () => isInSync }, () => holders, knobs)
     const call: ClientCall = { ...FAILED, cache: 'plain' }
     checker.callBegan?.(call)
     checker.callEnded?.(call)
@@ -50,6 +53,11 @@ describe('the checker of reachable values', () => {
     judge([], () => 0)
     judge([1], (_, other) => (other === 1 ? 150 : 0))
     judge([1], () => 0, false)
+  })
+
+  it('allows a failure with `minMembers` only if the holder reaches too few members', () => {
+    judge([1], () => 0, true, { minMembers: true, withMajorityMs: 150 })
+    expect(() => judge([1], () => 0, true, { minMembers: true, withMajorityMs: 200 })).toThrow(/^reachable values/)
   })
 })
 
