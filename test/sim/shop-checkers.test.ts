@@ -66,7 +66,7 @@ describe('the checker of the shop', () => {
   const judge = (
     cache: 'carts' | 'wishes',
     value: unknown,
-    { splits = [], endedMs = 5_000, isClean = true }: Past = {}
+    { splits = [], endedMs = 5_000, isClean = true, newcomerMs }: Past = {}
   ): void => {
     const losses = new Losses()
     for (const nowMs of [4_000, 8_000]) losses.sample(nowMs, 0, 3)
@@ -83,6 +83,10 @@ describe('the checker of the shop', () => {
     )
     const fields = { cache, key: 'k', member: 0 } as const
     checker.callEnded?.({ ...fields, kind: 'update', wrote: 7, acks: 1, backups: 1, beganMs: endedMs - 10, endedMs })
+    if (newcomerMs !== undefined) {
+      checker.memberStarts?.('member-1')
+      checker.callEnded?.({ ...fields, member: 1, kind: 'update', wrote: 8, beganMs: newcomerMs, endedMs: newcomerMs })
+    }
     const shopValues: ShopValue[] = [{ ...fields, value }]
     checker.settled?.({
       shopValues,
@@ -107,6 +111,13 @@ describe('the checker of the shop', () => {
     expect(() => judge('wishes', [8], past)).toThrow(/^a merge keeps both/)
     judge('wishes', [8], { ...past, isClean: false })
   })
+
+  it('allows a process that starts alone to begin a cart anew, but only in a split', () => {
+    const splits = [{ fromMs: 8_000, toMs: 12_000 }]
+    judge('carts', [8], { splits, newcomerMs: 10_000 })
+    expect(() => judge('carts', [8], { splits, newcomerMs: 13_000 })).toThrow(/^nothing unseen/)
+    expect(() => judge('wishes', [8], { splits, newcomerMs: 10_000 })).toThrow(/^a merge keeps both/)
+  })
 })
 
 it('a backup may not answer with an older version than its reader has seen', () => {
@@ -128,4 +139,6 @@ interface Past {
   readonly splits?: readonly Period[]
   readonly endedMs?: number
   readonly isClean?: boolean
+  /** A process that knows no other member updates the value at this time. */
+  readonly newcomerMs?: number
 }

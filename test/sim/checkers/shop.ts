@@ -3,6 +3,7 @@ import type { Paths } from '../paths.ts'
 import { SHORT_TOMBSTONE_MS } from '../trouble.ts'
 import { confirmedBackups, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, type ShopValue, TAKING_MS_MAX, Violation } from './checker.ts'
+import { Newcomers } from './newcomers.ts'
 
 /** All backups have a change within this time. */
 const SPREAD_MS = 1_000
@@ -30,6 +31,7 @@ interface Acked extends ClientCall {
  * - All replicas may be lost with their members (`losses.ts`), or evicted.
  * - A split may have lasted longer than tombstones.
  * - Carts and counters may lose changes of one side, made during a split or just before it.
+ * - A process that starts in a split and meets nobody knows of no loss (Q8). It begins a cart or a counter anew.
  * - A member may stand still before it has copied a change. That is like a crash, unless a backup has acknowledged the change.
  * - With `minMembers`, no such change is lost if all backups have confirmed it.
  * - Wish lists may lose them too, unless there was only one split and its sides did not change.
@@ -42,6 +44,7 @@ export function shopKeepsAll(
 ): Checker {
   const changes = new Map<string, Acked[]>()
   const { losses } = history
+  const newcomers = new Newcomers(history)
   let viewChangedMs = 0
 
   /** One side of a split may not have the change. */
@@ -50,6 +53,10 @@ export function shopKeepsAll(
       const wasSpread = losses.wasInSync(endedMs + SPREAD_MS, fromMs)
       return !wasSpread && !losses.wasInSync(toMs, beganMs)
     })
+  const beginsAnew = ({ cache, member, endedMs }: ClientCall): boolean =>
+    (cache === 'carts' || cache === 'visits') &&
+    newcomers.wasAlone(member, endedMs) &&
+    paths.splits.some(({ fromMs, toMs }) => fromMs <= endedMs && endedMs <= toMs)
   const mustSurvive = (change: Acked): boolean => {
     const { cache, beganMs, endedMs, acked, backups = 0 } = change
     const untilMs = history.nowMs()
@@ -63,13 +70,15 @@ export function shopKeepsAll(
   }
 
   return {
-    viewChanged: () => {
+    memberStarts: newcomers.hooks.memberStarts,
+    viewChanged: state => {
+      newcomers.hooks.viewChanged(state)
       viewChangedMs = history.nowMs()
     },
     callEnded: call => {
       if (!(call.cache in PROMISES) || call.failed !== undefined || call.isThere === false) return
       if (call.kind === 'delete' && viewChangedMs > call.beganMs - TAKING_MS_MAX) return
-      const changesOfKey = changes.get(nameOf(call)) ?? []
+      const changesOfKey = beginsAnew(call) ? [] : (changes.get(nameOf(call)) ?? [])
       changes.set(nameOf(call), [...changesOfKey, { ...call, acked: confirmedBackups(call, history) }])
     },
     settled: ({ shopValues }) => {
