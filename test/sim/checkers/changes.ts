@@ -17,7 +17,10 @@ export function isWrite({ kind }: Pick<ClientCall, 'kind'>): boolean {
   return kind === 'set' || kind === 'compareAndSet'
 }
 
-/** The number of backups that surely had a change when it was acknowledged. */
+/**
+ * The number of backups that surely had a change when it was acknowledged. That is too many if its member was alone.
+ * Only `acked-writes.ts` has needed this exception so far.
+ */
 export function confirmedBackups({ acks = 0, backups = 0, beganMs }: ClientCall, history: MeshHistory): number {
   if (acks !== 'all') return acks
   // While views differ, the primary may know fewer members. But it passes over no backup that would have the only copy.
