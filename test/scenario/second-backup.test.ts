@@ -177,3 +177,22 @@ it('a delete without backups lasts if a member of the other side comes over, and
   await t.run('20s')
   expect(await t.until(cache(loner).get(UNCOPIED))).toBeUndefined()
 })
+
+it('a loss that the second backup had in one split costs no value in the next one', async () => {
+  const t = await formed(4, { seed: 872, start })
+  const [primary, , second, third] = ranksOf(t)
+  const cache = (index: number, name: string) => mesh(t, index).cache<string>(name)
+  await t.until(cache(second, 'two').set(COPIED_TWICE, 'old'))
+  await cutOff(t, [second, third])
+  await t.until(cache(second, 'one').set(KEPT, 'new'))
+  // The loss gets a position that the common log will not reach.
+  for (let i = 0; i < 20; i++) await t.until(cache(second, 'one').set(DELETED, 'new', { tags: ['sale'] }))
+  await t.until(cache(second, 'one').invalidateTag('sale'))
+  await t.run('2s')
+  t.heal()
+  await t.run('10s')
+  await cutOff(t, [second, third])
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(cache(primary, 'one').get(KEPT))).toBe('new')
+})

@@ -83,6 +83,13 @@ export class GoneRecords {
     if (gone.position > 0) this.last = joined(this.last, gone)
   }
 
+  /** Another log goes on from this fork, and uses the later positions anew. Its primary has heard of these losses. */
+  cut(fork: number): void {
+    if (this.last.position <= fork) return
+    const caches = this.last.caches.map(loss => ({ ...loss, position: Math.min(loss.position, fork) }))
+    this.last = { ...this.last, position: fork, caches }
+  }
+
   forget(): void {
     this.last = NOTHING_GONE
     this.#cleared = NOTHING_GONE

@@ -229,6 +229,7 @@ export class OwnLog implements Course {
   #followFrom({ fork, depth, history }: Start): void {
     const { log } = this.#deps
     log.cut(this.#number, fork)
+    this.gone.cut(fork)
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
