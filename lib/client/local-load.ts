@@ -14,6 +14,7 @@
  * process is slow or new (`rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
  * origin.
  */
+import type { PeerId } from '../ports/transport.ts'
 import type { Primary } from '../primary/primary.ts'
 import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
@@ -99,10 +100,12 @@ export class LocalLoad extends Wait {
   /** The mesh has its whole time to answer, from now on. */
   #wait(): void {
     const { topology, client, localLoads } = this.#deps
-    // If the primary has no link, a backup has to answer. If this member is the primary, it may have to ask another one.
-    const peer = topology
-      .replicasOf(this.#read.partition)
-      .find(peer => peer !== topology.self && topology.isReachable(peer))
+    const { partition, request } = this.#read
+    // A backup has to answer for a primary that is not well. If this member is the primary, it may have to ask another one.
+    const isAsked = (peer: PeerId, rank: number): boolean =>
+      peer !== topology.self &&
+      (rank < request.definition.backups ? topology.isHealthy(peer) : topology.isReachable(peer))
+    const peer = topology.replicasOf(partition).find(isAsked)
     const waitMs = peer === undefined ? ANSWERS_WITHIN_MS : client.answersWithinMs(peer)
     this.#partsLeft = WAIT_PARTS
     this.#partMs = waitMs / WAIT_PARTS

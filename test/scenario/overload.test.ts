@@ -100,6 +100,25 @@ it.each([
   expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
 })
 
+it('a backup that is known to be slow gets more time if the primary is silent', async () => {
+  let loads = 0
+  const t = await withProducts(
+    3,
+    8475,
+    { load: () => ++loads },
+    { options: index => ({ weight: index === 0 ? 0 : 1 }) }
+  )
+  await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'stored'])))
+  await t.run('5s')
+  t.slow(2, 140)
+  await readFor(t, 2, [0])
+  t.pause(1)
+  await t.until(products(t, 0).get(KEYS[replicasOf(t, KEYS).indexOf(1)] as string))
+  loads = 0
+  await readFor(t, 1, [0])
+  expect(loads).toBe(0)
+})
+
 it('a read waits for a primary that has no room for a second, and calls no loader', async () => {
   const { t, loads } = await meshWithCachedKeys(8495)
   const key = KEYS[replicasOf(t, KEYS).indexOf(1)] as string
