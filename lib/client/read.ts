@@ -272,8 +272,8 @@ export class Read implements OpenRead {
   #askSelf(onReply: (reply: Reply) => void): void {
     const { primary, topology } = this.#deps
     const cancel = primary.read(topology.self, requestOf(this.request), reply => {
-      if (reply.type === 'waiting') this.#isLoadingHere = true
-      else onReply(reply)
+      this.#isLoadingHere = reply.type === 'waiting'
+      if (!this.#isLoadingHere) onReply(reply)
     })
     this.askedAt(ASKED_HERE, cancel)
   }

@@ -139,6 +139,8 @@ export class Primary {
       else withdraw = this.#readNow(peer, request, respond)
     })
     if (!isWaiting) return undefined
+    // The read will get a value. Without this reply, its process would call the origin meanwhile (PROTOCOL Q4).
+    if (here !== undefined && request.mode !== 'stored') respond({ type: 'waiting' })
     return () => {
       isOver = true
       withdraw?.()

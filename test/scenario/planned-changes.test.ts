@@ -2,7 +2,7 @@
 import { expect, it, vi } from 'vitest'
 import type { Rebalanced } from '../../lib/observe/stats.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { errorOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(300, i => `key-${i}`)
 const VALUES = KEYS.map(() => 'x'.repeat(5_000))
@@ -43,6 +43,28 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
   t.resume(2)
   await t.until(reads.promise)
   expect(load).toHaveBeenCalledTimes(KEYS.length)
+})
+
+it('a newcomer that waits for a busy member before it takes each partition causes no call of the origin', async () => {
+  const load = vi.fn((key: string) => `row ${key}`)
+  const t = await withProducts(3, 9611, { load })
+  const keys = times(2_000, i => `key-${i}`)
+  t.crash(2)
+  await t.run('6s')
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'stored'])))
+  t.restart(2)
+  t.slow(1, 230)
+  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  // The reader no longer counts the partitions as moving, and the newcomer has not taken the last of them.
+  await t.run('1600ms')
+  expect(mesh(t, 2).stats().partitionsSyncing).toBeGreaterThan(100)
+  const reads: Promise<unknown>[] = []
+  for (const key of keysOf(t, 2, 100)) {
+    reads.push(products(t, 0).get(key))
+    await t.run(5)
+  }
+  await t.until(Promise.all(reads))
+  expect(load).not.toHaveBeenCalled()
 })
 
 it('a newcomer that loses its link to the only holder begins no counter anew', async () => {
