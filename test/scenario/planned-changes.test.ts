@@ -2,7 +2,7 @@
 import { expect, it, vi } from 'vitest'
 import type { Rebalanced } from '../../lib/observe/stats.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { errorOf, keyOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(300, i => `key-${i}`)
 const VALUES = KEYS.map(() => 'x'.repeat(5_000))
@@ -43,6 +43,36 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
   t.resume(2)
   await t.until(reads.promise)
   expect(load).toHaveBeenCalledTimes(KEYS.length)
+})
+
+it('the previous primaries answer for a blocked newcomer, until it has asked them for the partition', async () => {
+  const t = await withProducts(3, 9612)
+  t.crash(2)
+  await t.run('6s')
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'stored'])))
+  t.restart(2)
+  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  t.pause(2)
+  const reads = keysOf(t, 2, 80).map(key => watch(t, products(t, 0).getEntry(key)))
+  await t.run('200ms')
+  // It has asked for its first slice, which is a tenth of its partitions.
+  expect(reads.filter(({ value }) => value?.from === 'backup').length).toBeGreaterThan(60)
+})
+
+it('a previous primary does not answer for a blocked member that was on the other side of a split', async () => {
+  const t = await withProducts(2, 9613)
+  const key = keyOf(t, 1)
+  await t.until(products(t, 1).set(key, 'old', { backupAcks: 1 }))
+  t.cut([0], [1])
+  await t.run('8s')
+  await t.until(products(t, 1).set(key, 'new'))
+  t.heal()
+  while (mesh(t, 0).members.length < 2) await t.run(0.1)
+  t.pause(1)
+  const read = watch(t, products(t, 0).get(key))
+  await t.run('200ms')
+  t.resume(1)
+  expect(await t.until(read.promise)).toBe('new')
 })
 
 it('a newcomer that waits for a busy member before it takes each partition causes no call of the origin', async () => {

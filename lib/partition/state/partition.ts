@@ -51,6 +51,7 @@ export class Partition {
   readonly log: OwnLog
   readonly followers: Followers<Partition>
   #otherLogs: OtherLogs<Partition> | undefined
+  #handedOver: Epoch | undefined
   readonly #deps: PartitionDeps
 
   constructor(number: number, deps: PartitionDeps) {
@@ -79,6 +80,11 @@ export class Partition {
   /** This process has led the log last, and no other primary has sent a part since. A log from the files does not count. */
   get isUnread(): boolean {
     return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
+  }
+
+  /** This member has passed the partition to a level follower, and has heard of no later epoch. So it lacks nothing. */
+  get isHandedOver(): boolean {
+    return this.#handedOver === this.promised
   }
 
   // ── taking over ──
@@ -132,6 +138,12 @@ export class Partition {
     this.isLevel = false
     this.followers.reset(NONE)
     this.#deps.progressed(this)
+  }
+
+  /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
+  handOver(next: PeerId | undefined): void {
+    if (next !== undefined && this.isComplete && this.followers.isLevelAt(next)) this.#handedOver = this.promised
+    this.resign()
   }
 
   /** Messages may have been lost. The member is asked again when it has a link. */
