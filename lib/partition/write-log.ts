@@ -19,6 +19,7 @@
  * A write is made and remembered within one turn, so no other message comes in between. The id of a write travels with its
  * record and never apart from it. So a member that has the value also knows the writes in it.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
@@ -31,7 +32,6 @@ const TOTAL_MAX = 131_072
 const SWEEP_EVERY_MS = 10_000
 
 const EXPIRED = { type: 'writeExpired' } as const
-const NO_BYTES = new Uint8Array(0)
 
 /** The record that a write has changed, and the position of the change. */
 export interface WrittenRecord {

@@ -2,6 +2,7 @@
  * Makes changes to the keys that this member is primary of. Each one takes a single turn, so nothing else happens to the
  * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { Loads } from '../loading/loads.ts'
@@ -25,7 +26,6 @@ import { keepTermsOf } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { RowVersions } from './row-versions.ts'
 
-const NO_BYTES = new Uint8Array(0)
 /** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
 const TOUCH_SLACK_SHARE = 0.001
 const TOUCH_SLACK_MS_MAX = 1_000

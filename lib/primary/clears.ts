@@ -23,7 +23,8 @@ import { NOBODY } from '../membership/view.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
-import { CACHE_ONLY, type MessageOf, type Reply } from '../rpc/messages.ts'
+import { CACHE_ONLY, type MessageOf } from '../rpc/messages.ts'
+import type { Respond } from '../rpc/server.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
@@ -47,7 +48,6 @@ export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'serve
 }
 
 type Clear = MessageOf<'clear'>
-type Respond = (reply: Reply) => void
 
 /** The records that a clear concerns. */
 interface Selection {

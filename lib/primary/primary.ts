@@ -2,6 +2,7 @@
  * Reads and changes of the keys that this member is primary of. It decides about each one in a single turn, for local
  * and remote callers alike.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
@@ -16,7 +17,6 @@ import type { Context } from '../topology/context.ts'
 import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
 import { DerivedValues } from './derived-values.ts'
 
-const NO_BYTES = new Uint8Array(0)
 /** A read of a missing key waits this long for the records of other members, or while its partition moves. */
 const SYNCING_MS_MAX = 500
 

@@ -1,4 +1,5 @@
 /** A record, its cost in memory, and the tombstone that takes its place. */
+import { NO_BYTES } from '../base/bytes.ts'
 import { isWideKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, withShadow } from './lifetime.ts'
 
@@ -36,8 +37,6 @@ export const IN_PLACE: Copy = bytes => bytes
 
 /** The cost beside key and value: a row, a bucket, the first word of the cell, and rounding. */
 const OVERHEAD_BYTES = 80
-
-const NO_BYTES = new Uint8Array(0)
 
 /** A larger value has memory of its own. */
 export const SLAB_VALUE_BYTES_MAX = 8 * 1024

@@ -11,6 +11,7 @@
  * A value above 8 KB has memory of its own, and is returned without a copy. It is copied once, when it arrives. The
  * received bytes are a view of a frame, and would hold the whole frame. This memory is never written again either.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { joinLifetime, type Lifetime, shadowIn, splitLifetime, tagsIn } from './lifetime.ts'
@@ -49,7 +50,6 @@ const FLAGS_OF_RECORD =
   FLAG.news
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
-const NO_BYTES = new Uint8Array(0)
 
 export class Records implements CellDirectory {
   readonly rows = new RowTable()
