@@ -10,7 +10,7 @@ import { dns } from './adapters/discovery/dns.ts'
 import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
-import { nodeNetwork, secretsFor } from './adapters/network.ts'
+import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
 import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
@@ -179,12 +179,14 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
     // This member has a port of its own. If `listen` is a range, it takes another one of it.
     const listen = (settings.listen as string).replace(/:\d+$/, ':0')
     const announce = settings.announce && announcedHosts('', settings.announce).map(({ host }) => host)
-    const own = { ...settings, weight: 0, listen, announce }
+    // A member that cannot read the secret of its user makes one up. The thread must have the same.
+    const secrets = await secretsOf(settings, logOf(settings))
+    const own = { ...settings, secrets, weight: 0, listen, announce }
     member = new ThreadedMember(await portsOf(own), own, FEATURES, thread)
     await member.start()
     const direct = announce === undefined ? [] : [seeds([directAddress(listen, member)])]
     const memberName = `${settings.memberName}/thread`
-    await member.startThread({ ...settings, memberName, sources: [...settings.sources, ...direct] })
+    await member.startThread({ ...settings, secrets, memberName, sources: [...settings.sources, ...direct] })
     return member
   } catch (error) {
     await Promise.all([thread.stop(), member?.close()])

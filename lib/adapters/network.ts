@@ -14,7 +14,7 @@ import { nodeRandom } from './node-runtime.ts'
 
 export interface NetworkSettings {
   readonly name: string
-  readonly secrets: readonly string[]
+  readonly secrets: readonly Secret[]
   readonly insecure: boolean
   readonly listen: string | false
   readonly announce: readonly string[] | undefined
@@ -60,6 +60,6 @@ async function socketDirectoryOf(sources: readonly DiscoverySource[], log: Logge
 }
 
 /** A mesh that is not open has a secret. Without one of its own, it is open to the processes of this user alone. */
-async function secretsOf({ secrets, insecure }: NetworkSettings, log: Logger): Promise<readonly Secret[]> {
+export async function secretsOf({ secrets, insecure }: NetworkSettings, log: Logger): Promise<readonly Secret[]> {
   return secrets.length > 0 || insecure ? secrets : [await userSecret(log)]
 }

@@ -14,7 +14,8 @@ import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
 
 export interface MeshSettings {
   readonly name: string
-  readonly secrets: readonly string[]
+  /** The texts of the option `secret`. With a thread, it may be the bytes of the secret of this user. */
+  readonly secrets: readonly (string | Uint8Array)[]
   /** Without a secret, the mesh is open to every process that reaches a port of it. */
   readonly insecure: boolean
   readonly listen: string | false

@@ -19,9 +19,13 @@ beforeEach(() => {
 afterEach(() => processes.end())
 
 /** Runs one case of `threaded.ts` to the end of its process. */
-async function run(name: string, execArgv: readonly string[] = []): Promise<{ code: number; output: string }> {
+async function run(
+  name: string,
+  execArgv: readonly string[] = [],
+  extraEnv: NodeJS.ProcessEnv = {}
+): Promise<{ code: number; output: string }> {
   const args = [...execArgv, join(PROGRAMS, 'threaded.js'), name]
-  const options = { env: plainEnv(processes.dir) }
+  const options = { env: plainEnv(processes.dir, extraEnv) }
   try {
     const { stdout, stderr } = await promisify(execFile)(process.execPath, args, options)
     return { code: 0, output: stdout + stderr }
@@ -98,6 +102,11 @@ describe('an application whose keys have a thread', () => {
       state: 'left'
     })
     expect(code).toBe(0)
+  })
+
+  it('reaches them without a temporary directory, where its user has no secret', async () => {
+    const ran = await run('write', [], { TMPDIR: join(processes.dir, 'missing') })
+    expect(ran).toEqual({ code: 0, output: 'pen\n' })
   })
 
   it('does not run the preloaded modules of the application in the thread', async () => {

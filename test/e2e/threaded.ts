@@ -56,6 +56,12 @@ const cases: Record<string, () => Promise<unknown>> = {
     await mesh.leave()
     console.log(mesh.state)
   },
+  write: async () => {
+    const mesh = await createMesh({ name: 'shop', thread: true, log: false })
+    await products(mesh).set('a', 'pen')
+    console.log(await products(mesh).get('a'))
+    await mesh.leave()
+  },
   'taken port': async () => {
     const server = createServer().listen(0, '127.0.0.1')
     await once(server, 'listening')
