@@ -84,6 +84,7 @@ function startWorker(): Worker {
   try {
     return new Worker(new URL('../data-thread.js', import.meta.url), options)
   } catch (cause) {
+    if ((cause as NodeJS.ErrnoException).code === 'ERR_ACCESS_DENIED') throw notAllowed(cause)
     // A bundle may lack `import.meta.url`, and `__filename` in its place.
     throw missingFile(cause)
   }
@@ -91,6 +92,14 @@ function startWorker(): Worker {
 
 function endedBy(why: string, cause?: unknown): MeshError {
   return new MeshError('ERR_MESH_UNAVAILABLE', `The thread with the keys has ended: ${why}`, { cause })
+}
+
+function notAllowed(cause: unknown): MeshError {
+  return new MeshError(
+    'ERR_MESH_OPTION',
+    'thread: true needs a worker thread, and the permission model of Node forbids it. Start Node with --allow-worker, or write thread: false.',
+    { cause }
+  )
 }
 
 function missingFile(cause: unknown): MeshError {

@@ -109,6 +109,12 @@ describe('an application whose keys have a thread', () => {
     expect(ran).toEqual({ code: 0, output: 'pen\n' })
   })
 
+  it('learns which option the permission model of Node needs for the thread', async () => {
+    const flag = process.allowedNodeEnvironmentFlags.has('--permission') ? '--permission' : '--experimental-permission'
+    const { output } = await run('write', [flag, '--allow-fs-read=*', '--allow-fs-write=*'])
+    expect(output).toMatch(/thread: true needs .* --allow-worker/)
+  })
+
   it('does not run the preloaded modules of the application in the thread', async () => {
     const { output } = await run('leave', ['--import', join(PROGRAMS, 'preloaded.js')])
     expect(output.match(/preloaded/g)).toHaveLength(1)
