@@ -4,6 +4,7 @@
  * The thread runs without the options and the preloaded modules of the process. They belong to the application, and many
  * of them start servers or tracers of their own.
  */
+import { createRequire } from 'node:module'
 import { MessageChannel, type MessagePort, parentPort, Worker } from 'node:worker_threads'
 import { unlessAborted } from '../base/async.ts'
 import { type ErrorCode, got, isMeshError, MeshError } from '../base/errors.ts'
@@ -80,14 +81,19 @@ export function tellEvery(ms: number, news: () => object): void {
 
 function startWorker(): Worker {
   const { NODE_OPTIONS, ...env } = process.env
-  const options = { name: 'cachemesh', execArgv: [], env }
   try {
+    const options = { name: 'cachemesh', execArgv: yarnOptions(), env }
     return new Worker(new URL('../data-thread.js', import.meta.url), options)
   } catch (cause) {
     if ((cause as NodeJS.ErrnoException).code === 'ERR_ACCESS_DENIED') throw notAllowed(cause)
     // A bundle may lack `import.meta.url`, and `__filename` in its place.
     throw missingFile(cause)
   }
+}
+
+/** Yarn's Plug'n'Play keeps packages in zip files. The thread finds its program only with the module that reads them. */
+function yarnOptions(): string[] {
+  return process.versions.pnp === undefined ? [] : ['--require', createRequire(import.meta.url).resolve('pnpapi')]
 }
 
 function endedBy(why: string, cause?: unknown): MeshError {

@@ -115,6 +115,13 @@ describe('an application whose keys have a thread', () => {
     expect(output).toMatch(/thread: true needs .* --allow-worker/)
   })
 
+  it("gives the thread the module of Yarn's Plug'n'Play, which finds the packages", async () => {
+    const yarn = join(processes.dir, 'pnpapi.js')
+    writeFileSync(yarn, "process.versions.pnp = '3'; require('node:fs').writeSync(1, 'Yarn\\n')")
+    const { output } = await run('write', ['--require', yarn], { NODE_PATH: processes.dir })
+    expect(output).toBe('Yarn\nYarn\npen\n')
+  })
+
   it('does not run the preloaded modules of the application in the thread', async () => {
     const { output } = await run('leave', ['--import', join(PROGRAMS, 'preloaded.js')])
     expect(output.match(/preloaded/g)).toHaveLength(1)
