@@ -3,7 +3,7 @@ import { chown, mkdtemp, readdir, readFile, rename, rm, stat, utimes, writeFile 
 import { syncBuiltinESMExports } from 'node:module'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
+import { afterEach, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { nodeDisk } from '../../lib/adapters/disk/node-disk.ts'
 import { turn } from '../../lib/adapters/node-runtime.ts'
 import { DamagedFile, type Disk } from '../../lib/ports/disk.ts'
@@ -71,6 +71,19 @@ describe('files on a real disk', () => {
     const path = await writtenFile()
     await writeFile(path, change(await readFile(path)))
   }
+
+  it("are written under Yarn's Plug'n'Play, whose file handles cannot sync", async () => {
+    process.versions.pnp = '3'
+    onTestFinished(() => void delete process.versions.pnp)
+    const handle = await fs.promises.open(folder)
+    await handle.close()
+    for (const method of ['sync', 'datasync']) {
+      const missing = vi.spyOn(Object.getPrototypeOf(handle), method).mockRejectedValue(new Error('not implemented'))
+      onTestFinished(() => missing.mockRestore())
+    }
+    await writtenFile()
+    expect(await found()).toHaveLength(10)
+  })
 
   it('belong to this user alone', async () => {
     const { mode } = await stat(await writtenFile())

@@ -8,7 +8,9 @@
  * the last frames. That is normal, and reading ends there. But if a later frame says that two more syncs have ended, the
  * damaged one had been on the disk. Then the disk has lost something in the middle, and an old value could come back.
  */
+import { fsync } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
+import { promisify } from 'node:util'
 import { crc32 } from 'node:zlib'
 import { DamagedFile } from '../../ports/disk.ts'
 
@@ -54,13 +56,21 @@ export class FrameFile {
   }
 
   async sync(): Promise<void> {
-    await this.#handle.datasync()
+    await syncHandle(this.#handle, 'datasync')
     this.syncs++
   }
 
   close(): Promise<void> {
     return this.#handle.close()
   }
+}
+
+/**
+ * Yarn's Plug'n'Play replaces all file handles by its own, which cannot sync. Only there the descriptor is used, because
+ * the permission model of Node 20 forbids that.
+ */
+export function syncHandle(handle: FileHandle, method: 'sync' | 'datasync'): Promise<void> {
+  return process.versions.pnp === undefined ? handle[method]() : promisify(fsync)(handle.fd)
 }
 
 /** False if another program or release has written the file. */

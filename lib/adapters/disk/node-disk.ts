@@ -21,7 +21,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
 import { isRunning, pidNamespace } from '../environment.ts'
 import { makeFolder } from '../make-folder.ts'
-import { FrameFile, framesOf, isFrameFile } from './frame-file.ts'
+import { FrameFile, framesOf, isFrameFile, syncHandle } from './frame-file.ts'
 
 /** A process of another container has ended if it has written nothing for so long. */
 const SILENT_MS = 3_000
@@ -285,7 +285,7 @@ async function syncFolder(path: string): Promise<void> {
   if (process.platform === 'win32') return
   const handle = await open(path)
   try {
-    await handle.sync()
+    await syncHandle(handle, 'sync')
   } finally {
     await handle.close()
   }
