@@ -48,7 +48,8 @@ await bundle.close()
 
 const [chunk] = output
 const inside = chunk.moduleIds.map(id => id.replace(/^\0/, ''))
-writeFileSync(entry, chunk.code)
+// The bundler lists the exports of a module with `in`. That would add all that a library has put into Object.prototype.
+writeFileSync(entry, chunk.code.replace('for (var name in all)', 'for (var name of Object.keys(all))'))
 rmSync(`${entry}.map`, { force: true })
 
 // The bundle contains these files now, so nothing loads them any more.

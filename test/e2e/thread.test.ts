@@ -122,6 +122,11 @@ describe('an application whose keys have a thread', () => {
     expect(output).toBe('Yarn\nYarn\npen\n')
   })
 
+  it('works although a library has extended Object.prototype', async () => {
+    const ran = await run('write', ['--import', 'data:text/javascript,Object.prototype.extra = () => {}'])
+    expect(ran).toEqual({ code: 0, output: 'pen\n' })
+  })
+
   it('does not run the preloaded modules of the application in the thread', async () => {
     const { output } = await run('leave', ['--import', join(PROGRAMS, 'preloaded.js')])
     expect(output.match(/preloaded/g)).toHaveLength(1)
