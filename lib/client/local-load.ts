@@ -14,7 +14,6 @@
  * process is slow or new (`rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
  * origin.
  */
-import type { PeerId } from '../ports/transport.ts'
 import type { Primary } from '../primary/primary.ts'
 import { ANSWERS_WITHIN_MS } from '../rpc/client.ts'
 import { type Deadlines, Wait } from '../rpc/deadlines.ts'
@@ -93,19 +92,23 @@ export class LocalLoad extends Wait {
   partOver(): void {
     // If the member that loads the value is lost later, others have nearly the whole time.
     if (this.#read.isServed() || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
-    else if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#partMs)
+    else if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
     else this.#begin()
+  }
+
+  /** A slow backup gets its own time, but only until it answers. If it has no value, the silent primary gets no more. */
+  #nextPartMs(): number {
+    const peer = this.#read.awaitedPeer
+    return Math.max(this.#partMs, peer === undefined ? 0 : this.#deps.client.answersWithinMs(peer) / WAIT_PARTS)
   }
 
   /** The mesh has its whole time to answer, from now on. */
   #wait(): void {
     const { topology, client, localLoads } = this.#deps
-    const { partition, request } = this.#read
-    // A backup has to answer for a primary that is not well. If this member is the primary, it may have to ask another one.
-    const isAsked = (peer: PeerId, rank: number): boolean =>
-      peer !== topology.self &&
-      (rank < request.definition.backups ? topology.isHealthy(peer) : topology.isReachable(peer))
-    const peer = topology.replicasOf(partition).find(isAsked)
+    // If the primary has no link, a backup has to answer. If this member is the primary, it may have to ask another one.
+    const peer = topology
+      .replicasOf(this.#read.partition)
+      .find(peer => peer !== topology.self && topology.isReachable(peer))
     const waitMs = peer === undefined ? ANSWERS_WITHIN_MS : client.answersWithinMs(peer)
     this.#partsLeft = WAIT_PARTS
     this.#partMs = waitMs / WAIT_PARTS

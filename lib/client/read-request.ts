@@ -70,6 +70,8 @@ export interface OpenRead {
   readonly isOver: boolean
   /** The time that a member has to answer one more request of this read. */
   readonly attemptMs: number
+  /** The member that was asked, and has not answered yet. */
+  readonly awaitedPeer: PeerId | undefined
   /** True if a load of the value runs here or at a healthy peer, or if that peer is busy with earlier reads. */
   isServed(): boolean
   /** Notes where the read is asked now, and how to withdraw it there. */

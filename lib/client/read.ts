@@ -155,6 +155,10 @@ export class Read implements OpenRead {
     return Math.min(this.#deps.timeoutMs, Math.max(0, this.#untilMs - this.#deps.clock.monotonic()))
   }
 
+  get awaitedPeer(): PeerId | undefined {
+    return this.#call?.isUnanswered === true ? this.#call.peer : undefined
+  }
+
   isServed(): boolean {
     if (this.#isLoadingHere) return true
     const call = this.#call

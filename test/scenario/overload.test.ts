@@ -7,7 +7,7 @@ import type { Cache } from '../../lib/api/cache.ts'
 import { Server } from '../../lib/rpc/server.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { plant } from '../plant.ts'
-import { mesh, products, replicasOf, times, withProducts } from './story.ts'
+import { keysOf, mesh, products, replicasOf, times, watch, weighing, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `product ${i}`)
 const MEMBERS = [0, 1, 2, 3]
@@ -116,6 +116,35 @@ it('a backup that is known to be slow gets more time if the primary is silent', 
   await t.until(products(t, 0).get(KEYS[replicasOf(t, KEYS).indexOf(1)] as string))
   loads = 0
   await readFor(t, 1, [0])
+  expect(loads).toBe(0)
+})
+
+it('a read of a missing key does not give a frozen primary the time of its slow backup', async () => {
+  const t = await withProducts(3, 8476, { load: () => 'row' }, { options: weighing([0, 1, 1]) })
+  await t.run('6s')
+  for (const key of keysOf(t, 2, 2)) {
+    t.pause(2)
+    watch(t, products(t, 0).get(key))
+    await t.run('900ms')
+    t.resume(2)
+    await t.run('200ms')
+  }
+  const [first, second] = keysOf(t, 1, 2) as [string, string]
+  t.pause(1)
+  await t.until(products(t, 0).get(first))
+  const read = watch(t, products(t, 0).get(second))
+  await t.run('150ms')
+  expect(read.value).toBe('row')
+})
+
+it('a new process waits for its silent primary, even if it is the only backup itself', async () => {
+  let loads = 0
+  const t = await withProducts(2, 8477, { load: () => ++loads })
+  t.pause(1)
+  for (const key of keysOf(t, 1, 2)) {
+    watch(t, products(t, 0).get(key))
+    await t.run('200ms')
+  }
   expect(loads).toBe(0)
 })
 
