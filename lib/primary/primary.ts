@@ -139,8 +139,9 @@ export class Primary {
       else withdraw = this.#readNow(peer, request, respond)
     })
     if (!isWaiting) return undefined
-    // The read will get a value. Without this reply, its process would call the origin meanwhile (PROTOCOL Q4).
-    if (here !== undefined && request.mode !== 'stored') respond({ type: 'waiting' })
+    // Without this reply, the reader would call the origin when the partition no longer counts as moving (PROTOCOL Q4).
+    // It is not sent earlier, because the reader would then not notice if this member froze.
+    if (here !== undefined && request.mode !== 'stored' && waitMs === SYNCING_MS_MAX) respond({ type: 'waiting' })
     return () => {
       isOver = true
       withdraw?.()

@@ -97,6 +97,21 @@ it('a newcomer that waits for a busy member before it takes each partition cause
   expect(load).not.toHaveBeenCalled()
 })
 
+it('a newcomer that freezes while it waits for a hanging member holds a read no longer than the move', async () => {
+  const t = await withProducts(4, 9614, { load: () => 'row' })
+  t.crash(3)
+  await t.run('6s')
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'stored'])))
+  t.restart(3)
+  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 4) await t.run(0.2)
+  t.pause(1)
+  const reads = keysOf(t, 3, 20).map(key => watch(t, products(t, 0).get(key)))
+  await t.run('10ms')
+  t.pause(3)
+  await t.run('1700ms')
+  expect(reads.filter(({ state }) => state !== 'fulfilled')).toEqual([])
+})
+
 it('a newcomer that loses its link to the only holder begins no counter anew', async () => {
   const t = await withProducts(2, 9611, { backups: 1 })
   const add = (member: number) => mesh(t, member).counter('hits', { ttl: '1h', backups: 1 }).add('home', 1)
