@@ -82,7 +82,7 @@ export class Partition {
     return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
   }
 
-  /** This member has passed the partition to a level follower, and has heard of no later epoch. So it lacks nothing. */
+  /** This member has passed the partition to a level follower, and has heard of no later epoch. So it counts as level. */
   get isHandedOver(): boolean {
     return this.#handedOver === this.promised
   }
