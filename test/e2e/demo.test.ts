@@ -9,11 +9,12 @@ import { once } from 'node:events'
 import { mkdtempSync, readdirSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
+import { pathToFileURL } from 'node:url'
 import { expect, it, onTestFinished } from 'vitest'
 import { PROGRAMS, plainEnv, until } from './processes.ts'
 
 const PROGRAM = resolve(PROGRAMS, '../../commonjs/cli.js')
-const WITHOUT_PGLITE = `--import=${join(PROGRAMS, 'without-pglite.js')}`
+const WITHOUT_PGLITE = `--import=${pathToFileURL(join(PROGRAMS, 'without-pglite.js'))}`
 const CHANGE = 'Change a price in the database'
 
 /** Starts the demo with three processes, and waits until visitors have come. */
