@@ -116,7 +116,8 @@ export class OriginChanges implements ChangeRules {
     const { namespace, key } = write
     const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
-    if (write.type === 'remove') return this.#changes.remove(write, ROW_DELETED)
+    // A writer that has stored nothing returns its token in this way too. So the row may still be there.
+    if (write.type === 'remove') return this.#changes.remove(write)
     const { bytes, ttlMs, keep } = write
     // The value may have been touched while `store` ran. If it has ended, the new one ends at once: `ttlMs` is 0.
     const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined

@@ -239,6 +239,22 @@ describe('write-behind', () => {
     }
   )
 
+  it('stores the writes of a hung primary if later writes of their keys have stored nothing', async () => {
+    const { t, origin } = await startMesh(3099, { backups: 0 })
+    const keys = keysOf(t, 0, 2)
+    const [taken, failed] = keys as [string, string]
+    origin.rows.set(taken, 'first')
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 'confirmed'] as const)))
+    t.pause(0)
+    origin.fails = (_key, value) => value === 'new'
+    await t.run('8s')
+    expect(await t.until(products(t, 1).compareAndSet(taken, null, 'new'))).toBe(false)
+    expect((await errorOf(t, products(t, 1).compareAndSet(failed, null, 'new'))).code).toBe('ERR_MESH_STORE')
+    t.resume(0)
+    await t.run('30s')
+    expect(keys.map(key => origin.rows.get(key))).toEqual(['confirmed', 'confirmed'])
+  })
+
   it.each(['invalidated', 'merged'])('stores a write whose key is %s after a split has healed', async change => {
     const { t, origin } = await startMesh(3099, { merge: (a, b) => `${a.value} and ${b.value}` })
     const key = keyOf(t, 0)
