@@ -196,3 +196,23 @@ it('a loss that the second backup had in one split costs no value in the next on
   await t.run('10s')
   expect(await t.until(cache(primary, 'one').get(KEPT))).toBe('new')
 })
+
+it('an invalidation that it has applied as first backup costs no value in a later split', async () => {
+  const t = await formed(4, { seed: 821, start })
+  const [newcomer, primary, backup, third] = ranksOf(t)
+  const cache = (name: string) => mesh(t, primary).cache<string>(name)
+  await t.until(mesh(t, newcomer).leave())
+  await t.until(cache('two').set(COPIED_TWICE, 'old'))
+  await t.until(cache('one').set(KEPT, 'old'))
+  await t.until(cache('one').set(DELETED, 'old', { tags: ['sale'] }))
+  await t.until(cache('one').invalidateTag('sale'))
+  // With this read, the primary tells of the loss before the sweep of its backup.
+  await t.until(cache('one').get(DELETED))
+  await t.run('3s')
+  t.restart(newcomer)
+  await t.run('5s')
+  await cutOff(t, [backup, third])
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(cache('one').getMany([KEPT, DELETED]))).toEqual(['old', undefined])
+})

@@ -230,6 +230,8 @@ export class OwnLog implements Course {
     const { log } = this.#deps
     log.cut(this.#number, fork)
     this.gone.cut(fork)
+    // The primary has the range tombstones by now. Noted again, these losses would end values that a second backup lacks.
+    if (depth > 1) this.gone.takeCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
