@@ -240,8 +240,11 @@ export class OtherLogs<P extends NewPrimary> {
     if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
     this.#own.raiseStamp(state.stamp)
     const records = prints && recordsOf(other.id, state, other.since, prints)
-    if (records !== undefined)
+    if (records !== undefined) {
       for (const evicted of this.#deps.log.dropOthers(this.#primary.number, records)) this.#primary.evicted(evicted)
+      // A third log may have records that this one lacks, and the other log is about to be cut.
+      this.#primary.noteGone(goneSince(state.gone, other.known))
+    }
     this.#followers.callReplicas()
     this.#followers.giveRole(other)
   }
