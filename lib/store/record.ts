@@ -16,7 +16,7 @@ export interface StoredRecord {
   readonly expiresAtMs: number
   /**
    * The origin has no row. A value says that the loader has found none, and spares the origin the next call. A tombstone
-   * says that the row is deleted too, and not only the key in the cache.
+   * says that write-behind deletes the row too, and not only the key in the cache.
    */
   readonly negative: boolean
   /** Other regions must hear of the record, because the application has changed the key in this region. */
