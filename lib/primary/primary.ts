@@ -141,7 +141,8 @@ export class Primary {
     if (!isWaiting) return undefined
     // Without this reply, the reader would call the origin when the partition no longer counts as moving (PROTOCOL Q4).
     // It is not sent earlier, because the reader would then not notice if this member froze.
-    if (here !== undefined && request.mode !== 'stored' && waitMs === SYNCING_MS_MAX) respond({ type: 'waiting' })
+    const isMoveEnding = topology.movingMs(partition) <= SYNCING_MS_MAX
+    if (here !== undefined && request.mode !== 'stored' && isMoveEnding) respond({ type: 'waiting' })
     return () => {
       isOver = true
       withdraw?.()
