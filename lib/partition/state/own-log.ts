@@ -230,7 +230,8 @@ export class OwnLog implements Course {
     const { log } = this.#deps
     log.cut(this.#number, fork)
     this.gone.cut(fork)
-    // The primary has the range tombstones by now. Noted again, these losses would end values that a second backup lacks.
+    // A second backup forgets what it has cleared ahead of the primary, which has the range tombstones by now. If it
+    // noted these losses after a takeover, the older values that it lacks would count as gone.
     if (depth > 1) this.gone.takeCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
