@@ -26,7 +26,6 @@
  * Not promised: that a dead peer is noticed. This file sends no pings. The failure detector does, and the keep-alive of
  * TCP frees dead connections.
  */
-import { NO_BYTES } from '../../base/bytes.ts'
 import './polyfill.ts'
 import { once } from 'node:events'
 import type {
@@ -39,6 +38,7 @@ import type {
 } from '@libp2p/interface'
 import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
+import { NO_BYTES } from '../../base/bytes.ts'
 import { COPIED_FRAME_BYTES_MAX, type Lane } from '../../ports/transport.ts'
 import { ByteQueue } from './byte-queue.ts'
 import { pieceMemory, Wire } from './wire.ts'

@@ -4,10 +4,10 @@
  * A slow reader holds its sender back, on both sides. The reader pauses the stream, which then gives no credit. And a
  * write is over only when the muxer has sent all of it.
  */
-import { NO_BYTES } from '../../base/bytes.ts'
 import './polyfill.ts'
 import { Duplex } from 'node:stream'
 import type { Stream } from '@libp2p/interface'
+import { NO_BYTES } from '../../base/bytes.ts'
 import { asMuxStream, type MuxStream } from './muxer.ts'
 
 const CLOSE_MS_MAX = 1_000
