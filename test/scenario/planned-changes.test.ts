@@ -8,6 +8,15 @@ const KEYS = times(300, i => `key-${i}`)
 const VALUES = KEYS.map(() => 'x'.repeat(5_000))
 const isInSync = (t: Cluster): Promise<unknown> => t.until(Promise.all(t.meshes.map(each => each?.ready({ warm: 1 }))))
 
+/** Runs until member 0 sees that the newcomer has taken its weight, and at most one step longer. */
+async function untilAllHaveWeight(t: Cluster, stepMs = 1): Promise<void> {
+  const endMs = t.now + 30_000
+  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < t.meshes.length) {
+    expect(t.now).toBeLessThan(endMs)
+    await t.run(stepMs)
+  }
+}
+
 /** Member 2 has crashed, and the others have 300 keys without backups. */
 async function filled(seed: number, transferRate: `${number}kb`): Promise<Cluster> {
   const t = await withProducts(3, seed, { backups: 0 }, { options: { transferRate } })
@@ -36,7 +45,7 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
   await t.run('6s')
   await t.until(readAll())
   t.restart(2)
-  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  await untilAllHaveWeight(t)
   t.pause(2)
   const reads = watch(t, readAll())
   await t.run('400ms')
@@ -51,7 +60,7 @@ it('the previous primaries answer for a blocked newcomer, until it has asked the
   await t.run('6s')
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'stored'])))
   t.restart(2)
-  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  await untilAllHaveWeight(t)
   t.pause(2)
   const reads = keysOf(t, 2, 80).map(key => watch(t, products(t, 0).getEntry(key)))
   await t.run('200ms')
@@ -84,7 +93,7 @@ it('a newcomer that waits for a busy member before it takes each partition cause
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'stored'])))
   t.restart(2)
   t.slow(1, 230)
-  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 3) await t.run(1)
+  await untilAllHaveWeight(t)
   // The reader no longer counts the partitions as moving, and the newcomer has not taken the last of them.
   await t.run('1600ms')
   expect(mesh(t, 2).stats().partitionsSyncing).toBeGreaterThan(100)
@@ -103,7 +112,7 @@ it('a newcomer that freezes while it waits for a hanging member holds a read no 
   await t.run('6s')
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'stored'])))
   t.restart(3)
-  while (mesh(t, 0).members.filter(({ weight }) => weight > 0).length < 4) await t.run(0.2)
+  await untilAllHaveWeight(t, 0.2)
   t.pause(1)
   const reads = keysOf(t, 3, 20).map(key => watch(t, products(t, 0).get(key)))
   await t.run('10ms')
