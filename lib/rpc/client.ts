@@ -62,8 +62,8 @@ export interface CallTerms {
    */
   onPart?(part: Part): unknown
   /**
-   * For requests that a healthy peer answers at once, if only with `waiting`. It is called while nothing is received from
-   * the peer, up to four times for each silence. After a `waiting` reply it is not called any more. The call goes on in
+   * For requests that a healthy peer answers at once, if only with `waiting`. It is called while the peer answers
+   * nothing, up to four times for each silence. After a `waiting` reply it is not called any more. The call goes on in
    * any case.
    */
   readonly onSlow?: ((why: Slowness) => void) | undefined
@@ -163,11 +163,11 @@ export class Client {
     return Object.fromEntries([...this.#durations].map(([type, histogram]) => [type, histogram.durations()]))
   }
 
-  /** A frame of this peer has arrived, so it is not silent. */
+  /** An answer of this peer has arrived, so it is not silent. */
   heard(peer: PeerId): void {
     const latency = this.#latencies.get(peer)
     if (latency === undefined) this.#latencies.set(peer, this.#newLatency(peer))
-    else latency.frameReceived()
+    else latency.answered()
   }
 
   #newLatency(peer: PeerId): PeerLatency {
@@ -175,7 +175,7 @@ export class Client {
     return new PeerLatency(this.#deps.clock, why => this.#peerIsLate(peer, why))
   }
 
-  /** The peer was sent a request, and nothing is received from it. Other members are asked first. */
+  /** The peer was sent a request, and answers nothing. Other members are asked first. */
   isSilent(peer: PeerId): boolean {
     return this.#latencies.get(peer)?.isSilent === true
   }
@@ -343,11 +343,11 @@ export class OpenCall extends Wait {
 /**
  * Whether a peer answers, and how much time it gets for that.
  *
- * A peer is *silent* if nothing at all was received for 50 ms since a request that it answers at once. After a quarter of
- * that time it counts as *slow*, and a backup is asked too. Any frame ends the silence. One timer for each peer checks
- * this. A call or a frame only sets a number.
+ * A peer is *silent* if it has answered nothing for 50 ms since a request that it answers at once. After a quarter of
+ * that time it counts as *slow*, and a backup is asked too. An answer to any call or ping ends the silence. One timer
+ * for each peer checks this. A call or an answer only sets a number.
  *
- * A frame may cross a request on its way, and then the peer falls silent. So the timer goes on while the latest request
+ * An earlier answer may cross a request on its way, and then the peer falls silent. So the timer goes on while the latest request
  * is unanswered.
  *
  * A dead peer and a slow one look the same at first. But the slow one comes back, and soon stalls again. So the limit
@@ -389,13 +389,13 @@ export class PeerLatency {
   lastHitId = 0
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
-  /** When the first request was sent after the last frame of the peer; 0 if there was none. */
+  /** When the first request was sent after the last answer of the peer; 0 if there was none. */
   #waitingSinceMs = 0
   /** The quarters of the limit that have passed since then. */
   #quarters = 0
   #latest: OpenCall | undefined
   #requests = 0
-  /** The peer is silent after this time without a frame. */
+  /** The peer is silent after this time without an answer. */
   #limitMs = SILENCE_MS_MIN
   /** The last time for which the peer or this process stood still beyond the limit; 0 if that is forgotten. */
   #lastStallMs = 0
@@ -420,7 +420,7 @@ export class PeerLatency {
     return this.#requests === 0
   }
 
-  frameReceived(): void {
+  answered(): void {
     if (this.isSilent) this.#stalled(this.#clock.monotonic() - this.#waitingSinceMs)
     this.#waitingSinceMs = 0
     this.isSilent = false
@@ -437,7 +437,7 @@ export class PeerLatency {
   stop(): void {
     this.#cancelTimer?.()
     this.#cancelTimer = undefined
-    this.frameReceived()
+    this.answered()
   }
 
   #currentLimitMs(): number {
@@ -470,7 +470,7 @@ export class PeerLatency {
   #look(): void {
     const nowMs = this.#clock.monotonic()
     const quarterMs = this.#currentLimitMs() / QUARTERS
-    // After a stall of this process, a frame may lie unread in the socket. So no turn counts for more than a quarter.
+    // After a stall of this process, an answer may lie unread in the socket. So no turn counts for more than a quarter.
     const earliestMs = nowMs - (this.#quarters + 1) * quarterMs
     this.#waitingSinceMs = this.#waitingSinceMs === 0 ? nowMs : Math.max(this.#waitingSinceMs, earliestMs)
     this.#quarters = Math.floor((nowMs - this.#waitingSinceMs + TIMER_EARLY_MS) / quarterMs)

@@ -223,9 +223,15 @@ export class Links implements LinkEvents {
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#greeted(peer, link)
     link.lastFrameAtMs = this.#deps.clock.monotonic()
-    this.#deps.client.heard(peer)
+    if (frame.messages.some(({ message }) => this.#isAnswer(message.type))) this.#deps.client.heard(peer)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
+  }
+
+  /** A reply, a pong or the second hello. Any other message may come from a peer that does not hear this member. */
+  #isAnswer(type: MessageType): boolean {
+    if (this.#listeners.has(type)) return type === 'pong'
+    return !this.#deps.server.handles(type) && type !== 'cancel' && type !== 'traceparent'
   }
 
   #compareViews(peer: PeerId, link: Link, viewHash: number): void {

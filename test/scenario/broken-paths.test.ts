@@ -1,6 +1,6 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Mesh, MeshEvents } from '../../lib/api/mesh.ts'
-import { formed, keyOf, mesh, products, times, withProducts } from './story.ts'
+import { formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 /** Two members that cannot reach each other, while both reach all others. */
 describe('a broken path between two members', () => {
@@ -151,5 +151,37 @@ describe('a silent link', () => {
       await t.run('3s')
     }
     expect(t.meshes.filter(member => member.stats().linksSilentTotal > 0)).toHaveLength(0)
+  })
+})
+
+describe('a primary that sends all the time, and hears nothing', () => {
+  async function deafPrimary(options: Parameters<typeof withProducts>[2]) {
+    const t = await withProducts(3, 7_320, { near: false, ...options })
+    await t.run('6s')
+    const [keys, keyOfReader] = [keysOf(t, 0, 20), keyOf(t, 1)]
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'stored'])))
+    t.cutOneWay([1], [0])
+    async function whileItSends<T>(read: Promise<T>): Promise<T | undefined> {
+      const watched = watch(t, read)
+      for (const i of times(25, i => i)) {
+        watch(t, products(t, 0).set(keyOfReader, i))
+        await t.run(10)
+      }
+      return watched.value
+    }
+    return { reader: products(t, 1), keys, whileItSends }
+  }
+
+  it('is replaced by its backup for a get without a loader', async () => {
+    const { reader, keys, whileItSends } = await deafPrimary({ backups: 1 })
+    expect(await whileItSends(reader.get(keys[0] as string))).toBe('stored')
+  })
+
+  it.each([
+    [1, 'stored'],
+    [0, 'loaded']
+  ])('does not hold up a getMany (backups: %i)', async (backups, value) => {
+    const { reader, keys, whileItSends } = await deafPrimary({ backups, load: async () => 'loaded' })
+    expect(await whileItSends(reader.getMany(keys))).toEqual(keys.map(() => value))
   })
 })

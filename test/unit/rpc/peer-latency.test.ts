@@ -10,7 +10,7 @@ function setup() {
   const stall = (ms: number): void => {
     ask()
     clock.pass(ms)
-    latency.frameReceived()
+    latency.answered()
   }
   return { clock, latency, ask, stall, late, silences: () => late.filter(why => why === 'silent').length }
 }
@@ -33,7 +33,7 @@ describe('a peer', () => {
     ask()
     clock.pass(1_000)
     expect([latency.isSilent, silences()]).toEqual([true, 1])
-    latency.frameReceived()
+    latency.answered()
     expect(latency.isSilent).toBe(false)
     ask()
     clock.pass(800)
@@ -52,7 +52,7 @@ describe('a peer', () => {
   it('is silent too if its last frame has crossed the request', () => {
     const { clock, latency, ask } = setup()
     ask(true)
-    latency.frameReceived()
+    latency.answered()
     clock.pass(60)
     expect(latency.isSilent).toBe(false)
     clock.pass(3)
@@ -64,7 +64,7 @@ describe('a peer', () => {
     clock.pass(1_000)
     ask()
     clock.pass(40)
-    latency.frameReceived()
+    latency.answered()
     clock.pass(1_000)
     expect([latency.isSilent, clock.armed]).toEqual([false, 0])
   })
@@ -73,7 +73,7 @@ describe('a peer', () => {
     const { clock, latency, ask } = setup()
     ask()
     clock.pass(30)
-    latency.frameReceived()
+    latency.answered()
     ask()
     clock.pass(49)
     expect(latency.isSilent).toBe(false)
@@ -105,7 +105,7 @@ describe('a peer', () => {
     clock.pass(9_000)
     ask()
     clock.pass(110)
-    latency.frameReceived()
+    latency.answered()
     clock.pass(9_000)
     expect(latency.answersWithinMs).toBe(800)
     clock.pass(1_100)
@@ -118,7 +118,7 @@ describe('a peer', () => {
     const { clock, latency, ask } = setup()
     for (const _ of [1, 2]) {
       ask()
-      latency.frameReceived()
+      latency.answered()
       clock.standStill(400)
     }
     expect(latency.answersWithinMs).toBe(2 * (400 - 150 / 4))
