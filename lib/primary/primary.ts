@@ -14,7 +14,7 @@ import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
-import { type ChangeRules, Changes, OWN_CHANGE } from './changes.ts'
+import { type ChangeRules, Changes, type Mark, OWN_CHANGE } from './changes.ts'
 import { DerivedValues } from './derived-values.ts'
 
 /** A read of a missing key waits this long for the records of other members, or while its partition moves. */
@@ -22,12 +22,6 @@ const SYNCING_MS_MAX = 500
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
-
-interface RowKey {
-  readonly key: string
-  readonly soft?: boolean
-  readonly row?: string
-}
 
 export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
   readonly store: Store
@@ -173,13 +167,13 @@ export class Primary {
     return storedReply(isForNobody ? { ...found, bytes: NO_BYTES } : found, isStale, false, lease)
   }
 
-  /** Makes a change in one turn, and tells others of it. */
-  perform(change: Change, mark = OWN_CHANGE): ChangeResult {
+  /** Makes a change in one turn, and tells others of it. `others`: the versions of the cache that it may reach too. */
+  perform(change: Change, mark = OWN_CHANGE, others = this.#deps.versions.othersOf(change.namespace)): ChangeResult {
     const { reply, record } = this.changes.make(change, mark)
     // A write-through is as old as its call of `store`.
     if (change.type !== 'write' || change.origin === 'through') this.derived.note(record)
-    const others = this.#deps.versions.othersOf(change.namespace)
-    const existed = others.length > 0 && this.#changesRow(change, record) && this.#removeFrom(others, change, mark)
+    const isShared = others.length > 0 && this.#changesRow(change, record)
+    const existed = isShared && this.#removeFrom(others, change, { ...mark, stamp: record?.stamp })
     if (record !== undefined) this.#announce(record)
     return existed && reply.type === 'removed' ? { ...reply, existed } : reply
   }
@@ -203,9 +197,11 @@ export class Primary {
   }
 
   /** Deletes the key from other versions of its cache, and ends their loads. Returns whether one of them had a value. */
-  #removeFrom(others: readonly string[], change: RowKey, mark = OWN_CHANGE): boolean {
-    const { versions } = this.#deps
+  #removeFrom(others: readonly string[], change: RowChange, mark: Mark): boolean {
+    const { versions, store } = this.#deps
     const { key, soft, row } = { ...OUTRIGHT, ...change }
+    // With a later stamp, the tombstone would count as a delete after the change.
+    const changeStamp = mark.stamp ?? store.stampOf(change.namespace, key)
     let existed = false
     for (const namespace of others) {
       // No member reads this version any more. A tombstone is needed only where it has left a value.
@@ -216,7 +212,8 @@ export class Primary {
       }
       const { backups } = terms
       const remove = { type: 'remove', namespace, key, soft, row, backups, backupAcks: 0, ...CACHE_ONLY } as const
-      if (this.removeInVersion(remove, mark)) existed = true
+      const stamp = changeStamp >= store.stampOf(namespace, key) ? changeStamp : undefined
+      if (this.removeInVersion(remove, { ...mark, stamp })) existed = true
     }
     return existed
   }
