@@ -7,7 +7,6 @@
 import { encodeTags, isTag } from '../../codec/tags.ts'
 import { WAY_MS_MAX } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
-import type { Mark } from '../../primary/changes.ts'
 import type { Primary } from '../../primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
@@ -26,7 +25,7 @@ export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes
 
 export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock' | 'topology'> {
   readonly region: string
-  readonly store: Pick<Store, 'record' | 'positionOf' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
+  readonly store: Pick<Store, 'record' | 'stampOf' | 'positionOf' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly partitions: Pick<Partitions, 'mergeValues'>
   /**
@@ -50,9 +49,7 @@ export class ForeignChanges {
     const own = store.record(namespace, key)
     const definition = catalog.definition(namespace)
     const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
-    // Nobody loads a cache that is not declared yet. So it can take what comes.
-    if ((versions.regionsOf(namespace) ?? 'copy') !== 'copy')
-      return this.#drop(change, own, backups, region) ? backups : 0
+    if (!this.#isCopied(namespace)) return this.#drop(change, own, backups, region) ? backups : 0
     // The region has not heard of a later clear, whose tombstone in the store may have ended.
     if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
@@ -63,6 +60,11 @@ export class ForeignChanges {
     }
     this.#copy(change, own, backups)
     return backups
+  }
+
+  /** Nobody loads a cache that is not declared yet. So it can take what comes. */
+  #isCopied(namespace: string): boolean {
+    return (this.#deps.versions.regionsOf(namespace) ?? 'copy') === 'copy'
   }
 
   /** Both regions have written a value, and neither knew of the other one. */
@@ -99,34 +101,34 @@ export class ForeignChanges {
     else {
       const isUntold = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.
-      this.#remove({ namespace, key }, backups, { note: isUntold ? this.#deps.region : region, isNews: false })
+      primary.perform(removeOf(namespace, key, backups), { note: isUntold ? this.#deps.region : region, isNews: false })
     }
     return true
   }
 
-  /** The later version stays. */
+  /** The later version stays, also that of a copy in another version of the cache. */
   #copy({ namespace, key, stamp, value }: ForeignChange, own: StoredRecord | undefined, backups: number): void {
+    const { store, versions, primary } = this.#deps
     if (own !== undefined && own.stamp > stamp) return
     // A touched value has the same version, and a later expiry.
     if (own?.stamp === stamp && !this.#lastsLonger(value, own)) return
     // A region that has not heard of the change here gets this value in its place.
-    const mark = { isNews: this.#deps.store.isUntold(namespace, key), stamp }
-    if (value === undefined) return this.#remove({ namespace, key }, backups, mark)
+    const mark = { isNews: store.isUntold(namespace, key), stamp }
+    const others = versions
+      .othersOf(namespace)
+      .filter(other => !this.#isCopied(other) || store.stampOf(other, key) < stamp)
+    const remove = (): void => void primary.perform(removeOf(namespace, key, backups), mark, others)
+    if (value === undefined) return remove()
     const { bytes, ttlMs, tags } = value
-    const keep = keepTermsOf(this.#deps.versions.declared(namespace), tags)
+    const keep = keepTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
-    if (this.#deps.primary.perform(write, mark).type === 'tooLarge') this.#remove({ namespace, key }, backups, mark)
+    if (primary.perform(write, mark, others).type === 'tooLarge') remove()
   }
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
     if (value === undefined) return false
     // The copy has ended here, and its tombstone may last longer than the touched value (PROTOCOL C3).
     return own.kind === 'tombstone' || this.#deps.meshClock.now() + value.ttlMs > freshUntil(own) + WAY_MS_MAX
-  }
-
-  #remove(target: Pick<ForeignChange, 'namespace' | 'key'>, backups: number, mark: Mark): void {
-    const remove: Change = { type: 'remove', ...target, backups, backupAcks: 0, ...OUTRIGHT, ...CACHE_ONLY }
-    this.#deps.primary.perform(remove, mark)
   }
 
   /** The other region may not know the versions of the cache that are in use here (PROTOCOL T8). */
@@ -152,4 +154,8 @@ export class ForeignChanges {
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
     store.addRangeTombstone({ ...clear, ...own })
   }
+}
+
+function removeOf(namespace: string, key: string, backups: number): Change {
+  return { type: 'remove', namespace, key, backups, backupAcks: 0, ...OUTRIGHT, ...CACHE_ONLY }
 }

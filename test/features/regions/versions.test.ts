@@ -1,0 +1,47 @@
+/** Regions during a deploy: two versions of a cache are in use (PROTOCOL T8). */
+import { describe, expect, it } from 'vitest'
+import { formed, keyOf, mesh, products } from '../../scenario/story.ts'
+
+/** Members 0 and 1 are in eu, and 2 and 3 in us. */
+const withVersions = (versions: readonly number[], options: object) =>
+  formed(4, {
+    seed: 70,
+    start: (member, index) => member.cache('products', { ttl: '1d', version: versions[index], ...options }),
+    options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    faults: { betweenRegionsMs: 80 }
+  })
+
+describe('regions with two versions of a cache', () => {
+  it.each([
+    ['both versions', [1, 2, 1, 2], undefined],
+    ['one version', [1, 2, 1, 1], 'new']
+  ])('copy a value with a store to a region with %s', async (_, versions, other) => {
+    const t = await withVersions(versions, { regions: 'copy', store: () => {} })
+    await t.until(products(t, 3).set('k', 'old'))
+    await t.run('1s')
+    await t.until(products(t, 0).set('k', 'new'))
+    await t.run('1s')
+    const values = await t.until(Promise.all([0, 1, 2, 3].map(index => products(t, index).get('k'))))
+    expect(values).toEqual(['new', undefined, 'new', other])
+  })
+
+  it('keep the copy of a queued write whose key moves', async () => {
+    const t = await withVersions([1, 2, 1, 2], { regions: 'copy', store: () => {}, writeBehind: { delay: '1m' } })
+    const key = keyOf(t, 0)
+    await t.until(products(t, 0).set(key, 'new'))
+    await t.until(mesh(t, 0).leave())
+    await t.run('1s')
+    expect(await t.until(products(t, 2).get(key))).toBe('new')
+  })
+
+  it('keep the later of two writes in different versions', async () => {
+    const t = await withVersions([1, 1, 2, 2], { regions: 'copy', store: () => {} })
+    t.cut([0, 1], [2, 3])
+    await t.until(products(t, 0).set('k', 'earlier'))
+    await t.run('1s')
+    await t.until(products(t, 2).set('k', 'later'))
+    t.heal()
+    await t.run('6s')
+    expect(await t.until(Promise.all([0, 2].map(index => products(t, index).get('k'))))).toEqual([undefined, 'later'])
+  })
+})
