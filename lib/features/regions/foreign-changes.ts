@@ -49,7 +49,11 @@ export class ForeignChanges {
     const own = store.record(namespace, key)
     const definition = catalog.definition(namespace)
     const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
-    if (!this.#isCopied(namespace)) return this.#drop(change, own, backups, region) ? backups : 0
+    // A version that only the other region has declared stands for those that are here.
+    const isUnknown = versions.declared(namespace) === undefined && change.value === undefined
+    const reached = isUnknown ? versions.othersOf(namespace) : [namespace]
+    if (!reached.every(version => this.#isCopied(version)))
+      return this.#drop(change, own, backups, region) ? backups : 0
     // The region has not heard of a later clear, whose tombstone in the store may have ended.
     if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
@@ -92,12 +96,14 @@ export class ForeignChanges {
     backups: number,
     region: string
   ): boolean {
-    const { store, primary, versions } = this.#deps
+    const { store, primary, versions, topology } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
     // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
     if (isLater && own.isNews && versions.declared(namespace)?.hasStore !== true) return false
-    // The value is gone already. But a load that runs may have read the old row.
-    if (isLater && own.kind === 'tombstone') primary.loads.changed(namespace, key)
+    const all = topology.versionsOf(namespace)
+    // The values are gone already. But a load that runs may have read the old row.
+    if (isLater && all.every(version => store.record(version, key)?.kind !== 'value'))
+      for (const version of all) primary.loads.changed(version, key)
     else {
       const isUntold = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.

@@ -44,4 +44,28 @@ describe('regions with two versions of a cache', () => {
     await t.run('6s')
     expect(await t.until(Promise.all([0, 2].map(index => products(t, index).get('k'))))).toEqual([undefined, 'later'])
   })
+
+  it.each(['before', 'after'])('keep no old row that was loaded %s the news of the other version', async when => {
+    let row = 'old'
+    const t = await withVersions([1, 1, 2, 2], { load: () => row })
+    await t.until(products(t, 0).delete('k'))
+    await t.run(when === 'before' ? '20ms' : '1s')
+    expect(await t.until(products(t, 2).get('k'))).toBe('old')
+    row = 'new'
+    await t.run('11s')
+    expect(await t.until(products(t, 2).get('k'))).toBe('new')
+  })
+
+  it('hear of a late write-behind in the other version', async () => {
+    let row = 'old'
+    const store = (_: string, value: string) => {
+      row = value
+    }
+    const t = await withVersions([1, 1, 2, 2], { load: () => row, store, writeBehind: { delay: '30s' } })
+    await t.until(products(t, 0).set('k', 'new'))
+    await t.run('15s')
+    expect(await t.until(products(t, 2).get('k'))).toBe('old')
+    await t.run('20s')
+    expect(await t.until(products(t, 2).get('k'))).toBe('new')
+  })
 })
