@@ -6,12 +6,14 @@
  */
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
+import { freshUntil } from '../../store/lifetime.ts'
+import type { StoredRecord } from '../../store/record.ts'
 import { stampMs, stampOf } from '../../store/version.ts'
 import { FencingTokens } from './fencing-tokens.ts'
 import { MovedWrites, type OpenWrite } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'
 import { OriginWrites } from './origin-writes.ts'
-import { WriteBehind, type WriteBehindDeps } from './write-behind.ts'
+import { type PendingWrite, WriteBehind, type WriteBehindDeps } from './write-behind.ts'
 
 /** After this time, other regions may load the key without asking this one, and so get the old row (PROTOCOL R6). */
 const LATE_MS = 5_000
@@ -60,7 +62,7 @@ export function originWrites(modules: Modules): Feature {
 
 /** Others go on without a member that they have declared dead. It learns their writes when it takes its keys again (M7). */
 function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplaced'> {
-  const { membership, meshClock, topology, partitions, store } = modules
+  const { membership, meshClock, topology, partitions, store, versions } = modules
   let backStamp = 0
   membership.declaredDead.on(() => {
     backStamp = stampOf(meshClock.now())
@@ -68,17 +70,26 @@ function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 
   return {
     mayBeReplaced: ({ partition, stamp }) =>
       !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
-    isReplaced: ({ namespace, key, stamp, bytes }) => {
-      const found = stamp < backStamp ? store.record(namespace, key) : undefined
-      if (found?.isNews !== true) return false
-      // A change after the return has waited for this write, or is a merge.
-      if (found.stamp <= stamp || found.stamp > backStamp) return false
-      // An invalidation leaves a tombstone too, but stores nothing.
-      if (found.kind === 'tombstone') return found.negative && bytes !== undefined
-      // A `touch` or a soft delete gives the same value a later version, and stores nothing.
-      return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
-    }
+    isReplaced: write =>
+      write.stamp < backStamp &&
+      topology.versionsOf(write.namespace).some(version => {
+        const found = store.record(version, write.key)
+        // A change after the return has waited for this write, or is a merge.
+        if (found === undefined || found.stamp <= write.stamp || found.stamp > backStamp) return false
+        return changesRow(found, write) && versions.membersThat(version, ({ hasStore }) => hasStore).length > 0
+      })
   }
+}
+
+/** Whether the change that has left this record gives the origin another row than the write does. */
+function changesRow(found: StoredRecord, { namespace, bytes }: PendingWrite): boolean {
+  if (!found.isNews) return false
+  // An invalidation leaves a tombstone too, but stores nothing.
+  if (found.kind === 'tombstone') return found.negative && bytes !== undefined
+  // A soft delete stores nothing. In another version of the cache, it may have met an old row that was loaded.
+  if (found.namespace !== namespace && freshUntil(found) <= stampMs(found.stamp)) return false
+  // A `touch` or a soft delete gives the same value a later version, and stores nothing.
+  return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
 }
 
 /** A primary needs no request for this. It could be refused, because the writer has died (`minMembers`). */

@@ -239,6 +239,35 @@ describe('write-behind', () => {
     }
   )
 
+  it.each([
+    ['with', [['new'], [undefined], ['old']]],
+    ['without', [['old'], ['old'], ['old']]]
+  ])('heeds only stored changes of another version %s a store, after its primary stood still', async (has, stored) => {
+    const origin = new Rows()
+    const terms = { ttl: '1h', staleIfError: '1h', load: origin.load() } as const
+    const t = await formed(3, {
+      seed: 3097,
+      start: (member, index) => {
+        const store = index === 0 || has === 'with' ? { store: origin.store(index), writeBehind: true } : {}
+        member.cache('products', { ...terms, ...store, version: index === 0 ? 1 : 2 })
+      }
+    })
+    origin.within(t)
+    const keys = keysOf(t, 0, 3)
+    const [changed, deleted, softened] = keys as [string, string, string]
+    origin.rows.set(softened, 'first')
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'] as const)))
+    t.pause(0)
+    await t.run('8s')
+    const cache = products(t, 1)
+    await t.until(Promise.all([cache.set(changed, 'new'), cache.delete(deleted), cache.get(softened)]))
+    await t.until(cache.invalidate(softened, { soft: true }))
+    await t.run('1s')
+    t.resume(0)
+    await t.run('10s')
+    expect(keys.map(key => origin.valuesOf(key))).toEqual(stored)
+  })
+
   it('stores the writes of a hung primary if later writes of their keys have stored nothing', async () => {
     const { t, origin } = await startMesh(3099, { backups: 0 })
     const keys = keysOf(t, 0, 2)
