@@ -4,7 +4,7 @@ import type { LoadResult } from '../../loading/run-loader.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { Primary } from '../../primary/primary.ts'
-import { CallFailed, type Client } from '../../rpc/client.ts'
+import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf, Reply } from '../../rpc/messages.ts'
 import type { Respond } from '../../rpc/server.ts'
 import { keepTermsOf } from '../../topology/cache-definition.ts'
@@ -75,8 +75,7 @@ function resultFrom({ versions }: Pick<Context, 'versions'>, namespace: string, 
   }
 }
 
-export interface AnswerDeps extends Pick<Context, 'self' | 'server' | 'meshClock' | 'topology' | 'outbox'> {
-  readonly client: Client
+export interface AnswerDeps extends Pick<Context, 'self' | 'client' | 'server' | 'meshClock' | 'topology' | 'outbox'> {
   readonly primary: Pick<Primary, 'loads'>
 }
 
@@ -94,8 +93,7 @@ export function readFor(
     if (!(reply instanceof CallFailed) && reply.type === 'waiting') return
     respond({ type: 'regionValue', value: reply instanceof CallFailed ? undefined : valueIn(deps, primary, reply) })
   }
-  if (primary === undefined) onReply({ type: 'absent' })
-  if (primary === undefined) return undefined
+  if (primary === undefined) return void onReply({ type: 'absent' })
   if (mayLoad) respond({ type: 'waiting' })
   if (primary === self) return server.serve(self, read, onReply)
   const call = client.begin(primary, read, { timeoutMs: ANSWER_MS_MAX, loadMs: LOAD_MS_MAX }, onReply)

@@ -32,8 +32,7 @@ export interface ContactsDeps extends Pick<Context, 'clock' | 'random' | 'links'
 
 export class Contacts {
   readonly #deps: ContactsDeps
-  readonly #regions = new Map<PeerId, string>()
-  readonly #upAtMs = new Map<PeerId, number>()
+  readonly #contacts = new Map<PeerId, { readonly region: string; readonly upAtMs: number }>()
   /** Why the latest dial to each region has failed. */
   readonly #failures = new Map<string, string>()
   #cancelTick: Cancel = () => {}
@@ -42,13 +41,9 @@ export class Contacts {
 
   constructor(deps: ContactsDeps) {
     this.#deps = deps
-    deps.links.contactUp.on(({ peer, region }) => {
-      this.#regions.set(peer, region)
-      this.#upAtMs.set(peer, deps.clock.monotonic())
-    })
+    deps.links.contactUp.on(({ peer, region }) => this.#contacts.set(peer, { region, upAtMs: deps.clock.monotonic() }))
     deps.links.contactDown.on(peer => {
-      this.#regions.delete(peer)
-      this.#upAtMs.delete(peer)
+      this.#contacts.delete(peer)
       if (this.#isRunning) this.#search()
     })
   }
@@ -66,7 +61,7 @@ export class Contacts {
 
   /** A member of the region to which changes can be sent. */
   in(region: string): PeerId | undefined {
-    for (const [peer, its] of this.#regions) if (its === region) return peer
+    for (const [peer, its] of this.#contacts) if (its.region === region) return peer
     return undefined
   }
 
@@ -81,7 +76,9 @@ export class Contacts {
   /** The region had the time to tell what it has changed during a cut. */
   isSteadyIn(region: string): boolean {
     const contact = this.awakeIn(region)
-    return contact !== undefined && this.#deps.clock.monotonic() - (this.#upAtMs.get(contact) ?? 0) > STEADY_MS
+    return (
+      contact !== undefined && this.#deps.clock.monotonic() - (this.#contacts.get(contact)?.upAtMs ?? 0) > STEADY_MS
+    )
   }
 
   /** The address and the error of the latest failed dial. Undefined if the region has a contact, or no dial has failed. */
@@ -96,7 +93,7 @@ export class Contacts {
 
   #tick(): void {
     const { clock, links, outbox } = this.#deps
-    for (const contact of this.#regions.keys())
+    for (const contact of this.#contacts.keys())
       if (clock.monotonic() - links.lastFrameAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
       else outbox.beat(contact)
     this.#search()

@@ -39,6 +39,7 @@ export class RegionFlush {
     })
   }
 
+  /** Rejects if another region has not heard of everything in time. `acked` backups in this region have it. */
   async run(cache: string, acked: number, timeoutMs: number): Promise<void> {
     const regions = this.#deps.followers.map(({ region, sinceMs }) => ({ region, sinceMs }))
     const missing = await this.missing(regions, timeoutMs)

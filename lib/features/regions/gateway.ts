@@ -79,15 +79,12 @@ export class Gateway {
     return held
   }
 
-  #passOn(primary: PeerId | undefined, region: string, parts: readonly Part[]): Promise<readonly boolean[]> {
+  async #passOn(primary: PeerId | undefined, region: string, parts: readonly Part[]): Promise<readonly boolean[]> {
     const { client, timeoutMs } = this.#deps
     const message = { type: 'regionChanges', region, parts, tombstones: [] } as const
-    return new Promise(resolve => {
-      if (primary === undefined) return resolve([])
-      client.begin(primary, message, { timeoutMs }, reply =>
-        resolve(reply instanceof CallFailed || reply.type !== 'regionChanged' ? [] : reply.held)
-      )
-    })
+    if (primary === undefined) return []
+    const reply = await client.ask(primary, message, { timeoutMs })
+    return reply instanceof CallFailed || reply.type !== 'regionChanged' ? [] : reply.held
   }
 
   #change(region: string, parts: readonly Part[]): Promise<boolean[]> {
@@ -113,7 +110,7 @@ export class Gateway {
           make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
-    const write = { namespace: '', key: '', backups, backupAcks: 1, position: this.#deps.store.lastPosition(partition) }
+    const write = { namespace: '', key: '', backups, backupAcks: 1, position: store.lastPosition(partition) }
     return new Promise(resolve =>
       partitions.confirm(
         partition,

@@ -177,8 +177,7 @@ export class RegionFollower {
   #noteLevel(nowMs: number): void {
     if (this.#deps.contacts.in(this.region) === undefined) return
     const ofChanges = [...this.#grown, ...this.#underWay.keys()].map(partition => this.#untoldMs[partition] as number)
-    const ofClears = [this.#clears, ...this.#clearsUnderWay].map(({ sinceMs }) => sinceMs)
-    this.#levelMs = Math.min(nowMs, ...ofChanges, ...ofClears)
+    this.#levelMs = Math.min(nowMs, ...ofChanges, ...this.#allClears.map(({ sinceMs }) => sinceMs))
   }
 
   grown(partition: number): void {
@@ -199,14 +198,18 @@ export class RegionFollower {
     if (tombstones.length > 0) this.#clears.sinceMs = Math.min(sinceMs, this.#clears.sinceMs)
   }
 
+  get #allClears(): readonly Clears[] {
+    return [this.#clears, ...this.#clearsUnderWay]
+  }
+
   /** The clears that the region has not confirmed. */
   get clears(): readonly RangeTombstone[] {
-    return [this.#clears, ...this.#clearsUnderWay].flatMap(({ tombstones }) => tombstones.since())
+    return this.#allClears.flatMap(({ tombstones }) => tombstones.since())
   }
 
   /** One of these clears covers the record. */
   isCleared(target: TombstoneTarget, stamp: number): boolean {
-    return [this.#clears, ...this.#clearsUnderWay].some(({ tombstones }) => tombstones.tombstoneOver(target, stamp))
+    return this.#allClears.some(({ tombstones }) => tombstones.tombstoneOver(target, stamp))
   }
 
   #noClears(): Clears {
@@ -235,7 +238,7 @@ export class RegionFollower {
 
   /** Whether the region has these positions of the logs, and all clears up to that time. */
   hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
-    for (const { sinceMs } of [this.#clears, ...this.#clearsUnderWay]) if (sinceMs <= atMs) return false
+    for (const { sinceMs } of this.#allClears) if (sinceMs <= atMs) return false
     for (const [partition, position] of positions) if (position > this.#completeUpTo(partition)) return false
     return true
   }

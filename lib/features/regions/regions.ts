@@ -57,7 +57,7 @@ export class Regions implements NewsReader {
   readonly #deps: RegionsDeps
   readonly contacts: Contacts
   readonly #followers: readonly RegionFollower[]
-  readonly #flush: RegionFlush
+  readonly flush: RegionFlush
   readonly #start: RegionStart
   /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (PROTOCOL R4). */
   readonly #softClears: RangeTombstones
@@ -83,14 +83,13 @@ export class Regions implements NewsReader {
       deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
     new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
     const contacts = new Contacts(deps)
-    const modeOf = (namespace: string): RegionMode | undefined =>
-      isCounter(namespace) ? 'none' : deps.versions.regionsOf(namespace)
+    const modeOf = (namespace: string): RegionMode | undefined => this.#modeOf(namespace)
     this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
       region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf, isStarting })
     )
-    this.#flush = new RegionFlush({ ...deps, followers: this.#followers })
-    this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.#flush })
+    this.flush = new RegionFlush({ ...deps, followers: this.#followers })
+    this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.flush })
     if (this.#followers.length > 0) this.#follow()
   }
 
@@ -115,7 +114,7 @@ export class Regions implements NewsReader {
   #lost(change: StoredRecord): void {
     const { store, versions, primary } = this.#deps
     const { namespace, key, stamp } = change
-    if (!this.#isShared(namespace) || versions.regionsOf(namespace) === 'copy' || key.startsWith(ASIDE)) return
+    if (this.#modeOf(namespace) === 'none' || versions.regionsOf(namespace) === 'copy' || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
 
@@ -125,12 +124,12 @@ export class Regions implements NewsReader {
     const isNews =
       foreignStamp === undefined ||
       (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > this.#deps.tombstoneTtlMs / 2)
-    if (!isNews || !this.#isShared(namespace)) return
+    if (!isNews || this.#modeOf(namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared({ ...tombstone, stamp: foreignStamp ?? stamp })
   }
 
   isUntold(namespace: string, partition: number, position: number): boolean {
-    if (!this.#isShared(namespace)) return false
+    if (this.#modeOf(namespace) === 'none') return false
     return this.#followers.some(follower => follower.awaitsCaches || follower.isUntold(partition, position))
   }
 
@@ -202,11 +201,6 @@ export class Regions implements NewsReader {
     this.#declaredByMs = clock.monotonic() + DECLARED_MS_MAX
   }
 
-  /** Rejects if another region has not heard of everything in time. `acked` backups in this region have it. */
-  flush(cache: string, acked: number, timeoutMs: number): Promise<void> {
-    return this.#flush.run(cache, acked, timeoutMs)
-  }
-
   /**
    * A replica of the database may lag behind a change in another region. If that region could not be asked for the row, the
    * value is loaded again soon.
@@ -226,7 +220,7 @@ export class Regions implements NewsReader {
    * load it itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
-    if (!this.#isShared(namespace) || mustLoadAlone(this.#deps, namespace)) return undefined
+    if (this.#modeOf(namespace) === 'none' || mustLoadAlone(this.#deps, namespace)) return undefined
     const { store, meshClock, versions } = this.#deps
     const record = store.record(namespace, key)
     const stamp = record?.stamp ?? 0
@@ -295,8 +289,8 @@ export class Regions implements NewsReader {
     }
   }
 
-  #isShared(namespace: string): boolean {
-    return !isCounter(namespace) && this.#deps.versions.regionsOf(namespace) !== 'none'
+  #modeOf(namespace: string): RegionMode | undefined {
+    return isCounter(namespace) ? 'none' : this.#deps.versions.regionsOf(namespace)
   }
 }
 
