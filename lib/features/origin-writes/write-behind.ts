@@ -22,9 +22,8 @@
 import { MeshError } from '../../base/errors.ts'
 import { messageOf } from '../../codec/errors.ts'
 import { decodeKey } from '../../codec/keys.ts'
-import type { Stats } from '../../observe/stats.ts'
-import type { Cancel, Clock } from '../../ports/runtime.ts'
-import { type Tracing, traced } from '../../ports/tracing.ts'
+import type { Cancel } from '../../ports/runtime.ts'
+import { traced } from '../../ports/tracing.ts'
 import { versionText } from '../../store/version.ts'
 import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
@@ -53,6 +52,7 @@ export interface PendingWrite extends OpenWrite {
 }
 
 class QueuedWrite {
+  readonly queue: CacheQueue
   write: PendingWrite
   /** `blocked`: another member must store an older write of the key first. */
   state: 'waiting' | 'due' | 'blocked' | 'storing' = 'waiting'
@@ -64,7 +64,8 @@ class QueuedWrite {
   /** Loads that wait until the write is stored. */
   readonly readers = new Set<() => void>()
 
-  constructor(write: PendingWrite, queuedAtMs: number) {
+  constructor(queue: CacheQueue, write: PendingWrite, queuedAtMs: number) {
+    this.queue = queue
     this.write = write
     this.queuedAtMs = queuedAtMs
   }
@@ -124,10 +125,10 @@ export class WriteBehind {
     const copy = { ...write, bytes: write.bytes?.slice() }
     const known = queue.byKey.get(write.key)
     if (known === undefined) {
-      const queued = new QueuedWrite(copy, this.#deps.clock.monotonic())
+      const queued = new QueuedWrite(queue, copy, this.#deps.clock.monotonic())
       queue.byKey.set(write.key, queued)
       this.#size++
-      this.#schedule(queue, queued, this.#isLeaving ? 0 : terms.delayMs)
+      this.#schedule(queued, this.#isLeaving ? 0 : terms.delayMs)
     } else {
       queue.bytes -= known.write.bytes?.length ?? 0
       known.write = copy
@@ -138,7 +139,7 @@ export class WriteBehind {
 
   /** The versions of the key that the origin still lacks. This member has queued them, or a previous primary. */
   pendingStamps(namespace: string, key: string): number[] {
-    const own = this.#queues.get(namespace)?.byKey.get(key)
+    const own = this.#find(namespace, key)
     const others = this.#deps.moved.stampsOf(namespace, key)
     return own === undefined ? others : [...others, own.write.stamp]
   }
@@ -149,9 +150,8 @@ export class WriteBehind {
 
   /** Ends the delay of the pending write of a key. False if there is none. */
   hurry(namespace: string, key: string): boolean {
-    const queue = this.#queues.get(namespace)
-    const queued = queue?.byKey.get(key)
-    if (queue !== undefined && queued !== undefined) this.#storeSoon(queue, queued)
+    const queued = this.#find(namespace, key)
+    if (queued !== undefined) this.#storeSoon(queued)
     return this.isPending(namespace, key)
   }
 
@@ -160,23 +160,20 @@ export class WriteBehind {
    * delay. The returned function cancels the callback. It is undefined if no write is pending.
    */
   whenStored(namespace: string, key: string, onStored: () => void): (() => void) | undefined {
-    const queue = this.#queues.get(namespace)
-    const queued = queue?.byKey.get(key)
+    const queued = this.#find(namespace, key)
     const onEnd = (): void => onStored()
-    if (queue === undefined || queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
+    if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
-    this.#storeSoon(queue, queued)
+    this.#storeSoon(queued)
     return () => queued.readers.delete(onEnd)
   }
 
   /** Partitions have other primaries. Their waiting writes are stored at once, and waiting loads ask the new primaries. */
   tableChanged(): void {
-    for (const queue of this.#queues.values()) {
-      for (const queued of [...queue.byKey.values()]) {
-        if (!this.#tellIfMoved(queued)) continue
-        this.#storeSoon(queue, queued)
-        release(queued.readers)
-      }
+    for (const queued of this.#all()) {
+      if (!this.#tellIfMoved(queued)) continue
+      this.#storeSoon(queued)
+      release(queued.readers)
     }
     this.#deps.moved.wakeAll()
   }
@@ -185,32 +182,34 @@ export class WriteBehind {
   beginLeaving(deadlineMs: number): void {
     this.#isLeaving = true
     this.#blockedUntilMs = this.#deps.clock.monotonic() + deadlineMs / 2
-    for (const queue of this.#queues.values()) {
-      for (const queued of [...queue.byKey.values()]) {
-        if (queued.state === 'waiting' || queued.state === 'blocked') this.#makeDue(queue, queued)
-      }
-    }
+    for (const queued of this.#all())
+      if (queued.state === 'waiting' || queued.state === 'blocked') this.#makeDue(queued)
   }
 
   /** This member has left. Queued writes are lost, counted and logged. */
   stop(): void {
     this.#lost(this.#size, `${this.#size} values were not stored before this member left`)
     this.#isStopped = true
-    for (const queue of this.#queues.values()) {
-      for (const queued of queue.byKey.values()) {
-        queued.disarm()
-        queued.call?.abort()
-        release(queued.readers)
-      }
-      queue.due.clear()
+    for (const queued of this.#all()) {
+      queued.disarm()
+      queued.call?.abort()
+      release(queued.readers)
     }
+    for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
     this.#size = 0
   }
 
   #termsOf(namespace: string): BehindTerms | undefined {
-    const definition = this.#deps.catalog.definition(namespace)
-    return definition?.store === undefined ? undefined : definition.writeBehind
+    return this.#deps.catalog.definition(namespace)?.writeBehind
+  }
+
+  #find(namespace: string, key: string): QueuedWrite | undefined {
+    return this.#queues.get(namespace)?.byKey.get(key)
+  }
+
+  #all(): QueuedWrite[] {
+    return [...this.#queues.values()].flatMap(({ byKey }) => [...byKey.values()])
   }
 
   #queueOf(namespace: string): CacheQueue {
@@ -221,21 +220,21 @@ export class WriteBehind {
     return queue
   }
 
-  #schedule(queue: CacheQueue, queued: QueuedWrite, ms: number): void {
+  #schedule(queued: QueuedWrite, ms: number): void {
     queued.state = 'waiting'
-    queued.disarm = this.#deps.clock.after(ms, () => this.#makeDue(queue, queued))
+    queued.disarm = this.#deps.clock.after(ms, () => this.#makeDue(queued))
   }
 
   /** Ends the delay of a write. A pause after a failure stays, to spare an origin that is down. */
-  #storeSoon(queue: CacheQueue, queued: QueuedWrite): void {
-    if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queue, queued)
+  #storeSoon(queued: QueuedWrite): void {
+    if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queued)
   }
 
-  #makeDue(queue: CacheQueue, queued: QueuedWrite): void {
+  #makeDue(queued: QueuedWrite): void {
     queued.disarm()
     queued.state = 'due'
-    queue.due.add(queued)
-    this.#storeNext(queue)
+    queued.queue.due.add(queued)
+    this.#storeNext(queued.queue)
   }
 
   #storeNext(queue: CacheQueue): void {
@@ -243,9 +242,9 @@ export class WriteBehind {
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
-      if (this.#waitForOlder(queue, queued) || this.#waitForLater(queue, queued)) continue
+      if (this.#waitForOlder(queued) || this.#waitForLater(queued)) continue
       queue.storing++
-      void this.#store(queue, queued, definition)
+      void this.#store(queued, definition)
     }
   }
 
@@ -255,14 +254,14 @@ export class WriteBehind {
   }
 
   /** False if no other member has an older write of the key. That one would land over this one. */
-  #waitForOlder(queue: CacheQueue, queued: QueuedWrite): boolean {
+  #waitForOlder(queued: QueuedWrite): boolean {
     const { moved, clock } = this.#deps
     const { namespace, key, stamp } = queued.write
     // The key may have come back. Then the other member waits for a write that this one has replaced.
     this.#tellIfMoved(queued)
     const leftMs = this.#blockedUntilMs - clock.monotonic()
     if (!moved.stampsOf(namespace, key).some(other => other < stamp) || leftMs <= 0) return false
-    const tryAgain = (): void => this.#makeDue(queue, queued)
+    const tryAgain = (): void => this.#makeDue(queued)
     const cancelWait = moved.whenChanged(namespace, key, tryAgain)
     const cancelTimer = this.#isLeaving ? clock.after(Math.ceil(leftMs), tryAgain) : undefined
     const disarm = (): void => {
@@ -275,14 +274,14 @@ export class WriteBehind {
   }
 
   /** False if this member knows whether the key has a later write. */
-  #waitForLater(queue: CacheQueue, queued: QueuedWrite): boolean {
+  #waitForLater(queued: QueuedWrite): boolean {
     const mustWait = this.#deps.mayBeReplaced(queued.write) && this.#deps.clock.monotonic() < this.#blockedUntilMs
-    if (mustWait) this.#schedule(queue, queued, RETRY_MS_MIN)
+    if (mustWait) this.#schedule(queued, RETRY_MS_MIN)
     return mustWait
   }
 
-  async #store(queue: CacheQueue, queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
-    const { write } = queued
+  async #store(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
+    const { queue, write } = queued
     queued.state = 'storing'
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
@@ -300,25 +299,25 @@ export class WriteBehind {
     if (failed === undefined && queued.write === write) await this.#deps.onStored(write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
-    if (failed === undefined) this.#stored(queue, queued, write, definition)
-    else this.#failed(queue, queued, failed, definition)
+    if (failed === undefined) this.#stored(queued, write, definition)
+    else this.#failed(queued, failed, definition)
   }
 
-  #stored(queue: CacheQueue, queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
+  #stored(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
-    if (queued.write === write) return this.#remove(queue, queued)
+    if (queued.write === write) return this.#remove(queued)
     const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || queued.readers.size > 0
-    this.#schedule(queue, queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
+    this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
   }
 
-  #failed(queue: CacheQueue, queued: QueuedWrite, error: Error, definition: CacheDefinition): void {
+  #failed(queued: QueuedWrite, error: Error, definition: CacheDefinition): void {
     const { throttledLog, clock } = this.#deps
     queued.failures++
     throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
     const { retryForMs } = definition.writeBehind as BehindTerms
     if (clock.monotonic() - queued.queuedAtMs < retryForMs)
-      return this.#schedule(queue, queued, this.#pauseMs(queued.failures))
-    this.#remove(queue, queued)
+      return this.#schedule(queued, this.#pauseMs(queued.failures))
+    this.#remove(queued)
     this.#lost(1, `values of cache '${definition.name}' were given up after retryFor`)
   }
 
@@ -328,12 +327,12 @@ export class WriteBehind {
     return Math.min(pauseMsMax, RETRY_MS_MIN * 2 ** Math.min(failures - 1, 20)) * (1 - this.#deps.random.float() / 2)
   }
 
-  #remove(queue: CacheQueue, queued: QueuedWrite): void {
-    queue.byKey.delete(queued.write.key)
-    queue.bytes -= queued.write.bytes?.length ?? 0
+  #remove({ queue, write, readers }: QueuedWrite): void {
+    queue.byKey.delete(write.key)
+    queue.bytes -= write.bytes?.length ?? 0
     this.#size--
-    this.#deps.moved.tell(queued.write, 0)
-    release(queued.readers)
+    this.#deps.moved.tell(write, 0)
+    release(readers)
   }
 
   #lost(count: number, why: string): void {
@@ -343,20 +342,6 @@ export class WriteBehind {
     const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
     throttledLog.warn(line, `${why}: the origin does not have them`)
   }
-}
-
-export interface StoreCallDeps {
-  readonly clock: Clock
-  readonly stats: Stats
-  readonly tracing: Pick<Tracing, 'store'>
-}
-
-/** A write for the origin. */
-export interface StoreRequest {
-  readonly key: string
-  /** Undefined for a delete. */
-  readonly bytes: Uint8Array | undefined
-  readonly stamp: number
 }
 
 /** `failed` never rejects. It is undefined if the origin has stored the write. */
@@ -375,9 +360,9 @@ export interface StoreCall {
  * aborted call may still run. `onLateEnd` is called when such a call settles.
  */
 export function startStore(
-  deps: StoreCallDeps,
+  deps: Pick<Context, 'clock' | 'stats' | 'tracing'>,
   definition: CacheDefinition,
-  write: StoreRequest,
+  write: Pick<PendingWrite, 'key' | 'bytes' | 'stamp'>,
   timeoutMs: number,
   onLateEnd?: () => void
 ): StoreCall {
