@@ -108,7 +108,7 @@ export class SplitWarning {
     const isLarge = (members - view.dataMembers().length) * 2 >= members
     if (!this.#isServing || isOrdinary || !isLarge) return
     this.#missing = new Set(missing.map(({ id }) => id))
-    const share = `${missing.length} of ${members} members`
+    const share = `${missing.length} of ${missing.length + view.dataMembers().length} members`
     const names = listOf(missing.map(record => view.nameOf(record)))
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },

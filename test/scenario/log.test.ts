@@ -179,6 +179,17 @@ describe('the warnings of a split', () => {
     expect(warned()).toEqual([[line], [line], [], []])
   })
 
+  it('count the members that have joined since the first loss', async () => {
+    const { t, warned } = await warningMesh(4, 9470)
+    for (const index of [2, 3]) await t.until(mesh(t, index).leave())
+    t.crash(1)
+    for (const index of [2, 3]) t.restart(index)
+    await t.run('3s')
+    for (const index of [2, 3]) t.crash(index)
+    await t.run('1m')
+    expect(warned()[0]).toEqual([expect.stringContaining('3 of 4 members have ended without goodbye')])
+  })
+
   it('do not come if one of five crashes, if all are killed one after the other, or if they leave', async () => {
     const { t, warned } = await warningMesh(5, 9466)
     t.crash(4)
