@@ -71,13 +71,10 @@ export class StoreLog implements Log {
     return { entries, isComplete }
   }
 
-  follow(partition: number, { position, record, writes }: Entry): boolean {
+  follow(_partition: number, { position, record, writes }: Entry): boolean {
     const { store, writeLog, meshClock } = this.#deps
     const nowMs = meshClock.now()
     for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
-    // The store refuses a cleared record. Its primary may hand the partition on before it has noted the loss (PROTOCOL P7).
-    if (store.tombstoneOver(record, record.stamp) !== undefined)
-      store.removalHooks.cleared?.(partition, position, record, false)
     return store.follow({ position, record }, nowMs)
   }
 
@@ -85,10 +82,10 @@ export class StoreLog implements Log {
     const { store, meshClock } = this.#deps
     const { record } = entry
     const { namespace, key, stamp } = record
-    // The store refuses a record whose tag is dead. Only a merge leaves a tombstone that ends older records of the key.
-    if (store.stampOf(namespace, key) > stamp || store.tombstoneOver(record, stamp) !== undefined) return false
-    // An ended record would count as a loss at once. The merge would then drop the changes of this member (PROTOCOL P7).
-    if (hidesOlder(record) && record.expiresAtMs <= meshClock.now()) return false
+    if (store.stampOf(namespace, key) > stamp) return false
+    // Such a record would count as a loss at once. The merge would then drop the changes of this member (PROTOCOL P7).
+    const hasEnded = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
+    if (hasEnded || store.tombstoneOver(record, stamp) !== undefined) return false
     // The other log may have lacked the record that this one replaces.
     this.follow(partition, { ...entry, record: store.shadowed(record) })
     this.#deps.onMerged(record)
@@ -202,15 +199,12 @@ export class StoreLog implements Log {
     const { store, writeLog, meshClock, onMerged, onReplaced } = this.#deps
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
-    // Other members must not keep an older record if this one is over already, or its tag is dead (PROTOCOL T1).
-    const isCleared = store.tombstoneOver(record, record.stamp) !== undefined
-    const isOver = isCleared || record.expiresAtMs <= nowMs
+    // Other members must not keep an older record if this one is over already (PROTOCOL T1). A cleared one is a loss (P7).
+    const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
     const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
     const shadowed = store.shadowed(record)
     const lasting = isOver ? stubOf(shadowed, nowMs, store.tombstoneTtlMs, neededMs) : shadowed
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
-    // A third log may have the same version, and the end of the tombstone counts only older ones (PROTOCOL P7).
-    if (isCleared) store.removalHooks.cleared?.(partition, position, record, false)
     if (own !== undefined) onReplaced(own)
     for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
     onMerged(record)

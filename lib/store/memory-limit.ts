@@ -65,7 +65,7 @@ export interface RemovalHooks {
   evicted: ((entry: Evicted) => void) | undefined
   /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
   ended: ((partition: number, position: number, loss: Loss) => void) | undefined
-  /** The same for a record that a range tombstone has removed. `isLate`: the tombstone has ended, so others refuse it. */
+  /** The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has ended, so others refuse it. */
   cleared: ((partition: number, position: number, loss: Loss, isLate: boolean) => void) | undefined
   /** The change at this position has left no record of its key, so the log does not show it. */
   vanished: ((name: RecordKey, partition: number, position: number) => void) | undefined

@@ -288,7 +288,10 @@ export class Store {
   follow({ position, record }: PositionedRecord, nowMs: number): boolean {
     this.#index.advance(nowMs)
     assertValid(record)
-    const lasting = this.#lasting(record, position, nowMs)
+    const isCleared = this.tombstoneOver(record, record.stamp) !== undefined
+    // The sender has not swept yet, and may hand the partition on before it has noted the loss (PROTOCOL P7).
+    if (isCleared) this.removalHooks.cleared?.(record.partition, position, record, false)
+    const lasting = this.#lasting(record, position, nowMs, isCleared)
     if (lasting !== undefined) return this.#put(lasting, position)
     if (this.drop(record.namespace, record.key)) this.removalHooks.vanished?.(record, record.partition, position)
     // A tombstone may end on its way. Other logs may still have the record that it has deleted.
@@ -297,12 +300,11 @@ export class Store {
   }
 
   /** The record, or the tombstone that is left of it. Undefined if nobody needs one. */
-  #lasting(record: StoredRecord, position: number, nowMs: number): StoredRecord | undefined {
+  #lasting(record: StoredRecord, position: number, nowMs: number, isCleared: boolean): StoredRecord | undefined {
     const isUntold =
       record.isNews && this.#evictor.newsReader?.isUntold(record.namespace, record.partition, position) === true
     const neededMs = isUntold ? nowMs + UNTOLD_MS : 0
-    if (this.tombstoneOver(record, record.stamp) !== undefined)
-      return isUntold ? tombstoneFor(record, neededMs) : undefined
+    if (isCleared) return isUntold ? tombstoneFor(record, neededMs) : undefined
     return record.expiresAtMs > nowMs ? record : stubOf(record, nowMs, this.tombstoneTtlMs, neededMs)
   }
 

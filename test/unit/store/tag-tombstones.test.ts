@@ -80,6 +80,14 @@ describe('a tag tombstone', () => {
     expect(cleared).toEqual([[0, 1, expect.objectContaining({ stamp: 5 }), false]])
   })
 
+  it('is reported for a record of another log that it keeps out', () => {
+    const cleared: unknown[][] = []
+    store.removalHooks.cleared = (...record) => cleared.push(record)
+    store.addRangeTombstone(tombstone('a', 9))
+    store.follow({ position: 7, record: record('one', 5, ['a']) }, NOW_MS)
+    expect([cleared, store.size]).toEqual([[[0, 7, expect.objectContaining({ stamp: 5 }), false]], 0])
+  })
+
   it('is reported as late if it has ended before it removes a record', () => {
     const cleared: unknown[][] = []
     store.removalHooks.cleared = (...record) => cleared.push(record)
