@@ -19,8 +19,7 @@ import {
   type LogPage,
   type LogState,
   type MergeTerms,
-  NOTHING_GONE,
-  type OtherRecords
+  NOTHING_GONE
 } from './entries.ts'
 import type { Followers, Other, Primary } from './followers.ts'
 import { goneSince, joined } from './gone-records.ts'
@@ -61,7 +60,7 @@ type Terms = Omit<MergeTerms, 'gone'>
 interface Leftover {
   readonly entries: readonly Entry[]
   readonly terms: Terms
-  /** The losses behind the fork. */
+  /** The losses that the copied log does not know. */
   readonly gone: Gone
   /** The own log lacked the records before the fork with fewer backups than this. */
   readonly lacked: number
@@ -154,17 +153,17 @@ export class OtherLogs<P extends NewPrimary> {
     const { log } = this.#deps
     const { number, epoch } = this.#primary
     // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
-    const known = knownUpTo(state, before)
-    const lost =
-      before.gone.position > known ? recordsOf(epoch.member, before, known, log.printsIn(number, 0)) : undefined
+    const gone = goneSince(before.gone, knownUpTo(state, before))
+    const ownPrints = gone.position > 0 ? log.printsIn(number, 0) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
     // The losses of both logs count, as in a merge.
-    if (lost !== undefined) log.dropOthers(number, { ...lost, fork: 0 })
-    if (prints !== undefined) log.dropOthers(number, recordsOf(other.id, state, since, prints))
+    if (ownPrints !== undefined)
+      log.dropOthers(number, { prints: ownPrints, fork: 0, depth: changesFrom(epoch.member, before), gone })
+    if (prints !== undefined) this.#dropMissing(other, prints, goneSince(state.gone, since))
     const terms = { since, ...apart(state, before), held: prints && new Set(prints) }
-    this.#begin({ entries, terms, gone: goneSince(before.gone, since), lacked: lackedAtFork(before, state) })
+    this.#begin({ entries, terms, gone, lacked: lackedAtFork(before, state) })
   }
 
   #begin(leftover: Leftover): void {
@@ -239,14 +238,20 @@ export class OtherLogs<P extends NewPrimary> {
     const state = other.state as LogState
     if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
     this.#own.raiseStamp(state.stamp)
-    const records = prints && recordsOf(other.id, state, other.since, prints)
-    if (records !== undefined) {
-      for (const evicted of this.#deps.log.dropOthers(this.#primary.number, records)) this.#primary.evicted(evicted)
+    if (prints !== undefined) {
+      const gone = goneSince(state.gone, other.known)
+      for (const evicted of this.#dropMissing(other, prints, gone)) this.#primary.evicted(evicted)
       // A third log may have records that this one lacks, and the other log is about to be cut.
-      this.#primary.noteGone(goneSince(state.gone, other.known))
+      this.#primary.noteGone(gone)
     }
     this.#followers.callReplicas()
     this.#followers.giveRole(other)
+  }
+
+  /** Drops the records that the other log should have, and may have lost. */
+  #dropMissing({ id, since, state }: Other, prints: readonly number[], gone: Gone): readonly EvictedRecord[] {
+    const depth = changesFrom(id, state as LogState)
+    return this.#deps.log.dropOthers(this.#primary.number, { prints, fork: since, depth, gone })
   }
 }
 
@@ -283,11 +288,6 @@ function isAbove(a: readonly number[], b: readonly number[]): boolean {
  */
 function changesFrom(id: PeerId, { history, depth }: LogState): number {
   return lastEpoch(history).member === id ? 0 : depth
-}
-
-/** A backup says nothing about records that it does not keep. A primary may have deleted any record. */
-function recordsOf(id: PeerId, state: LogState, fork: number, prints: readonly number[]): OtherRecords {
-  return { prints, fork, depth: changesFrom(id, state), gone: goneSince(state.gone, fork) }
 }
 
 /** Since when each side has written without the other, if their logs share nothing. */
