@@ -34,27 +34,28 @@ export class GoneRecords {
 
   /** The list names all records that have gone behind this position. */
   isListedSince(position: number): boolean {
-    return this.last.position <= position || this.#listedFrom <= position
+    return this.#listedFrom <= position
   }
 
   /** These losses happen at this position, even if another log has had them at an earlier one. */
   note({ caches, stamp }: Gone, position: number): void {
     const moved = { position, caches: caches.map(loss => ({ ...loss, position })), stamp }
-    this.last = { ...joined(this.last, moved), position }
+    this.last = joined(this.last, moved)
   }
 
-  /** Lists an eviction, and forgets those that were sent to all followers. */
-  list(evicted: Evicted, sentToAll: number): void {
-    this.#listedFrom = Math.max(sentToAll, this.#listedFrom)
-    const listed = [...this.#listed, evicted]
+  /** Lists the last loss by its name. It forgets the names that all followers have got, as their positions tell. */
+  list({ namespace, key, stamp }: EvictedRecord, sent: readonly number[]): void {
+    const { position } = this.last
+    this.#listedFrom = Math.max(this.#listedFrom, Math.min(position, ...sent))
+    const listed = [...this.#listed, { namespace, key, stamp, position }]
     if (listed.length > LISTED_MAX) this.#listedFrom = (listed[0] as Evicted).position
-    this.#listed = listed.filter(({ position }) => position > this.#listedFrom)
+    this.#listed = listed.filter(evicted => evicted.position > this.#listedFrom)
   }
 
-  /** Nothing is listed up to this position. For example, a new primary lists the evictions of its own epoch only. */
-  listFrom(position: number): void {
+  /** Each follower that has not heard of the last loss gets the prints. */
+  unlist(): void {
     this.#listed = NONE
-    this.#listedFrom = position
+    this.#listedFrom = this.last.position
   }
 
   /** The record at this position is gone, and is not listed. */

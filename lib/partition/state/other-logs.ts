@@ -178,7 +178,7 @@ export class OtherLogs<P extends NewPrimary> {
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
     const gone = joined(leftover.gone, own.gone.takeCleared())
     if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#primary.noteGone(gone)
-    own.gone.listFrom(own.lastPosition)
+    own.gone.unlist()
     if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, gone: own.gone.last }
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
     if (!followers.has(1)) followers.remove(({ state }) => state === EMPTY_LOG)

@@ -138,8 +138,7 @@ export class OwnLog implements Course {
     this.#depth = depth
     this.#lacksBelow = 0
     this.raiseStamp(stamp)
-    // A previous primary may have evicted records after its log ended. Followers must hear of that.
-    store.raisePosition(this.#number, Math.max(last, upTo, gone.position))
+    store.raisePosition(this.#number, Math.max(last, upTo))
     return [...apart, ...outdated]
   }
 
@@ -173,6 +172,8 @@ export class OwnLog implements Course {
     const lacksBelow = Math.max(lacked, this.#lackedWithBackups)
     this.#history = withEpoch(this, epoch, lacksBelow)
     this.#upTo = undefined
+    // A loss may lie behind the end of the log: in a half copy, or after the time of its primary. Followers must get past it.
+    this.#deps.store.raisePosition(this.#number, this.gone.last.position)
     return lacksBelow
   }
 

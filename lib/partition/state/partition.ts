@@ -185,11 +185,11 @@ export class Partition {
   }
 
   /** A record of this primary has made room, or one of its unread log. */
-  evicted({ namespace, key, stamp }: EvictedRecord): void {
-    const position = this.log.lastPosition + 1
-    const sentToAll = Math.min(position, ...this.followers.all.map(({ sent }) => sent))
-    this.log.gone.list({ namespace, key, stamp, position }, sentToAll)
-    this.noteGone(goneOf({ namespace, stamp }))
+  evicted(record: EvictedRecord): void {
+    this.log.noteGone(goneOf(record))
+    const positions = this.followers.all.map(({ sent }) => sent)
+    this.log.gone.list(record, positions)
+    this.followers.tellAll()
   }
 
   /** Records of this primary are gone without a tombstone. */
@@ -205,7 +205,7 @@ export class Partition {
     if (this.role !== 'primary') return log.gone.clearedAhead(loss)
     this.noteGone(goneOf(loss))
     // A follower may have got the record without the tombstone, so it needs the prints.
-    if (isLate) log.gone.listFrom(log.lastPosition)
+    if (isLate) log.gone.unlist()
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */

@@ -193,6 +193,18 @@ test('a previous primary begins anew as a backup if it has evicted a record sinc
   expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
 })
 
+test('a half copy that takes over goes on behind the losses of its primary, so they do not count in the next split', () => {
+  const log = emptyLog()
+  const partition = partitionAt('a', log)
+  const epoch = { stamp: 2, member: 'c', apartFrom: 0 }
+  const start = { fork: 0, depth: 1, history: [{ ...epoch, from: 0, lacksBelow: 0 }] }
+  const entries = [{ position: 1, record: log.recordOf('k', ['w']), writes: [] }]
+  const part = { partition: 0, epoch, start, prints: undefined, evicted: [], entries, position: 1, stamp: 1 }
+  partition.followed({ ...part, isComplete: false, gone: { ...NOTHING_GONE, position: 50, stamp: 2 } })
+  partition.take({ ...EPOCH, stamp: 9 }, [])
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, gone: { position: 50 } })
+})
+
 test('a backup gets prints if the primary begins with a log that has lost a record behind its end', () => {
   const partition = partitionAt('a', emptyLog())
   const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
