@@ -1,11 +1,11 @@
 /**
  * The records of one log that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
  *
- * It keeps the position of the last loss and the highest version, both for each cache. Otherwise the evictions of a full
- * cache would end the values of the others after each split.
+ * A loss has no key. Its position says which logs have not heard of it (`goneSince`). Its version says which of their
+ * records it may be (`mayBeGone`). Each cache has both numbers. Otherwise the evictions of a full cache would end the values
+ * of the others after each split.
  *
- * The last evictions are also listed by name, for followers that lag a little. Another log that lacks more gets the prints
- * of all records, and drops the others.
+ * Followers hear of the last evictions by name. One that lags further gets the prints of all records, and drops the others.
  */
 import type { Loss } from '../../store/memory-limit.ts'
 import { type EvictedRecord, type Gone, NOTHING_GONE } from './entries.ts'
@@ -21,10 +21,13 @@ interface Evicted extends EvictedRecord {
 
 export class GoneRecords {
   last = NOTHING_GONE
-  /** The records that a follower has cleared, until its primary tells that they are gone there too. */
+  /**
+   * The records that a follower has cleared ahead of its primary. They have no position yet: the log may grow, and change
+   * hands, before the primary sweeps.
+   */
   #cleared = NOTHING_GONE
   #listed: readonly Evicted[] = NONE
-  /** All evictions behind this position are listed. */
+  /** All losses behind this position are listed. */
   #listedFrom = 0
 
   /** The evictions behind this position, as far as they are listed. */
@@ -64,23 +67,24 @@ export class GoneRecords {
     this.#listedFrom = Math.max(position, this.#listedFrom)
   }
 
-  /** A follower has cleared a record. Its primary may never hear of the range tombstone. */
   clearedAhead(loss: Loss): void {
     this.#cleared = joined(this.#cleared, goneOf(loss))
   }
 
-  /** The records that were cleared ahead of the primary. A follower that becomes primary has to note them. */
+  /** A follower that becomes primary notes these losses. */
   takeCleared(): Gone {
     const cleared = this.#cleared
-    this.#cleared = NOTHING_GONE
+    this.forgetCleared()
     return cleared
+  }
+
+  forgetCleared(): void {
+    this.#cleared = NOTHING_GONE
   }
 
   /** The primary has told what is gone. This log had followed it up to `upTo`. */
   followed(gone: Gone, upTo: number): void {
-    const { caches, stamp } = this.#cleared
-    if (gone.position > upTo && gone.stamp >= stamp && caches.every(loss => mayBeGone(gone, loss)))
-      this.#cleared = NOTHING_GONE
+    if (gone.position > upTo && covers(gone, this.#cleared)) this.forgetCleared()
     if (gone.position > 0) this.last = joined(this.last, gone)
   }
 
@@ -93,7 +97,7 @@ export class GoneRecords {
 
   forget(): void {
     this.last = NOTHING_GONE
-    this.#cleared = NOTHING_GONE
+    this.forgetCleared()
   }
 }
 
@@ -110,6 +114,10 @@ export function goneSince(gone: Gone, fork: number): Gone {
 /** False if the record is newer than all that are gone from its cache. */
 export function mayBeGone(gone: Gone, { namespace, stamp }: Loss): boolean {
   return stamp <= gone.stamp || gone.caches.some(loss => loss.namespace === namespace && stamp <= loss.stamp)
+}
+
+function covers(gone: Gone, { caches, stamp }: Gone): boolean {
+  return gone.stamp >= stamp && caches.every(loss => mayBeGone(gone, loss))
 }
 
 /** The losses of both, at the later position. */

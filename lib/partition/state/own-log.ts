@@ -99,8 +99,8 @@ export class OwnLog implements Course {
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
-    // The files also tell of partitions that were given away. Their old losses would end the records of other members.
-    if (history.length === 0 && store.lastEntry(this.#number) === 0) this.gone.forget()
+    // The files also tell of partitions that were given away. Records that their replay has cleared would end those of others.
+    if (history.length === 0 && store.lastEntry(this.#number) === 0) this.gone.forgetCleared()
     this.gone.last = gone
     this.#stamp = stamp
     store.raisePosition(this.#number, upTo)
@@ -233,7 +233,7 @@ export class OwnLog implements Course {
     this.gone.cut(fork)
     // A second backup forgets what it has cleared ahead of the primary, which has the range tombstones by now. If it
     // noted these losses after a takeover, the older values that it lacks would count as gone.
-    if (depth > 1) this.gone.takeCleared()
+    if (depth > 1) this.gone.forgetCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
