@@ -109,6 +109,23 @@ it.each([
   expect(new Set(await t.until(products(t, 0).getMany(KEYS)))).toEqual(new Set([undefined]))
 })
 
+/** The newcomer refuses the values before their primary sweeps. The other side has followed the log past them. */
+it('an invalidated value does not come back if a newcomer takes over right after the invalidation', async () => {
+  const t = await withProducts(3, 8321, { backups: 2 }, { options: { tombstoneTtl: '10s' } })
+  t.crash(2)
+  await t.run('5s')
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old', { tags: ['sale'] }] as const)))
+  await t.run('1s')
+  t.cut([0], [1, 2])
+  await t.run('8400ms')
+  await t.until(products(t, 1).invalidateTag('sale'))
+  t.restart(2)
+  await t.run('20s')
+  t.heal()
+  await t.run('10s')
+  expect(KEYS.filter(key => holds(t, 0, key))).toEqual([])
+})
+
 it('a near cache on the smaller side forgets values that the larger side has deleted', async () => {
   const t = await withProducts(5, 8304, { backups: 1, near: {} }, { options: { tombstoneTtl: '10s' } })
   const readAll = (): Promise<(string | undefined)[]> => t.until(Promise.all(KEYS.map(key => products(t, 4).get(key))))
