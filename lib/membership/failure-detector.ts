@@ -144,8 +144,7 @@ export class FailureDetector {
   /** A member has not answered in time, and nobody has heard it. It may be on the other side of a split. */
   isAnySilent(nowMs: number): boolean {
     for (const peerState of this.#watched) {
-      const { silentSinceMs = nowMs, isHeardByOthers } = peerState
-      const isLate = nowMs - silentSinceMs >= PING_TIMEOUT_MS && isHeardByOthers !== true
+      const isLate = peerState.silentMs(nowMs) >= PING_TIMEOUT_MS && peerState.isHeardByOthers !== true
       if (isLate && this.#isPresent(peerState)) return true
     }
     return false
@@ -196,10 +195,11 @@ export class FailureDetector {
       return
     }
     this.#replyToProbes(peerState, false, nowMs)
-    const { inquiry, silentSinceMs = nowMs } = peerState
+    const { inquiry } = peerState
+    const silentMs = peerState.silentMs(nowMs)
     if (inquiry !== undefined && nowMs >= inquiry.untilMs) this.#inquiryEnded(peerState, false, nowMs)
     else if (inquiry === undefined) this.#judge(peerState, nowMs)
-    const isDue = nowMs - silentSinceMs >= PING_TIMEOUT_MS && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS
+    const isDue = silentMs >= PING_TIMEOUT_MS && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS
     if (isDue && this.#watched.has(peerState)) this.#inquire(peerState, nowMs)
   }
 
@@ -233,8 +233,8 @@ export class FailureDetector {
   }
 
   #judge(peerState: PeerState, nowMs: number): void {
-    const { isLinked, isHeardByOthers, hasEnded, silentSinceMs = nowMs } = peerState
-    const silentMs = nowMs - silentSinceMs
+    const { isLinked, isHeardByOthers, hasEnded } = peerState
+    const silentMs = peerState.silentMs(nowMs)
     this.#suspect(peerState, isHeardByOthers !== true && silentMs >= LEASE_MS)
     const isGone = isHeardByOthers === false && (silentMs >= TAKEOVER_MS || (hasEnded && !isLinked))
     if (isGone && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)

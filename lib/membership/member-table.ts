@@ -202,8 +202,8 @@ export class MemberTable {
   #isContestable(record: MemberFields, nowMs: number): boolean {
     const known = this.#view.get(record.id)
     if (record.status !== 'dead' || known?.status !== 'alive' || known.instanceId !== record.instanceId) return false
-    const { isLinked = false, silentSinceMs = nowMs } = this.peerStates.get(record.id) ?? {}
-    return supersedes(record, known) && isLinked && nowMs - silentSinceMs < REFUTE_MS_MAX
+    const peerState = this.peerStates.get(record.id)
+    return supersedes(record, known) && peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX
   }
 
   /** Tells the peer that it was reported dead. It stays alive in this view until its time to refute is over. */

@@ -32,7 +32,7 @@ const RELINK_MS_MAX = 1_000
 /** A peer that counts as dead has this long to refute. Its request is answered after that in any case. */
 const REFUTE_MS_MAX = 500
 /** By then, a member that sends nothing to any member is declared dead. */
-const SILENT_MS_MAX = 30_000
+const SINCE_LAST_FRAME_MS_MAX = 30_000
 /** A relay that has not made a link by then may still do so, and the next one is asked too. */
 const RELAY_MS_MAX = 1_000
 /** A peer that wakes may answer a dial before it has read the pings on its link. */
@@ -200,9 +200,11 @@ export class Membership {
    * The time since the last frame from the peer, at most 30 seconds. A longer silence means that the path broke before
    * the peer died.
    */
-  silentMs(peer: PeerId): number {
+  sinceLastFrameMs(peer: PeerId): number {
     const lastReceivedAtMs = this.#protocol.lastReceivedAtMs(peer)
-    return lastReceivedAtMs === 0 ? 0 : Math.min(this.#deps.clock.monotonic() - lastReceivedAtMs, SILENT_MS_MAX)
+    return lastReceivedAtMs === 0
+      ? 0
+      : Math.min(this.#deps.clock.monotonic() - lastReceivedAtMs, SINCE_LAST_FRAME_MS_MAX)
   }
 
   /** Makes the views of this member and the peer equal, after the peer has reported that they differ. Never rejects. */
@@ -257,9 +259,9 @@ export class Membership {
   }
 
   #notReady(present: number, members: number, timeoutMs: number): MeshError {
-    const isAgreed = this.#protocol.isAgreed()
-    const isSilent = isAgreed && !this.#isComplete()
-    const why = `${isAgreed ? '' : ', and they do not agree yet'}${isSilent ? ', and an address that was named is silent' : ''}`
+    let why = ''
+    if (!this.#protocol.isAgreed()) why = ', and they do not agree yet'
+    else if (!this.#isComplete()) why = ', and an address that was named is silent'
     return new MeshError(
       'ERR_MESH_TIMEOUT',
       `The mesh '${this.#deps.mesh}' was not ready within ${timeoutMs} ms: ${present} of ${members} members are here${why}. Wait longer, or look at discovery and secret.`

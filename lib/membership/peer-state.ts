@@ -74,6 +74,11 @@ export class PeerState {
     this.silentSinceMs = nowMs
     this.nextDialAtMs = nowMs + firstDialMs
   }
+
+  /** 0 if the peer answers. */
+  silentMs(nowMs: number): number {
+    return nowMs - (this.silentSinceMs ?? nowMs)
+  }
 }
 
 /** Other members are asked whether they can reach a peer. */

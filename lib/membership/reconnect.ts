@@ -82,7 +82,7 @@ export class Reconnects {
     if (!isLinked) return
     // A peer that stalls again and again has no time for a handshake with each member after each stall.
     peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
-    if (isSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
+    if (peerState.silentMs(nowMs) >= SILENT_LINK_MS) this.#memberTable.closeSilent(peer)
   }
 
   /** Asks a few members to relay a link to a present member that this one cannot reach. */
@@ -143,16 +143,12 @@ export class Reconnects {
     return backoffMs * (0.75 + this.#memberTable.random.float() / 2)
   }
 
-  #redialMsMax({ peer, silentSinceMs }: PeerState, nowMs: number): number {
-    if (isPresentIn(this.#memberTable.view, peer)) return REDIAL_MS_MAX_PRESENT
-    return nowMs - (silentSinceMs ?? nowMs) < RECENT_DEPARTURE_MS ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
+  #redialMsMax(peerState: PeerState, nowMs: number): number {
+    if (isPresentIn(this.#memberTable.view, peerState.peer)) return REDIAL_MS_MAX_PRESENT
+    return peerState.silentMs(nowMs) < RECENT_DEPARTURE_MS ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
   }
 }
 
-function isSilent({ silentSinceMs }: PeerState, nowMs: number): boolean {
-  return nowMs - (silentSinceMs ?? nowMs) >= SILENT_LINK_MS
-}
-
 function hasGoodLink(peerState: PeerState, nowMs: number): boolean {
-  return peerState.isLinked && peerState.relay === undefined && !isSilent(peerState, nowMs)
+  return peerState.isLinked && peerState.relay === undefined && peerState.silentMs(nowMs) < SILENT_LINK_MS
 }

@@ -243,8 +243,8 @@ export class ViewSync {
     if (dead > 0 && dead >= view.dataMembers().length) return false
     const silent = unsynced.filter(({ id }) => {
       const { isSuspect = false, silentSinceMs, contestedDeath } = peerStates.get(id) ?? {}
-      const isSilent = isPeerCertain ? isSuspect : silentSinceMs !== undefined
-      return isPresentIn(view, id) && (isSilent || contestedDeath !== undefined)
+      const mayBeLost = isPeerCertain ? isSuspect : silentSinceMs !== undefined
+      return isPresentIn(view, id) && (mayBeLost || contestedDeath !== undefined)
     }).length
     // A certain peer speaks for all others. Without one, only those count that have synced.
     const here = members.length - (isPeerCertain ? dead + silent : unsynced.length)

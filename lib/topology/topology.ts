@@ -243,9 +243,9 @@ export class Topology {
     return this.#membership.peers.isSuspect(peer)
   }
 
-  /** The time since the last frame from the peer. */
+  /** See `Membership.sinceLastFrameMs`. */
   silentMs(peer: PeerId): number {
-    return this.#membership.silentMs(peer)
+    return this.#membership.sinceLastFrameMs(peer)
   }
 
   /** See `FailureDetector.isAnySilent`. */
