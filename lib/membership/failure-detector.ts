@@ -22,7 +22,7 @@
 import type { PeerId } from '../ports/transport.ts'
 import type { MemberTable } from './member-table.ts'
 import { LEASE_MS, type PeerState, TAKEOVER_MS } from './peer-state.ts'
-import { isPresent } from './view.ts'
+import { canMeet, isPresentIn } from './view.ts'
 
 const PING_EVERY_MS = 400
 const PING_TIMEOUT_MS = 500
@@ -150,8 +150,8 @@ export class FailureDetector {
     return false
   }
 
-  /** A request of this process was not answered in time, so the peer is checked. */
-  callUnanswered(peerState: PeerState, nowMs: number): void {
+  /** A silent peer gets its pings anyway. */
+  pingUnlessSilent(peerState: PeerState, nowMs: number): void {
     if (peerState.isLinked && peerState.silentSinceMs === undefined) this.ping(peerState, nowMs)
   }
 
@@ -206,9 +206,7 @@ export class FailureDetector {
   /** Asks a few other members whether they hear the peer. So a broken path between two members costs neither its place. */
   #inquire(peerState: PeerState, nowMs: number): void {
     if (!this.#isPresent(peerState)) return this.#checkAbsentPeer(peerState, nowMs)
-    // Two clients have no link.
-    const mayHear = (other: PeerState): boolean =>
-      other !== peerState && (other.addresses.length > 0 || peerState.addresses.length > 0)
+    const mayHear = (other: PeerState): boolean => other !== peerState && canMeet(other, peerState)
     const waitingFor = new Set(this.#memberTable.someLinked(INQUIRY_MEMBERS_MAX, mayHear))
     for (const other of waitingFor) this.#memberTable.send(other, { type: 'probe', peer: peerState.peer })
     peerState.inquiry = { untilMs: nowMs + INQUIRY_TIMEOUT_MS, waitingFor }
@@ -243,7 +241,6 @@ export class FailureDetector {
   }
 
   #isPresent({ peer }: PeerState): boolean {
-    const known = this.#memberTable.view.get(peer)
-    return known !== undefined && isPresent(known)
+    return isPresentIn(this.#memberTable.view, peer)
   }
 }

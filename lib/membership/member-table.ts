@@ -19,8 +19,8 @@ const DEPARTED_RETENTION_MS = 24 * 3_600_000
 /** If this member learns of its death this soon after a stall, it was declared dead during the stall. */
 const RECENT_STALL_MS = 10_000
 const PRUNE_EVERY_MS = 60_000
-/** A linked peer refutes its death with one message. After this time its death is accepted. */
-const REFUTE_MS_MAX = 500
+/** A linked peer refutes its death with one message. After this time its death is accepted, and its request is answered. */
+export const REFUTE_MS_MAX = 500
 /**
  * A member raises its incarnation by one at a time. So a record far above the known one is wrong, and refuting it could
  * use up all numbers. Only the member itself may surprise a peer with a high number.
@@ -147,14 +147,9 @@ export class MemberTable {
     return id === this.#self.id || this.peerStates.get(id)?.isLinked === true
   }
 
-  /** Present members whose prints are not in the set. */
-  recordsWithout(prints: ReadonlySet<number>): MemberFields[] {
-    const missing = this.#view.present().filter(record => !prints.has(recordHashOf(record)))
-    return missing.map(record => this.toFields(record))
-  }
-
-  recordsWith(prints: ReadonlySet<number>): MemberFields[] {
-    const wanted = this.#view.present().filter(record => prints.has(recordHashOf(record)))
+  /** The records of present members, chosen by their prints. */
+  presentRecords(isWanted: (print: number) => boolean): MemberFields[] {
+    const wanted = this.#view.present().filter(record => isWanted(recordHashOf(record)))
     return wanted.map(record => this.toFields(record))
   }
 

@@ -19,7 +19,7 @@ import type { Links } from '../rpc/links.ts'
 import { MEMBERSHIP_MESSAGES, type MemberGossip, type MessageOf, memberGossip } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
 import type { MeshClock } from '../store/version.ts'
-import type { Effect } from './member-table.ts'
+import { type Effect, REFUTE_MS_MAX } from './member-table.ts'
 import { LEASE_MS } from './peer-state.ts'
 import { type MembershipEvent, type Protocol, TICK_EVERY_MS } from './protocol.ts'
 import type { MemberRecord, View } from './view.ts'
@@ -29,8 +29,6 @@ import { type WaitOptions, Waits } from './waits.ts'
 const JOIN_MS_MAX = 8_000
 /** A leaving member waits this long for a broken link. */
 const RELINK_MS_MAX = 1_000
-/** A peer that counts as dead has this long to refute. Its request is answered after that in any case. */
-const REFUTE_MS_MAX = 500
 /** By then, a member that sends nothing to any member is declared dead. */
 const SINCE_LAST_FRAME_MS_MAX = 30_000
 /** A relay that has not made a link by then may still do so, and the next one is asked too. */

@@ -17,7 +17,7 @@ import { FailureDetector } from './failure-detector.ts'
 import { type Effect, MemberTable } from './member-table.ts'
 import { LEASE_MS, type PeerState } from './peer-state.ts'
 import { Reconnects } from './reconnect.ts'
-import type { MemberRecord, View } from './view.ts'
+import { canMeet, type MemberRecord, type View } from './view.ts'
 import { ViewSync } from './view-sync.ts'
 
 export const TICK_EVERY_MS = 200
@@ -209,7 +209,7 @@ export class Protocol {
       case 'viewHash':
         return this.#withPeer(event.peer, peerState => this.#viewSync.receiveViewHash(peerState, event.viewHash, nowMs))
       case 'unanswered':
-        return this.#withPeer(event.peer, peerState => this.#failureDetector.callUnanswered(peerState, nowMs))
+        return this.#withPeer(event.peer, peerState => this.#failureDetector.pingUnlessSilent(peerState, nowMs))
       case 'message':
         return this.#withPeer(event.peer, peerState => this.#handleMessage(peerState, event.message, nowMs))
       case 'gossip':
@@ -303,8 +303,9 @@ export class Protocol {
       case 'digest':
         return this.#viewSync.handleDigest(peerState, message)
       case 'swap': {
+        const wanted = new Set(message.wanted)
         const outdated = this.#merge(peer, message.records, nowMs)
-        const records = [...this.#memberTable.recordsWith(new Set(message.wanted)), ...outdated]
+        const records = [...this.#memberTable.presentRecords(print => wanted.has(print)), ...outdated]
         this.#memberTable.send(peer, { type: 'swapped', round: message.round, records })
         return
       }
@@ -322,15 +323,11 @@ export class Protocol {
   #merge(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     if (records.length === 0) return []
     const outdated = this.#memberTable.hear(sender, records, nowMs)
-    for (const { id, status } of records) if (status === 'dead') this.#tellOfDeath(id, nowMs)
+    // A ping tells a linked peer of its death, so that it can refute it.
+    for (const { id, status } of records)
+      if (status === 'dead' && this.hasToRefute(id))
+        this.#withPeer(id, peerState => this.#failureDetector.pingUnlessSilent(peerState, nowMs))
     return outdated.map(record => this.#memberTable.toFields(record))
-  }
-
-  /** A dead member that has a link must learn of its death, so that it can refute it. */
-  #tellOfDeath(id: PeerId, nowMs: number): void {
-    const peerState = this.#memberTable.peerStates.get(id)
-    if (this.view.get(id)?.status === 'dead' && peerState?.isLinked === true && peerState.silentSinceMs === undefined)
-      this.#failureDetector.ping(peerState, nowMs)
   }
 
   #sendNews(peer: PeerId, records: readonly MemberFields[]): void {
@@ -432,9 +429,4 @@ export class Protocol {
     this.#sendSelf(peerStates)
     for (const peerState of peerStates) this.#failureDetector.ping(peerState, nowMs)
   }
-}
-
-/** Two members without addresses cannot dial each other, and never get a link. */
-function canMeet(a: MemberRecord, b: MemberRecord): boolean {
-  return a.addresses.length > 0 || b.addresses.length > 0
 }

@@ -11,7 +11,7 @@
 import type { PeerId } from '../ports/transport.ts'
 import type { MemberTable } from './member-table.ts'
 import type { PeerState } from './peer-state.ts'
-import { isPresent, isPresentIn } from './view.ts'
+import { isPresentIn } from './view.ts'
 
 /** A link that lasted this long is redialled at once. */
 const STABLE_LINK_MS = 1_000
@@ -111,7 +111,7 @@ export class Reconnects {
   /** Adjusts the dials of a peer without a link to its record. False if it needs none any more. */
   #adjustToRecord(peerState: PeerState, nowMs: number): boolean {
     const known = this.#memberTable.view.get(peerState.peer)
-    const hasDeparted = known === undefined || !isPresent(known)
+    const hasDeparted = !isPresentIn(this.#memberTable.view, peerState.peer)
     if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {
       // Without its state, a killed process would count as cut off as soon as its successor has the address.
       if (known?.status !== 'dead' || !peerState.hasEnded) this.forget(peerState.peer)

@@ -183,7 +183,7 @@ export class ViewSync {
     if (same) return this.end(peerState)
     const peerPrints = new Set(prints)
     const ownPrints = new Set(this.#memberTable.view.present().map(recordHashOf))
-    const records = this.#memberTable.recordsWithout(peerPrints)
+    const records = this.#memberTable.presentRecords(print => !peerPrints.has(print))
     const wanted = prints.filter(print => !ownPrints.has(print))
     if (records.length === 0 && wanted.length === 0) return this.end(peerState)
     this.#memberTable.send(peerState.peer, { type: 'swap', round, records, wanted })

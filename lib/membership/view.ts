@@ -107,6 +107,11 @@ export function isPresentIn(view: View, id: string): boolean {
   return record !== undefined && isPresent(record)
 }
 
+/** Two members without addresses cannot dial each other, and never get a link. */
+export function canMeet(a: Pick<MemberRecord, 'addresses'>, b: Pick<MemberRecord, 'addresses'>): boolean {
+  return a.addresses.length > 0 || b.addresses.length > 0
+}
+
 export function supersedes(a: MemberRecord, b: MemberRecord): boolean {
   if (a === b) return false
   if (a.incarnation !== b.incarnation) return a.incarnation > b.incarnation
@@ -125,10 +130,8 @@ export interface ViewChanges {
 }
 
 export function changesBetween(before: View, after: View): ViewChanges {
-  const lacks = (view: View, { id, instanceId }: MemberRecord): boolean => {
-    const other = view.get(id)
-    return other === undefined || other.instanceId !== instanceId || !isPresent(other)
-  }
+  const lacks = (view: View, { id, instanceId }: MemberRecord): boolean =>
+    !isPresentIn(view, id) || view.get(id)?.instanceId !== instanceId
   const departed = before.present().filter(record => lacks(after, record))
   const joined = after.present().filter(record => lacks(before, record))
   return {
