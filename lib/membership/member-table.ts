@@ -62,8 +62,6 @@ export class MemberTable {
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
   stallEndedAtMs = Number.NEGATIVE_INFINITY
-  /** This member has not trusted its view since then. Undefined while it trusts it. */
-  uncertainSinceMs: number | undefined
   /**
    * The highest incarnations that were reported to the driver: one that was declared dead, and one that refuted a
    * death.

@@ -258,7 +258,7 @@ export class Protocol {
 
   #linkUp(record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
     const peerState = this.#memberTable.peerStateOf(record, nowMs)
-    this.#viewSync.linkDown(peerState)
+    this.#viewSync.reset(peerState)
     this.#reconnects.linkUp(peerState, relay, nowMs)
     this.#failureDetector.linkUp(peerState, nowMs)
     // The peer may have refuted its death to others before it was linked to this member.
@@ -270,7 +270,7 @@ export class Protocol {
   #linkDown(peerState: PeerState, nowMs: number): void {
     const isPathBroken = peerState.isHeardByOthers === true || peerState.relay !== undefined
     this.#failureDetector.linkDown(peerState, nowMs)
-    this.#viewSync.linkDown(peerState)
+    this.#viewSync.reset(peerState)
     this.#memberTable.acceptDeath(peerState, nowMs)
     this.#reconnects.linkDown(peerState, nowMs)
     // Only the path from here is broken, so a dial may get no answer for seconds.

@@ -40,8 +40,11 @@ export class ViewSync {
   readonly #memberTable: MemberTable
   readonly #recentStartsMs: number[] = []
   #nextRound = 0
+  /** This member has not trusted its view since then. Undefined while it trusts it. */
+  #uncertainSinceMs: number | undefined
   /** Members that have not synced since this member became uncertain. */
   #unsynced = new Set<PeerId>()
+  /** It has given up waiting, and no member has answered since. */
   #isLeftBehind = false
   /** The last view that this member could trust before it became uncertain. */
   #trusted: View | undefined
@@ -52,7 +55,12 @@ export class ViewSync {
 
   /** True if this member trusts its view. */
   get isCertain(): boolean {
-    return this.#memberTable.uncertainSinceMs === undefined
+    return this.#uncertainSinceMs === undefined
+  }
+
+  /** This member does not trust its view, or no member has answered since its stall. */
+  get isInDoubt(): boolean {
+    return this.#isLeftBehind || !this.isCertain
   }
 
   receiveViewHash(peerState: PeerState, viewHash: number, nowMs: number): void {
@@ -79,7 +87,7 @@ export class ViewSync {
   tick(peerState: PeerState, nowMs: number): void {
     const { runningSync } = peerState
     if (runningSync !== undefined && nowMs - runningSync.sinceMs > SYNC_MS_MAX) {
-      this.end(peerState, true)
+      this.#end(peerState, 'failed')
       peerState.isSyncWanted = this.isInDoubt && this.#unsynced.has(peerState.peer)
     }
     // Equal views start no sync, so a member that was left behind has to ask until a peer answers.
@@ -92,11 +100,11 @@ export class ViewSync {
 
   /** The others may have removed this member from their views. `view`: the last one that it can trust. */
   becomeUncertain(nowMs: number, view: View): void {
-    this.#memberTable.uncertainSinceMs = nowMs
+    this.#uncertainSinceMs = nowMs
     this.#trusted = view
     const linked = this.#memberTable.linked()
     // Answers to questions from before the stall are as old as the stall.
-    for (const peerState of linked) this.end(peerState, true)
+    for (const peerState of linked) this.#end(peerState, 'failed')
     this.#unsynced = new Set(view.present().map(member => member.id))
     this.#unsynced.delete(this.#memberTable.self.id)
     for (const peerState of linked.slice(0, UNCERTAIN_SYNCS)) this.request(peerState, nowMs)
@@ -110,23 +118,17 @@ export class ViewSync {
    * `isLeftBehind` is known.
    */
   endUncertainty(nowMs: number): void {
-    const { uncertainSinceMs, view } = this.#memberTable
-    if (uncertainSinceMs === undefined) return
+    if (this.#uncertainSinceMs === undefined) return
+    const { view } = this.#memberTable
     const unsynced = [...this.#unsynced].map(id => view.get(id)?.status)
     const isAnswerPossible = unsynced.includes('alive')
-    if (isAnswerPossible && nowMs - uncertainSinceMs <= UNCERTAIN_MS_MAX) return
+    if (isAnswerPossible && nowMs - this.#uncertainSinceMs <= UNCERTAIN_MS_MAX) return
     this.#becomeCertain(isAnswerPossible || unsynced.includes('dead'))
   }
 
-  /** This member does not trust its view, or no member has answered since its stall. */
-  get isInDoubt(): boolean {
-    return this.#isLeftBehind || !this.isCertain
-  }
-
   #becomeCertain(isLeftBehind: boolean): void {
-    if (!this.isInDoubt) return
     this.#isLeftBehind = isLeftBehind
-    this.#memberTable.uncertainSinceMs = undefined
+    this.#uncertainSinceMs = undefined
     this.#memberTable.do({ type: 'certain', isLeftBehind })
   }
 
@@ -180,25 +182,26 @@ export class ViewSync {
   handleDigest(peerState: PeerState, { round, same, certain, prints }: MessageOf<'digest'>): void {
     if (peerState.runningSync?.round !== round) return
     peerState.runningSync.isPeerCertain = certain
-    if (same) return this.end(peerState)
+    if (same) return this.#end(peerState, 'synced')
     const peerPrints = new Set(prints)
     const ownPrints = new Set(this.#memberTable.view.present().map(recordHashOf))
     const records = this.#memberTable.presentRecords(print => !peerPrints.has(print))
     const wanted = prints.filter(print => !ownPrints.has(print))
-    if (records.length === 0 && wanted.length === 0) return this.end(peerState)
+    if (records.length === 0 && wanted.length === 0) return this.#end(peerState, 'synced')
     this.#memberTable.send(peerState.peer, { type: 'swap', round, records, wanted })
   }
 
   handleSwapped(peerState: PeerState, { round }: MessageOf<'swapped'>): void {
-    if (peerState.runningSync?.round === round) this.end(peerState)
+    if (peerState.runningSync?.round === round) this.#end(peerState, 'synced')
   }
 
   #isUnasked({ peer, runningSync, isSyncWanted }: PeerState): boolean {
     return runningSync === undefined && !isSyncWanted && this.#unsynced.has(peer)
   }
 
-  linkDown(peerState: PeerState): void {
-    this.end(peerState, true)
+  /** The link is down, or a new one has replaced it. */
+  reset(peerState: PeerState): void {
+    this.#end(peerState, 'failed')
     this.#cancelRequest(peerState)
     peerState.viewHash = peerState.stateHash = undefined
   }
@@ -211,19 +214,19 @@ export class ViewSync {
     this.#memberTable.do({ type: 'viewSyncEnded', peer })
   }
 
-  end(peerState: PeerState, hasFailed = false): void {
+  #end(peerState: PeerState, result: 'synced' | 'failed'): void {
     const { runningSync } = peerState
     if (runningSync === undefined) return
     peerState.runningSync = undefined
     this.#memberTable.do({ type: 'viewSyncEnded', peer: peerState.peer })
-    if (!hasFailed) this.#synced(peerState, runningSync.isPeerCertain)
+    if (result === 'synced') this.#synced(peerState, runningSync.isPeerCertain)
   }
 
   /** One certain peer is enough. A member that was left behind accepts any peer, because all may have stalled. */
   #synced({ peer }: PeerState, isPeerCertain: boolean): void {
     this.#unsynced.delete(peer)
     if (!this.isInDoubt) return
-    if ((isPeerCertain || this.isCertain) && !this.#isSideOpen(isPeerCertain)) {
+    if ((isPeerCertain || this.isCertain) && !this.#maySideBeSmaller(isPeerCertain)) {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
       const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
@@ -235,7 +238,7 @@ export class ViewSync {
   }
 
   /** True while silent members could still make this side the smaller one. It counts the data members from before the stall. */
-  #isSideOpen(isPeerCertain: boolean): boolean {
+  #maySideBeSmaller(isPeerCertain: boolean): boolean {
     const { view, peerStates } = this.#memberTable
     const members = this.#trusted?.dataMembers() ?? []
     const unsynced = members.filter(({ id }) => this.#unsynced.has(id))
