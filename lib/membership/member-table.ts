@@ -255,7 +255,7 @@ export class MemberTable {
     this.#gossip(self)
   }
 
-  /** Nobody hears the member any more. */
+  /** Nobody hears the peer any more. */
   declareDead(id: PeerId, nowMs: number): void {
     const dead = { ...(this.#view.get(id) as MemberRecord), status: 'dead' } as const
     this.#merge([dead], nowMs)
@@ -274,12 +274,12 @@ export class MemberTable {
     this.#merge([withoutFirstHand(record)], nowMs)
     if (this.#view.stateHash === before) return
     if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
-    // A data member is new only to the newcomer.
+    // A member without keys may be a newcomer. Then it is the only one to which a data member is new.
     const isNews = record.weight === 0 || this.#self.weight > 0
     if (isNews && this.#untold.size < UNTOLD_MAX) this.#untold.add(record.id)
   }
 
-  /** Gossip has told all members of these. */
+  /** Another member has gossiped these records, so this one need not. */
   gossipHeard(records: readonly MemberFields[]): void {
     for (const { id } of records) this.#untold.delete(id)
   }
@@ -298,30 +298,22 @@ export class MemberTable {
   #merge(records: readonly MemberRecord[], nowMs: number): void {
     const before = this.#view
     this.#view = before.with(...records)
-    if (this.#view === before) return
-    for (const record of records) {
-      const previous = before.get(record.id)
-      if (this.#view.get(record.id) !== record || previous === record) continue
-      this.#updatePeerState(previous, record, nowMs)
-    }
+    for (const record of records)
+      if (this.#view.get(record.id) === record) this.#updatePeerState(before.get(record.id), record, nowMs)
   }
 
   #updatePeerState(previous: MemberRecord | undefined, record: MemberRecord, nowMs: number): void {
     const peerState = this.peerStateOf(record, nowMs)
     peerState.addresses = record.addresses
-    if (isPresent(record)) {
-      // A member that is back is dialled at once, and no longer rarely.
-      if (this.#departedSinceMs.delete(record.id)) {
-        peerState.reportedBackAtMs = nowMs
-        peerState.nextDialAtMs = Math.min(peerState.nextDialAtMs, nowMs)
-      }
-      if (previous?.status === 'dead')
-        peerState.refutedDeath =
-          previous.instanceId === record.instanceId ? { dead: previous, alive: record } : undefined
-      if (previous?.status === 'dead' && peerState.isLinked) this.sendRefutedDeath(peerState)
-      return
+    if (!isPresent(record)) return void this.#departedSinceMs.set(record.id, nowMs)
+    // A member that is back is dialled at once, and no longer rarely.
+    if (this.#departedSinceMs.delete(record.id)) {
+      peerState.reportedBackAtMs = nowMs
+      peerState.nextDialAtMs = Math.min(peerState.nextDialAtMs, nowMs)
     }
-    this.#departedSinceMs.set(record.id, nowMs)
+    if (previous?.status !== 'dead') return
+    peerState.refutedDeath = previous.instanceId === record.instanceId ? { dead: previous, alive: record } : undefined
+    if (peerState.isLinked) this.sendRefutedDeath(peerState)
   }
 
   /** Tells the peer that others went on without it for a while. It may have changed its record without knowing that. */

@@ -25,7 +25,7 @@ import { type MembershipEvent, type Protocol, TICK_EVERY_MS } from './protocol.t
 import type { MemberRecord, View } from './view.ts'
 import { type WaitOptions, Waits } from './waits.ts'
 
-/** After its announcement, a member waits at most this long for the others. Both take at most 10 s. */
+/** After its announcement, a member waits at most this long for the others. So the whole join takes at most 10 s. */
 const JOIN_MS_MAX = 8_000
 /** A leaving member waits this long for a broken link. */
 const RELINK_MS_MAX = 1_000
@@ -330,15 +330,16 @@ export class Membership {
     const hasSilentLink = this.#protocol.isLinked(peer) && this.#protocol.relayOf(peer) === undefined
     const anew = this.#latestDials.has(peer) || hasSilentLink
     this.#latestDials.set(peer, dial)
-    const failed = new Map<Address, string>()
-    const { isLinked, foundOther, hasEnded } = await this.#dialEach(peer, addresses, anew, isLatest, failed)
-    if (isLinked && hasSilentLink) await pause(this.#deps.clock, PONG_MS_MAX)
+    const failure = await this.#dialEach(peer, addresses, anew, isLatest)
+    if (failure === undefined && hasSilentLink) await pause(this.#deps.clock, PONG_MS_MAX)
     // The result of a dial is worthless once a later one has replaced it.
     if (!isLatest()) return
     this.#latestDials.delete(peer)
-    if (failed.size > 0 && !isLinked && !foundOther) this.#warnIfRelayed(peer, failed)
-    if (!isLinked) this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
-    else if (hasSilentLink) this.#step({ type: 'dialAnswered', peer })
+    if (failure !== undefined) {
+      const { failed, foundOther, hasEnded } = failure
+      if (failed.size > 0 && !foundOther) this.#warnIfRelayed(peer, failed)
+      this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
+    } else if (hasSilentLink) this.#step({ type: 'dialAnswered', peer })
   }
 
   #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {
@@ -349,14 +350,14 @@ export class Membership {
     warnOfBrokenPath(this.#deps.throttledLog, { peer, names, failed })
   }
 
-  /** Dials the addresses one after the other. A success also shows as a new link. */
+  /** Dials the addresses one after the other. Undefined if the peer has answered, which also shows as a new link. */
   async #dialEach(
     peer: PeerId,
     addresses: readonly Address[],
     anew: boolean,
-    isLatest: () => boolean,
-    failed: Map<Address, string>
-  ): Promise<{ isLinked: boolean; foundOther: boolean; hasEnded: boolean }> {
+    isLatest: () => boolean
+  ): Promise<{ failed: ReadonlyMap<Address, string>; foundOther: boolean; hasEnded: boolean } | undefined> {
+    const failed = new Map<Address, string>()
     let foundOther = false
     // Without an address, nobody can tell.
     let hasEnded = addresses.length > 0
@@ -365,7 +366,7 @@ export class Membership {
       try {
         const found = await this.#deps.transport.connect(address, { anew })
         this.#discovery.knownAddresses.answered(address, found)
-        if (found === peer) return { isLinked: true, foundOther, hasEnded: false }
+        if (found === peer) return undefined
         foundOther = true
       } catch (error) {
         failed.set(address, reasonOf(error))
@@ -373,10 +374,10 @@ export class Membership {
         this.#deps.log.debug({ peer, address, reason: reasonOf(error) }, 'dial failed')
       }
     }
-    return { isLinked: false, foundOther, hasEnded }
+    return { failed, foundOther, hasEnded }
   }
 
-  /** Asks one relay after the other until one has made the link. The core asks again if none can. */
+  /** Asks one relay after the other until one has made the link. The protocol asks again if none can. */
   async #relay(peer: PeerId, relays: readonly PeerId[]): Promise<void> {
     if (this.#askingRelays.has(peer)) return
     this.#askingRelays.add(peer)

@@ -25,7 +25,7 @@ export const TICK_EVERY_MS = 200
  * The time between pings to a peer that has not answered yet. They are sent while a caller waits for equal views, or
  * while this member leaves.
  */
-const PING_AGAIN_MS = 400
+const URGENT_PING_EVERY_MS = 400
 const PINGS_PER_TICK_MAX = 64
 
 export type MembershipEvent =
@@ -227,6 +227,7 @@ export class Protocol {
       case 'leave':
         return this.#leave(nowMs)
       case 'lapsed':
+        // The monotonic clock may have shown the same stall already.
         return this.#memberTable.stallEndedAtMs === nowMs ? undefined : this.#distrustSelf(nowMs)
       default:
         event satisfies never
@@ -368,13 +369,13 @@ export class Protocol {
     this.#viewSync.becomeUncertain(nowMs, view)
   }
 
-  #tick(isSettlingAwaited: boolean, nowMs: number): void {
+  #tick(isAwaited: boolean, nowMs: number): void {
     this.#tickedAtMs = nowMs
     if (this.#memberTable.hasLeft) return this.#repeatLeave(nowMs)
     this.#reconnects.tick(nowMs)
     let pings = 0
     for (const peerState of this.#memberTable.peerStates.values()) {
-      const mayPing = isSettlingAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX
+      const mayPing = isAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX
       if (mayPing && this.#pingIfViewDiffers(peerState, nowMs)) pings++
       if (peerState.contestedDeath !== undefined && nowMs >= peerState.contestedDeath.untilMs)
         this.#memberTable.acceptDeath(peerState, nowMs)
@@ -408,7 +409,7 @@ export class Protocol {
 
   /** Pings a peer whose last known view differs, because a caller waits for equal views. */
   #pingIfViewDiffers(peerState: PeerState, nowMs: number): boolean {
-    if (this.#viewSync.hasSameView(peerState) || nowMs - peerState.lastPingAtMs < PING_AGAIN_MS) return false
+    if (this.#viewSync.hasSameView(peerState) || nowMs - peerState.lastPingAtMs < URGENT_PING_EVERY_MS) return false
     this.#failureDetector.ping(peerState, nowMs)
     return true
   }
@@ -421,7 +422,7 @@ export class Protocol {
   /** With `minMembers`, all peers are pinged to the end, because this member serves its callers only while they answer. */
   #repeatLeave(nowMs: number): void {
     const isDue = ({ hasAcknowledgedLeave, lastPingAtMs }: PeerState): boolean =>
-      (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= PING_AGAIN_MS
+      (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
     this.#sendLeave(this.#memberTable.linked().filter(isDue), nowMs)
   }
 

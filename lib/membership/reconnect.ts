@@ -61,7 +61,7 @@ export class Reconnects {
     const wasStable = nowMs - peerState.linkedAtMs >= STABLE_LINK_MS
     peerState.dialFailures = wasStable ? 0 : peerState.dialFailures + 1
     peerState.nextDialAtMs = wasStable ? nowMs : nowMs + this.#redialMs(peerState, nowMs)
-    this.dialIfDue(peerState, nowMs)
+    this.#dialIfDue(peerState, nowMs)
   }
 
   /** A dial failed, or led to a link that was refused. */
@@ -105,7 +105,7 @@ export class Reconnects {
       if (nowMs >= peerState.nextDialAtMs) due.push({ peerState, everyMs: this.#redialMsMax(peerState, nowMs) })
     }
     due.sort((a, b) => a.everyMs - b.everyMs || a.peerState.nextDialAtMs - b.peerState.nextDialAtMs)
-    for (const { peerState } of due) this.dialIfDue(peerState, nowMs)
+    for (const { peerState } of due) this.#dialIfDue(peerState, nowMs)
   }
 
   /** Adjusts the dials of a peer without a link to its record. False if it needs none any more. */
@@ -122,7 +122,7 @@ export class Reconnects {
     return true
   }
 
-  dialIfDue(peerState: PeerState, nowMs: number): void {
+  #dialIfDue(peerState: PeerState, nowMs: number): void {
     const { peer, addresses, nextDialAtMs, dialFailures } = peerState
     if (hasGoodLink(peerState, nowMs) || nowMs < nextDialAtMs || addresses.length === 0) return
     if (this.#memberTable.hasLeft || this.#memberTable.view.get(peer)?.status === 'left') return

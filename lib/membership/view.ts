@@ -142,7 +142,7 @@ export function changesBetween(before: View, after: View): ViewChanges {
   }
 }
 
-/** A hash of all fields of a record. Records with equal prints are equal. */
+/** Records with equal prints are equal. The fields that it leaves out change only with the incarnation or the process. */
 export function recordHashOf(record: MemberRecord): number {
   let print = prints.get(record)
   if (print === undefined) {
