@@ -18,7 +18,7 @@ import type { RecentLosses } from './recent-losses.ts'
 export interface TopologyDeps {
   readonly self: PeerId
   readonly mesh: string
-  /** With fewer members in its view, this member refuses calls. */
+  /** This member refuses calls while it hears fewer members. */
   readonly minMembers: number
   readonly clock: Clock
   readonly client: Client
@@ -36,14 +36,14 @@ export class Topology {
   state: MemberState = 'joining'
   readonly #deps: TopologyDeps
   readonly #membership: Membership
-  readonly #partitions: PartitionMap
+  readonly #partitionMap: PartitionMap
   readonly #waiters = new Set<() => void>()
 
   constructor(deps: TopologyDeps) {
     this.self = deps.self
     this.#deps = deps
     this.#membership = deps.membership
-    this.#partitions = deps.partitionMap
+    this.#partitionMap = deps.partitionMap
   }
 
   // ── this member ──
@@ -84,16 +84,39 @@ export class Topology {
     return this.#membership.whenRefuted(peer)?.then(() => this.applyView())
   }
 
+  leftError(): MeshError {
+    const { mesh } = this.#deps
+    return new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${mesh}'. Create a new one to go on.`)
+  }
+
+  /** False on the smaller side of a split (`minMembers`). */
+  hearsEnough(): boolean {
+    return this.#deps.minMembers <= 1 || this.membersHeard() >= this.#deps.minMembers
+  }
+
+  /** A member that is back counts only when the table has it, because writes must wait for it as a backup. */
+  membersHeard(): number {
+    return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitionMap.view)
+  }
+
+  #tooFewMembers(): MeshError {
+    const { minMembers, mesh } = this.#deps
+    return new MeshError(
+      'ERR_MESH_MIN_MEMBERS',
+      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
+    )
+  }
+
   // ── the view ──
 
   /** The hash of the view that the partition table was made from. Members with equal hashes have equal tables. */
   viewHash(): number {
-    return this.#partitions.view.hash
+    return this.#partitionMap.view.hash
   }
 
   /** See `PartitionMap.processesHash`. */
   processesHash(): number {
-    return this.#partitions.processesHash
+    return this.#partitionMap.processesHash
   }
 
   members(): readonly MemberRecord[] {
@@ -105,7 +128,7 @@ export class Topology {
     return this.#membership.view.dataMembers()
   }
 
-  /** False if nobody else can have the records yet, and a member that joins is about to take them. */
+  /** False while the only members that could take the records of this one are still joining. */
   hasSuccessor(): boolean {
     const others = this.members().filter(
       ({ id, nextWeight }) => id !== this.self && nextWeight > 0 && this.isHealthy(id)
@@ -136,12 +159,12 @@ export class Topology {
 
   /** Makes the partition table follow the latest view. This happens between two messages, and never inside a question. */
   applyView(): void {
-    if (this.#membership.view !== this.#partitions.view) this.#partitions.applyView()
+    if (this.#membership.view !== this.#partitionMap.view) this.#partitionMap.applyView()
   }
 
   /** Members that were lost a short time ago. */
   get losses(): RecentLosses {
-    return this.#partitions.losses
+    return this.#partitionMap.losses
   }
 
   /** See `Protocol.servesSinceMs`. */
@@ -158,54 +181,54 @@ export class Topology {
 
   /** The partition table of now. Do not store it, because the next view replaces it. */
   table(): PartitionTable {
-    return this.#partitions.table
+    return this.#partitionMap.table
   }
 
   /** The table that comes next, when the members that join or leave have done so. */
   nextTable(): PartitionTable {
-    return this.#partitions.next
+    return this.#partitionMap.next
   }
 
   partitionOf(namespace: string, key: string): number {
-    return this.#partitions.partitioner.partitionOf(namespace, key)
+    return this.#partitionMap.partitioner.partitionOf(namespace, key)
   }
 
   /** The known versions of this cache. One member is primary of a key in all of them. */
   versionsOf(namespace: string): readonly string[] {
-    return this.#partitions.partitioner.versionsOf(namespace)
+    return this.#partitionMap.partitioner.versionsOf(namespace)
   }
 
   learnVersion(namespace: string): void {
-    this.#partitions.partitioner.learn(namespace)
+    this.#partitionMap.partitioner.learn(namespace)
   }
 
   forgetVersion(namespace: string): void {
-    this.#partitions.partitioner.forget(namespace)
+    this.#partitionMap.partitioner.forget(namespace)
   }
 
   primaryOf(partition: number): PeerId | undefined {
-    return this.#partitions.table.primary(partition)
+    return this.#partitionMap.table.primary(partition)
   }
 
   primaryOfKey(namespace: string, key: string): PeerId | undefined {
-    return this.#partitions.table.primary(this.#partitions.partitioner.partitionOf(namespace, key))
+    return this.#partitionMap.table.primary(this.#partitionMap.partitioner.partitionOf(namespace, key))
   }
 
   /** See `PartitionMap.movingMs`. */
   movingMs(partition: number): number {
-    return this.#partitions.movingMs(partition)
+    return this.#partitionMap.movingMs(partition)
   }
 
   isPrimaryOf(partition: number): boolean {
-    return this.#partitions.table.primary(partition) === this.self
+    return this.#partitionMap.table.primary(partition) === this.self
   }
 
   /**
-   * The members of a partition, by rank. The primary is the first. For a record with so many `backups`, members that are
-   * about to take partitions count too if there are too few others.
+   * The members of a partition, by rank. The primary is the first. With `backups`, only the replicas of such a record.
+   * If the table has too few members for them, those of the next table fill the gap.
    */
   replicasOf(partition: number, backups?: number): readonly PeerId[] {
-    const { table, next } = this.#partitions
+    const { table, next } = this.#partitionMap
     const ranked = table.replicas(partition)
     if (backups === undefined || backups + 1 === ranked.length) return ranked
     const isShort = backups + 1 > ranked.length && next !== table && ranked.length > 0
@@ -219,9 +242,9 @@ export class Topology {
     return peer === this.self ? this.isCertain() : this.#deps.links.has(peer)
   }
 
-  /** The peer is reachable, answers, and nobody suspects it. So it will answer a read. */
+  /** The peer is not cut off, and has answered its calls in time (PROTOCOL Q2). So it will answer a read. */
   isHealthy(peer: PeerId): boolean {
-    return this.isReachable(peer) && !this.#deps.client.isSilent(peer) && !this.isSuspected(peer)
+    return !this.isCutOff(peer) && !this.#deps.client.isSilent(peer)
   }
 
   /** The member that relays the link to this peer, because the path between the two is broken. */
@@ -260,45 +283,21 @@ export class Topology {
 
   // ── waiting ──
 
-  /** A link is up or the partition table has changed, so callers that wait for a member may try again. */
+  /** Callers that wait for a member may try again: a link, the view, a suspicion or the state of this member has changed. */
   changed(): void {
     for (const wake of [...this.#waiters]) wake()
   }
 
-  /** Resolves to true when a link is up or the partition table has changed, and to false after `ms`. */
-  change(ms: number): Promise<boolean> {
+  /** Resolves at the next call of `changed`, or after `ms`. */
+  change(ms: number): Promise<void> {
     return new Promise(resolve => {
-      const settle = (hasChanged: boolean): void => {
+      const wake = (): void => {
         this.#waiters.delete(wake)
         disarm()
-        resolve(hasChanged)
+        resolve()
       }
-      const wake = (): void => settle(true)
-      const disarm = this.#deps.clock.after(ms, () => settle(false))
+      const disarm = this.#deps.clock.after(ms, wake)
       this.#waiters.add(wake)
     })
-  }
-
-  leftError(): MeshError {
-    const { mesh } = this.#deps
-    return new MeshError('ERR_MESH_LEFT', `This member has left the mesh '${mesh}'. Create a new one to go on.`)
-  }
-
-  /** False on the smaller side of a split. Members that are back count when the table has them, and writes need them. */
-  hearsEnough(): boolean {
-    return this.#deps.minMembers <= 1 || this.membersHeard() >= this.#deps.minMembers
-  }
-
-  /** The members that count for `minMembers`. */
-  membersHeard(): number {
-    return this.#membership.peers.membersHeard(this.#deps.clock.monotonic(), this.#partitions.view)
-  }
-
-  #tooFewMembers(): MeshError {
-    const { minMembers, mesh } = this.#deps
-    return new MeshError(
-      'ERR_MESH_MIN_MEMBERS',
-      `The mesh '${mesh}' serves with ${minMembers} members or more (minMembers), and this one sees ${this.membersHeard()}. Clients do not count. Nothing was done. Try again when the others are back.`
-    )
   }
 }

@@ -52,7 +52,10 @@ describe('a caller that waits for a change', () => {
     const topology = fakeTopology({}, { clock })
     const [first, second] = [topology.change(100), topology.change(200)]
     clock.pass(100)
+    await first
+    expect(clock.armed).toBe(1)
     topology.changed()
-    expect([await first, await second, clock.armed]).toEqual([false, true, 0])
+    await second
+    expect(clock.armed).toBe(0)
   })
 })
