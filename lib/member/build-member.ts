@@ -171,7 +171,7 @@ function connect(modules: Modules): void {
 
 /** Running loads are closed before the records move. */
 function tableChanged({ primary, partitions, lives }: Modules, change: PartitionChange): void {
-  if (change.lost.length > 0) primary.lose(change.isLost)
+  if (change.lost.length > 0) primary.lose(new Set(change.lost))
   partitions.tableChanged(change)
   for (const life of lives) life.tableChanged?.()
 }

@@ -72,6 +72,11 @@ export class View {
     return hasNamesake ? `${name}/${id.slice(-ID_LETTERS)}` : name
   }
 
+  /** True if the other view lacks a data member of this one, or places it differently. */
+  hasDataMemberBeyond(other: View): boolean {
+    return this.dataMembers().some(member => placementPrint(member) !== placementPrint(other.get(member.id)))
+  }
+
   /** Merges records into this view. Returns this very view if they change nothing. */
   with(...records: readonly MemberRecord[]): View {
     let merged: Map<PeerId, MemberRecord> | undefined

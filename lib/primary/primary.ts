@@ -250,8 +250,8 @@ export class Primary {
   }
 
   /** The partitions have other primaries now. They ask for the records that are here. */
-  lose(isLost: (partition: number) => boolean): void {
-    this.#deps.singleFlight.fenceMatching(load => !load.isLocal && isLost(load.partition))
-    this.changes.rowVersions.lose(isLost)
+  lose(partitions: ReadonlySet<number>): void {
+    this.#deps.singleFlight.fenceMatching(load => !load.isLocal && partitions.has(load.partition))
+    this.changes.rowVersions.lose(partitions)
   }
 }

@@ -73,7 +73,8 @@ export class RowVersions {
     return this.#deps.store.tombstoneOver({ namespace, key, lifetime: undefined }, stamp) !== undefined
   }
 
-  lose(isLost: (partition: number) => boolean): void {
-    for (const [name, { partition }] of [...this.#rows.entries()]) if (isLost(partition)) this.#rows.delete(name)
+  lose(partitions: ReadonlySet<number>): void {
+    for (const [name, { partition }] of [...this.#rows.entries()])
+      if (partitions.has(partition)) this.#rows.delete(name)
   }
 }

@@ -15,7 +15,7 @@
  */
 import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
-import { isPresent, type MemberRecord, type View } from '../membership/view.ts'
+import type { MemberRecord, View } from '../membership/view.ts'
 import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
 import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
@@ -36,10 +36,9 @@ export interface PartitionChange {
   readonly joined: readonly PeerId[]
   /** Members that had partitions, or were about to have some. */
   readonly departed: readonly PeerId[]
-  /** Partitions that have another primary now. */
+  /** Partitions that this member was primary of, and is not any more. */
   readonly lost: readonly number[]
-  readonly isLost: (partition: number) => boolean
-  /** Partitions that this member is primary of now. */
+  /** Partitions that this member has become primary of. */
   readonly won: readonly number[]
 }
 
@@ -107,7 +106,7 @@ export class PartitionMap {
   /** The new view takes effect later in this turn. If a data member departs, the old view may have to take effect first. */
   viewChanged(before: View, after: View): void {
     if (before === this.view || before.hash === after.hash) return
-    if (hasOtherDataMember(before, after) && hasOtherDataMember(before, this.view)) this.#bringTo(before)
+    if (before.hasDataMemberBeyond(after) && before.hasDataMemberBeyond(this.view)) this.#bringTo(before)
   }
 
   #bringTo(view: View): void {
@@ -122,27 +121,24 @@ export class PartitionMap {
     this.processesHash = hashOf(later)
     const hasChanged = view.hash !== viewBefore.hash || this.next !== nextBefore || joined.length + departed.length > 0
     if (!hasChanged) return
-    const { lost, won, isLost } = this.#movesTo(after)
+    const { lost, won } = this.#movesTo(after)
     this.table = after
     this.#owned = undefined
     const hasReturned = joined.some(id => after.has(id) && viewBefore.get(id)?.status === 'dead')
     if (after !== before) this.losses.tableChanged(before, after, hasReturned)
-    this.changed.emit({ before, after, joined, departed, lost, won, isLost: partition => isLost[partition] === 1 })
+    this.changed.emit({ before, after, joined, departed, lost, won })
   }
 
-  #movesTo(table: PartitionTable): { lost: number[]; won: number[]; isLost: Uint8Array } {
+  #movesTo(table: PartitionTable): { lost: number[]; won: number[] } {
     const { self, clock } = this.#deps
-    const isLost = new Uint8Array(PARTITIONS)
     const [lost, won]: [number[], number[]] = [[], []]
     const untilMs = clock.monotonic() + MOVE_MS_MAX
     table.eachMoved(this.table, (partition, from, to) => {
       this.#movesUntilMs[partition] = from === undefined || this.view.get(from)?.status === 'dead' ? 0 : untilMs
       if (to === self) won.push(partition)
-      if (from !== self) return
-      lost.push(partition)
-      isLost[partition] = 1
+      if (from === self) lost.push(partition)
     })
-    return { lost, won, isLost }
+    return { lost, won }
   }
 
   /** A new table only if the members are placed differently. */
@@ -198,19 +194,6 @@ function hashOf(processes: ReadonlyMap<PeerId, number>): number {
   let sum = 0
   for (const instanceId of processes.values()) sum += instanceId >>> 0
   return sum
-}
-
-/** True if the first view has a data member that the second one lacks. */
-function hasOtherDataMember(view: View, other: View): boolean {
-  return view.dataMembers().some(member => !hasSameDataMember(other, member))
-}
-
-/** True if the view has the same process with the same weight, zone and host. */
-function hasSameDataMember(view: View, { id, instanceId, weight, seat, zone, host }: MemberRecord): boolean {
-  const now = view.get(id)
-  if (now === undefined || !isPresent(now)) return false
-  const isSamePlace = now.seat === seat && now.zone === zone && now.host === host
-  return now.instanceId === instanceId && now.weight === weight && isSamePlace
 }
 
 /** A hash of how this release places keys. Members with different hashes cannot form one mesh. */
