@@ -166,8 +166,13 @@ export interface CacheDefinition {
 }
 
 /** A later declaration may replace these functions, for example after a hot reload. `counters` are no option. */
-const NOT_COMPARED: ReadonlySet<keyof CacheDefinition> = new Set([
-  ...(['load', 'loadMany', 'tagsOf', 'codec', 'store', 'merge'] as const),
+const NOT_COMPARED = new Set<keyof CacheDefinition>([
+  'load',
+  'loadMany',
+  'tagsOf',
+  'codec',
+  'store',
+  'merge',
   'counters'
 ])
 
@@ -237,11 +242,10 @@ const WRITTEN_AS: { readonly [name in keyof CacheDefinition]?: string } = {
 
 /** A cache may be declared again, but only its functions may differ. */
 export function checkRedefinition(was: CacheDefinition, now: CacheDefinition, kind: 'cache' | 'counter'): void {
-  const differing = (Object.keys(was) as (keyof CacheDefinition)[]).filter(
+  const name = (Object.keys(was) as (keyof CacheDefinition)[]).find(
     name => !NOT_COMPARED.has(name) && shown(was[name]) !== shown(now[name])
   )
-  if (differing.length === 0) return
-  const name = differing[0] as keyof CacheDefinition
+  if (name === undefined) return
   const option = WRITTEN_AS[name] ?? name.replace(/Ms$/, '')
   throw new MeshError(
     'ERR_MESH_REDEFINED',
@@ -259,7 +263,7 @@ export function mayBeStale({ isBare, staleWhileRevalidateMs, staleIfErrorMs }: C
   return isBare || staleWhileRevalidateMs > 0 || staleIfErrorMs > 0
 }
 
-/** Every member keeps the declarations of all others, and their number is limited too (`NAMESPACES_MAX`). */
+/** Every member keeps the declarations of all others, up to `NAMESPACES_MAX`. So one process must not declare too many. */
 const CACHES_MAX = 4_096
 
 /** The caches that this member has declared, by namespace. */

@@ -90,7 +90,7 @@ export class RecentLosses {
   readonly #deps: RecentLossesDeps
   /** The data members that have departed with their records in the last 70 s. */
   readonly #departures = new Map<PeerId, Departure>()
-  /** The losses that other members have told, by `placeOf`. */
+  /** The losses that other members have told, by `groupOf`. */
   readonly #told = new Map<number, LostHolders>()
   /** When this member got its place in the table. */
   #joinedMs = NEVER
@@ -102,7 +102,7 @@ export class RecentLosses {
   #beforeReturn: PartitionTable | undefined
   /** `mayBeReplaced` is false from this version on. */
   wokeStamp = 0
-  /** The answers of `mayBeReplaced`, by `placeOf`. Each read of an older record asks, and each lost member costs time. */
+  /** The answers of `mayBeReplaced`, by `groupOf`. Each read of an older record asks, and each lost member costs time. */
   readonly #answers = new Map<number, boolean>()
   #answersUntilMs = NEVER
   /** The members before the end of all, and when this one came back from its disk. */
@@ -126,7 +126,7 @@ export class RecentLosses {
       this.#beforeReturn ??= before
     }
     for (const id of before.ids) if (!after.has(id)) this.#departed(id, before, atMs)
-    for (const [place, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(place)
+    for (const [group, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(group)
   }
 
   #departed(id: PeerId, table: PartitionTable, atMs: number): void {
@@ -206,7 +206,7 @@ export class RecentLosses {
     const nowMs = this.#deps.nowMs()
     for (const lost of all)
       if (lost.partition < PARTITIONS && this.#isStillLost(lost, table))
-        this.#told.set(placeOf(lost.partition, lost.backups), { ...lost, atMs: Math.min(lost.atMs, nowMs) })
+        this.#told.set(groupOf(lost.partition, lost.backups), { ...lost, atMs: Math.min(lost.atMs, nowMs) })
   }
 
   #isStillLost({ holders, atMs }: LostHolders, table: PartitionTable): boolean {
@@ -225,12 +225,13 @@ export class RecentLosses {
       this.#answers.clear()
       this.#answersUntilMs = nowMs + ANSWER_MS
     }
-    const place = placeOf(partition, backups)
-    if (!this.#answers.has(place)) this.#answers.set(place, this.#isInDoubt(partition, backups))
-    return this.#answers.get(place) === true
+    const group = groupOf(partition, backups)
+    if (!this.#answers.has(group)) this.#answers.set(group, this.#lacksLaterWrites(partition, backups))
+    return this.#answers.get(group) === true
   }
 
-  #isInDoubt(partition: number, backups: number): boolean {
+  /** True if the members that went on during the stall are out of reach. */
+  #lacksLaterWrites(partition: number, backups: number): boolean {
     const isOnSmallerSide = this.#lostAfterStall().length >= Math.max(1, this.#deps.countMembers())
     if (this.#isLeftBehind || isOnSmallerSide) return true
     return this.isAnyCutOff() && this.#lostHolders(partition, backups) !== undefined
@@ -243,9 +244,9 @@ export class RecentLosses {
     const { isGone, hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
       if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
-    for (const [place, { holders, atMs }] of this.#told) {
+    for (const [group, { holders, atMs }] of this.#told) {
       if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
-      this.#told.delete(place)
+      this.#told.delete(group)
     }
     return false
   }
@@ -259,7 +260,7 @@ export class RecentLosses {
     return this.#leftMs(Math.min(UNKNOWN_MS_MAX, lifeMs), Math.max(...sinceMs))
   }
 
-  /** Among so many missing members may be all that held the key. */
+  /** True if so many members are still missing after a restart that they may be all holders of a key. */
   #areHoldersAway(backups: number): boolean {
     return this.#restart.members - this.#deps.countMembers() > backups
   }
@@ -269,7 +270,7 @@ export class RecentLosses {
     // A cache without backups loses values with each crash.
     if (backups === 0) return undefined
     const { hasEnded } = this.#deps
-    const told = this.#told.get(placeOf(partition, backups))
+    const told = this.#told.get(groupOf(partition, backups))
     let latest = told === undefined || told.holders.every(hasEnded) ? undefined : told
     for (const { tables, atMs } of this.#recent().values())
       for (const table of tables) {
@@ -311,11 +312,12 @@ function without(id: PeerId, table: Placement): Placement {
   return { replicas: partition => table.replicas(partition).filter(other => other !== id) }
 }
 
-function placeOf(partition: number, backups: number): number {
+/** All keys of one partition with one number of backups have the same holders. */
+function groupOf(partition: number, backups: number): number {
   return backups * PARTITIONS + partition
 }
 
-/** The members that have keys, or will have some after their start. The others have no files. */
+/** Counts the members that have keys, or will have some after their start. Only these have files. */
 export function countWithKeys(members: readonly MemberRecord[]): number {
   return members.filter(({ nextWeight }) => nextWeight > 0).length
 }
