@@ -15,7 +15,7 @@ import { CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, isOverloaded, noPrimary, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
+import { isOverloaded, noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
 
 /** A member refuses if the views differ. */
 const REFUSALS_MAX = 8
@@ -55,11 +55,11 @@ export async function askMember<Target extends PeerId | undefined | null>(
     }
     const reply = await replyOf(deps, member, requestTo(member, leftMs), leftMs)
     if (isOverloaded(reply)) {
-      error = overloaded(cache, { cache: cache.name, member })
+      error = overloaded(cache, member)
       await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
     } else if (reply instanceof CallFailed) {
       // The member may have done it. Without a link, it has the rest of the time to come back.
-      error = callError(topology, { end: 'timeout' }, cache, member)
+      error = notInTime(topology, cache, member)
     } else if (reply.type === 'notPrimary') {
       refusals++
       await topology.syncViewWith(member)
@@ -74,7 +74,7 @@ async function replyOf(
   request: Request,
   timeoutMs: number
 ): Promise<Reply | CallFailed> {
-  if (member !== topology.self) return new Promise(resolve => client.begin(member, request, { timeoutMs }, resolve))
+  if (member !== topology.self) return client.ask(member, request, { timeoutMs })
   const own = new Promise<Reply>(resolve =>
     server.serveSelf(request, reply => reply.type !== 'waiting' && resolve(reply))
   )

@@ -34,32 +34,19 @@ export function isNoAnswer(error: unknown): boolean {
   return isMeshError(error) && NO_ANSWER.has(error.code)
 }
 
-/** A read that ended without a reply. */
-export function callError(names: Names, failed: Pick<CallFailed, 'end'>, { name }: About, member: PeerId): MeshError {
-  const detail = { cache: name, member }
-  switch (failed.end) {
-    case 'overloaded':
-      return overloaded({ name }, detail)
-    case 'timeout':
-      return new MeshError(
-        'ERR_MESH_TIMEOUT',
-        `Member ${names.nameOf(member)} did not answer in time (cache '${name}'). Raise timeout, or look at the health of that member.`,
-        detail
-      )
-    case 'lost':
-      return new MeshError(
-        'ERR_MESH_UNAVAILABLE',
-        `The link to member ${names.nameOf(member)} was lost (cache '${name}').`,
-        detail
-      )
-  }
+export function notInTime(names: Names, { name }: About, member: PeerId): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `Member ${names.nameOf(member)} did not answer in time (cache '${name}'). Raise timeout, or look at the health of that member.`,
+    { cache: name, member }
+  )
 }
 
-export function overloaded({ name }: About, detail: { cache: string; member?: PeerId } = { cache: name }): MeshError {
+export function overloaded({ name }: About, member?: PeerId): MeshError {
   return new MeshError(
     'ERR_MESH_OVERLOADED',
     `Too many calls to one member are under way, or too many writes wait for the origin (cache '${name}'). Nothing was done; slow down and try again.`,
-    detail
+    member === undefined ? { cache: name } : { cache: name, member }
   )
 }
 

@@ -19,7 +19,7 @@ import { CallFailed, type Slowness } from '../rpc/client.ts'
 import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { callError, isOverloaded, type Names, OVERLOADED_PAUSE_MS, unexpected } from './call-errors.ts'
+import { isOverloaded, type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
 import type { ReadRequest, Stored } from './read-request.ts'
 import { type Reads, timedOut, type WaitLimits } from './reads.ts'
 
@@ -273,8 +273,8 @@ function errorOf(
   isPrimaryNeeded: boolean
 ): MeshError | undefined {
   if (!(end instanceof CallFailed)) return unexpected(definition, end)
-  if (end.end === 'lost' || (end.end === 'timeout' && !isPrimaryNeeded)) return undefined
-  return callError(names, end, definition, primary)
+  if (end.end === 'overloaded') return overloaded(definition, primary)
+  return end.end === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
 }
 
 /** The result of `readsMax` may change meanwhile. At least one read is always under way. */

@@ -19,6 +19,7 @@
  * longer and must not be made twice.
  */
 import { inThisContext, pause } from '../base/async.ts'
+import type { MeshError } from '../base/errors.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
@@ -35,10 +36,10 @@ import type { Departure } from '../rpc/outbox.ts'
 import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import {
-  callError,
   isNoAnswer,
   isOverloaded,
   noPrimary,
+  notInTime,
   OVERLOADED_PAUSE_MS,
   overloaded,
   unavailable,
@@ -59,7 +60,7 @@ import {
   storedAnswer
 } from './read-request.ts'
 
-/** No attempt of a read lasts longer than this many times `timeout`. A write has the same limit. */
+/** After this many times `timeout`, a read makes no further attempt. A write has the same limit. */
 export const TIMEOUT_FACTOR = 2.5
 /** A read waits no longer than this for two views to become equal. */
 const VIEW_SYNC_MS_MAX = 20
@@ -152,7 +153,7 @@ export class Read implements OpenRead {
   }
 
   get attemptMs(): number {
-    return Math.min(this.#deps.timeoutMs, Math.max(0, this.#untilMs - this.#deps.clock.monotonic()))
+    return Math.min(this.#deps.timeoutMs, this.#leftMs)
   }
 
   get awaitedPeer(): PeerId | undefined {
@@ -204,11 +205,12 @@ export class Read implements OpenRead {
     else this.answered(here)
   }
 
-  /** 0 if the time of the read is over. Then the read has failed. */
-  #leftMs(lateError = () => noPrimary(this.#deps.topology, this.request.definition)): number {
-    const leftMs = Math.max(0, this.#untilMs - this.#deps.clock.monotonic())
-    if (leftMs === 0) this.#meshFailed(lateError())
-    return leftMs
+  get #leftMs(): number {
+    return Math.max(0, this.#untilMs - this.#deps.clock.monotonic())
+  }
+
+  #noPrimary(): MeshError {
+    return noPrimary(this.#deps.topology, this.request.definition)
   }
 
   // ── without the primary ──
@@ -262,12 +264,14 @@ export class Read implements OpenRead {
   // ── asking the primary ──
 
   #askPrimary(): void {
-    if (this.isOver || this.#leftMs() === 0) return
+    if (this.isOver) return
+    if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     if (topology.state === 'left') return this.#meshFailed(topology.leftError())
     // Looked up again, because another member may have become primary while backups were asked.
     const primary = topology.primaryOf(this.partition)
-    if (primary === undefined || !topology.isReachable(primary)) return this.#waitForLink()
+    if (primary === undefined || !topology.isReachable(primary))
+      return this.#nextAfter(topology.change(Math.min(this.#leftMs, CHANGE_WAIT_MS_MAX)))
     const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#replied(primary, reply))
     if (primary === topology.self) this.#askSelf(onReply)
     else this.#askPeer(primary, onReply)
@@ -322,26 +326,18 @@ export class Read implements OpenRead {
   }
 
   #callFailed(primary: PeerId, failure: CallFailed): void {
+    const { topology } = this.#deps
     const isTimeout = failure.end === 'timeout'
     if (isTimeout) this.#timedOutAt = primary
-    const lateError = isTimeout
-      ? () => callError(this.#deps.topology, failure, this.request.definition, primary)
-      : undefined
-    if (this.#leftMs(lateError) > 0) this.#next()
+    if (this.#leftMs > 0) this.#next()
+    else this.#meshFailed(isTimeout ? notInTime(topology, this.request.definition, primary) : this.#noPrimary())
   }
 
   /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
   #waitForRoom(primary: PeerId): void {
-    const { definition } = this.request
     this.#overloadedAt = primary
-    if (this.#untilMs - this.#deps.clock.monotonic() > OVERLOADED_PAUSE_MS)
-      this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
-    else this.#meshFailed(overloaded(definition, { cache: definition.name, member: primary }))
-  }
-
-  #waitForLink(): void {
-    const leftMs = this.#leftMs()
-    if (leftMs > 0) this.#nextAfter(this.#deps.topology.change(Math.min(leftMs, CHANGE_WAIT_MS_MAX)))
+    if (this.#leftMs > OVERLOADED_PAUSE_MS) this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
+    else this.#meshFailed(overloaded(this.request.definition, primary))
   }
 
   /**
@@ -349,7 +345,7 @@ export class Read implements OpenRead {
    * own view, so it is asked as one.
    */
   #misrouted(primary: PeerId): void {
-    if (this.#leftMs() === 0) return
+    if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     this.#misroutes++
     if (primary === topology.self) return this.#nextAfter(topology.change(VIEW_SYNC_MS_MAX))
