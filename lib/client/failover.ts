@@ -16,15 +16,13 @@ import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { BackupReads } from '../primary/backup-reads.ts'
 import { CallFailed, type OpenCall, type Slowness } from '../rpc/client.ts'
-import type { Reply } from '../rpc/messages.ts'
-import type { Departure } from '../rpc/outbox.ts'
+import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
 import {
   type Answer,
   answerOf,
   type FailedLoad,
   type OpenRead,
-  type ReadRequest,
   type SessionVersions,
   storedAnswer
 } from './read-request.ts'
@@ -38,9 +36,6 @@ export interface BackupsDeps extends Pick<Context, 'client' | 'stats' | 'topolog
 /** `absent`: the backup has no value, or none that is new enough. Undefined: it gave no answer. */
 type BackupReply = Answer | FailedLoad | 'absent' | undefined
 
-/** The read of one key. The key may be one of many that are read together. */
-type KeyRead = Pick<OpenRead, 'request' | 'partition' | 'attemptMs'>
-
 interface AskTerms {
   /**
    * The primary cannot be reached. So a value that may lag behind is good enough, and without one the backup may load.
@@ -50,16 +45,6 @@ interface AskTerms {
   readonly canAskOthers: () => boolean
 }
 
-/** A request under way, and how to cancel it. */
-interface OpenRequest {
-  readonly departure: Departure
-  readonly cancel: Cancel
-  readonly call?: OpenCall
-}
-
-/** A request to this member itself, which is answered at once. */
-const ASKED_HERE: OpenRequest = { departure: { sent: true }, cancel: () => {} }
-
 /** The backups of all keys, as readers ask them. */
 export class Backups {
   readonly #deps: BackupsDeps
@@ -68,7 +53,7 @@ export class Backups {
     this.#deps = deps
   }
 
-  of({ request, partition }: KeyRead): readonly PeerId[] {
+  of({ request, partition }: OpenRead): readonly PeerId[] {
     return this.#deps.topology.replicasOf(partition, request.definition.backups).slice(1)
   }
 
@@ -79,71 +64,79 @@ export class Backups {
    * The slow member may have been declared dead since it was asked. Then its backup is the primary, and the new backup is
    * still empty. So all other replicas count.
    */
-  hedge(read: KeyRead, slow: PeerId, why: Slowness, onEnd: (answer: Answer | undefined) => void): Cancel | undefined {
-    const { budget, stats, topology } = this.#deps
+  hedge(read: OpenRead, slow: PeerId, why: Slowness, onEnd: (answer: Answer | undefined) => void): Cancel | undefined {
+    const { budget, client, stats, topology } = this.#deps
     const { backups } = read.request.definition
     const replicas = backups === 0 ? [] : topology.replicasOf(read.partition, backups)
     const peer = replicas.find(peer => peer !== slow && topology.isHealthy(peer))
     if (peer === undefined || (why === 'slow' && !budget.spend())) return undefined
     stats.readsHedgedTotal++
     const terms = { mayLoad: false, canAskOthers: () => true }
-    return this.ask(peer, read, terms, reply => {
-      onEnd(reply === undefined || reply === 'absent' || 'failed' in reply ? undefined : reply)
-    }).cancel
+    const call = this.ask(peer, read, terms, reply => onEnd(onlyValue(reply)))
+    return () => call && client.cancel(call)
   }
 
   /** The value that this member has itself, even if it may lag behind. */
-  findHere(read: KeyRead): Answer | undefined {
-    const { self } = this.#deps.topology
-    let found: BackupReply
-    if (this.#deps.topology.isReachable(self))
-      this.ask(self, read, { mayLoad: true, canAskOthers: () => false }, reply => {
-        found = reply
-      })
-    return found === undefined || found === 'absent' || 'failed' in found ? undefined : found
+  storedHere(read: OpenRead): Answer | undefined {
+    const { topology } = this.#deps
+    if (!topology.isReachable(topology.self)) return undefined
+    return onlyValue(this.#ownReply(read, this.#requestOf(read, true)))
   }
 
+  /** Returns the call. There is none if the peer is this member, which answers at once. */
   ask(
     peer: PeerId,
-    { request: readRequest, partition, attemptMs }: KeyRead,
+    read: OpenRead,
     { mayLoad, canAskOthers }: AskTerms,
     onReply: (reply: BackupReply) => void
-  ): OpenRequest {
-    const { client, backupReads, topology, sessionVersions } = this.#deps
-    const { definition, encodedKey: key, mode, freshness } = readRequest
-    const { namespace, loadTimeoutMs } = definition
-    const seenStamp = sessionVersions.seenStamp(partition)
-    const request = { type: 'readBackup', namespace, key, mode, freshness, seenStamp, mayLoad } as const
-    if (peer === topology.self) {
-      onReply(this.#replyOf(partition, readRequest, backupReads.hitFor(request) ?? { type: 'absent' }))
-      return ASKED_HERE
-    }
+  ): OpenCall | undefined {
+    const { client, topology } = this.#deps
+    const request = this.#requestOf(read, mayLoad)
+    if (peer === topology.self) return void onReply(this.#ownReply(read, request))
     const onSlow = (why: Slowness): void => {
       if (why === 'slow' || !canAskOthers()) return
       client.cancel(call)
       onReply(undefined)
     }
-    const call = client.begin(peer, request, { timeoutMs: attemptMs, loadMs: loadTimeoutMs * 2, onSlow }, reply =>
-      onReply(reply instanceof CallFailed ? undefined : this.#replyOf(partition, readRequest, reply))
+    const terms = { timeoutMs: read.attemptMs, loadMs: read.request.definition.loadTimeoutMs * 2, onSlow }
+    const call = client.begin(peer, request, terms, reply =>
+      onReply(reply instanceof CallFailed ? undefined : this.#replyOf(read, reply))
     )
-    return { departure: call.departure, cancel: () => client.cancel(call), call }
+    return call
   }
 
-  #replyOf(partition: number, { definition, encodedKey }: ReadRequest, reply: Reply): BackupReply {
+  #requestOf({ request, partition }: OpenRead, mayLoad: boolean): MessageOf<'readBackup'> {
+    const { definition, encodedKey: key, mode, freshness } = request
+    const seenStamp = this.#deps.sessionVersions.seenStamp(partition)
+    return { type: 'readBackup', namespace: definition.namespace, key, mode, freshness, seenStamp, mayLoad }
+  }
+
+  #ownReply(read: OpenRead, request: MessageOf<'readBackup'>): BackupReply {
+    return this.#replyOf(read, this.#deps.backupReads.hitFor(request) ?? { type: 'absent' })
+  }
+
+  #replyOf({ request, partition }: OpenRead, reply: Reply): BackupReply {
     if (reply.type === 'absent') return 'absent'
     if (reply.type === 'loaded') return answerOf(reply, reply)
     if (reply.type !== 'hit') return undefined
     // On the other side of a split, this member may have been the primary, and the new one has not merged its value yet.
-    if (this.#deps.backupReads.isOutdated(definition.namespace, encodedKey, reply.stamp)) return 'absent'
+    if (this.#deps.backupReads.isOutdated(request.definition.namespace, request.encodedKey, reply.stamp))
+      return 'absent'
     this.#deps.sessionVersions.seen(partition, reply.stamp)
     return storedAnswer(reply, 'backup', undefined)
   }
 }
 
+function onlyValue(reply: BackupReply): Answer | undefined {
+  return reply === undefined || reply === 'absent' || 'failed' in reply ? undefined : reply
+}
+
+type FailoverDeps = Pick<BackupsDeps, 'stats' | 'topology'> & { readonly backups: Backups }
+
 /** The way of one read through the backups of its key. */
 export class Failover {
   readonly #read: OpenRead
-  readonly #deps: Pick<BackupsDeps, 'stats' | 'topology'> & { readonly backups: Backups }
+  readonly #deps: FailoverDeps
   hasBegun = false
   /** Members that were asked in this round, and those of them that have no value. */
   readonly #asked = new Set<PeerId>()
@@ -153,7 +146,7 @@ export class Failover {
   /** The last member that has no value and was not allowed to load it. */
   #loadCandidate: PeerId | undefined
 
-  constructor(read: OpenRead, deps: Pick<BackupsDeps, 'stats' | 'topology'> & { readonly backups: Backups }) {
+  constructor(read: OpenRead, deps: FailoverDeps) {
     this.#read = read
     this.#deps = deps
   }
@@ -193,7 +186,7 @@ export class Failover {
       this.#withoutValue.add(peer)
       this.#loadCandidate = mayLoad ? undefined : peer
     }
-    return isCutOff() ? ((await this.#findHere()) ?? this.#loadAtBackup()) : undefined
+    return isCutOff() ? ((await this.#askSelf()) ?? this.#loadAtBackup()) : undefined
   }
 
   /**
@@ -202,14 +195,14 @@ export class Failover {
    *   It wrote the key while it took A for dead ─ A is back, and primary ─ the path between the two is broken, so A
    *   cannot fetch the value.
    */
-  async #findHere(): Promise<Answer | FailedLoad | undefined> {
+  async #askSelf(): Promise<Answer | FailedLoad | undefined> {
     const { topology } = this.#deps
     if (this.#asked.has(topology.self) || !topology.isReachable(topology.self)) return undefined
     return this.#valueAt(topology.self)
   }
 
   /**
-   * This member has no value and was not allowed to load it, because others were left to be asked. Now it may load for
+   * A backup has no value and was not allowed to load it, because others were left to be asked. Now it may load for
    * all callers.
    */
   async #loadAtBackup(): Promise<Answer | FailedLoad | undefined> {
@@ -234,8 +227,7 @@ export class Failover {
   #ask(peer: PeerId, mayLoad: boolean): Promise<BackupReply> {
     return new Promise(resolve => {
       const terms = { mayLoad, canAskOthers: () => this.#next() !== undefined }
-      const { departure, cancel, call } = this.#deps.backups.ask(peer, this.#read, terms, resolve)
-      this.#read.askedAt(departure, cancel, call)
+      this.#read.askedAt(this.#deps.backups.ask(peer, this.#read, terms, resolve))
     })
   }
 }

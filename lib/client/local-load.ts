@@ -91,7 +91,7 @@ export class LocalLoad extends Wait {
 
   partOver(): void {
     // If the member that loads the value is lost later, others have nearly the whole time.
-    if (this.#read.isServed() || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
+    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
     else if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
     else this.#begin()
   }

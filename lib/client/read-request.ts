@@ -6,7 +6,6 @@ import { PARTITIONS } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { OpenCall } from '../rpc/client.ts'
 import type { LoadOutcome, MessageOf, Reply } from '../rpc/messages.ts'
-import type { Departure } from '../rpc/outbox.ts'
 import type { MeshClock } from '../store/version.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 
@@ -73,9 +72,9 @@ export interface OpenRead {
   /** The member that was asked, and has not answered yet. */
   readonly awaitedPeer: PeerId | undefined
   /** True if a load of the value runs here or at a healthy peer, or if that peer is busy with earlier reads. */
-  isServed(): boolean
-  /** Notes where the read is asked now, and how to withdraw it there. */
-  askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void
+  isProgressing(): boolean
+  /** Notes where the read is asked now. Without a call, that is this member. */
+  askedAt(call: OpenCall | undefined): void
   withdraw(): void
   /**
    * For callbacks that may lead to a load here. The caller's own loader needs the async context of the caller, and so

@@ -32,7 +32,6 @@ import type { Primary } from '../primary/primary.ts'
 import { CallFailed, type OpenCall, type Slowness } from '../rpc/client.ts'
 import type { Deadlines } from '../rpc/deadlines.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
-import type { Departure } from '../rpc/outbox.ts'
 import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import {
@@ -94,9 +93,6 @@ export interface Caller {
   isWaiting: boolean
 }
 
-/** The request stays in this process, and counts as sent at once. */
-const ASKED_HERE: Departure = { sent: true }
-
 export class Read implements OpenRead {
   readonly request: ReadRequest
   readonly partition: number
@@ -121,11 +117,11 @@ export class Read implements OpenRead {
   #cancelSoftTimeout: Cancel | undefined
   /** This member loads the value, or waits for the load as the primary. */
   #isLoadingHere = false
-  /** The frame of the request. */
-  #departure: Departure | undefined
-  /** The open call to another member, if there is one. */
+  #hasAsked = false
+  /** The latest call. Undefined if this member itself is asked. */
   #call: OpenCall | undefined
-  #withdraw: (() => void) | undefined
+  /** Ends the wait at this member, or the hedge of the call. */
+  #onWithdraw: Cancel | undefined
 
   constructor(request: ReadRequest, partition: number, deps: ReadDeps, onOver: (read: Read) => void) {
     this.request = request
@@ -147,9 +143,9 @@ export class Read implements OpenRead {
     else this.#next()
   }
 
-  /** The request has left this process. Later callers need a request of their own (PROTOCOL Q5). */
-  get hasLeft(): boolean {
-    return this.#departure?.sent === true
+  /** Later callers need a request of their own (PROTOCOL Q5). A request to this member itself is sent at once. */
+  get isSent(): boolean {
+    return this.#call?.departure.sent ?? this.#hasAsked
   }
 
   get attemptMs(): number {
@@ -160,22 +156,24 @@ export class Read implements OpenRead {
     return this.#call?.isUnanswered === true ? this.#call.peer : undefined
   }
 
-  isServed(): boolean {
+  isProgressing(): boolean {
     if (this.#isLoadingHere) return true
     const call = this.#call
     if (call === undefined || !this.#deps.topology.isHealthy(call.peer)) return false
     return call.waits > 0 || call.peer === this.#overloadedAt || call.hasMovedUp()
   }
 
-  askedAt(departure: Departure, withdraw: (() => void) | undefined, call?: OpenCall): void {
-    this.#departure = departure
-    this.#withdraw = withdraw
+  askedAt(call: OpenCall | undefined, onWithdraw?: Cancel): void {
+    this.#hasAsked = true
     this.#call = call
-    if (this.isOver) withdraw?.()
+    this.#onWithdraw = onWithdraw
+    if (this.isOver) this.withdraw()
   }
 
   withdraw(): void {
-    this.#withdraw?.()
+    const call = this.#call
+    this.#onWithdraw?.()
+    if (call !== undefined) this.#deps.client.cancel(call)
   }
 
   inCallersContext<T>(work: (value: T) => void): (value: T) => void {
@@ -200,7 +198,7 @@ export class Read implements OpenRead {
   #meshFailed(error: unknown): void {
     if (this.#localLoad?.beginAfter(error) === true) return
     const mayBeOld = isNoAnswer(error) && mayAskBackups(this.request) && this.request.isExact !== true
-    const here = mayBeOld ? this.#deps.backups.findHere(this) : undefined
+    const here = mayBeOld ? this.#deps.backups.storedHere(this) : undefined
     if (here === undefined) this.#failed(error)
     else this.answered(here)
   }
@@ -283,7 +281,7 @@ export class Read implements OpenRead {
       this.#isLoadingHere = reply.type === 'waiting'
       if (!this.#isLoadingHere) onReply(reply)
     })
-    this.askedAt(ASKED_HERE, cancel)
+    this.askedAt(undefined, cancel)
   }
 
   #askPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
@@ -306,11 +304,7 @@ export class Read implements OpenRead {
       cancelHedge?.()
       onReply(reply)
     })
-    const cancel = (): void => {
-      cancelHedge?.()
-      client.cancel(call)
-    }
-    this.askedAt(call.departure, cancel, call)
+    this.askedAt(call, () => cancelHedge?.())
   }
 
   #replied(primary: PeerId, reply: Reply | CallFailed): void {
@@ -409,7 +403,7 @@ export class Read implements OpenRead {
   #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
-    this.askedAt(ASKED_HERE, undefined)
+    this.askedAt(undefined)
     done
       .then(result => {
         const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)

@@ -137,13 +137,13 @@ export class Reads {
 }
 
 function mayJoin(
-  { hasLeft, request }: Read,
+  { isSent, request }: Read,
   { definition, encodedKey, mode, freshness, isLocal }: ReadRequest
 ): boolean {
   // Local loads are shared by rules of their own (`loading/loads.ts`).
   if (isLocal === true || request.isLocal === true) return false
   const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
-  return isSame && !hasLeft && request.definition.namespace === definition.namespace
+  return isSame && !isSent && request.definition.namespace === definition.namespace
 }
 
 /** Counts a read that ends at the timeout of its caller, and returns its error. */
