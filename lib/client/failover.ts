@@ -242,16 +242,16 @@ const HEDGES_MAX = 100
  * Requests that replace a lost or silent peer are free, because that peer does not answer.
  */
 export class HedgeBudget {
-  /** Reads of caches with backups. Each earns a tenth of a hedge. */
-  reads = 0
-  #countedReads = 0
   /** Counted in reads, so that it stays a whole number. */
   #saved = HEDGES_MAX * READS_PER_HEDGE
 
+  /** Each read of a cache with backups earns a tenth of a hedge. */
+  earn(): void {
+    if (this.#saved < HEDGES_MAX * READS_PER_HEDGE) this.#saved++
+  }
+
   /** False if the budget is spent. The read then waits for the primary. */
   spend(): boolean {
-    this.#saved = Math.min(this.#saved + this.reads - this.#countedReads, HEDGES_MAX * READS_PER_HEDGE)
-    this.#countedReads = this.reads
     if (this.#saved < READS_PER_HEDGE) return false
     this.#saved -= READS_PER_HEDGE
     return true

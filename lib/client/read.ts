@@ -134,7 +134,7 @@ export class Read implements OpenRead {
     const { definition, mode } = this.request
     this.#beganMs = this.#deps.clock.monotonic()
     this.#untilMs = this.#beganMs + this.#deps.timeoutMs * TIMEOUT_FACTOR
-    if (definition.backups > 0) this.#deps.budget.reads++
+    if (definition.backups > 0) this.#deps.budget.earn()
     if (mode !== 'stored') {
       this.#localLoad = LocalLoad.for(this, this.#deps)
       if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
