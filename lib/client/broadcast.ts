@@ -137,9 +137,9 @@ export class Broadcast {
     timeoutMs: number,
     signal: AbortSignal | undefined
   ): AsyncGenerator<readonly string[], void, void> {
-    for (const scan = new KeyScan(); !scan.isDone; ) {
+    for (const unseen = partitionsFrom(0); unseen.size > 0; ) {
       this.#deps.topology.checkServing()
-      yield await unlessAborted(signal, () => this.#round(scan, definition, prefix, timeoutMs))
+      yield await unlessAborted(signal, () => this.#round(unseen, definition, prefix, timeoutMs))
     }
   }
 
@@ -152,33 +152,42 @@ export class Broadcast {
     first: number,
     timeoutMs: number
   ): Promise<{ readonly keys: readonly string[]; readonly next: number }> {
-    const scan = new KeyScan(first)
+    const unseen = partitionsFrom(first)
     const found: { readonly key: string; readonly partition: number }[] = []
-    const listed = () => found.filter(({ partition }) => scan.isDone || partition < scan.partition)
+    const listed = () => {
+      const [next = PARTITIONS] = unseen
+      return found.filter(({ partition }) => partition < next)
+    }
     const endMs = this.#deps.clock.monotonic() + timeoutMs
-    while (!scan.isDone && listed().length < KEYS_PER_PAGE) {
-      const keys = await this.#round(scan, definition, '', endMs - this.#deps.clock.monotonic())
+    while (unseen.size > 0 && listed().length < KEYS_PER_PAGE) {
+      const keys = await this.#round(unseen, definition, '', endMs - this.#deps.clock.monotonic())
       const { topology } = this.#deps
       for (const key of keys) found.push({ key, partition: topology.partitionOf(definition.namespace, key) })
     }
-    return { keys: listed().map(({ key }) => key), next: scan.isDone ? 0 : scan.partition }
+    const [next = 0] = unseen
+    return { keys: listed().map(({ key }) => key), next }
   }
 
-  /** One page of each of some members. */
-  async #round(scan: KeyScan, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
+  /** Asks the primaries of the first unseen partitions for a page each. The partitions of these pages leave `unseen`. */
+  async #round(
+    unseen: Set<number>,
+    definition: Definition,
+    prefix: string,
+    timeoutMs: number
+  ): Promise<readonly string[]> {
     const firsts = new Map<PeerId | undefined, number>()
-    for (const partition of scan.unseen) {
+    for (const partition of unseen) {
       const primary = this.#deps.topology.primaryOf(partition)
       if (!firsts.has(primary)) firsts.set(primary, partition)
       if (firsts.size === PAGES_AT_ONCE_MAX) break
     }
-    const pages = [...firsts.values()].map(first => this.#page(scan, first, definition, prefix, timeoutMs))
+    const pages = [...firsts.values()].map(first => this.#page(unseen, first, definition, prefix, timeoutMs))
     return (await Promise.all(pages)).flat()
   }
 
   /** The keys of the primary of the partition `first`, from there on. */
   async #page(
-    scan: KeyScan,
+    unseen: Set<number>,
     first: number,
     definition: Definition,
     prefix: string,
@@ -186,49 +195,24 @@ export class Broadcast {
   ): Promise<readonly string[]> {
     const { topology } = this.#deps
     const { namespace } = definition
-    let partitions: ReadonlySet<number> = new Set()
+    let partitions: readonly number[] = []
     const requestTo = (primary: PeerId): MessageOf<'keys'> => {
       // The partitions that the page covers. Both members agree on them, because the page needs equal views.
-      partitions = new Set(
-        scan.unseen.filter(partition => partition >= first && topology.primaryOf(partition) === primary)
-      )
+      partitions = [...unseen].filter(partition => partition >= first && topology.primaryOf(partition) === primary)
       return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: first }
     }
     const target = (): PeerId | undefined => topology.primaryOf(first)
     const { reply } = await askMember(this.#deps, { cache: definition, target, timeoutMs, requestTo })
     if (reply.type !== 'page') throw unexpected(definition, reply)
-    const newKeys = reply.keys.filter(key => !scan.hasSeen(topology.partitionOf(namespace, key)))
-    scan.pageReceived(partitions, reply)
+    // A previous primary may have listed a partition already.
+    const newKeys = reply.keys.filter(key => unseen.has(topology.partitionOf(namespace, key)))
+    for (const partition of partitions) if (partition < reply.partition) unseen.delete(partition)
     return newKeys
   }
 }
 
-/** The progress of a scan. */
-class KeyScan {
-  unseen: readonly number[]
-  readonly #isSeen = new Uint8Array(PARTITIONS)
-
-  constructor(first = 0) {
-    this.unseen = Array.from({ length: Math.max(0, PARTITIONS - first) }, (_, i) => first + i)
-  }
-
-  get isDone(): boolean {
-    return this.unseen.length === 0
-  }
-
-  get partition(): number {
-    return this.unseen[0] as number
-  }
-
-  /** A previous primary may have listed the partition already. */
-  hasSeen(partition: number): boolean {
-    return this.#isSeen[partition] === 1
-  }
-
-  pageReceived(partitions: ReadonlySet<number>, { partition: end }: MessageOf<'page'>): void {
-    for (const partition of partitions) if (partition < end) this.#isSeen[partition] = 1
-    this.unseen = this.unseen.filter(partition => this.#isSeen[partition] === 0)
-  }
+function partitionsFrom(first: number): Set<number> {
+  return new Set(Array.from({ length: Math.max(0, PARTITIONS - first) }, (_, i) => first + i))
 }
 
 /** Identifies a process. A restarted member is another one. */
