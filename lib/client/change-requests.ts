@@ -20,8 +20,8 @@ const OPEN_CHANGES_MAX = 16_384
 /** Deadlines so close together count as one. */
 const SAME_DEADLINE_MS = 5
 
-export type ChangeResult = ChangeAnswer | MessageOf<'internalError'> | CallFailed
-type OnEnd = (result: ChangeResult) => void
+export type ChangeEnd = ChangeAnswer | MessageOf<'internalError'> | CallFailed
+type OnEnd = (result: ChangeEnd) => void
 
 export type ChangeRequestsDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' | 'tracing'>
 
@@ -93,11 +93,11 @@ export class ChangeRequests {
     // A member that says `waiting` has received the changes. It gets all the time that is left.
     const terms = { timeoutMs, loadMs: leftMs - timeoutMs, onPart }
     client.begin(peer, { type: 'change', changes }, terms, result => {
-      for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeResult)
+      for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)
     })
   }
 
-  #end(request: OpenRequest, place: number, result: ChangeResult): void {
+  #end(request: OpenRequest, place: number, result: ChangeEnd): void {
     const { peer, onEnds } = request
     const onEnd = onEnds[place]
     if (onEnd === undefined) return

@@ -80,7 +80,7 @@ export class FlushTracker {
     }
   }
 
-  /** One of them stays, which is enough to make the next flush fail. */
+  /** One departed member stays, which is enough to make the next flush fail. */
   #forgetDeparted(primaries: Map<string, PrimaryProcess>): void {
     const departed = [...primaries].filter(([, primary]) => this.#hasDeparted(primary))
     for (const [name] of departed.slice(1)) primaries.delete(name)
@@ -118,7 +118,7 @@ export class FlushTracker {
     }
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })
-    if (lacking.length > 0) throw tooFewBackups(this.#deps.topology, cache, { acked, wanted, missing: lacking })
+    if (lacking.length > 0) throw notAllCopied(this.#deps.topology, cache, { acked, wanted, missing: lacking })
     return acked
   }
 
@@ -145,7 +145,7 @@ export class FlushTracker {
 
 type Shortfall = AckCount & { readonly missing: readonly PeerId[] }
 
-function tooFewBackups(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
+function notAllCopied(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
     `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${listOf(names, missing)}. A backup may be slow, or have no room. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
     { written: true, acked, wanted, missing },

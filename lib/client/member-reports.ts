@@ -30,17 +30,16 @@ export class MemberReports<Report extends object> {
   }
 
   async #ask(peer: PeerId, timeoutMs: number): Promise<Report | undefined> {
-    try {
-      const reply = await this.#deps.client.ask(peer, { type: 'report' }, { timeoutMs })
-      return !(reply instanceof CallFailed) && reply.type === 'reported' ? reportOf(reply.json) : undefined
-    } catch (error) {
-      if (error instanceof SyntaxError) return undefined
-      throw error
-    }
+    const reply = await this.#deps.client.ask(peer, { type: 'report' }, { timeoutMs })
+    return !(reply instanceof CallFailed) && reply.type === 'reported' ? reportOf(reply.json) : undefined
   }
 }
 
 function reportOf<Report extends object>(json: string): Report | undefined {
-  const report: unknown = JSON.parse(json)
-  return typeof report === 'object' && report !== null ? (report as Report) : undefined
+  try {
+    const report: unknown = JSON.parse(json)
+    return typeof report === 'object' && report !== null ? (report as Report) : undefined
+  } catch {
+    return undefined
+  }
 }

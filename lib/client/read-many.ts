@@ -68,16 +68,16 @@ export class ValueRoom {
 }
 
 /** The result for one key. Undefined if it has no value. */
-export type Found = { readonly value: unknown } | { readonly error: unknown } | undefined
+export type KeyResult = { readonly value: unknown } | { readonly error: unknown } | undefined
 
 /** Throws the error of the key. */
-export function valueIn(found: Found): unknown {
+export function valueIn(found: KeyResult): unknown {
   if (found !== undefined && 'error' in found) throw found.error
   return found?.value
 }
 
 /** `absent`: the primary has no value. `alone`: the key needs a single read. */
-type Finding = Found | 'absent' | 'alone'
+type KeyState = KeyResult | 'absent' | 'alone'
 
 export interface ManyRequest {
   readonly definition: CacheDefinition
@@ -103,7 +103,7 @@ export class ReadMany {
   }
 
   /** Returns the results in the order of the keys. It rejects with the reason of the signal, or if there is no room. */
-  async read(request: ManyRequest, limits: WaitLimits): Promise<Found[]> {
+  async read(request: ManyRequest, limits: WaitLimits): Promise<KeyResult[]> {
     const { loader } = request
     if (loader === undefined || loader.loadMany !== undefined)
       return this.#read(request, limits, () => request.room.readsMax)
@@ -119,10 +119,10 @@ export class ReadMany {
     }
   }
 
-  async #read(request: ManyRequest, { signal, timeoutMs }: WaitLimits, readsMax: () => number): Promise<Found[]> {
+  async #read(request: ManyRequest, { signal, timeoutMs }: WaitLimits, readsMax: () => number): Promise<KeyResult[]> {
     const { clock, reads } = this.#deps
     const untilMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
-    const found = new Array<Finding>(request.encodedKeys.length).fill('alone')
+    const found = new Array<KeyState>(request.encodedKeys.length).fill('alone')
     const askMs = Math.min(timeoutMs ?? Infinity, this.#deps.timeoutMs)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askMs)))
     const readAlone = async (index: number): Promise<void> => {
@@ -146,15 +146,15 @@ export class ReadMany {
     if (loads) await readEach([...found.keys()].filter(isUndecodable), readsMax, readAlone)
     signal?.throwIfAborted()
     request.room.check(request.definition.name)
-    return found.map(finding => {
-      if (finding !== 'absent' && finding !== 'alone') return finding
+    return found.map(state => {
+      if (state !== 'absent' && state !== 'alone') return state
       request.definition.counters.reads.miss++
       return undefined
     })
   }
 
   /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
-  #askPrimaries(request: ManyRequest, found: Finding[], timeoutMs: number): Promise<void>[] {
+  #askPrimaries(request: ManyRequest, found: KeyState[], timeoutMs: number): Promise<void>[] {
     const { definition, encodedKeys } = request
     const { topology } = this.#deps
     const byPrimary = new Map<PeerId | undefined, number[]>()
@@ -173,7 +173,7 @@ export class ReadMany {
     for (const [primary, indexes] of byPrimary) {
       if (primary === undefined) continue
       if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
-      if (primary === topology.self) for (const index of indexes) found[index] = this.#findHere(request, index)
+      if (primary === topology.self) for (const index of indexes) found[index] = this.#readHere(request, index)
       else
         for (let from = 0; from < indexes.length; from += KEYS_MAX)
           calls.push(this.#ask(primary, indexes.slice(from, from + KEYS_MAX), request, found, timeoutMs))
@@ -181,7 +181,7 @@ export class ReadMany {
     return calls
   }
 
-  #findHere(request: ManyRequest, index: number): Finding {
+  #readHere(request: ManyRequest, index: number): KeyState {
     const { primary } = this.#deps
     const { namespace, counters } = request.definition
     const key = request.encodedKeys[index] as string
@@ -195,7 +195,7 @@ export class ReadMany {
     primary: PeerId,
     indexes: readonly number[],
     request: ManyRequest,
-    found: Finding[],
+    found: KeyState[],
     timeoutMs: number
   ): Promise<void> {
     const { client, clock } = this.#deps
@@ -250,7 +250,7 @@ function needsPrimary({ definition, loader }: ManyRequest): boolean {
 }
 
 /** A value without room is dropped. The call fails later, when its requests have ended. */
-function taken({ room, decode }: ManyRequest, index: number, stored: Stored | NearEntry): Finding {
+function taken({ room, decode }: ManyRequest, index: number, stored: Stored | NearEntry): KeyState {
   if (!room.take(stored.bytes)) return 'absent'
   try {
     return { value: decode(index, stored) }
@@ -259,8 +259,8 @@ function taken({ room, decode }: ManyRequest, index: number, stored: Stored | Ne
   }
 }
 
-function undecodableIn(finding: Finding): Undecodable | undefined {
-  const error = typeof finding === 'object' && 'error' in finding ? finding.error : undefined
+function undecodableIn(state: KeyState): Undecodable | undefined {
+  const error = typeof state === 'object' && 'error' in state ? state.error : undefined
   return error instanceof Undecodable ? error : undefined
 }
 

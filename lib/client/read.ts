@@ -238,7 +238,10 @@ export class Read implements OpenRead {
     return this.request.isExact === true ? topology.isCutOff(primary) : !topology.isHealthy(primary)
   }
 
-  /** For a read without a loader, one timeout is enough. Otherwise the loss of two primaries in a row would fail it. */
+  /**
+   * For a read without a loader, a primary also counts as cut off after one timeout. Otherwise the loss of two primaries
+   * in a row would fail the read.
+   */
   #isPrimaryCutOff(): boolean {
     const { topology } = this.#deps
     const primary = topology.primaryOf(this.partition)
@@ -468,7 +471,6 @@ export class Read implements OpenRead {
     const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
     if (stale !== undefined) return this.answered(stale)
     this.#count('failed')
-    // Each caller gets its own error, so that none shares a stack or a field.
     this.#end(caller => caller.reject(loadErrorOf(failed, definition, key)))
   }
 
@@ -483,13 +485,13 @@ export class Read implements OpenRead {
     this.withdraw()
   }
 
-  /** Reads of `warm` are no wishes of callers. */
+  /** The reads that `warm` makes do not count. */
   #count(source: ReadSource): void {
     const { definition, freshness } = this.request
     if (!this.isOver && freshness !== 'warm') definition.counters.reads[source] += this.waitingCallers
   }
 
-  #end(settle: (caller: Caller) => void): void {
+  #end(tell: (caller: Caller) => void): void {
     if (this.isOver) return
     this.isOver = true
     this.#cancelSoftTimeout?.()
@@ -500,7 +502,7 @@ export class Read implements OpenRead {
       caller.isWaiting = false
       caller.clearLimits?.()
       try {
-        settle(caller)
+        tell(caller)
       } catch (error) {
         // The caller has no deadline any more, so nothing else would end its wait.
         caller.reject(error)

@@ -4,7 +4,7 @@
  */
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { BackupsError, type PartialError } from '../../lib/base/errors.ts'
-import { ChangeRequests, type ChangeResult } from '../../lib/client/change-requests.ts'
+import { type ChangeEnd, ChangeRequests } from '../../lib/client/change-requests.ts'
 import { CallFailed } from '../../lib/rpc/client.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { Rows } from './rows.ts'
@@ -12,7 +12,7 @@ import { errorOf, formed, keyOf, mesh, products } from './story.ts'
 
 afterEach(() => void vi.restoreAllMocks())
 
-function underReplicated(reply: ChangeResult): ChangeResult {
+function underReplicated(reply: ChangeEnd): ChangeEnd {
   if (reply instanceof CallFailed) return reply
   const isMade = reply.type === 'written' || reply.type === 'removed' || (reply.type === 'compared' && reply.done)
   if (!isMade) return reply

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../lib/adapters/node-runtime.ts'
-import { ChangeRequests, type ChangeRequestsDeps, type ChangeResult } from '../../../lib/client/change-requests.ts'
+import { type ChangeEnd, ChangeRequests, type ChangeRequestsDeps } from '../../../lib/client/change-requests.ts'
 import { noTracing } from '../../../lib/ports/tracing.ts'
 import { CallFailed } from '../../../lib/rpc/client.ts'
 import type { MessageOf, SignedChange } from '../../../lib/rpc/messages.ts'
@@ -30,8 +30,8 @@ beforeEach(() => {
 })
 
 /** Returns the results until now; a later one is added. */
-function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeResult[] {
-  const results: ChangeResult[] = []
+function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeEnd[] {
+  const results: ChangeEnd[] = []
   const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as SignedChange
   requests.send(peer, change, endMs, result => results.push(result))
   return results
