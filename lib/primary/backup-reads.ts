@@ -11,7 +11,8 @@ import type { Partitions } from '../partition/partitions.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
-import type { MessageOf, Reply } from '../rpc/messages.ts'
+import type { MessageOf } from '../rpc/messages.ts'
+import type { Respond } from '../rpc/server.ts'
 import { freshUntil } from '../store/lifetime.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
@@ -31,7 +32,7 @@ export class BackupReads {
 
   constructor(deps: BackupReadsDeps) {
     this.#deps = deps
-    deps.server.handle('readBackup', (peer, request, respond) => this.read(peer, request, respond))
+    deps.server.handle('readBackup', (peer, request, respond) => this.#read(peer, request, respond))
   }
 
   /** The value for a read, stale or not. Undefined if there is none, or if the copy may be too old. */
@@ -40,7 +41,9 @@ export class BackupReads {
     const { primary, partitions, meshClock } = this.#deps
     const found = freshness === 'refresh' ? undefined : primary.stored(namespace, key)
     if (found === undefined || !partitions.isCopyUsable(found.partition, mayLoad)) return undefined
-    if (!this.#isRecent(found.stamp, namespace, key, seenStamp)) return undefined
+    // `seenStamp` can belong to another key. So an older record will do, if the copy has all changes up to there.
+    const isRecent = found.stamp >= seenStamp || partitions.copiedUpTo(found.partition) >= seenStamp
+    if (!isRecent) return undefined
     const nowMs = meshClock.now()
     return isGoodEnough(found, request, nowMs) ? storedReply(found, freshUntil(found) <= nowMs) : undefined
   }
@@ -50,7 +53,7 @@ export class BackupReads {
     return this.#deps.store.stampOf(namespace, key) > stamp
   }
 
-  read(peer: PeerId, request: BackupRead, respond: (reply: Reply) => void): Cancel | undefined {
+  #read(peer: PeerId, request: BackupRead, respond: Respond): Cancel | undefined {
     const { catalog, versions, topology, primary } = this.#deps
     const found = this.hitFor(request)
     if (found === undefined && request.mayLoad && request.mode === 'load') {
@@ -71,7 +74,7 @@ export class BackupReads {
   }
 
   /** That member loads for all callers. If it does not answer, each caller loads. */
-  #loadAt(loader: PeerId, request: BackupRead, respond: (reply: Reply) => void): Cancel {
+  #loadAt(loader: PeerId, request: BackupRead, respond: Respond): Cancel {
     const { client } = this.#deps
     respond({ type: 'waiting' })
     const limits = { timeoutMs: client.answersWithinMs(loader), loadMs: LOAD_MS_MAX * 2 }
@@ -79,16 +82,5 @@ export class BackupReads {
       respond(reply instanceof CallFailed ? { type: 'absent' } : reply)
     )
     return () => client.cancel(call)
-  }
-
-  /**
-   * The record may be older than `seenStamp`, which can belong to another key. Then the copy of its partition must have
-   * all changes up to there.
-   */
-  #isRecent(stamp: number, namespace: string, key: string, seenStamp: number): boolean {
-    return (
-      stamp >= seenStamp ||
-      this.#deps.partitions.copiedUpTo(this.#deps.topology.partitionOf(namespace, key)) >= seenStamp
-    )
   }
 }

@@ -23,7 +23,7 @@ import { NOBODY } from '../membership/view.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
-import { CACHE_ONLY, type MessageOf } from '../rpc/messages.ts'
+import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -200,6 +200,6 @@ export class Clears {
     if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) return
     const { namespace, key, backups } = record
     // The clear meets the other versions of the key too, and they may have other tags.
-    primary.removeInVersion({ type: 'remove', namespace, key, soft, row: '', backups, backupAcks: 0, ...CACHE_ONLY })
+    primary.removeInVersion({ namespace, key, soft, row: '', backups })
   }
 }

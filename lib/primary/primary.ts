@@ -8,8 +8,10 @@ import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Partitions } from '../partition/partitions.ts'
+import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CACHE_ONLY, type Change, type ChangeOf, type ChangeResult, OUTRIGHT, type Reply } from '../rpc/messages.ts'
+import type { Respond } from '../rpc/server.ts'
 import { freshUntil, isPlainlyFresh } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
@@ -18,10 +20,12 @@ import { type ChangeRules, Changes, type Mark, OWN_CHANGE } from './changes.ts'
 import { DerivedValues } from './derived-values.ts'
 
 /** A read of a missing key waits this long for the records of other members, or while its partition moves. */
-const SYNCING_MS_MAX = 500
+const READ_WAIT_MS_MAX = 500
 
 /** A change that tells that the row of the key is another one now. */
 type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
+
+type Removal = Pick<ChangeOf<'remove'>, 'namespace' | 'key' | 'soft' | 'row' | 'backups'>
 
 export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
   readonly store: Store
@@ -74,11 +78,11 @@ export class Primary {
   /** A value that a read can get without any other work. Its bytes are valid until the next call of the store. */
   plainValue(namespace: string, key: string): StoredRecord | undefined {
     const found = this.#deps.store.valueInPlace(namespace, key, this.#deps.meshClock.now())
-    return found !== undefined && this.isPlain(found) && !this.#mayBeOld(found) ? found : undefined
+    return found !== undefined && this.#isPlain(found) && !this.#mayBeOld(found) ? found : undefined
   }
 
   /** The value is fresh, and it is too early for a refresh. */
-  isPlain({ lifetime }: StoredRecord): boolean {
+  #isPlain({ lifetime }: StoredRecord): boolean {
     return lifetime === undefined || isPlainlyFresh(lifetime, this.#deps.meshClock.now())
   }
 
@@ -90,11 +94,11 @@ export class Primary {
   }
 
   /** Answers at once, or when the load of the key ends. The returned function ends the wait. */
-  read(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
+  read(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     return this.#readWhileSyncing(peer, request, respond) ?? this.#readNow(peer, request, respond)
   }
 
-  #readNow(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
+  #readNow(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const found = request.freshness === 'refresh' ? undefined : this.stored(request.namespace, request.key)
     const reply = found === undefined ? undefined : this.#replyWith(peer, request, found)
     if (reply !== undefined) {
@@ -112,7 +116,7 @@ export class Primary {
    * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). If
    * a record is here, the read waits only until the epoch has begun. Then it begins again, and may wait once more.
    */
-  #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
+  #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { partitions, topology } = this.#deps
     const { namespace, key } = request
     const partition = topology.partitionOf(namespace, key)
@@ -121,10 +125,10 @@ export class Primary {
     if (here !== undefined && !this.#mayBeOld(here)) return undefined
     // An invalid key throws here, and not later in the callback.
     decodeKey(key)
-    let withdraw: (() => void) | undefined
-    let isOver = false
     if (partitions.isSilent(partition)) return undefined
-    const waitMs = Math.max(SYNCING_MS_MAX, topology.movingMs(partition))
+    let withdraw: Cancel | undefined
+    let isOver = false
+    const waitMs = Math.max(READ_WAIT_MS_MAX, topology.movingMs(partition))
     const until = here === undefined || partitions.isTaken(partition) ? 'complete' : 'taken'
     const isWaiting = partitions.whenReady(partition, until, waitMs, isReady => {
       if (isOver) return
@@ -135,12 +139,35 @@ export class Primary {
     if (!isWaiting) return undefined
     // Without this reply, the reader would call the origin when the partition no longer counts as moving (PROTOCOL Q4).
     // It is not sent earlier, because the reader would then not notice if this member froze.
-    const isMoveEnding = topology.movingMs(partition) <= SYNCING_MS_MAX
+    const isMoveEnding = topology.movingMs(partition) <= READ_WAIT_MS_MAX
     if (here !== undefined && request.mode !== 'stored' && isMoveEnding) respond({ type: 'waiting' })
     return () => {
       isOver = true
       withdraw?.()
     }
+  }
+
+  /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */
+  #readAfterStore(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    const { loadRules, topology, versions } = this.#deps
+    const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
+    let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
+      disarm()
+      const isPrimary = topology.primaryOfKey(request.namespace, request.key) === topology.self
+      withdraw = isPrimary ? this.read(peer, request, respond) : undefined
+      if (!isPrimary) respond({ type: 'notPrimary' })
+    })
+    if (withdraw === undefined) return undefined
+    const cancel = (): void => {
+      disarm()
+      withdraw?.()
+    }
+    const disarm = this.loads.limitWaitForStore(request, reply => {
+      cancel()
+      respond(reply)
+    })
+    respond({ type: 'waiting' })
+    return cancel
   }
 
   /**
@@ -161,10 +188,11 @@ export class Primary {
     if (!isGoodEnough(found, request, nowMs)) return undefined
     const isStale = freshUntil(found) <= nowMs
     // The origin does not have the queued write yet, so a load would bring back the old value.
-    const mayLoad = !this.isPlain(found) && !loadRules.isStorePending(request.namespace, request.key)
-    const lease = mayLoad ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
-    const isForNobody = request.freshness === 'warm' && lease === undefined
-    return storedReply(isForNobody ? { ...found, bytes: NO_BYTES } : found, isStale, false, lease)
+    const mayRefresh = !this.#isPlain(found) && !loadRules.isStorePending(request.namespace, request.key)
+    const lease = mayRefresh ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
+    // `warm` needs the value only to give it to its loader.
+    const needsBytes = request.freshness !== 'warm' || lease !== undefined
+    return storedReply(needsBytes ? found : { ...found, bytes: NO_BYTES }, isStale, false, lease)
   }
 
   /** Makes a change in one turn, and tells others of it. `others`: the versions of the cache that it may reach too. */
@@ -210,43 +238,20 @@ export class Primary {
         this.loads.changed(namespace, key)
         continue
       }
-      const { backups } = terms
-      const remove = { type: 'remove', namespace, key, soft, row, backups, backupAcks: 0, ...CACHE_ONLY } as const
       const stamp = changeStamp >= store.stampOf(namespace, key) ? changeStamp : undefined
-      if (this.removeInVersion(remove, { ...mark, stamp })) existed = true
+      if (this.removeInVersion({ namespace, key, soft, row, backups: terms.backups }, { ...mark, stamp }))
+        existed = true
     }
     return existed
   }
 
   /** Unlike `perform`, it leaves the other versions of the cache alone. Returns whether there was a value. */
-  removeInVersion(remove: ChangeOf<'remove'>, mark = OWN_CHANGE): boolean {
+  removeInVersion(removal: Removal, mark = OWN_CHANGE): boolean {
+    const remove = { type: 'remove', ...removal, backupAcks: 0, ...CACHE_ONLY } as const
     const { reply, record } = this.changes.remove(remove, mark)
     if (record !== undefined) this.#announce(record)
     this.derived.note(record)
     return reply.existed
-  }
-
-  /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */
-  #readAfterStore(peer: PeerId, request: LoadRequest, respond: (reply: Reply) => void): (() => void) | undefined {
-    const { loadRules, versions } = this.#deps
-    const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
-    let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
-      disarm()
-      const isPrimary = this.#deps.topology.isPrimaryOf(this.#deps.topology.partitionOf(request.namespace, request.key))
-      withdraw = isPrimary ? this.read(peer, request, respond) : undefined
-      if (!isPrimary) respond({ type: 'notPrimary' })
-    })
-    if (withdraw === undefined) return undefined
-    const cancel = (): void => {
-      disarm()
-      withdraw?.()
-    }
-    const disarm = this.loads.limitWaitForStore(request, reply => {
-      cancel()
-      respond(reply)
-    })
-    respond({ type: 'waiting' })
-    return cancel
   }
 
   /** The partitions have other primaries now. They ask for the records that are here. */

@@ -49,7 +49,7 @@ export class ReadHandler {
       if (nearReads > 1) near.hotKeys.asked(partition, namespace, key, 0, nearReads)
       return primary.read(peer, request, respond)
     }
-    const isHot = this.#isHot(found, nearReads || 1)
+    const isHot = this.#countReads(found, nearReads || 1)
     if (isHot) {
       stats.hotKeyHintsTotal++
       near.readByOther(partition)
@@ -94,11 +94,12 @@ export class ReadHandler {
     if (!topology.isPrimaryOf(found?.partition ?? topology.partitionOf(namespace, key))) return 'elsewhere'
     if (found === undefined) return primary.isAbsent(namespace, key) ? 'absent' : 'alone'
     if (found.bytes.length > PART_BYTES_MAX) return 'alone'
-    this.#isHot(found, 1)
+    this.#countReads(found, 1)
     return found
   }
 
-  #isHot({ partition, namespace, key, bytes }: StoredRecord, reads: number): boolean {
+  /** Returns whether the key is hot. */
+  #countReads({ partition, namespace, key, bytes }: StoredRecord, reads: number): boolean {
     return this.#deps.near.hotKeys.asked(partition, namespace, key, bytes.length, reads)
   }
 }
