@@ -26,6 +26,7 @@ import { MeshError, PartialError } from '../base/errors.ts'
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
+import { tombstonesOf } from '../primary/clears.ts'
 import { KEYS_PER_PAGE } from '../primary/key-pages.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { Store } from '../store/store.ts'
@@ -73,7 +74,10 @@ export class Broadcast {
         asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
       )
       const stamp = this.#deps.meshClock.stamp()
-      if (!target.soft) this.#clearHere(definition, target, stamp)
+      // This member may be primary of nothing and still hold records.
+      if (!target.soft)
+        for (const tombstone of tombstonesOf({ ...target, namespace: definition.namespace, stamp }, this.#deps))
+          this.#deps.store.addRangeTombstone(tombstone)
       const results = await Promise.allSettled(
         asked.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
       )
@@ -99,14 +103,6 @@ export class Broadcast {
       if (leftMs() <= 0) throw noDataMember(definition)
       await topology.change(leftMs())
     }
-  }
-
-  /** This member may be primary of nothing and still hold records. */
-  #clearHere({ namespace }: Definition, { kind, texts }: ClearTarget, stamp: number): void {
-    const { store, meshClock, topology } = this.#deps
-    for (const version of topology.versionsOf(namespace))
-      for (const text of texts)
-        store.addRangeTombstone({ kind, namespace: version, text, stamp, atMs: meshClock.now() })
   }
 
   /** Returns the view hash of the reply, or undefined if the member has departed. */

@@ -77,24 +77,30 @@ export class Clears {
   constructor(deps: ClearsDeps) {
     this.#deps = deps
     deps.server.handle('clear', (_, clear, respond) => {
-      if (clear.stamp > 0 && clear.soft) this.#soften(clear, respond)
-      else {
-        this.#clear(clear)
-        if (clear.stamp === 0 && !clear.soft) deps.primary.derived.clearBegan(deps.meshClock.now())
-        this.#confirm(clear.stamp > 0 ? this.#removeDerived(clear) : [], respond)
-      }
+      if (clear.stamp === 0) this.#firstRound(clear, respond)
+      else if (clear.soft) this.#soften(clear, respond)
+      else this.#clear(clear, respond)
       return undefined
     })
   }
 
-  #clear({ kind, namespace, texts, stamp }: Clear): void {
-    const { store, meshClock, loadBackoffs, topology } = this.#deps
-    for (const version of topology.versionsOf(namespace))
-      for (const text of texts) {
-        if (kind === 'prefix') loadBackoffs.cleared(version, text)
-        // The first round of a clear only asks for the clock of this member.
-        if (stamp > 0) store.addRangeTombstone({ kind, namespace: version, text, stamp, atMs: meshClock.now() })
-      }
+  /** The caller only asks for the clock of this member, which comes with the reply. */
+  #firstRound(clear: Clear, respond: Respond): void {
+    const { primary, meshClock, topology } = this.#deps
+    this.#endBackoffs(clear)
+    if (!clear.soft) primary.derived.clearBegan(meshClock.now())
+    respond({ type: 'cleared', viewHash: topology.viewHash() })
+  }
+
+  #clear(clear: Clear, respond: Respond): void {
+    this.#endBackoffs(clear)
+    for (const tombstone of tombstonesOf(clear, this.#deps)) this.#deps.store.addRangeTombstone(tombstone)
+    this.#confirm(this.#removeDerived(clear), respond)
+  }
+
+  #endBackoffs(clear: Clear): void {
+    if (clear.kind !== 'prefix') return
+    for (const { namespace, text } of tombstonesOf(clear, this.#deps)) this.#deps.loadBackoffs.cleared(namespace, text)
   }
 
   /** A `touch` or an `add` may have overtaken the clear, and lifted an old value above its tombstone (PROTOCOL T4). */
@@ -132,15 +138,13 @@ export class Clears {
     if (this.#walks >= WALKS_MAX) return respond({ type: 'overloaded' })
     this.#walks++
     respond({ type: 'waiting' })
-    const { kind, texts, stamp } = clear
-    for (const namespace of this.#deps.topology.versionsOf(clear.namespace))
-      for (const text of texts) this.softened.emit({ kind, namespace, text, stamp, atMs: this.#deps.meshClock.now() })
+    for (const tombstone of tombstonesOf(clear, this.#deps)) this.softened.emit(tombstone)
     const selection = this.#selectionOf(clear)
     this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
     const { clock, topology } = this.#deps
     const onDone = (): void => {
       this.#walks--
-      this.#clear({ ...clear, stamp: 0 })
+      this.#endBackoffs(clear)
       const hasReachedAll = walk.isWhole && walk.viewHash === topology.viewHash()
       respond({ type: 'cleared', viewHash: hasReachedAll ? walk.viewHash : NOBODY.hash })
     }
@@ -202,4 +206,15 @@ export class Clears {
     // The clear meets the other versions of the key too, and they may have other tags.
     primary.removeInVersion({ namespace, key, soft, row: '', backups })
   }
+}
+
+/** A clear has one tombstone for each of its texts, in each version of the cache. */
+export function tombstonesOf(
+  { kind, namespace, texts, stamp }: Omit<Clear, 'type'>,
+  { topology, meshClock }: Pick<Context, 'topology' | 'meshClock'>
+): RangeTombstone[] {
+  const atMs = meshClock.now()
+  return topology
+    .versionsOf(namespace)
+    .flatMap(version => texts.map(text => ({ kind, namespace: version, text, stamp, atMs })))
 }
