@@ -274,7 +274,7 @@ export class MemberTable {
     this.#merge([withoutFirstHand(record)], nowMs)
     if (this.#view.stateHash === before) return
     if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
-    // A member without keys may be a newcomer. Then it is the only one to which a data member is new.
+    // A newcomer has no weight yet. The data members that it meets are new to nobody else.
     const isNews = record.weight === 0 || this.#self.weight > 0
     if (isNews && this.#untold.size < UNTOLD_MAX) this.#untold.add(record.id)
   }
