@@ -3,6 +3,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
+import { Reads } from '../../../lib/client/reads.ts'
 import { WriteClient } from '../../../lib/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -434,6 +435,31 @@ describe('compareAndSet or update', () => {
     t.crash(1)
     expect(await t.until(made)).not.toBe(false)
     expect(origin.valuesOf(key)).toEqual(['first'])
+  })
+
+  it('with null does not make a get of the same turn wait for a frozen primary', async () => {
+    const { t, origin } = await startMesh(2093, { members: 2 })
+    await t.run('6s')
+    const key = keyOf(t, 1)
+    origin.rows.set(key, 1)
+    const { read } = Reads.prototype
+    let got: unknown
+    // The get begins just after the comparison has asked for the row.
+    vi.spyOn(Reads.prototype, 'read').mockImplementationOnce(function (this: Reads, ...request) {
+      const row = read.apply(this, request)
+      t.pause(1)
+      void products(t, 0)
+        .get(key, { allowStale: false })
+        .then(value => {
+          got = value
+        })
+      return row
+    })
+    const compared = products(t, 0).compareAndSet(key, null, 2)
+    await t.run('500ms')
+    expect(got).toBe(1)
+    t.resume(1)
+    expect(await t.until(compared)).toBe(false)
   })
 
   it('keeps the running TTL', async () => {
