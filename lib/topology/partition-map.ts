@@ -112,8 +112,8 @@ export class PartitionMap {
   #bringTo(view: View): void {
     const [viewBefore, before, nextBefore] = [this.view, this.table, this.next]
     this.view = view
-    const after = this.#tableOf(placedIn(view, 'now'), before)
-    this.next = this.#tableOf(placedIn(view, 'next'), nextBefore)
+    const after = this.#tableOf(placedIn(view, 'now'), [before, nextBefore])
+    this.next = this.#tableOf(placedIn(view, 'next'), [nextBefore, before, after])
     const [earlier, later] = [this.#processes, processesIn(view)]
     this.#processes = later
     const joined = [...later.keys()].filter(id => earlier.get(id) !== later.get(id))
@@ -141,10 +141,10 @@ export class PartitionMap {
     return { lost, won }
   }
 
-  /** A new table only if the members are placed differently. */
-  #tableOf(placed: readonly Placed[], before: PartitionTable): PartitionTable {
+  /** A known table that places the members alike, or else a new one. That takes over rows of the first known one. */
+  #tableOf(placed: readonly Placed[], known: readonly PartitionTable[]): PartitionTable {
     const print = printOf(placed)
-    return [this.table, this.next].find(table => table.print === print) ?? this.#build(placed, before)
+    return known.find(table => table.print === print) ?? this.#build(placed, known[0])
   }
 
   #build(placed: readonly Placed[], before?: PartitionTable): PartitionTable {
