@@ -162,7 +162,7 @@ export class FailureDetector {
       this.#memberTable.send(requester, { type: 'probed', peer, heard: false })
       return
     }
-    peerState.probeDeadlines.set(requester, nowMs + PROBE_TIMEOUT_MS)
+    peerState.probeDeadlines.set(requester, nowMs + PROBE_TIMEOUT_MS + this.#memberTable.graceMs)
     this.ping(peerState, nowMs)
   }
 
@@ -184,8 +184,8 @@ export class FailureDetector {
   /** A dial has failed. */
   unreachable(peerState: PeerState, nowMs: number): void {
     this.fallSilent(peerState, nowMs)
-    if (peerState.inquiry === undefined && nowMs - peerState.lastInquiryAtMs >= INQUIRY_GAP_MS)
-      this.#inquire(peerState, nowMs)
+    const gapMs = INQUIRY_GAP_MS + (peerState.hasEnded ? 0 : this.#memberTable.graceMs)
+    if (peerState.inquiry === undefined && nowMs - peerState.lastInquiryAtMs >= gapMs) this.#inquire(peerState, nowMs)
   }
 
   #check(peerState: PeerState, nowMs: number): void {
@@ -199,7 +199,9 @@ export class FailureDetector {
     const silentMs = peerState.silentMs(nowMs)
     if (inquiry !== undefined && nowMs >= inquiry.untilMs) this.#inquiryEnded(peerState, false, nowMs)
     else if (inquiry === undefined) this.#judge(peerState, nowMs)
-    const isDue = silentMs >= PING_TIMEOUT_MS && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS
+    const { graceMs } = this.#memberTable
+    const isDue =
+      silentMs >= PING_TIMEOUT_MS + graceMs && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS + graceMs
     if (isDue && this.#watched.has(peerState)) this.#inquire(peerState, nowMs)
   }
 
@@ -209,7 +211,7 @@ export class FailureDetector {
     const mayHear = (other: PeerState): boolean => other !== peerState && canMeet(other, peerState)
     const waitingFor = new Set(this.#memberTable.someLinked(INQUIRY_MEMBERS_MAX, mayHear))
     for (const other of waitingFor) this.#memberTable.send(other, { type: 'probe', peer: peerState.peer })
-    peerState.inquiry = { untilMs: nowMs + INQUIRY_TIMEOUT_MS, waitingFor }
+    peerState.inquiry = { untilMs: nowMs + INQUIRY_TIMEOUT_MS + this.#memberTable.graceMs, waitingFor }
     peerState.lastInquiryAtMs = nowMs
     if (peerState.isLinked) this.ping(peerState, nowMs)
     if (waitingFor.size === 0) this.#inquiryEnded(peerState, false, nowMs)
@@ -234,9 +236,10 @@ export class FailureDetector {
     const { isLinked, isHeardByOthers, hasEnded } = peerState
     const silentMs = peerState.silentMs(nowMs)
     this.#suspect(peerState, isHeardByOthers !== true && silentMs >= LEASE_MS)
-    const isGone = isHeardByOthers === false && (silentMs >= TAKEOVER_MS || (hasEnded && !isLinked))
+    const overdueMs = silentMs - this.#memberTable.graceMs
+    const isGone = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasEnded && !isLinked))
     if (isGone && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
-    if (isLinked && silentMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
+    if (isLinked && overdueMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
       this.#memberTable.closeSilent(peerState.peer)
   }
 

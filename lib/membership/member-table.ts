@@ -62,6 +62,8 @@ export class MemberTable {
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
   stallEndedAtMs = Number.NEGATIVE_INFINITY
+  /** Peers get so much more time for each answer, because this process is starved (`starvation.ts`). Usually 0. */
+  graceMs = 0
   /**
    * The highest incarnations that were reported to the driver: one that was declared dead, and one that refuted a
    * death.
@@ -196,14 +198,15 @@ export class MemberTable {
     const known = this.#view.get(record.id)
     if (record.status !== 'dead' || known?.status !== 'alive' || known.instanceId !== record.instanceId) return false
     const peerState = this.peerStates.get(record.id)
-    return supersedes(record, known) && peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX
+    const isAnswering = peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX + this.graceMs
+    return supersedes(record, known) && isAnswering
   }
 
   /** Tells the peer that it was reported dead. It stays alive in this view until its time to refute is over. */
   #contest(record: MemberFields, nowMs: number): void {
     const peerState = this.peerStates.get(record.id) as PeerState
     if (peerState.contestedDeath !== undefined && !supersedes(record, peerState.contestedDeath.record)) return
-    peerState.contestedDeath = { record: withoutFirstHand(record), untilMs: nowMs + REFUTE_MS_MAX }
+    peerState.contestedDeath = { record: withoutFirstHand(record), untilMs: nowMs + REFUTE_MS_MAX + this.graceMs }
     this.send(peerState.peer, { type: 'news', records: [this.toFields(record)] })
   }
 
@@ -309,6 +312,8 @@ export class MemberTable {
     // A member that is back is dialled at once, and no longer rarely.
     if (this.#departedSinceMs.delete(record.id)) {
       peerState.reportedBackAtMs = nowMs
+      // Others hear it. With its old silence, the next late answer to an inquiry would make it dead again.
+      if (peerState.silentSinceMs !== undefined) peerState.silentSinceMs = nowMs
       peerState.nextDialAtMs = Math.min(peerState.nextDialAtMs, nowMs)
     }
     if (previous?.status !== 'dead') return

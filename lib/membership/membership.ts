@@ -22,6 +22,7 @@ import type { MeshClock } from '../store/version.ts'
 import { type Effect, REFUTE_MS_MAX } from './member-table.ts'
 import { LEASE_MS } from './peer-state.ts'
 import { type MembershipEvent, type Protocol, TICK_EVERY_MS } from './protocol.ts'
+import { Starvation } from './starvation.ts'
 import type { MemberRecord, View } from './view.ts'
 import { type WaitOptions, Waits } from './waits.ts'
 
@@ -88,6 +89,7 @@ export class Membership {
   /** View syncs that callers wait for. */
   readonly #runningSyncs = new Map<PeerId, { readonly promise: Promise<void>; readonly resolve: () => void }>()
   readonly #busyWarning: BusyWarning
+  readonly #starvation = new Starvation()
   readonly #stopped = new AbortController()
   readonly #waits: Waits
   #unsubscribe: Cancel = () => {}
@@ -405,14 +407,15 @@ export class Membership {
     const sinceMs = clock.monotonic()
     this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
       const [nowMs, processorMs] = [clock.monotonic(), clock.processorMs()]
-      this.eventLoopDelayMs = Math.max(nowMs - sinceMs - TICK_EVERY_MS, this.eventLoopDelayMs * DELAY_FADES)
+      const [lateMs, computedMs] = [nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs]
+      const graceMs = this.#starvation.ticked(lateMs, computedMs, nowMs)
+      this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
-      if (this.self.weight > 0 && this.view.present().length > 1)
-        this.#busyWarning.ticked(nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs, nowMs)
+      if (this.self.weight > 0 && this.view.present().length > 1) this.#busyWarning.ticked(lateMs, computedMs, nowMs)
       this.#noticeLapse()
       this.tickedWallMs = clock.wall()
       this.#stepHeard(sinceMs)
-      this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0 })
+      this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
       if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)
     })
   }
@@ -438,7 +441,11 @@ export class Membership {
    */
   #isKnown(address: Address, peer: PeerId | undefined): boolean {
     if (peer !== undefined && (peer === this.self.id ? this.#others > 0 : this.#protocol.isLinked(peer))) return true
-    return this.view.present().some(member => member.addresses.includes(address))
+    // A starved member has time for few dials, so it leaves the dead to the protocol too.
+    const members = this.#protocol.isStarved
+      ? [...this.view.records.values()].filter(({ status }) => status !== 'left')
+      : this.view.present()
+    return members.some(member => member.addresses.includes(address))
   }
 }
 

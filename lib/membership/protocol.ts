@@ -49,8 +49,8 @@ export type MembershipEvent =
   | { type: 'dialAnswered'; peer: PeerId }
   /** A caller waits until the views of this member and the peer are equal. */
   | { type: 'syncView'; peer: PeerId }
-  /** `awaited`: a caller waits until other members hold the same view. */
-  | { type: 'tick'; awaited: boolean }
+  /** `awaited`: a caller waits until other members hold the same view. `graceMs`: see `starvation.ts`. */
+  | { type: 'tick'; awaited: boolean; graceMs: number }
   | { type: 'leave' }
   /** The last tick is `LEASE_MS` ago by the wall clock. The monotonic clock does not show a sleep of the machine. */
   | { type: 'lapsed' }
@@ -127,6 +127,11 @@ export class Protocol {
       if (peerState?.hasEnded === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
     }
     return heard
+  }
+
+  /** See `starvation.ts`. */
+  get isStarved(): boolean {
+    return this.#memberTable.graceMs > 0
   }
 
   get stallEndedAtMs(): number {
@@ -223,6 +228,7 @@ export class Protocol {
       case 'syncView':
         return this.#syncView(event.peer, nowMs)
       case 'tick':
+        this.#memberTable.graceMs = event.graceMs
         return this.#tick(event.awaited, nowMs)
       case 'leave':
         return this.#leave(nowMs)

@@ -25,12 +25,17 @@ const REDIAL_SELDOM_MS = 30_000
 const DIALS_MAX = 64
 /** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
 const DIALS_MAX_FOR_ABSENT = 32
+/** A dial that times out costs both ends as much as one that succeeds. So a starved member repeats few at a time. */
+const DIALS_MAX_IF_STARVED = 2
 const RELAYS_MAX = 3
 /** A peer with a relayed or silent link is dialled this often. New links must not keep a silent peer alive for ever. */
 const DIRECT_EVERY_MS = 10_000
 /** A peer is dialled although it has a link, if it is silent for so long. A new link is up before it is a suspect. */
 const SILENT_LINK_MS = 1_500
-/** After so many failures, a departed member is dialled only where a member has answered before. */
+/**
+ * After so many failures, a departed member is dialled only where a member has answered before. And a starved member
+ * believes that the path is broken.
+ */
 const FAILURES_MAX = 5
 
 export class Reconnects {
@@ -82,11 +87,13 @@ export class Reconnects {
     if (!isLinked) return
     // A peer that stalls again and again has no time for a handshake with each member after each stall.
     peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
-    if (peerState.silentMs(nowMs) >= SILENT_LINK_MS) this.#memberTable.closeSilent(peer)
+    if (this.#isLinkSilent(peerState, nowMs)) this.#memberTable.closeSilent(peer)
   }
 
   /** Asks a few members to relay a link to a present member that this one cannot reach. */
-  relay({ peer, isLinked }: PeerState): void {
+  relay({ peer, isLinked, dialFailures }: PeerState): void {
+    // The dials of a starved member fail on good paths too, and a relayed one takes the time of three members.
+    if (this.#memberTable.graceMs > 0 && dialFailures < FAILURES_MAX) return
     if (isLinked || this.#memberTable.hasLeft || !isPresentIn(this.#memberTable.view, peer)) return
     const relays = this.#memberTable.someLinked(RELAYS_MAX, other => other.relay === undefined)
     if (relays.length > 0) this.#memberTable.do({ type: 'relay', peer, relays })
@@ -101,7 +108,7 @@ export class Reconnects {
   tick(nowMs: number): void {
     const due: { readonly peerState: PeerState; readonly everyMs: number }[] = []
     for (const peerState of this.#memberTable.peerStates.values()) {
-      if (peerState.isLinked ? hasGoodLink(peerState, nowMs) : !this.#adjustToRecord(peerState, nowMs)) continue
+      if (peerState.isLinked ? this.#hasGoodLink(peerState, nowMs) : !this.#adjustToRecord(peerState, nowMs)) continue
       if (nowMs >= peerState.nextDialAtMs) due.push({ peerState, everyMs: this.#redialMsMax(peerState, nowMs) })
     }
     due.sort((a, b) => a.everyMs - b.everyMs || a.peerState.nextDialAtMs - b.peerState.nextDialAtMs)
@@ -124,11 +131,11 @@ export class Reconnects {
 
   #dialIfDue(peerState: PeerState, nowMs: number): void {
     const { peer, addresses, nextDialAtMs, dialFailures } = peerState
-    if (hasGoodLink(peerState, nowMs) || nowMs < nextDialAtMs || addresses.length === 0) return
+    if (this.#hasGoodLink(peerState, nowMs) || nowMs < nextDialAtMs || addresses.length === 0) return
     if (this.#memberTable.hasLeft || this.#memberTable.view.get(peer)?.status === 'left') return
     const sinceMs = this.#runningDials.get(peer)
     const isAbsent = !isPresentIn(this.#memberTable.view, peer)
-    const isFull = this.#runningDials.size >= (isAbsent ? DIALS_MAX_FOR_ABSENT : DIALS_MAX)
+    const isFull = this.#runningDials.size >= this.#dialsMax(peerState, isAbsent)
     // A dial from before the peer was reported back may hang in a split that has healed. It does not block a new one.
     if (sinceMs === undefined ? isFull : peerState.reportedBackAtMs <= sinceMs) return
     this.#runningDials.set(peer, nowMs)
@@ -147,8 +154,18 @@ export class Reconnects {
     if (isPresentIn(this.#memberTable.view, peerState.peer)) return REDIAL_MS_MAX_PRESENT
     return peerState.silentMs(nowMs) < RECENT_DEPARTURE_MS ? REDIAL_MS_MAX : REDIAL_SELDOM_MS
   }
-}
 
-function hasGoodLink(peerState: PeerState, nowMs: number): boolean {
-  return peerState.isLinked && peerState.relay === undefined && peerState.silentMs(nowMs) < SILENT_LINK_MS
+  /** The first dial never waits for others, because it tells whether the peer has crashed. */
+  #dialsMax({ isLinked, dialFailures }: PeerState, isAbsent: boolean): number {
+    if (this.#memberTable.graceMs > 0 && (isLinked || dialFailures > 0)) return DIALS_MAX_IF_STARVED
+    return isAbsent ? DIALS_MAX_FOR_ABSENT : DIALS_MAX
+  }
+
+  #hasGoodLink(peerState: PeerState, nowMs: number): boolean {
+    return peerState.isLinked && peerState.relay === undefined && !this.#isLinkSilent(peerState, nowMs)
+  }
+
+  #isLinkSilent(peerState: PeerState, nowMs: number): boolean {
+    return peerState.silentMs(nowMs) >= SILENT_LINK_MS + this.#memberTable.graceMs
+  }
 }

@@ -109,7 +109,7 @@ export class TestMember {
   }
 
   tick(): Effect[] {
-    return this.step({ type: 'tick', awaited: this.awaited })
+    return this.step({ type: 'tick', awaited: this.awaited, graceMs: 0 })
   }
 
   /** Passes time in ticks of 200 ms, like the driver. Returns all effects. */
