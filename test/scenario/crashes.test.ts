@@ -137,3 +137,11 @@ it('a load whose key moves to another primary gives its one result to all waitin
   expect(primaryOfKey(t, moving)).toBe(3)
   expect(calls()).toBe(1)
 })
+
+it('a crash costs each remaining member one partition table', async () => {
+  const t = await formed(4, { seed: 7_335 })
+  const before = t.tablesMade
+  t.crash(3)
+  await t.run('3s')
+  expect(t.tablesMade - before).toBe(3)
+})
