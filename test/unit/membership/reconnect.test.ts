@@ -192,6 +192,27 @@ describe('a dial', () => {
   })
 })
 
+describe('a starved member', () => {
+  it('dials each lost peer at once, repeats two dials at a time, and asks for no relay yet', () => {
+    const lost = ids('p', 6)
+    const t = TestMember.meeting('relay', ...lost)
+    t.graceMs = 10_000
+    t.pass(2_000)
+    expect(dialled(lost.flatMap(peer => t.linkDown(peer)))).toEqual(lost)
+    const effects = [...lost.flatMap(peer => t.dialFailed(peer)), ...t.pass(2_000)]
+    expect([dialled(effects).length, only(effects, 'relay')]).toEqual([2, []])
+  })
+})
+
+describe('a dead member that others report back', () => {
+  it('has another 3 s to answer', () => {
+    const t = TestMember.linkedTo('a')
+    t.until(() => t.status('a') === 'dead')
+    t.gossip('b', record('a', { incarnation: 9 }))
+    expect(t.until(() => t.status('a') === 'dead')).toBeGreaterThanOrEqual(3_000)
+  })
+})
+
 describe('a member that has seen many crashes', () => {
   function withDead(count: number): TestMember {
     const t = new TestMember()

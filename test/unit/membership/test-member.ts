@@ -13,6 +13,7 @@ import { record } from '../../member-record.ts'
 export class TestMember {
   nowMs = 1_000
   awaited = false
+  graceMs = 0
   readonly stats = new Stats()
   readonly protocol: Protocol
   /** Peers that answer at once and always have the same view. */
@@ -109,7 +110,7 @@ export class TestMember {
   }
 
   tick(): Effect[] {
-    return this.step({ type: 'tick', awaited: this.awaited, graceMs: 0 })
+    return this.step({ type: 'tick', awaited: this.awaited, graceMs: this.graceMs })
   }
 
   /** Passes time in ticks of 200 ms, like the driver. Returns all effects. */
