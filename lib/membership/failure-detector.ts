@@ -17,7 +17,8 @@
  * chance. Otherwise members that started together would all ping the same peer, and return to it minutes later. With
  * chance, some member always pings the dead one, and the ones that it asks ping it too.
  *
- * The time in which this process stood still does not count, because answers may lie unread in its sockets.
+ * The time in which this process stood still does not count, because answers may lie unread in its sockets. A starved
+ * process adds a grace to all times but that of the suspect (`starvation.ts`).
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { MemberTable } from './member-table.ts'
@@ -202,7 +203,7 @@ export class FailureDetector {
     const { graceMs } = this.#memberTable
     const isDue =
       silentMs >= PING_TIMEOUT_MS + graceMs && nowMs - peerState.lastInquiryAtMs >= INQUIRY_EVERY_MS + graceMs
-    if (isDue && this.#watched.has(peerState)) this.#inquire(peerState, nowMs)
+    if (isDue && peerState.inquiry === undefined && this.#watched.has(peerState)) this.#inquire(peerState, nowMs)
   }
 
   /** Asks a few other members whether they hear the peer. So a broken path between two members costs neither its place. */

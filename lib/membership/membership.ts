@@ -191,6 +191,11 @@ export class Membership {
     return this.#discovery.named
   }
 
+  /** See `Starvation.deathDelayMs`. */
+  get deathDelayMs(): number {
+    return this.#starvation.deathDelayMs(this.#deps.clock.monotonic())
+  }
+
   /** See `Refusals`. */
   get refusedBy(): number {
     return this.#discovery.refusedBy

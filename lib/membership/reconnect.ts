@@ -32,10 +32,7 @@ const RELAYS_MAX = 3
 const DIRECT_EVERY_MS = 10_000
 /** A peer is dialled although it has a link, if it is silent for so long. A new link is up before it is a suspect. */
 const SILENT_LINK_MS = 1_500
-/**
- * After so many failures, a departed member is dialled only where a member has answered before. And a starved member
- * believes that the path is broken.
- */
+/** After so many failures, a departed member is dialled only where a member has answered before. */
 const FAILURES_MAX = 5
 
 export class Reconnects {
@@ -91,9 +88,9 @@ export class Reconnects {
   }
 
   /** Asks a few members to relay a link to a present member that this one cannot reach. */
-  relay({ peer, isLinked, dialFailures }: PeerState): void {
+  relay({ peer, isLinked }: PeerState): void {
     // The dials of a starved member fail on good paths too, and a relayed one takes the time of three members.
-    if (this.#memberTable.graceMs > 0 && dialFailures < FAILURES_MAX) return
+    if (this.#memberTable.graceMs > 0) return
     if (isLinked || this.#memberTable.hasLeft || !isPresentIn(this.#memberTable.view, peer)) return
     const relays = this.#memberTable.someLinked(RELAYS_MAX, other => other.relay === undefined)
     if (relays.length > 0) this.#memberTable.do({ type: 'relay', peer, relays })

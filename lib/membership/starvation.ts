@@ -8,9 +8,12 @@
  *
  * One stall teaches nothing, however long it was. The machine may have slept. So the second longest one counts.
  */
+import { TAKEOVER_MS } from './peer-state.ts'
 
-/** A shorter wait for the processor leaves enough time for the answer to a ping. */
-const STALL_MS_MIN = 300
+/** After shorter waits, peers still answer before they count as dead. A grace would only delay the takeovers. */
+const BEGINS_MS = 2_000
+/** The starvation lasts while waits are this long. Otherwise it would come back, because the links are not made yet. */
+const LASTS_MS = 300
 const REMEMBERED_MS = 20_000
 /** An inquiry passes four event loops before its answer is back. */
 const GRACE_PER_STALL = 4
@@ -18,14 +21,26 @@ const GRACE_MS_MAX = 20_000
 
 export class Starvation {
   #stalls: readonly { readonly ms: number; readonly atMs: number }[] = []
+  #graceMs = 0
+  #starvedAtMs = Number.NEGATIVE_INFINITY
 
   /** A tick ran this late, and the process has computed for `processorMs` since the last one. Returns the grace. */
   ticked(lateMs: number, processorMs: number, nowMs: number): number {
     const stall = { ms: lateMs - processorMs, atMs: nowMs }
-    if (stall.ms < STALL_MS_MIN && this.#stalls.length === 0) return 0
+    if (stall.ms < LASTS_MS && this.#stalls.length === 0) return 0
     this.#stalls = [...this.#stalls, stall]
-      .filter(({ ms, atMs }) => ms >= STALL_MS_MIN && nowMs - atMs < REMEMBERED_MS)
+      .filter(({ ms, atMs }) => ms >= LASTS_MS && nowMs - atMs < REMEMBERED_MS)
       .sort((a, b) => b.ms - a.ms)
-    return Math.min(GRACE_PER_STALL * (this.#stalls[1]?.ms ?? 0), GRACE_MS_MAX)
+    const usualMs = this.#stalls[1]?.ms ?? 0
+    const isStarved = usualMs >= (this.#graceMs > 0 ? LASTS_MS : BEGINS_MS)
+    this.#graceMs = isStarved ? Math.min(GRACE_PER_STALL * usualMs, GRACE_MS_MAX) : 0
+    if (isStarved) this.#starvedAtMs = nowMs
+    return this.#graceMs
+  }
+
+  /** A death that is declared now may be so late: the inquiry has begun after one grace, and has lasted for another. */
+  deathDelayMs(nowMs: number): number {
+    const mayBeLate = nowMs - this.#starvedAtMs < GRACE_MS_MAX + TAKEOVER_MS
+    return mayBeLate ? 2 * GRACE_MS_MAX : 0
   }
 }

@@ -43,7 +43,7 @@ export interface PartitionChange {
 }
 
 export interface PartitionMapDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock' | 'meshClock'> {
-  readonly membership: Pick<Membership, 'view' | 'peers'>
+  readonly membership: Pick<Membership, 'view' | 'peers' | 'deathDelayMs'>
   readonly minMembers: number
   readonly tableOf?: typeof buildTable | undefined
 }
@@ -79,6 +79,7 @@ export class PartitionMap {
       hasEnded: peer => statusOf(peer) === 'left' || membership.peers.hasEnded(peer),
       countMembers: () => this.table.ids.length,
       sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
+      deathDelayMs: () => membership.deathDelayMs,
       nowMs: () => deps.meshClock.now()
     })
     this.partitioner = new Partitioner(deps.mesh)

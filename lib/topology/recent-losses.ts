@@ -57,6 +57,8 @@ export interface RecentLossesDeps {
   /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
   readonly sinceStallMs: () => number
+  /** This member may have declared a death so much later, because it was starved (PROTOCOL M4). */
+  readonly deathDelayMs: () => number
   readonly nowMs: () => number
 }
 
@@ -112,6 +114,10 @@ export class RecentLosses {
     this.#deps = deps
   }
 
+  get #togetherMs(): number {
+    return TOGETHER_MS + this.#deps.deathDelayMs()
+  }
+
   // ── losses and stalls that this member sees ──
 
   /** `hasReturned`: one of the new members counted as dead. */
@@ -132,9 +138,9 @@ export class RecentLosses {
   #departed(id: PeerId, table: PartitionTable, atMs: number): void {
     const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
-    const first = earlier !== undefined && atMs - earlier.atMs <= TOGETHER_MS ? earlier.tables[0] : undefined
-    const beforeReturn = atMs - this.#wokeMs <= TOGETHER_MS ? this.#beforeReturn : undefined
-    const isAfterStall = sinceStallMs() <= TOGETHER_MS
+    const first = earlier !== undefined && atMs - earlier.atMs <= this.#togetherMs ? earlier.tables[0] : undefined
+    const beforeReturn = atMs - this.#wokeMs <= this.#togetherMs ? this.#beforeReturn : undefined
+    const isAfterStall = sinceStallMs() <= this.#togetherMs
     // Without this member, a table of two has one holder for all keys. That is true only if the mesh had no third member,
     // and if `minMembers` has let the other one serve alone.
     const mayBeAlone = minMembers <= 1 && this.#lostAfterStall().every(other => other === id)
@@ -276,7 +282,7 @@ export class RecentLosses {
       for (const table of tables) {
         const holders = table.replicas(partition).slice(0, backups + 1)
         const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
-        if (lastMs - atMs <= TOGETHER_MS && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
+        if (lastMs - atMs <= this.#togetherMs && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
           latest = { partition, backups, holders, atMs: lastMs }
       }
     return latest

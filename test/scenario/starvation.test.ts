@@ -1,7 +1,7 @@
 /** A member that waits for the processor again and again gives its peers more time (PROTOCOL M4). */
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { formed, mesh, times } from './story.ts'
+import { errorOf, formed, keyOf, mesh, products, times, withProducts } from './story.ts'
 
 const idsIn = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
@@ -32,6 +32,13 @@ describe('members that share too little processor time', () => {
     expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0, 0, 0])
   })
 
+  it('go on giving more time while shorter stalls follow', async () => {
+    const t = await starved(3, 7_338)
+    for (const _ of times(16, i => i)) await stall(t, [0, 1, 2], 1_500)
+    await stall(t, [2], 5_000)
+    expect(mesh(t, 2).stats().deathsRefutedTotal).toBe(0)
+  })
+
   it('find a crash at once', async () => {
     const t = await starved(3, 7_331)
     t.crash(2)
@@ -48,17 +55,43 @@ describe('members that share too little processor time', () => {
     expect(idsIn(t, 0)).not.toContain('member-2')
   })
 
-  it('get a relay for a broken path in the end', async () => {
+  it('find it too if the stalls go on', async () => {
+    const t = await starved(5, 7_336)
+    t.losePower(4)
+    for (const _ of times(20, i => i)) {
+      await stall(t, [0, 1, 2, 3], 2_200)
+      await t.run('2s')
+    }
+    expect(idsIn(t, 0)).not.toContain('member-4')
+  })
+
+  it('get a relay for a broken path when they have time again', async () => {
     const t = await starved(3, 7_333)
     t.cut([0], [1])
-    for (const _ of times(40, i => i)) await stall(t, [0, 1, 2], 600)
+    await t.run('25s')
     expect(mesh(t, 0).members.find(({ id }) => id === 'member-1')?.relay).toBe('member-2')
   })
+})
+
+it('a starved member that wakes and is cut off builds nothing on its old values (Q8)', async () => {
+  const t = await withProducts(3, 7_337, { backups: 1 })
+  const key = keyOf(t, 0)
+  await t.until(products(t, 0).set(key, 'old'))
+  await stall(t, [0], 2_400)
+  t.pause(0)
+  await t.run('5s')
+  await t.until(products(t, 2).set(key, 'new'))
+  t.cut([0], [1, 2])
+  t.resume(0)
+  await t.run('30s')
+  const update = products(t, 0).update(key, value => `${value}, updated`)
+  expect(await errorOf(t, update)).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
 
 describe('a member gives no more time', () => {
   it.each<[string, (t: Cluster) => Promise<unknown>]>([
     ['after one stall', t => stall(t, [0], 2_200)],
+    ['after short stalls', t => stall(t, [0], 1_800).then(() => stall(t, [0], 1_800))],
     [
       '20 s after its stalls',
       async t => {

@@ -193,7 +193,7 @@ describe('a dial', () => {
 })
 
 describe('a starved member', () => {
-  it('dials each lost peer at once, repeats two dials at a time, and asks for no relay yet', () => {
+  it('dials each lost peer at once, repeats two dials at a time, and asks for no relay', () => {
     const lost = ids('p', 6)
     const t = TestMember.meeting('relay', ...lost)
     t.graceMs = 10_000

@@ -14,7 +14,7 @@ function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspect
   const isSuspect = (id: string): boolean => suspects.has(id)
   const hasEnded = (id: string): boolean => ended.has(id)
   const deps = { self: 'us', isGone, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
-  return new RecentLosses({ ...deps, minMembers: 1, sinceStallMs })
+  return new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
 }
 
 const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
@@ -48,7 +48,7 @@ it('a table is dropped when its departure is over, even if no other table follow
   let nowMs = 0
   const [yes, no] = [() => true, () => false]
   const deps = { self: 'us', isGone: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
-  const losses = new RecentLosses({ ...deps, minMembers: 1, sinceStallMs })
+  const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
   const before = held('a', 'b', 'us')
   losses.tableChanged(before, held('us'))
   nowMs = 120_000
@@ -63,7 +63,7 @@ it('reads of old records share one look at the losses, until a new table comes o
   const isGone = vi.fn((id: string) => lost.has(id))
   const isSuspect = (id: string): boolean => suspects.has(id)
   const deps = { self: 'us', isGone, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
-  const losses = new RecentLosses({ ...deps, minMembers: 1, sinceStallMs: () => 0 })
+  const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs: () => 0 })
   losses.woke(false)
   expect(losses.mayBeReplaced(WANTED)).toBe(false)
   suspects.add('b')
