@@ -1,7 +1,7 @@
 /** A member that waits for the processor again and again gives its peers more time (PROTOCOL M4). */
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, formed, keyOf, mesh, products, times, withProducts } from './story.ts'
+import { formed, keysOf, mesh, orOurError, products, times, withProducts } from './story.ts'
 
 const idsIn = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
@@ -75,17 +75,19 @@ describe('members that share too little processor time', () => {
 
 it('a starved member that wakes and is cut off builds nothing on its old values (Q8)', async () => {
   const t = await withProducts(3, 7_337, { backups: 1 })
-  const key = keyOf(t, 0)
-  await t.until(products(t, 0).set(key, 'old'))
+  const keys = keysOf(t, 0, 30)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
   await stall(t, [0], 2_400)
   t.pause(0)
   await t.run('5s')
-  await t.until(products(t, 2).set(key, 'new'))
-  t.cut([0], [1, 2])
+  await t.until(products(t, 2).setMany(keys.map(key => [key, 'new'])))
   t.resume(0)
+  // It trusts its view again, and has not got the new values yet.
+  await t.run(5)
+  t.cut([0], [1, 2])
   await t.run('30s')
-  const update = products(t, 0).update(key, value => `${value}, updated`)
-  expect(await errorOf(t, update)).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
+  const updates = keys.map(key => orOurError(products(t, 0).update(key, value => `${value}, updated`)))
+  expect(await t.until(Promise.all(updates))).not.toContain('old, updated')
 })
 
 describe('a member gives no more time', () => {
