@@ -25,7 +25,7 @@ const REDIAL_SELDOM_MS = 30_000
 const DIALS_MAX = 64
 /** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
 const DIALS_MAX_FOR_ABSENT = 32
-/** A dial that times out costs both ends as much as one that succeeds. So a starved member repeats few at a time. */
+/** A dial that times out still takes the processor time of both ends. So a starved member repeats few at a time. */
 const DIALS_MAX_IF_STARVED = 2
 const RELAYS_MAX = 3
 /** A peer with a relayed or silent link is dialled this often. New links must not keep a silent peer alive for ever. */
