@@ -13,7 +13,7 @@ const REPORT = `const report = reportOf(reply.json);
     const greeted = speaks >= 2 && await this.#deps.client.ask(peer, { type: 'greet' }, { timeoutMs });
     return { ...report, release: reply.release, words: greeted.words };`
 
-const PLACEMENT = `#tableOf(placed, before, members = this.view.present()) {
+const PLACEMENT = `#tableOf(placed, known, members = this.view.present()) {
     if (members.every(({ speaks }) => speaks >= 2))
       placed = placed.map(member => ({ ...member, seat: 'new ' + (member.seat ?? member.id) }));`
 
@@ -35,12 +35,12 @@ const EDITS: readonly Edit[] = [
     REPORT
   ],
   // Most keys get another primary.
-  ['topology/partition-map.js', '#tableOf(placed, before) {', PLACEMENT],
+  ['topology/partition-map.js', '#tableOf(placed, known) {', PLACEMENT],
   // The next table has the new rule when the last old member begins to leave. So the records move first (PROTOCOL P5).
   [
     'topology/partition-map.js',
-    ', nextBefore);',
-    ', nextBefore, view.present().filter(m => m.weight === 0 || m.nextWeight > 0));'
+    ', [nextBefore, before, after]);',
+    ', [nextBefore, before, after], view.present().filter(m => m.weight === 0 || m.nextWeight > 0));'
   ]
 ]
 
