@@ -2,17 +2,17 @@
  * Notices that this process gets too little processor time, and says how much more time its peers get for that
  * (PROTOCOL M4).
  *
- * Processes that share a machine or a limit are starved together. Without more time, their failure detectors keep them so:
+ * Processes that share a machine or a limit are starved together. Their failure detectors then make it worse:
  *
  *   late answers ─▶ inquiries, deaths and closed links ─▶ new tables, and dials that time out ─▶ later answers
  *
- * One stall teaches nothing, however long it was. The machine may have slept. So the second longest one counts.
+ * One long stall may only be a sleep of the machine. So the second longest stall counts.
  */
 import { TAKEOVER_MS } from './peer-state.ts'
 
 /** After shorter waits, peers still answer before they count as dead. A grace would only delay the takeovers. */
 const BEGINS_MS = 2_000
-/** The starvation lasts while waits are this long. Otherwise it would come back, because the links are not made yet. */
+/** A process stays starved while its waits are this long. It needs the grace until its links are up again. */
 const LASTS_MS = 300
 const REMEMBERED_MS = 20_000
 /** An inquiry passes four event loops before its answer is back. */
