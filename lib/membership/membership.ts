@@ -417,6 +417,7 @@ export class Membership {
       this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
       if (this.self.weight > 0 && this.view.present().length > 1) this.#busyWarning.ticked(lateMs, computedMs, nowMs)
+      if (graceMs > 0 && this.#others > 0) this.#busyWarning.starved()
       this.#noticeLapse()
       this.tickedWallMs = clock.wall()
       this.#stepHeard(sinceMs)

@@ -1,5 +1,5 @@
 /**
- * Warns the operator once if the event loop of this process runs late again and again. Other members then wait for the
+ * Warns the operator if the event loop of this process runs late again and again. Other members then wait for the
  * keys of this one, and nothing in their own logs says why.
  *
  * The processor time tells who is to blame. An event loop that is blocked by its own code computes for as long as it is
@@ -14,14 +14,16 @@ const WINDOW_MS = 60_000
 const LATE_TICKS_MAX = 15
 
 const BLOCKED = `the event loop of this process was blocked for more than ${LATE_MS} ms again and again in the last minute, and other processes wait for its keys meanwhile; look for what blocks it, or give the keys a thread of their own with createMesh({ thread: true })`
-const STARVED = `this process gets too little processor time: it ran more than ${LATE_MS} ms late again and again in the last minute, though it computed little, and other processes wait for its keys meanwhile; give its machine or container more processor time. If there is enough, look for calls that wait, such as execSync`
+const STARVED =
+  'this process gets too little processor time: it ran late again and again in the last minute, though it computed little, and other processes wait for its keys meanwhile; give its machine or container more processor time. If there is enough, look for calls that wait, such as execSync'
 
 export class BusyWarning {
   readonly #log: Logger
   #windowFromMs = 0
   /** The late ticks in this window, and the sums of their delays and of the processor time. */
   #late = { ticks: 0, ms: 0, processorMs: 0 }
-  #hasWarned = false
+  /** Each message is said once. */
+  readonly #said = new Set<string>()
 
   constructor(log: Logger) {
     this.#log = log
@@ -33,13 +35,22 @@ export class BusyWarning {
       this.#windowFromMs = nowMs
       this.#late = { ticks: 0, ms: 0, processorMs: 0 }
     }
-    if (lateMs < LATE_MS || this.#hasWarned) return
+    if (lateMs < LATE_MS) return
     this.#late.ticks++
     this.#late.ms += lateMs
     this.#late.processorMs += processorMs
     if (this.#late.ticks < LATE_TICKS_MAX) return
-    this.#hasWarned = true
-    const isStarved = this.#late.processorMs < this.#late.ms / 2
-    this.#log.warn({ code: 'CACHEMESH_BUSY' }, isStarved ? STARVED : BLOCKED)
+    this.#say(this.#late.processorMs < this.#late.ms / 2 ? STARVED : BLOCKED)
+  }
+
+  /** A few long waits have begun a grace (PROTOCOL M4). The operator must know why a lost machine is found late. */
+  starved(): void {
+    this.#say(STARVED)
+  }
+
+  #say(message: string): void {
+    if (this.#said.has(message)) return
+    this.#said.add(message)
+    this.#log.warn({ code: 'CACHEMESH_BUSY' }, message)
   }
 }

@@ -126,6 +126,20 @@ describe('a member whose event loop runs late again and again', () => {
     expect(warnings[0]?.message).not.toContain('thread')
   })
 
+  it('warns as soon as two long waits delay the search for lost machines', async () => {
+    const { t, warnings } = collectWarnings(2)
+    const warnedAfterStall = async (): Promise<readonly string[]> => {
+      await t.run('5s')
+      t.pause(0)
+      await t.run('2400ms')
+      t.resume(0)
+      await t.run('1s')
+      return warnings.map(({ message }) => message)
+    }
+    expect(await warnedAfterStall()).toEqual([])
+    expect(await warnedAfterStall()).toEqual([expect.stringContaining('gets too little processor time')])
+  })
+
   it('does not warn if the delays are short, or if nobody else is there', async () => {
     expect(await warningsWhileLate(2, 40)).toEqual([])
     expect(await warningsWhileLate(1, 200)).toEqual([])
