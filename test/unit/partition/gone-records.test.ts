@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { NOTHING_GONE } from '../../../lib/partition/state/entries.ts'
-import { goneOf, joined, mayBeGone } from '../../../lib/partition/state/gone-records.ts'
+import { GoneRecords, goneOf, joined, mayBeGone } from '../../../lib/partition/state/gone-records.ts'
 
 it('remembers a version for eight caches, and forgets no loss of further ones', () => {
   const losses = Array.from({ length: 20 }, (_, i) => ({ namespace: `cache ${i}`, stamp: 1 + ((7 * i) % 20) }))
@@ -8,4 +8,15 @@ it('remembers a version for eight caches, and forgets no loss of further ones', 
   expect(gone.caches).toHaveLength(8)
   expect(losses.filter(loss => !mayBeGone(gone, loss))).toEqual([])
   expect([12, 13].map(stamp => mayBeGone(gone, { namespace: 'other', stamp }))).toEqual([true, false])
+})
+
+it.each([
+  ['forgets a cleared record when its primary tells of that loss', { stamp: 5, position: 11 }, []],
+  ['remembers it if the loss is of an older version', { stamp: 4, position: 11 }, [5]],
+  ['remembers it if it had followed that loss before', { stamp: 5, position: 10 }, [5]]
+])('a follower %s', (_, { stamp, position }, remembered) => {
+  const gone = new GoneRecords()
+  gone.clearedAhead({ namespace: 'n', stamp: 5 })
+  gone.followed(goneOf({ namespace: 'n', stamp }, position), 10)
+  expect(gone.takeCleared().caches.map(loss => loss.stamp)).toEqual(remembered)
 })

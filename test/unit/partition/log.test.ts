@@ -1,7 +1,7 @@
-/** The log of a partition with more records than any message lists one by one. */
+/** The log of a partition, in the real store. */
 import { expect, test } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
-import { StoreLog, type StoreLogDeps } from '../../../lib/partition/log.ts'
+import { StoreLog } from '../../../lib/partition/log.ts'
 import { FrameBuilder, readFrame } from '../../../lib/rpc/frame.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
@@ -29,7 +29,9 @@ function logOf(count: number) {
     lifetime: undefined
   })
   for (let i = 0; i < count; i++) store.put(record(i))
-  return { store, log: new StoreLog(fake<StoreLogDeps>({ store, onDropped: () => {}, onMerged: () => {} })) }
+  const [onDropped, onMerged] = [() => {}, () => {}]
+  const log = new StoreLog(fake({ store, meshClock: fake({ now: () => 0 }), writeLog: fake({}), onDropped, onMerged }))
+  return { store, log, record }
 }
 
 test('a member drops exactly the records that another log no longer has, however many there are', () => {
@@ -57,4 +59,11 @@ test('a member drops exactly the records that another log no longer has, however
   })
   expect(dropped.map(({ key }) => key)).toEqual(gone)
   expect(own.store.size).toBe(RECORDS - gone.length)
+})
+
+test('a member adopts no record that it has cleared, so that is no new loss', () => {
+  const { store, log, record } = logOf(0)
+  store.addRangeTombstone({ kind: 'prefix', namespace: 'n', text: '', stamp: 5, atMs: 0 })
+  const adopted = [1, 7].map(position => log.adopt(0, { position, record: record(position), writes: [] }))
+  expect(adopted).toEqual([false, true])
 })

@@ -216,3 +216,13 @@ test('a backup gets prints if the primary begins with a log that has lost a reco
   partition.otherLogs.fetched('c', { entries, isComplete: true, gone, prints: undefined })
   expect(partition.followers.partFor('b', 9)?.prints).toHaveLength(1)
 })
+
+test('a backup that still catches up counts no ended record behind its last complete part', () => {
+  const backup = partitionAt('b', emptyLog())
+  const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
+  const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1, gone: undefined }
+  backup.followed({ ...part, start, position: 5, isComplete: true })
+  backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
+  for (const position of [5, 9]) backup.recordEnded(position, { namespace: 'n', stamp: position })
+  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
+})

@@ -45,6 +45,16 @@ describe('a range tombstone', () => {
     expect(store.record('n', 'sa')).toBeUndefined()
   })
 
+  it('counts a value as cleared, also if a tombstone stays for another region', () => {
+    const cleared = vi.fn()
+    store.removalHooks.cleared = cleared
+    store.keepNewsFor({ isUntold: () => true, forgotten: () => {} })
+    store.put({ ...record('sa', 5), isNews: true })
+    store.addRangeTombstone(tombstone('sa', 9))
+    for (const _ of [1, 2]) expect(store.record('n', 'sa')?.kind).not.toBe('value')
+    expect([store.size, cleared.mock.calls.map(([, , loss]) => loss)]).toEqual([1, [{ namespace: 'n', stamp: 5 }]])
+  })
+
   it('covers the array keys that begin with the same parts', () => {
     for (const key of ['a[1]', 'a[1,2]', 'a[12]']) store.put(record(key, 5))
     store.addRangeTombstone(tombstone('a[1]', 9))
