@@ -29,7 +29,7 @@ export interface Member {
 export function memberOf(
   record: MemberRecord,
   self: string,
-  topology: Pick<Topology, 'nameOf' | 'relayOf' | 'isSuspected'>
+  topology: Pick<Topology, 'nameOf' | 'relayOf' | 'isSuspect'>
 ): Member {
   const { id, addresses, zone, host, pid, weight, status } = record
   return {
@@ -40,7 +40,7 @@ export function memberOf(
     host,
     pid,
     weight,
-    status: status !== 'alive' ? 'leaving' : topology.isSuspected(id) ? 'suspect' : 'alive',
+    status: status !== 'alive' ? 'leaving' : topology.isSuspect(id) ? 'suspect' : 'alive',
     self: id === self,
     relay: topology.relayOf(id)
   }

@@ -50,7 +50,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
     const leftMs = endMs - clock.monotonic()
     if (leftMs <= 0) break
     if (member === undefined || !topology.isReachable(member)) {
-      await topology.change(leftMs)
+      await topology.nextChange(leftMs)
       continue
     }
     const reply = await replyOf(deps, member, requestTo(member, leftMs), leftMs)

@@ -101,7 +101,7 @@ export class Broadcast {
     while (topology.dataMembers().length === 0) {
       topology.checkOpen()
       if (leftMs() <= 0) throw noDataMember(definition)
-      await topology.change(leftMs())
+      await topology.nextChange(leftMs())
     }
   }
 

@@ -272,7 +272,7 @@ export class Read implements OpenRead {
     // Looked up again, because another member may have become primary while backups were asked.
     const primary = topology.primaryOf(this.partition)
     if (primary === undefined || !topology.isReachable(primary))
-      return this.#nextAfter(topology.change(Math.min(this.#leftMs, CHANGE_WAIT_MS_MAX)))
+      return this.#nextAfter(topology.nextChange(Math.min(this.#leftMs, CHANGE_WAIT_MS_MAX)))
     const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#replied(primary, reply))
     if (primary === topology.self) this.#askSelf(onReply)
     else this.#askPeer(primary, onReply)
@@ -345,11 +345,11 @@ export class Read implements OpenRead {
     if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
     const { topology } = this.#deps
     this.#misroutes++
-    if (primary === topology.self) return this.#nextAfter(topology.change(VIEW_SYNC_MS_MAX))
+    if (primary === topology.self) return this.#nextAfter(topology.nextChange(VIEW_SYNC_MS_MAX))
     this.#wayThroughBackups()?.treatAsBackup(primary)
     // No pause before the first round of backups. Otherwise the 100 ms pass, and the read calls the origin.
     if (this.#misroutes === 2) return this.#next()
-    const changed = topology.change(VIEW_SYNC_MS_MAX)
+    const changed = topology.nextChange(VIEW_SYNC_MS_MAX)
     this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)
   }
 

@@ -72,7 +72,7 @@ export class PlannedChanges {
     const needsCopies = (): boolean =>
       !isOver && (weight === 0 ? topology.nextTable().ids.length > 0 : !(hasReturned && topology.isServed()))
     const watch = async (): Promise<void> => {
-      while (needsCopies()) await topology.change(KEEP_MS_MAX)
+      while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)
     }
     const ask = async (): Promise<void> => {
       while (needsCopies() && !(await this.#areAllReady(weight, untilMs, hasReturned))) {

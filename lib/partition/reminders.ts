@@ -48,7 +48,7 @@ export class Reminders {
     const { clock, topology, self } = this.#deps
     const lacksOne = this.#deps.tombstoneNews.watch()
     const tellTheRest = (): boolean => {
-      const rest = topology.dataMembers().filter(({ id }) => id !== self && !topology.isSuspected(id) && lacksOne(id))
+      const rest = topology.dataMembers().filter(({ id }) => id !== self && !topology.isSuspect(id) && lacksOne(id))
       this.#tellOfTombstones(rest)
       return rest.length === 0
     }

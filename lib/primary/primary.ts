@@ -30,7 +30,10 @@ type Removal = Pick<ChangeOf<'remove'>, 'namespace' | 'key' | 'soft' | 'row' | '
 export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
   readonly store: Store
   readonly changeRules: readonly ChangeRules[]
-  readonly partitions: Pick<Partitions, 'changed' | 'whenReady' | 'isSyncing' | 'isSilent' | 'isTaken' | 'mayBeOld'>
+  readonly partitions: Pick<
+    Partitions,
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isTaken' | 'mayBeOld'
+  >
   readonly near: Pick<NearCaches, 'changed'>
 }
 
@@ -125,7 +128,7 @@ export class Primary {
     if (here !== undefined && !this.#mayBeOld(here)) return undefined
     // An invalid key throws here, and not later in the callback.
     decodeKey(key)
-    if (partitions.isSilent(partition)) return undefined
+    if (partitions.awaitsOnlyCutOff(partition)) return undefined
     let withdraw: Cancel | undefined
     let isOver = false
     const waitMs = Math.max(READ_WAIT_MS_MAX, topology.movingMs(partition))

@@ -262,12 +262,12 @@ export class Topology {
   }
 
   /** The peer has not answered for 2.5 s, and nobody hears it. So it counts for nothing. */
-  isSuspected(peer: PeerId): boolean {
+  isSuspect(peer: PeerId): boolean {
     return this.#membership.peers.isSuspect(peer)
   }
 
   /** See `Membership.sinceLastFrameMs`. */
-  silentMs(peer: PeerId): number {
+  sinceLastFrameMs(peer: PeerId): number {
     return this.#membership.sinceLastFrameMs(peer)
   }
 
@@ -278,7 +278,7 @@ export class Topology {
 
   /** The peer has no link, or nobody hears it. So it is not merely slow. */
   isCutOff(peer: PeerId): boolean {
-    return !this.isReachable(peer) || this.isSuspected(peer)
+    return !this.isReachable(peer) || this.isSuspect(peer)
   }
 
   // ── waiting ──
@@ -289,7 +289,7 @@ export class Topology {
   }
 
   /** Resolves at the next call of `changed`, or after `ms`. */
-  change(ms: number): Promise<void> {
+  nextChange(ms: number): Promise<void> {
     return new Promise(resolve => {
       const wake = (): void => {
         this.#waiters.delete(wake)

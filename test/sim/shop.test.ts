@@ -36,14 +36,14 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a reader that neither asks backups nor waits for a new primary', async () => {
-    const { replicasOf, change } = Topology.prototype
+    const { replicasOf, nextChange } = Topology.prototype
     plant(Topology.prototype, 'replicasOf', function (this: Topology, partition, backups) {
       // Followers still get their copies.
       return replicasOf.call(this, partition, backups === undefined ? undefined : 0)
     })
-    plant(Topology.prototype, 'change', function (this: Topology, ms) {
+    plant(Topology.prototype, 'nextChange', function (this: Topology, ms) {
       // A member that joins or leaves waits for changes too.
-      if (this.state !== 'ready') return change.call(this, ms)
+      if (this.state !== 'ready') return nextChange.call(this, ms)
       return Promise.reject(new MeshError('ERR_MESH_UNAVAILABLE', 'planted'))
     })
     await expectFound(/^reachable values are read/, { ...SHOP, powerLoss: true })

@@ -6,7 +6,7 @@ import { ManualClock } from '../rpc/manual-clock.ts'
 
 it('a write from the smaller side of a split is confirmed only when the returned members have told their logs', () => {
   let hearsEnough = false
-  const topology = { replicasOf: () => ['self', 'backup'], isSuspected: () => false, hearsEnough: () => hearsEnough }
+  const topology = { replicasOf: () => ['self', 'backup'], isSuspect: () => false, hearsEnough: () => hearsEnough }
   const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
   const partition = { role: 'primary', isComplete: true, followers: { heldOf: () => 1 } }
   const onEnd = vi.fn()
