@@ -92,6 +92,8 @@ export interface Knobs {
   readonly machinePauses: boolean
   /** Faults end one after the other, so that members wake behind a split, or stay paused when it ends. */
   readonly partialEnds: boolean
+  /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
+  readonly starved: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -152,7 +154,8 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     renewals: half(),
     stalls: half() || half(),
     machinePauses: half(),
-    partialEnds: half()
+    partialEnds: half(),
+    starved: false
   }
 }
 
@@ -177,7 +180,7 @@ export function isPeaceful(knobs: Knobs): boolean {
   const { crash, split, oneWay, pause, loss, lostLinks, powerLoss, brokenPaths, slowLoops, lateWrites } = knobs
   const isCutOff = split || oneWay || loss || lostLinks || brokenPaths
   const hasStalls = knobs.shop && knobs.renewals && knobs.stalls
-  return !(isCutOff || hasStalls || crash || powerLoss || pause || slowLoops || lateWrites)
+  return !(isCutOff || hasStalls || crash || powerLoss || pause || slowLoops || lateWrites || knobs.starved)
 }
 
 export const ZONES = 2

@@ -65,7 +65,7 @@ function currentCommit(): string {
 
 function failureOf({ seed, violation, knobs }: Run): string {
   const mode = (['regions', 'deploys', 'restarts', 'splits', 'stalls'] as const).find(name => args[name])
-  const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}`
+  const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}${args.knobs === undefined ? '' : ` --knobs '${args.knobs}'`}`
   return `\nFAILED seed ${seed} at commit ${currentCommit()}\n  ${violation?.stack}\n  knobs ${knobs}\n  replay: ${command}\n`
 }
 

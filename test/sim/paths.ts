@@ -18,14 +18,17 @@ interface Reachability {
 
 export class Paths {
   readonly #cluster: () => Cluster
+  readonly #isWaiting: (index: number) => boolean
   readonly #brokenAtMs = new Map<string, number>()
   readonly #splits: Period[] = []
   readonly #reachabilities: Reachability[] = []
   /** When each member last reached each other one, directly or through a third one. */
   readonly #reachedMs = new Map<number, Map<number, number>>()
 
-  constructor(cluster: () => Cluster) {
+  /** `isWaiting`: the member waits for the processor now. No path to it is open, as if it were paused. */
+  constructor(cluster: () => Cluster, isWaiting = (_index: number): boolean => false) {
     this.#cluster = cluster
+    this.#isWaiting = isWaiting
   }
 
   /** Must be called often, and after each death of a member. */
@@ -80,7 +83,7 @@ export class Paths {
 
   #isOpen(one: number, other: number): boolean {
     const isReady = [one, other].every(index => this.#cluster().meshes[index]?.state === 'ready')
-    return isReady && this.#cluster().canReach(one, other)
+    return isReady && this.#cluster().canReach(one, other) && ![one, other].some(this.#isWaiting)
   }
 
   #reachabilityNow(): Reachability {

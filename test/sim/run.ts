@@ -54,6 +54,7 @@ import { Losses } from './losses.ts'
 import { Origin } from './origin.ts'
 import { Paths } from './paths.ts'
 import { declareShop, Shop } from './shop.ts'
+import { GRACE_ENDS_MS } from './starvation.ts'
 import { Trouble } from './trouble.ts'
 import { watchStores } from './watch.ts'
 
@@ -130,7 +131,10 @@ class Simulation {
   readonly #clients: Clients
   readonly #shop: Shop
   readonly #ledger: Ledger | undefined
-  readonly #paths = new Paths(() => this.#cluster)
+  readonly #paths = new Paths(
+    () => this.#cluster,
+    index => this.#trouble.starvation.waiting.includes(index)
+  )
   readonly #trouble: Trouble
   /** The memory limit of each member. */
   readonly #memoryBytes: number
@@ -213,7 +217,8 @@ class Simulation {
       await this.#advance(LOST_MS)
       this.#trouble.endFaults()
     }
-    const untilMs = this.#cluster.now + CHAOS_MS
+    if (this.#knobs.starved) void this.#trouble.starvation.begin()
+    const untilMs = this.#cluster.now + CHAOS_MS * (this.#knobs.starved ? 2 : 1)
     this.#isChaos = true
     while (this.#cluster.now < untilMs) {
       if (this.#random.float() < 0.04) this.#trouble.makeFault()
@@ -224,8 +229,13 @@ class Simulation {
     }
     this.#isChaos = false
     this.#trouble.endAllFaults()
-    await this.#advance(SETTLE_MS)
+    await this.#advance(SETTLE_MS + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     this.#tellCheckers(checker => checker.viewsSettled?.(this.#views()))
+    if (
+      this.#liveIndices().some(index => this.#cluster.partsOf(index).membership.peers.isStarved) &&
+      this.#knobs.starved
+    )
+      throw new Violation('a grace ends', `a member is still starved at ${this.#cluster.now}`)
     await this.#checkStoredRecords()
     const state = await this.#settledState()
     this.#tellCheckers(checker => checker.settled?.(state))

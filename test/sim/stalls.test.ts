@@ -9,6 +9,11 @@ withSeeds('members that wake in a split replace nothing that they have missed', 
   expect((await runStalls(seed)).violation, `replay: npm run sim -- --stalls --seed ${seed}`).toBeUndefined()
 })
 
+withSeeds('the same holds while members are starved', { from: 4, count: 2 }, async seed => {
+  const { violation } = await runStalls(seed, { knobs: { starved: true } })
+  expect(violation, `replay: npm run sim -- --stalls --seed ${seed} --knobs '{"starved":true}'`).toBeUndefined()
+})
+
 it('random stalls find a member that trusts its old records', { tags: ['long'] }, async () => {
   plant(RecentLosses.prototype, 'woke', () => {})
   const knobs = { members: 2, splitAfterMs: 0 }

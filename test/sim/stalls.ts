@@ -9,6 +9,7 @@ import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { mesh, orOurError, times } from '../scenario/story.ts'
 import { type History, played, type Run } from './run.ts'
+import { GRACE_ENDS_MS, Starvation } from './starvation.ts'
 
 const KEYS = times(60, i => `key-${i}`)
 const DRAWS_MAX = 1_000
@@ -22,6 +23,8 @@ export interface StallKnobs {
   readonly splitAfterMs: number
   /** One member does this during the split. */
   readonly next: 'nothing' | 'restart' | 'leave' | 'stall'
+  /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
+  readonly starved: boolean
 }
 
 export function runStalls(seed: number, { knobs = {} }: { readonly knobs?: Partial<StallKnobs> } = {}): Promise<Run> {
@@ -46,6 +49,7 @@ class StallHistory implements History {
       stalled: 1 + this.#random.integer(Math.floor(members / 2)),
       splitAfterMs: this.#pick([-5_000, -1_000, 0, 3, 10, 30, 100, 1_000]),
       next: this.#pick(['nothing', 'restart', 'leave', 'stall']),
+      starved: false,
       ...knobs
     }
     this.#members = times(members, index => index)
@@ -67,8 +71,10 @@ class StallHistory implements History {
     // The other half of the lists begins during the stall.
     await this.#add(this.#members, KEYS.slice(KEYS.length / 2), true)
     await this.#t.run('70s')
+    const starvation = new Starvation(this.#t, this.#random.fork('starvation'))
+    if (this.#knobs.starved) await this.#t.until(starvation.begin())
     for (const index of stalled) this.#t.pause(index)
-    await this.#t.run(this.#pick(['5s', '15s']))
+    await this.#t.run(this.#pick(this.#knobs.starved ? ['5s', '15s', '45s'] : ['5s', '15s']))
     await this.#add(awake, KEYS, true)
     const sides = this.#sides(stalled)
     await this.#wakeAndSplit(stalled, sides)
@@ -76,7 +82,8 @@ class StallHistory implements History {
     await this.#disturb(this.#pick(sides))
     for (let round = 0; round < 3; round++) await this.#add(this.#live(), KEYS, false)
     this.#t.heal()
-    await this.#t.run('15s')
+    starvation.end()
+    await this.#t.run(15_000 + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     await this.#judge()
   }
 
@@ -114,9 +121,13 @@ class StallHistory implements History {
   }
 
   async #add(members: readonly number[], keys: readonly string[], mustLast: boolean): Promise<void> {
+    // During a grace, a backup that stalls keeps its place, and the value has no copy.
+    const options = { backupAcks: mustLast && this.#knobs.starved ? 1 : 0 }
     const add = async (key: string): Promise<void> => {
       const item = this.#calls++
-      const list = await orOurError(this.#lists(this.#pick(members)).update(key, now => [...(now ?? []), item]))
+      const list = await orOurError(
+        this.#lists(this.#pick(members)).update(key, now => [...(now ?? []), item], options)
+      )
       if (mustLast && list !== undefined) this.#confirmed.get(key)?.push(item)
     }
     await this.#t.until(Promise.all(keys.map(add)))

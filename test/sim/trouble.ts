@@ -9,6 +9,7 @@ import type { ClientCall } from './checkers/checker.ts'
 import { primaryOfKey } from './inspect.ts'
 import { type Knobs, machineOf, majorityOf, ZONES, zoneOf } from './knobs.ts'
 import type { Losses } from './losses.ts'
+import { Starvation } from './starvation.ts'
 
 const CLOCK_JUMP_MS_MAX = 3_600_000
 const WRONG_CLOCK_MS_MAX = 300_000
@@ -41,6 +42,7 @@ export interface TroubleHooks {
 }
 
 export class Trouble {
+  readonly starvation: Starvation
   readonly #knobs: Knobs
   readonly #cluster: Cluster
   readonly #random: Random
@@ -78,6 +80,7 @@ export class Trouble {
     this.#endRandom = random.fork('ends')
     this.#losses = losses
     this.#hooks = hooks
+    this.starvation = new Starvation(cluster, random.fork('starvation'), () => this.#separationBegan())
   }
 
   /** Members are cut off, paused or slow, until the faults end. */
@@ -108,6 +111,7 @@ export class Trouble {
 
   endAllFaults(): void {
     this.#isOver = true
+    this.starvation.end()
     this.#healNotBeforeMs = 0
     this.#endNow()
   }
@@ -210,10 +214,11 @@ export class Trouble {
     this.#hooks.disturb()
     for (const index of this.#all()) {
       this.#cluster.resume(index)
-      if (this.#knobs.slowLoops) this.#cluster.slow(index, 0)
+      if (this.#knobs.slowLoops && !this.starvation.waiting.includes(index)) this.#cluster.slow(index, 0)
       const isBack = this.#random.float() < 0.7 || this.#knobs.minMembers || this.#remaining().length === 0
       if (!this.#cluster.isAlive(index) && isBack) this.#start(index)
     }
+    if (this.starvation.waiting.length > 0) this.#separationBegan()
   }
 
   #makeMachineFault(): boolean {
