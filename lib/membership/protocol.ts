@@ -152,6 +152,11 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.isSuspect === true
   }
 
+  /** The peer has no link, or has not answered its last ping yet. */
+  isSilent(peer: PeerId): boolean {
+    return this.#memberTable.peerStates.get(peer)?.silentSinceMs !== undefined
+  }
+
   /** See `FailureDetector.isAnySilent`. */
   isAnySilent(nowMs: number): boolean {
     return this.#failureDetector.isAnySilent(nowMs)
@@ -383,7 +388,8 @@ export class Protocol {
     for (const peerState of this.#memberTable.peerStates.values()) {
       const mayPing = isAwaited && peerState.isLinked && pings < PINGS_PER_TICK_MAX
       if (mayPing && this.#pingIfViewDiffers(peerState, nowMs)) pings++
-      if (peerState.contestedDeath !== undefined && nowMs >= peerState.contestedDeath.untilMs)
+      // A suspect gets no grace here. Until the views are equal, the others could make no new backups at this member.
+      if (peerState.contestedDeath !== undefined && (nowMs >= peerState.contestedDeath.untilMs || peerState.isSuspect))
         this.#memberTable.acceptDeath(peerState, nowMs)
       this.#viewSync.tick(peerState, nowMs)
       if (this.#awaitsDialOf(peerState)) this.#failureDetector.fallSilent(peerState, nowMs)

@@ -1,5 +1,6 @@
 /** A member that waits for the processor again and again gives its peers more time (PROTOCOL M4). */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
+import { SimTransport } from '../../lib/sim/network.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { formed, keysOf, mesh, orOurError, products, times, withProducts } from './story.ts'
 
@@ -65,12 +66,34 @@ describe('members that share too little processor time', () => {
     expect(idsIn(t, 0)).not.toContain('member-4')
   })
 
+  it('leave a dead member out of their discovery, until they have time again', async () => {
+    const t = await starved(3, 7_339)
+    const [address] = t.partsOf(2).membership.self.addresses
+    t.crash(2)
+    await t.run('1s')
+    const connect = vi.spyOn(SimTransport.prototype, 'connect')
+    // The dials of the protocol have options.
+    const isDialled = (): boolean => connect.mock.calls.some(([to, options]) => to === address && options === undefined)
+    await t.run('12s')
+    expect(isDialled()).toBe(false)
+    await t.run('20s')
+    expect(isDialled()).toBe(true)
+  })
+
   it('get a relay for a broken path when they have time again', async () => {
     const t = await starved(3, 7_333)
     t.cut([0], [1])
     await t.run('25s')
     expect(mesh(t, 0).members.find(({ id }) => id === 'member-1')?.relay).toBe('member-2')
   })
+})
+
+it('one starved member does not hold up the takeover after a lost machine (M5)', async () => {
+  const t = await formed(4, { seed: 7_340 })
+  for (const _ of times(2, i => i)) await stall(t, [0], 2_400)
+  t.losePower(3)
+  await t.run('5s')
+  expect(idsIn(t, 0)).not.toContain('member-3')
 })
 
 it('a starved member that wakes and is cut off builds nothing on its old values (Q8)', async () => {
