@@ -17,6 +17,9 @@ import type { Context } from '../../topology/context.ts'
 import { mayExist, type PartitionFilter } from './bloom-filter.ts'
 import { FilterQuorum } from './quorum.ts'
 
+/** A member needs five turns to notice a split. With later turns, the majority may have gone on by then. */
+const LATE_MS_MAX = 1_000
+
 export interface ExistsFiltersDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'>,
     Pick<Modules, 'membership' | 'store' | 'partitions' | 'loadRules'> {}
@@ -28,7 +31,11 @@ export class ExistsFilters {
   constructor(deps: ExistsFiltersDeps) {
     this.#deps = deps
     const { clock, links, outbox, membership } = deps
-    this.#quorum = new FilterQuorum(peer => membership.peers.hasEnded(peer))
+    const { peers } = membership
+    this.#quorum = new FilterQuorum(
+      peer => peers.hasEnded(peer),
+      peer => (peers.isSilent(peer) ? peers.lastReceivedAtMs(peer) : Number.POSITIVE_INFINITY)
+    )
     links.up.on(({ peer }) => {
       const members = this.#quorum.lost(clock.monotonic())
       if (members.length > 0) outbox.post(peer, 0, { type: 'lost', members })
@@ -48,7 +55,7 @@ export class ExistsFilters {
 
   /** False only for a key that does not exist. Only the primary of the key can tell. */
   mayExist(namespace: string, key: string): boolean {
-    const { store, partitions, topology, clock, meshClock, stats, loadRules, versions } = this.#deps
+    const { store, partitions, topology, clock, meshClock, stats, loadRules, versions, membership } = this.#deps
     const partition = topology.partitionOf(namespace, key)
     const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
     if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
@@ -56,7 +63,7 @@ export class ExistsFilters {
     if (versions.membersThat(namespace, cache => cache.hasFilter).length === 0) return true
     if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
     if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
-    if (!loadRules.isInformed()) return true
+    if (!loadRules.isInformed() || membership.eventLoopDelayMs > LATE_MS_MAX) return true
     stats.loadsDeniedTotal++
     return false
   }

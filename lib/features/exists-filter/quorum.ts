@@ -33,12 +33,15 @@ interface Lost {
 
 export class FilterQuorum {
   readonly #hasEnded: (id: PeerId) => boolean
+  readonly #heardAtMs: (id: PeerId) => number
   #present: ReadonlySet<PeerId> = new Set()
   readonly #lost = new Map<PeerId, Lost>()
   #joinedAtMs = Number.NEGATIVE_INFINITY
 
-  constructor(hasEnded: (id: PeerId) => boolean) {
+  /** `heardAtMs`: the time of the last frame of a silent member. Infinity for one that answers. */
+  constructor(hasEnded: (id: PeerId) => boolean, heardAtMs = (_id: PeerId): number => Number.POSITIVE_INFINITY) {
     this.#hasEnded = hasEnded
+    this.#heardAtMs = heardAtMs
   }
 
   /** The members that were lost, and may go on behind a split. */
@@ -79,10 +82,13 @@ export class FilterQuorum {
 
   /** It runs before each change too. A restarted process has a new id, so losses that are days apart would add up. */
   #forget(nowMs: number): void {
+    if (this.#lost.size === 0) return
+    // A stall may part two deaths of one split. This member would take itself for the majority after each of them.
+    const heardAllMs = Math.min(nowMs, ...[...this.#present].map(this.#heardAtMs))
     let wasLostLately = false
     for (const [id, lost] of this.#lost) {
       lost.hasEnded ||= this.#hasEnded(id)
-      if (nowMs - lost.atMs < GRACE_MS) wasLostLately = true
+      if (heardAllMs - lost.atMs < GRACE_MS) wasLostLately = true
       else if (lost.hasEnded) this.#lost.delete(id)
     }
     if (this.#lost.size > 0 && !wasLostLately && this.#isMajority()) this.#lost.clear()

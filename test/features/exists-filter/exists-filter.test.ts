@@ -4,6 +4,7 @@ import { Readable } from 'node:stream'
 import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
 import { errorOf, formed, keyOf, mesh, orOurError, replicasOf, times, watch } from '../../scenario/story.ts'
 
@@ -333,6 +334,44 @@ describe('`exists.fill`', () => {
     })
     await t.until(products(t, 0).exists.fill(times(2_000, existingKey)))
     expect(warnings).toEqual(['CACHEMESH_FILTER_FULL'])
+  })
+})
+
+describe('a member that is cut off alone denies no key that the others add', () => {
+  const fresh = times(30, i => `fresh:${i}`)
+
+  async function filled(): Promise<Cluster> {
+    const { t } = await startMesh(3, { seed: 1363 })
+    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    return t
+  }
+
+  it('although it stalls between their deaths', async () => {
+    const t = await filled()
+    t.cut([0], [1])
+    await t.run('2s')
+    t.cut([0], [2])
+    while (mesh(t, 0).members.length === 3) await t.run(1)
+    expect(mesh(t, 0).members).toHaveLength(2)
+    t.pause(0)
+    await t.run('6s')
+    t.resume(0)
+    await t.until(products(t, 1).exists.add(fresh))
+    await t.run('15s')
+    expect(await t.until(products(t, 0).getMany(fresh))).not.toContain(undefined)
+  })
+
+  it('although its turns take 2.4 s', async () => {
+    const t = await filled()
+    t.slow(0, 2_400, { isStarved: true })
+    await t.run(3 * 2_400 - (t.now % 2_400) + 100)
+    t.cut([0], [1, 2])
+    await t.until(products(t, 1).exists.add(fresh))
+    // A caller runs in a turn of its process.
+    const { clock } = (mesh(t, 0) as LocalMember).modules
+    const read = () => Promise.all(fresh.map(key => products(t, 0).get(key)))
+    const rows = new Promise(resolve => clock.after(1, () => clock.defer(() => resolve(read()))))
+    expect(await t.until(rows)).not.toContain(undefined)
   })
 })
 

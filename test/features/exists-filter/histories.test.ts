@@ -8,6 +8,7 @@ import { seededRandom } from '../../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { mesh, orOurError, times } from '../../scenario/story.ts'
 import { withSeeds } from '../../seeds.ts'
+import { Starvation } from '../../sim/starvation.ts'
 
 const SIZE = 5
 const STEPS = 120
@@ -18,7 +19,7 @@ interface Counts {
   denials: number
 }
 
-async function history(seed: number): Promise<Counts> {
+async function history(seed: number, isStarved = false): Promise<Counts> {
   const random = seededRandom(seed)
   const counts: Counts = { wrong: [], confirmed: 0, denials: 0 }
   const t: Cluster = cluster(SIZE, {
@@ -52,6 +53,8 @@ async function history(seed: number): Promise<Counts> {
   }
 
   await t.run('3s')
+  const starvation = new Starvation(t, random.fork('starvation'))
+  if (isStarved) void starvation.begin()
   for (let step = 0; step < STEPS; step++) {
     const by = pick([...running])
     const dice = random.float()
@@ -119,6 +122,7 @@ async function history(seed: number): Promise<Counts> {
     for (const key of [...wanted, `nowhere:${step}`]) begin(read(key))
   }
   t.heal()
+  starvation.end()
   for (let i = 0; i < SIZE; i++) if (!running.has(i)) fault.startsWith('crash') ? t.restart(i) : t.resume(i)
   await t.run('40s')
   counts.confirmed = confirmed.length
@@ -131,6 +135,10 @@ describe('an exists filter in a random history', () => {
     expect(wrong.slice(0, 5)).toEqual([])
     // A history without these would prove nothing.
     expect(Math.min(confirmed, denials)).toBeGreaterThan(0)
+  })
+
+  withSeeds('denies none either while members are starved', { from: 6_000, count: 2 }, async seed => {
+    expect((await history(seed, true)).wrong.slice(0, 5)).toEqual([])
   })
 })
 
