@@ -231,10 +231,8 @@ class Simulation {
     this.#trouble.endAllFaults()
     await this.#advance(SETTLE_MS + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     this.#tellCheckers(checker => checker.viewsSettled?.(this.#views()))
-    if (
-      this.#liveIndices().some(index => this.#cluster.partsOf(index).membership.peers.isStarved) &&
-      this.#knobs.starved
-    )
+    const isStarved = (index: number): boolean => this.#cluster.partsOf(index).membership.peers.isStarved
+    if (this.#knobs.starved && this.#liveIndices().some(isStarved))
       throw new Violation('a grace ends', `a member is still starved at ${this.#cluster.now}`)
     await this.#checkStoredRecords()
     const state = await this.#settledState()
