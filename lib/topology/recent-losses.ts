@@ -138,8 +138,9 @@ export class RecentLosses {
   #departed(id: PeerId, table: PartitionTable, atMs: number): void {
     const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
-    const first = earlier !== undefined && atMs - earlier.atMs <= this.#togetherMs ? earlier.tables[0] : undefined
-    const beforeReturn = atMs - this.#wokeMs <= this.#togetherMs ? this.#beforeReturn : undefined
+    const isSoonAfter = (sinceMs = NEVER): boolean => atMs - sinceMs <= this.#togetherMs
+    const first = isSoonAfter(earlier?.atMs) || isSoonAfter(this.#wokeMs) ? earlier?.tables[0] : undefined
+    const beforeReturn = isSoonAfter(this.#wokeMs) ? this.#beforeReturn : undefined
     const isAfterStall = sinceStallMs() <= this.#togetherMs
     // Without this member, a table of two has one holder for all keys. That is true only if the mesh had no third member,
     // and if `minMembers` has let the other one serve alone.

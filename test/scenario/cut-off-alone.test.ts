@@ -151,7 +151,7 @@ it('updates stay refused if a third member is lost later, and the keys of that o
   expect(await refusedKeys(t, keys)).toEqual(lost)
 })
 
-it('updates stay refused if one of two lost members is back too briefly to be copied', async () => {
+it.each([5, 20])('updates stay refused if one of two lost members is back too briefly, after %i s', async seconds => {
   const t = await startWithLists(6, 1)
   const holders = rankedMembers(t)
   const keys = times(400, i => `new-${i}`).filter(key => holders(key).slice(0, 2).sort().join() === '4,5')
@@ -159,7 +159,7 @@ it('updates stay refused if one of two lost members is back too briefly to be co
   t.cut([5], [0, 1, 2, 3, 4])
   await t.run('1s')
   t.losePower(4)
-  await t.run('5s')
+  await t.run(seconds * 1_000)
   t.heal()
   while (mesh(t, 0).members.length < 5) await t.run('20ms')
   await t.run('100ms')
