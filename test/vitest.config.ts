@@ -1,6 +1,6 @@
 import { availableParallelism } from 'node:os'
 import { resolve } from 'node:path'
-import { defineConfig } from 'vitest/config'
+import { defineConfig, type Plugin } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { FailuresFirst } from './reporter.ts'
 
@@ -26,6 +26,25 @@ const FOR_SIMULATORS = [
   '--initial-old-space-size=512'
 ]
 
+/**
+ * Vitest looks up an imported name at each use, and finds a getter in a dictionary. V8 can inline neither of them. So a
+ * module that has run gets plain values, and becomes a prototype, because V8 gives those a fixed shape. No module may
+ * export a variable that changes.
+ */
+const PLAIN_EXPORTS: Plugin = {
+  name: 'plain-exports',
+  transform: {
+    filter: { id: /\.ts$/ },
+    handler: code => ({
+      code: `${code}
+        for (const [name, value] of Object.entries(__vite_ssr_exports__))
+          Object.defineProperty(__vite_ssr_exports__, name, { value, writable: true })
+        Object.create(__vite_ssr_exports__)`,
+      map: null
+    })
+  }
+}
+
 /** More processes than cores, because a part of them waits for sockets and timers. */
 const WORKERS = availableParallelism() + 1
 
@@ -48,6 +67,7 @@ class WaitingFirst extends BaseSequencer {
  */
 export default defineConfig({
   root: resolve(import.meta.dirname, '..'),
+  plugins: [PLAIN_EXPORTS],
   test: {
     reporters: [new FailuresFirst()],
     sequence: { sequencer: WaitingFirst },
