@@ -90,7 +90,9 @@ export default defineConfig({
           // test may leave them changed.
           isolate: false,
           execArgv: FOR_SIMULATORS,
-          restoreMocks: true
+          restoreMocks: true,
+          // Vitest never forgets a spy. With its calls, a spy would keep a whole mesh in memory.
+          mockReset: true
         }
       },
       {
