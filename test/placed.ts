@@ -1,9 +1,10 @@
 /** The primary of a key. Placement depends only on the view, so a test can know the primary in advance. */
 
+import { LRUCache } from 'lru-cache'
 import type { Member } from '../lib/api/member.ts'
 import { encodeKey, type Key } from '../lib/codec/keys.ts'
 import { partitionOf, saltOf } from '../lib/placement/hash.ts'
-import { buildTable } from '../lib/placement/partition-table.ts'
+import { buildTable, type PartitionTable, printOf } from '../lib/placement/partition-table.ts'
 import { cacheSaltOf } from '../lib/placement/partitioner.ts'
 import { namespaceOf } from '../lib/topology/cache-definition.ts'
 
@@ -32,8 +33,17 @@ export function placedEncoded(
   cache: string,
   encodedKeys: readonly string[]
 ): string[] {
-  const salt = saltOf(mesh)
-  const table = buildTable(members, salt, 1)
-  const cacheSalt = cacheSaltOf(namespaceOf(cache, 1), salt)
+  const table = tableOf(mesh, members, 1)
+  const cacheSalt = cacheSaltOf(namespaceOf(cache, 1), saltOf(mesh))
   return encodedKeys.map(key => table.primary(partitionOf(key, cacheSalt)) as string)
+}
+
+const tables = new LRUCache<string, PartitionTable>({ max: 64 })
+
+/** Tests ask for one key after the other, and a table takes milliseconds. */
+export function tableOf(mesh: string, members: readonly Member[], ranks: number): PartitionTable {
+  const key = `${mesh} ${printOf(members)} ${ranks}`
+  const table = tables.get(key) ?? buildTable(members, saltOf(mesh), ranks)
+  tables.set(key, table)
+  return table
 }

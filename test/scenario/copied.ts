@@ -8,12 +8,12 @@ import { FollowerStream } from '../../lib/partition/follower-stream.ts'
 import { Partitions } from '../../lib/partition/partitions.ts'
 import { WriteAcks } from '../../lib/partition/write-acks.ts'
 import { partitionOf, saltOf } from '../../lib/placement/hash.ts'
-import { buildTable } from '../../lib/placement/partition-table.ts'
 import { cacheSaltOf } from '../../lib/placement/partitioner.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
+import { tableOf } from '../placed.ts'
 import { keyOf, mesh, times } from './story.ts'
 
 const CACHE = 'products'
@@ -38,8 +38,7 @@ export function withoutStreams(): void {
 
 /** Returns a function that gives the members of a key by rank, as member 0 sees them. */
 export function rankedMembers(t: Cluster): (key: Key) => number[] {
-  const salt = saltOf('sim')
-  const [namespaceSalt, table] = [cacheSaltOf(NAMESPACE, salt), buildTable(mesh(t, 0).members, salt, 4)]
+  const [namespaceSalt, table] = [cacheSaltOf(NAMESPACE, saltOf('sim')), tableOf('sim', mesh(t, 0).members, 4)]
   return key => {
     const ids = table.replicas(partitionOf(encodeKey(key, CACHE), namespaceSalt))
     return ids.map(id => t.meshes.findIndex(member => member.id === id))
