@@ -1,3 +1,4 @@
+import { deepStrictEqual, strictEqual } from 'node:assert'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { RisingMap } from '../../../lib/base/rising-map.ts'
@@ -22,16 +23,18 @@ describe('a map of rising numbers', () => {
           model.set(at, value)
           highest = Math.max(highest, at)
         }
+        // `expect` is too slow for so many calls.
+        const remove = (at: number): void => strictEqual(map.delete(at), model.delete(at))
         for (const [i, { do: what, number }] of steps.entries()) {
           if (what === 'set') set(number, `value ${i}`)
-          else if (what === 'delete') expect(map.delete(number)).toBe(model.delete(number))
+          else if (what === 'delete') remove(number)
           else
             for (let n = 0; n < number; n++) {
               set(highest + 1, `value ${i}`)
-              if (n % 8 > 0) expect(map.delete(highest)).toBe(model.delete(highest))
+              if (n % 8 > 0) remove(highest)
             }
           const entries = [...model].sort(([a], [b]) => a - b)
-          expect([...map]).toEqual(entries)
+          deepStrictEqual([...map], entries)
           expect([map.size, map.first]).toEqual([model.size, entries[0]?.[0]])
           expect(map.get(number)).toBe(model.get(number))
         }
