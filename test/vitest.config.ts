@@ -51,13 +51,17 @@ const WORKERS = availableParallelism() + 1
 /**
  * Tests of sockets and processes wait most of the time. So they begin first, and the others run beside them. The long
  * histories of the simulator follow, so that none of them runs alone at the end.
+ *
+ * The files of a project stay together. Vitest ends a shared process if the next file belongs to another project, and a
+ * new process compiles the whole mesh again.
  */
 class WaitingFirst extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
     const sorted = await super.sort(files)
     const isIn = (folders: RegExp) => (file: TestSpecification) => folders.test(file.moduleId)
     const [waiting, long] = [isIn(/\/test\/(e2e|next|conformance)\//), isIn(/\/test\/(sim|fuzz)\//)]
-    return [...new Set([...sorted.filter(waiting), ...sorted.filter(long), ...sorted])]
+    const urgentFirst = [...new Set([...sorted.filter(waiting), ...sorted.filter(long), ...sorted])]
+    return urgentFirst.sort((a, b) => a.project.name.localeCompare(b.project.name))
   }
 }
 
