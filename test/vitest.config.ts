@@ -17,13 +17,17 @@ const ALONE = [
 /** These stories run once more, with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
-/** Members under test warn on purpose. Simulated ones live for a moment, and a large heap collects most of them young. */
+/**
+ * Members under test warn on purpose. Simulated ones live for a moment, and a large heap collects most of them young. Each
+ * story takes other paths, so V8 compiles all the time. With less inlining, that is cheaper.
+ */
 const FOR_SIMULATORS = [
   '--no-warnings',
   '--single-threaded-gc',
   '--min-semi-space-size=64',
   '--max-semi-space-size=64',
-  '--initial-old-space-size=512'
+  '--initial-old-space-size=512',
+  '--max-inlined-bytecode-size-cumulative=200'
 ]
 
 /**
