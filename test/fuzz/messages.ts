@@ -102,11 +102,22 @@ class SpotWriter extends ByteWriter {
   }
 }
 
+/** Half of all inputs end in an error. Errors without a stack trace are much faster. */
+export function withoutStacks<T>(work: () => T): T {
+  const limit = Error.stackTraceLimit
+  Error.stackTraceLimit = 0
+  try {
+    return work()
+  } finally {
+    Error.stackTraceLimit = limit
+  }
+}
+
 /** A random value that the reading function accepts. */
 export function randomFrom<T>(dice: Dice, read: (from: ByteReader) => T): T {
   for (let i = 0; i < TRIES; i++) {
     try {
-      return read(new RandomReader(dice) as unknown as ByteReader)
+      return withoutStacks(() => read(new RandomReader(dice) as unknown as ByteReader))
     } catch (error) {
       if (!(error instanceof Malformed)) throw error
     }

@@ -12,7 +12,7 @@ import { AllocationMeter } from './allocation.ts'
 import { DECODERS, type Decoder, type Verdict } from './decoders.ts'
 import { Dice } from './dice.ts'
 import { MemberFiles } from './files.ts'
-import { checkAssembly } from './messages.ts'
+import { checkAssembly, withoutStacks } from './messages.ts'
 import { Victim, watchChanges } from './victim.ts'
 
 /**
@@ -219,17 +219,6 @@ class Judge {
     } catch {
       // `judge` looks at the error of the first call.
     }
-  }
-}
-
-/** Half of all inputs end in an error. Errors without a stack trace are much faster. */
-function withoutStacks<T>(work: () => T): T {
-  const limit = Error.stackTraceLimit
-  Error.stackTraceLimit = 0
-  try {
-    return work()
-  } finally {
-    Error.stackTraceLimit = limit
   }
 }
 
