@@ -7,6 +7,7 @@ import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Key } from '../../lib/codec/keys.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
+import { withSeeds } from '../seeds.ts'
 import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, times, watch } from './story.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
@@ -235,7 +236,7 @@ describe('a soft clear', () => {
     expect(entries.map(entry => entry?.stale)).toEqual(KEYS.map(() => true))
   })
 
-  it.each(times(8, i => 1140 + i))('misses no key while members are replaced (seed %i)', async seed => {
+  withSeeds('misses no key while members are replaced', { from: 1140, count: 8 }, async seed => {
     const { t, cache } = await startMesh(seed, { staleIfError: '10m' })
     const missed: string[] = []
     const endMs = t.now + 2_000
