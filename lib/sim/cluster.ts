@@ -46,7 +46,7 @@ export interface ClusterOptions {
    * simulator sets name, listen and discovery, and links the regions. Default: each member has its own host.
    */
   options?: MemberOptions | ((index: number) => MemberOptions)
-  /** The faults of the network. Default: 0.2 to 2 ms of delay and no losses. */
+  /** The faults of the network. Default: 0.2 to 2 ms of delay, no losses, and 200 MB a second. */
   faults?: Partial<NetworkFaults>
   /** A restarted process gets a new id, as a real one does: `member-2` comes back as `member-2.7`. Default: false. */
   newIds?: boolean
@@ -68,7 +68,8 @@ const QUIET: NetworkFaults = {
   loss: 0,
   gossipLoss: 0,
   gossipDuplication: 0,
-  betweenRegionsMs: 0
+  betweenRegionsMs: 0,
+  bytesPerSecond: 200_000_000
 }
 const WALL_SKEW_MS_MAX = 5_000
 const MEMORY_BYTES = 64 * 1024 ** 2

@@ -38,8 +38,6 @@ const RETRANSMIT_MS = 200
 const CONNECT_AGAIN_MS = 1_000
 /** Without a fault, a frame arrives sooner than this. */
 const LATE_MS = 50
-/** The bandwidth of a lane is 200 MB a second. */
-const MS_PER_BYTE = 1 / 200_000
 const RELAY_LOST = 'the relay is gone'
 const IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 
@@ -52,6 +50,8 @@ export interface NetworkFaults {
   gossipDuplication: number
   /** One way between two regions takes this much longer. */
   betweenRegionsMs: number
+  /** The bandwidth of each lane of a link. */
+  bytesPerSecond: number
 }
 
 export class Network {
@@ -303,7 +303,7 @@ export class Network {
   #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs: number): void {
     const to = link.otherEnd(from)
     const state = link.end(from).lanes[lane]
-    const carryMs = parcel.bytes * MS_PER_BYTE
+    const carryMs = parcel.bytes * (1_000 / this.faults.bytesPerSecond)
     const delayMs = this.#delayMsVia(link.relay) + extraMs + this.#stallMs() + this.#distanceMs(from, to)
     const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs) + carryMs
     state.lastArrivalMs = atMs

@@ -10,7 +10,15 @@ import type { TransportInit, TransportWorld } from './transport.suite.ts'
 const VIRTUAL_MS_MAX = 60_000
 const STEP_MS = 1
 
-const FAULTS = { delayMsMin: 0.2, delayMsMax: 2, loss: 0.01, gossipLoss: 0, gossipDuplication: 0, betweenRegionsMs: 0 }
+const FAULTS = {
+  delayMsMin: 0.2,
+  delayMsMax: 2,
+  loss: 0.01,
+  gossipLoss: 0,
+  gossipDuplication: 0,
+  betweenRegionsMs: 0,
+  bytesPerSecond: 200_000_000
+}
 
 export function settleInVirtualTime(world: World): Settle {
   return async (condition, description) => {
