@@ -33,6 +33,8 @@ const BULK_FROM_BYTES = 56 * 1024
 const QUEUED_BYTES_MAX = 32 * 1024 * 1024
 /** Bytes that may wait for all peers together. Without this limit many slow readers could take 32 MiB each. */
 const QUEUED_BYTES_TOTAL_MAX = 128 * 1024 * 1024
+/** Beyond both limits, there is this much room for refusals. Without a reply, a transfer would wait for minutes. */
+const REFUSALS_BYTES_MAX = 1024 * 1024
 /** For the header of a frame and its first message. */
 const HEADER_ROOM_BYTES = 64
 /** Most frames fit into memory of this size. */
@@ -99,7 +101,8 @@ export class Outbox {
     const size = roughBytes(message)
     if (size > FRAME_BYTES_MAX) return undefined
     const queue = size > BULK_FROM_BYTES ? lanes.bulk : lanes.data
-    if (queue.queuedBytes + size > QUEUED_BYTES_MAX || this.#queuedBytes + size > QUEUED_BYTES_TOTAL_MAX)
+    const needed = message.type === 'overloaded' || message.type === 'internalError' ? size - REFUSALS_BYTES_MAX : size
+    if (queue.queuedBytes + needed > QUEUED_BYTES_MAX || this.#queuedBytes + needed > QUEUED_BYTES_TOTAL_MAX)
       return undefined
     const frame = this.#openFrame(queue, size)
     const before = frame.builder.bytes

@@ -112,6 +112,13 @@ describe('an outbox', () => {
     expect(outbox.post('peer', 101, value(1024 ** 2))).toBeDefined()
   })
 
+  it('has room for refusals in a lane that is full', () => {
+    const { transport, outbox } = setup()
+    transport.full.add('peer/data')
+    for (const message of [value(50_000), { type: 'absent' } as const]) while (outbox.post('peer', 1, message));
+    expect(outbox.post('peer', 1, { type: 'overloaded' })).toBeDefined()
+  })
+
   it('refuses more than 128 MiB for all peers together, until the link of one is closed', { tags: ['long'] }, () => {
     const { transport, outbox } = setup()
     const peers = ['a', 'b', 'c', 'd', 'e', 'f']
