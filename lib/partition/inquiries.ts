@@ -12,14 +12,12 @@ import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import { entryBytes } from '../store/record.ts'
 import type { Context } from '../topology/context.ts'
-import type { RateLimiter } from './rate-limiter.ts'
+import { type RateLimiter, TRANSFER_MS_MAX } from './rate-limiter.ts'
 import { EMPTY_LOG, type Lack, withPartition } from './state/entries.ts'
 import type { Partition } from './state/partition.ts'
 import type { TombstoneNews } from './tombstone-news.ts'
 import type { WriteLog } from './write-log.ts'
 
-/** An answer comes at once. Without one by then, the member is asked again. */
-const ASK_MS_MAX = 2_000
 const RETRY_MS = 20
 /**
  * A member with another view refuses a question. In a large mesh, gossip makes the views equal long before all of their
@@ -28,7 +26,7 @@ const RETRY_MS = 20
 const PAUSE_MS_MAX = 1_000
 const FETCHES_MAX = 8
 
-export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology' | 'timeoutMs'> {
+export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
   readonly pace: RateLimiter
   readonly tombstoneNews: TombstoneNews
   readonly writeLog: Pick<WriteLog, 'close'>
@@ -105,7 +103,7 @@ export class Inquiries {
         if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
           this.ask(partition, peer)
     }
-    client.begin(peer, request, { timeoutMs: ASK_MS_MAX }, reply => {
+    client.begin(peer, request, { timeoutMs: TRANSFER_MS_MAX }, reply => {
       const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
       this.#pausesMs.delete(peer)
       if (this.#isStopped || (reply instanceof CallFailed && reply.end === 'lost')) return
@@ -181,7 +179,7 @@ export class Inquiries {
   }
 
   #begin(fetch: Fetch): void {
-    const { client, timeoutMs, pace } = this.#deps
+    const { client, pace } = this.#deps
     const { partition, peer, lack, stamp, from } = fetch
     if (!this.#isWanted(fetch)) return this.#continue()
     this.#running++
@@ -191,9 +189,9 @@ export class Inquiries {
       this.#running--
       this.#continue()
     }
-    client.begin(peer, request, { timeoutMs }, reply => {
+    client.begin(peer, request, { timeoutMs: TRANSFER_MS_MAX }, reply => {
       if (this.#isStopped) return
-      if (reply instanceof CallFailed) return this.#failed(fetch, reply, end)
+      if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#failed(fetch, reply, end)
       end()
       if (reply.type === 'fetched') this.#fetched(fetch, reply)
       else if (this.#isWanted(fetch)) this.#deps.onContested(partition, peer)
@@ -206,9 +204,9 @@ export class Inquiries {
   }
 
   /** The fetch keeps its place during the pause. So a busy member gets few requests. */
-  #failed(fetch: Fetch, failure: CallFailed, end: () => void): void {
+  #failed(fetch: Fetch, failure: CallFailed | MessageOf<'overloaded'>, end: () => void): void {
     // With a lost link, the partition begins again.
-    if (failure.end === 'lost') return end()
+    if (failure instanceof CallFailed && failure.end === 'lost') return end()
     this.#deps.clock.after(RETRY_MS, () => {
       end()
       this.#enqueue(fetch)

@@ -6,6 +6,12 @@ const CHUNK_BYTES_MAX = 256 * 1024
 const CHUNKS_PER_SECOND = 40
 
 /**
+ * The time for the reply to a transfer: enough for the largest frame at 1 Mbit a second. A link delivers or ends, so a late
+ * transfer is still on its way. A second one would wait behind it, and be late too (PROTOCOL Q9).
+ */
+export const TRANSFER_MS_MAX = 150_000
+
+/**
  * Limits the bytes a second. A transfer first waits for its turn. There are no bursts, because a large transfer would
  * delay the small messages behind it.
  */

@@ -1,0 +1,41 @@
+/** Links that carry less than the members want to send. Nothing may be sent twice only because it is late. */
+import { expect, it } from 'vitest'
+import type { Cluster } from '../../lib/testing.ts'
+import { keyOf, keysOf, mesh, products, withProducts } from './story.ts'
+
+const MEGABYTE = new Uint8Array(1_000_000)
+const ROOMY = { options: { memory: '1gb' } } as const
+
+/** From now on, a lane carries so many megabytes a second. The result tells how many were sent since then. */
+function narrow(t: Cluster, megabytesPerSecond: number): () => number {
+  t.network.faults.bytesPerSecond = megabytesPerSecond * 1e6
+  let bytes = 0
+  const send = t.network.send.bind(t.network)
+  t.network.send = (from, link, lane, frame) => {
+    const isTaken = send(from, link, lane, frame)
+    if (isTaken && lane === 'bulk') bytes += frame.length
+    return isTaken
+  }
+  return () => Math.round(bytes / 1e6)
+}
+
+it('a primary fetches each value once after a split', async () => {
+  const t = await withProducts(2, 1, {}, ROOMY)
+  const keys = keysOf(t, 0, 12)
+  t.cut([0], [1])
+  await t.run('5s')
+  for (const key of keys) await t.until(products(t, 1).set(key, MEGABYTE))
+  const sent = narrow(t, 1)
+  t.heal()
+  await t.run('30s')
+  expect(mesh(t, 0).stats()).toMatchObject({ records: 12, partitionsSyncing: 0 })
+  expect(sent()).toBeLessThanOrEqual(24)
+})
+
+it('a backup gets each batch once, although it takes longer than the timeout', async () => {
+  const t = await withProducts(2, 2)
+  const sent = narrow(t, 0.1)
+  await t.until(products(t, 0).set(keyOf(t, 0), MEGABYTE))
+  await t.until(products(t, 0).flush({ timeout: '11s' }))
+  expect(sent()).toBe(1)
+})
