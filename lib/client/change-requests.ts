@@ -91,7 +91,7 @@ export class ChangeRequests {
       return request.left === 0
     }
     // A member that says `waiting` has received the changes. It gets all the time that is left.
-    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, onPart }
+    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, untilMs: endMs, onPart }
     client.begin(peer, { type: 'change', changes }, terms, result => {
       for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)
     })

@@ -302,7 +302,7 @@ export class Read implements OpenRead {
     // Backups that were asked already have no value.
     const mayHedge = mayAskBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
     const loadMs = request.definition.loadTimeoutMs * 2
-    const terms = { timeoutMs: this.attemptMs, loadMs, onSlow: mayHedge ? hedge : notHedged }
+    const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request), terms, reply => {
       cancelHedge?.()
       onReply(reply)

@@ -57,6 +57,11 @@ export interface CallTerms {
   /** After a `waiting` reply the call ends `timeoutMs + loadMs` later. */
   readonly loadMs?: number
   /**
+   * Until this monotonic time, `timeoutMs` counts from the last answer of the peer to any call. Such a peer will answer
+   * this call too, and the same request again would only wait behind it (PROTOCOL Q9).
+   */
+  readonly untilMs?: number
+  /**
    * Gets each part of a reply, except for the last `found`, which is the reply of the call. Returns true if it needs no
    * more. A large part may arrive after a later one.
    */
@@ -164,10 +169,10 @@ export class Client {
   }
 
   /** An answer of this peer has arrived, so it is not silent. */
-  heard(peer: PeerId): void {
+  heard(peer: PeerId, nowMs: number): void {
     const latency = this.#latencies.get(peer)
     if (latency === undefined) this.#latencies.set(peer, this.#newLatency(peer))
-    else latency.answered()
+    else latency.answered(nowMs)
   }
 
   #newLatency(peer: PeerId): PeerLatency {
@@ -252,7 +257,11 @@ export class Client {
   }
 
   #deadlineReached(call: OpenCall): void {
-    if (!call.isInGrace && this.#deps.clock.monotonic() - call.dueMs > STALL_MS) {
+    const nowMs = this.#deps.clock.monotonic()
+    const { timeoutMs, untilMs = 0 } = call.terms
+    const moreMs = Math.floor(Math.min(untilMs, call.latency.answeredAtMs + timeoutMs) - nowMs)
+    if (moreMs > 0) return this.#deadlines.set(call, moreMs)
+    if (!call.isInGrace && nowMs - call.dueMs > STALL_MS) {
       call.isInGrace = true
       this.#deadlines.set(call, GRACE_MS)
       return
@@ -387,6 +396,7 @@ export class PeerLatency {
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0
+  answeredAtMs = Number.NEGATIVE_INFINITY
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
   /** When the first request was sent after the last answer of the peer; 0 if there was none. */
@@ -420,8 +430,9 @@ export class PeerLatency {
     return this.#requests === 0
   }
 
-  answered(): void {
-    if (this.isSilent) this.#stalled(this.#clock.monotonic() - this.#waitingSinceMs)
+  answered(nowMs = this.#clock.monotonic()): void {
+    if (this.isSilent) this.#stalled(nowMs - this.#waitingSinceMs)
+    this.answeredAtMs = nowMs
     this.#waitingSinceMs = 0
     this.isSilent = false
   }

@@ -223,7 +223,8 @@ export class Links implements LinkEvents {
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#greeted(peer, link)
     link.lastFrameAtMs = this.#deps.clock.monotonic()
-    if (frame.messages.some(({ message }) => this.#isAnswer(message.type))) this.#deps.client.heard(peer)
+    if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
+      this.#deps.client.heard(peer, link.lastFrameAtMs)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
   }

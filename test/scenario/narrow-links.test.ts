@@ -39,3 +39,19 @@ it('a backup gets each batch once, although it takes longer than the timeout', a
   await t.until(products(t, 0).flush({ timeout: '11s' }))
   expect(sent()).toBe(1)
 })
+
+it('a burst of writes is sent once, and succeeds', async () => {
+  const t = await withProducts(2, 3, { backups: 0 })
+  const sent = narrow(t, 1)
+  await t.until(Promise.all(keysOf(t, 1, 4).map(key => products(t, 0).set(key, MEGABYTE))))
+  expect(sent()).toBe(4)
+})
+
+it('a burst of reads is answered once', async () => {
+  const t = await withProducts(2, 4, { backups: 0 })
+  const keys = keysOf(t, 1, 4)
+  for (const key of keys) await t.until(products(t, 1).set(key, MEGABYTE))
+  const sent = narrow(t, 1)
+  await t.until(Promise.all(keys.map(key => products(t, 0).get(key))))
+  expect(sent()).toBe(4)
+})

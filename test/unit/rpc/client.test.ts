@@ -239,7 +239,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     expect(told).toEqual(['call slow 12.5', 'call slow 25', 'call slow 37.5', 'call silent 50'])
     expect(ends).toEqual(['timeout 2000'])
     expect(client.isSilent('peer')).toBe(true)
-    client.heard('peer')
+    client.heard('peer', clock.monotonic())
     expect(client.isSilent('peer')).toBe(false)
   })
 
@@ -248,7 +248,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     const [answered, loading] = [ask('answered'), ask('loading')]
     clock.endTurn()
     clock.pass(10)
-    client.heard('peer')
+    client.heard('peer', clock.monotonic())
     client.reply('peer', answered.id, { type: 'absent' })
     client.reply('peer', loading.id, { type: 'waiting' })
     clock.pass(20_000)
@@ -268,12 +268,12 @@ describe('a call that is answered at once by a healthy peer', () => {
 
   it('has two seconds in the first five after the first link of this process, and not after each new link', () => {
     const { clock, client } = watched()
-    client.heard('peer')
+    client.heard('peer', clock.monotonic())
     clock.pass(4_999)
     expect(client.answersWithinMs('peer')).toBe(2_000)
     clock.pass(1)
     client.linkDown('peer')
-    client.heard('peer')
+    client.heard('peer', clock.monotonic())
     expect(client.answersWithinMs('peer')).toBe(100)
   })
 
@@ -292,7 +292,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     const { clock, client, told, ask } = watched()
     const loading = ask('loading')
     clock.endTurn()
-    client.heard('peer')
+    client.heard('peer', clock.monotonic())
     client.reply('peer', loading.id, { type: 'waiting' })
     ask('other')
     clock.endTurn()
