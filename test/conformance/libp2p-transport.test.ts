@@ -35,6 +35,7 @@ class RecordedEvents implements LinkEvents {
   readonly ups: string[] = []
   readonly history: string[] = []
   frames = 0
+  pieces = 0
   onUp(peer: string): void {
     this.ups.push(peer)
     this.history.push('up')
@@ -44,6 +45,9 @@ class RecordedEvents implements LinkEvents {
   }
   onFrame(): void {
     this.frames++
+  }
+  onPiece(): void {
+    this.pieces++
   }
   onDrain(): void {}
 }
@@ -71,6 +75,14 @@ describe('links', () => {
     expect(a.events.history).toEqual(['up', 'down: the peer has opened a newer link', 'up'])
     expect(a.transport.send(b.transport.self, 'data', new Uint8Array(3))).toBe(true)
     await settle(() => b.events.frames === 1, 'a frame on the new link')
+  })
+
+  test('the pieces of a large frame are reported before it is whole', async () => {
+    const [a, b] = [await member(), await member()]
+    await b.transport.connect(a.address)
+    b.transport.send(a.transport.self, 'bulk', new Uint8Array(1_000_000))
+    await settle(() => a.events.frames === 1, 'the frame')
+    expect(a.events.pieces).toBeGreaterThan(1)
   })
 
   test('a dial with the option anew does not wait for an earlier dial that hangs', async () => {

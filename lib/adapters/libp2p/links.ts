@@ -212,6 +212,7 @@ export class Libp2pLinks {
     if (older !== undefined) this.#end(older, 'the peer has opened a newer link')
     const eventsOf = (lane: Lane): FrameStreamEvents => ({
       onFrame: frame => this.#host.deliver(events => events.onFrame(id, lane, frame)),
+      onPiece: () => this.#host.deliver(events => events.onPiece?.(id)),
       onEnd: reason => this.#end(link, reason),
       onDrain: () =>
         this.#host.deliver(events => {
