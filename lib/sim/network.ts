@@ -40,6 +40,10 @@ const CONNECT_AGAIN_MS = 1_000
 const LATE_MS = 50
 const RELAY_LOST = 'the relay is gone'
 const IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
+/** Real lanes share a socket. So many bytes of a full bulk lane stand before a small frame. */
+const WINDOW_BYTES = 512 * 1024
+/** The receiver of a slow frame hears of its pieces this often. */
+const PIECE_MS = 100
 
 export interface NetworkFaults {
   delayMsMin: number
@@ -302,10 +306,15 @@ export class Network {
 
   #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs: number): void {
     const to = link.otherEnd(from)
-    const state = link.end(from).lanes[lane]
-    const carryMs = parcel.bytes * (1_000 / this.faults.bytesPerSecond)
+    const { lanes } = link.end(from)
+    const state = lanes[lane]
+    const msPerByte = 1_000 / this.faults.bytesPerSecond
+    const carryMs = parcel.bytes * msPerByte
+    const behindMs = lane === 'data' && lanes.bulk.inFlightBytes > WINDOW_BYTES ? WINDOW_BYTES * msPerByte : 0
     const delayMs = this.#delayMsVia(link.relay) + extraMs + this.#stallMs() + this.#distanceMs(from, to)
-    const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs) + carryMs
+    const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs + behindMs) + carryMs
+    for (let beforeMs = PIECE_MS; beforeMs < carryMs; beforeMs += PIECE_MS)
+      this.#travel(link.relay, atMs - beforeMs - this.world.nowMs, to.process, () => to.receivePiece(link))
     state.lastArrivalMs = atMs
     if (atMs - this.world.nowMs > LATE_MS) this.lateUntilMs = Math.max(this.lateUntilMs, atMs)
     this.#travel(link.relay, atMs - this.world.nowMs, to.process, () => {
@@ -492,6 +501,10 @@ export class SimTransport implements Transport {
     if (link.end(this).state !== 'up') return
     this.#network.world.note(`${this.self} < ${peer} ${frame.length}`)
     this.#network.world.after(0, this.process, () => this.#events?.onFrame(peer, lane, frame))
+  }
+
+  receivePiece(link: Link): void {
+    if (link.end(this).state === 'up') this.#events?.onPiece?.(link.otherEnd(this).self)
   }
 
   drained(link: Link, lane: Lane): void {
