@@ -24,6 +24,8 @@ import type { Outbox } from './outbox.ts'
 import type { Server } from './server.ts'
 
 const HELLO_MS_MAX = 3_000
+/** The pieces of a frame count as a sign of life this often. A peer is silent only after twice as long. */
+const PIECES_EVERY_MS = 250
 /**
  * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
  * one range of ports.
@@ -64,6 +66,7 @@ interface Link {
   isUp: boolean
   /** The region of the peer, if it is another one. */
   region: string | undefined
+  /** A piece of a slow frame counts too. */
   lastFrameAtMs: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
@@ -198,6 +201,15 @@ export class Links implements LinkEvents {
 
   onDrain(peer: PeerId, lane: Lane): void {
     this.#deps.outbox.drained(peer, lane)
+  }
+
+  /** The pings of the peer wait behind its frame, and so do its pongs. So both ends need another sign of life. */
+  onPiece(peer: PeerId): void {
+    const link = this.#links.get(peer)
+    const nowMs = this.#deps.clock.monotonic()
+    if (link?.isUp !== true || nowMs - link.lastFrameAtMs < PIECES_EVERY_MS) return
+    link.lastFrameAtMs = nowMs
+    this.#deps.outbox.beat(peer)
   }
 
   onStranger(host: string): void {

@@ -32,12 +32,13 @@ it('a primary fetches each value once after a split', async () => {
   expect(sent()).toBeLessThanOrEqual(24)
 })
 
-it('a backup gets each batch once, although it takes longer than the timeout', async () => {
+it('a backup gets a value once, although pings wait for 5 s behind it', async () => {
   const t = await withProducts(2, 2)
   const sent = narrow(t, 0.1)
   await t.until(products(t, 0).set(keyOf(t, 0), MEGABYTE))
   await t.until(products(t, 0).flush({ timeout: '11s' }))
   expect(sent()).toBe(1)
+  expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
 })
 
 it('a burst of writes is sent once, and succeeds', async () => {
@@ -54,4 +55,12 @@ it('a burst of reads is answered once', async () => {
   const sent = narrow(t, 1)
   await t.until(Promise.all(keys.map(key => products(t, 0).get(key))))
   expect(sent()).toBe(4)
+})
+
+it('another region keeps its contact while a value takes 16 s to arrive', async () => {
+  const t = await withProducts(2, 5, { regions: 'copy' }, { options: index => ({ region: `r${index}` }) })
+  const sent = narrow(t, 0.06)
+  await t.until(products(t, 0).set('large', MEGABYTE))
+  await t.until(products(t, 0).flush({ regions: true, timeout: '20s' }))
+  expect(sent()).toBe(1)
 })
