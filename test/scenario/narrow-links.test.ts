@@ -64,3 +64,11 @@ it('another region keeps its contact while a value takes 16 s to arrive', async 
   await t.until(products(t, 0).flush({ regions: true, timeout: '20s' }))
   expect(sent()).toBe(1)
 })
+
+it('the warning about a late region names the narrow path', async () => {
+  const t = await withProducts(2, 6, { regions: 'copy' }, { options: index => ({ region: `r${index}` }) })
+  narrow(t, 0.1)
+  for (const key of ['a', 'b', 'c', 'd']) await t.until(products(t, 0).set(key, MEGABYTE))
+  await t.run('38s')
+  expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ message: expect.stringContaining('too narrow') }])
+})

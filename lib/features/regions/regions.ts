@@ -281,7 +281,11 @@ export class Regions implements NewsReader {
     if (isLate) {
       this.#late.add(region)
       const why = this.contacts.whyNoneIn(region)
-      const message = `the region '${region}' has not heard of changes for ${LAG_MS_MAX / 1_000} s${why === undefined ? '' : ` (${why})`}, so its caches may have old values; it gets all changes when it can be reached again`
+      const next =
+        this.contacts.awakeIn(region) === undefined
+          ? 'it gets all changes when it can be reached again'
+          : 'it can be reached, so the path may be too narrow for these changes'
+      const message = `the region '${region}' has not heard of changes for ${LAG_MS_MAX / 1_000} s${why === undefined ? '' : ` (${why})`}, so its caches may have old values; ${next}`
       log.warn({ code: 'CACHEMESH_REGION_LATE', region }, message)
     } else {
       this.#late.delete(region)
