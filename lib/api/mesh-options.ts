@@ -190,8 +190,8 @@ export const MESH_OPTIONS = {
     return refuse(what, 'the path of a folder', given, "Write persist: './cache'.")
   }),
   /**
-   * How long one call to another member may take. Loads may take longer. A write is sent again without an answer, and
-   * has two and a half times as long. Default '2s'.
+   * How long one call to another member may take. Loads and copies may take longer. A read or a write is sent again if
+   * the member answers nothing for so long, and has two and a half times as long. Default '2s'.
    */
   timeout: option('2s' as Duration, (given, what) => ({ timeoutMs: timerMs(given, what) })),
   /** Gets warnings. Default `process.emitWarning`, which also gets those for which the logger throws. False drops them. */
