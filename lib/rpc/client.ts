@@ -57,8 +57,8 @@ export interface CallTerms {
   /** After a `waiting` reply the call ends `timeoutMs + loadMs` later. */
   readonly loadMs?: number
   /**
-   * Until this monotonic time, `timeoutMs` counts from the last answer of the peer to any call. Such a peer will answer
-   * this call too, and the same request again would only wait behind it (PROTOCOL Q9).
+   * Until this monotonic time, `timeoutMs` counts from the last answer of the peer to any call, or its last piece of a
+   * slow frame. The reply is on its way then, and a second one would only wait behind it (PROTOCOL Q9).
    */
   readonly untilMs?: number
   /**
@@ -175,6 +175,12 @@ export class Client {
     else latency.answered(nowMs)
   }
 
+  /** A piece of a slow frame has arrived. Replies may wait behind it. */
+  heardPiece(peer: PeerId, nowMs: number): void {
+    const latency = this.#latencies.get(peer)
+    if (latency !== undefined) latency.progressAtMs = nowMs
+  }
+
   #newLatency(peer: PeerId): PeerLatency {
     this.#firstLinkAtMs ||= this.#deps.clock.monotonic()
     return new PeerLatency(this.#deps.clock, why => this.#peerIsLate(peer, why))
@@ -259,7 +265,7 @@ export class Client {
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
     const { timeoutMs, untilMs = 0 } = call.terms
-    const moreMs = Math.floor(Math.min(untilMs, call.latency.answeredAtMs + timeoutMs) - nowMs)
+    const moreMs = Math.floor(Math.min(untilMs, call.latency.progressAtMs + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
     if (!call.isInGrace && nowMs - call.dueMs > STALL_MS) {
       call.isInGrace = true
@@ -396,7 +402,8 @@ export class PeerLatency {
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0
-  answeredAtMs = Number.NEGATIVE_INFINITY
+  /** The time of the last answer, or piece of a slow frame. */
+  progressAtMs = Number.NEGATIVE_INFINITY
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
   /** When the first request was sent after the last answer of the peer; 0 if there was none. */
@@ -432,7 +439,7 @@ export class PeerLatency {
 
   answered(nowMs = this.#clock.monotonic()): void {
     if (this.isSilent) this.#stalled(nowMs - this.#waitingSinceMs)
-    this.answeredAtMs = nowMs
+    this.progressAtMs = nowMs
     this.#waitingSinceMs = 0
     this.isSilent = false
   }

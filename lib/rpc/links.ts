@@ -209,6 +209,7 @@ export class Links implements LinkEvents {
     const nowMs = this.#deps.clock.monotonic()
     if (link?.isUp !== true || nowMs - link.lastFrameAtMs < PIECES_EVERY_MS) return
     link.lastFrameAtMs = nowMs
+    this.#deps.client.heardPiece(peer, nowMs)
     this.#deps.outbox.beat(peer)
   }
 
