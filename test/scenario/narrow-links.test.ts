@@ -57,10 +57,21 @@ it('a burst of reads is answered once', async () => {
   expect(sent()).toBe(4)
 })
 
+it('a read waits for a value that takes longer than the timeout to arrive', async () => {
+  const t = await withProducts(2, 7, { backups: 0 })
+  await t.until(products(t, 1).set(keyOf(t, 1), MEGABYTE))
+  const sent = narrow(t, 0.22)
+  await t.until(products(t, 0).get(keyOf(t, 1)))
+  expect(sent()).toBe(1)
+})
+
 it('another region keeps its contact while a value takes 16 s to arrive', async () => {
   const t = await withProducts(2, 5, { regions: 'copy' }, { options: index => ({ region: `r${index}` }) })
   const sent = narrow(t, 0.06)
   await t.until(products(t, 0).set('large', MEGABYTE))
+  await t.run('1s')
+  // The reply to this change waits behind the value.
+  await t.until(products(t, 1).set('small', 1))
   await t.until(products(t, 0).flush({ regions: true, timeout: '20s' }))
   expect(sent()).toBe(1)
 })

@@ -14,6 +14,7 @@
  */
 import { NO_TAGS } from '../../codec/tags.ts'
 import type { Partitions } from '../../partition/partitions.ts'
+import { TRANSFER_MS_MAX } from '../../partition/rate-limiter.ts'
 import { forkOf, type History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
@@ -361,7 +362,8 @@ export class RegionFollower {
     const bytes = parts.reduce((sum, part) => sum + part.bytes, 0)
     this.#bytesUnderWay += bytes
     const timeoutMs = ANSWER_MS_MAX * Math.max(1, Math.round(this.#bytesUnderWay / ANSWER_BYTES))
-    this.#deps.client.begin(contact, message, { timeoutMs }, reply => {
+    // The reply may wait behind the changes of the other region.
+    this.#deps.client.begin(contact, message, { timeoutMs, untilMs: this.#sentMs + TRANSFER_MS_MAX }, reply => {
       this.#batches--
       this.#bytesUnderWay -= bytes
       const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
