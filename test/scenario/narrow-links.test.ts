@@ -32,6 +32,21 @@ it('a primary fetches each value once after a split', async () => {
   expect(sent()).toBeLessThanOrEqual(24)
 })
 
+it('a primary keeps its partitions if the link has no room for all that it fetches', async () => {
+  const t = await withProducts(2, 8, { maxValueBytes: '8mb' }, ROOMY)
+  const keys = keysOf(t, 0, 8)
+  t.cut([0], [1])
+  await t.run('5s')
+  for (const key of keys) await t.until(products(t, 1).set(key, new Uint8Array(7_000_000)))
+  narrow(t, 10)
+  t.heal()
+  while (mesh(t, 0).stats().records === 0) await t.run('50ms')
+  const { viewSyncsTotal } = mesh(t, 0).stats()
+  await t.run('8s')
+  expect(mesh(t, 1).stats().requestsOverloadedTotal).toBeGreaterThan(0)
+  expect(mesh(t, 0).stats()).toMatchObject({ records: 8, viewSyncsTotal })
+})
+
 it('a backup gets a value once, although pings wait for 5 s behind it', async () => {
   const t = await withProducts(2, 2)
   const sent = narrow(t, 0.1)
