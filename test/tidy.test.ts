@@ -157,6 +157,10 @@ describe('the source code', () => {
     expect(files.filter(file => file.endsWith('/index.ts'))).toEqual([])
   })
 
+  it('no file exports a variable, because the tests would not see its changes (`vitest.config.ts`)', () => {
+    expect(files.filter(file => /^export (let|var) /m.test(readFileSync(join(LIB, file), 'utf8')))).toEqual([])
+  })
+
   it('every file has a doc comment', () => {
     expect(files.filter(file => !/^(import .*\n|\n)*\/\*\*/m.test(readFileSync(join(LIB, file), 'utf8')))).toEqual([])
   })
