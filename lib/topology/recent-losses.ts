@@ -86,6 +86,8 @@ interface Departure {
   readonly atMs: number
   /** It counts together with a stall of this member. */
   readonly isAfterStall: boolean
+  /** When the member got its place again. */
+  backMs?: number
 }
 
 export class RecentLosses {
@@ -131,6 +133,7 @@ export class RecentLosses {
       this.#wakeAt(atMs)
       this.#beforeReturn ??= before
     }
+    for (const [id, departure] of this.#departures) if (after.has(id)) departure.backMs ??= atMs
     for (const id of before.ids) if (!after.has(id)) this.#departed(id, before, atMs)
     for (const [group, lost] of this.#told) if (!this.#isStillLost(lost, after)) this.#told.delete(group)
   }
@@ -139,7 +142,7 @@ export class RecentLosses {
     const { self, minMembers, sinceStallMs } = this.#deps
     const earlier = this.#recent().get(id)
     const isSoonAfter = (sinceMs = NEVER): boolean => atMs - sinceMs <= this.#togetherMs
-    const first = isSoonAfter(earlier?.atMs) || isSoonAfter(this.#wokeMs) ? earlier?.tables[0] : undefined
+    const first = isSoonAfter(earlier?.backMs) ? earlier?.tables[0] : undefined
     const beforeReturn = isSoonAfter(this.#wokeMs) ? this.#beforeReturn : undefined
     const isAfterStall = sinceStallMs() <= this.#togetherMs
     // Without this member, a table of two has one holder for all keys. That is true only if the mesh had no third member,

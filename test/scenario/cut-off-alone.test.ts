@@ -168,6 +168,24 @@ it.each([5, 20])('updates stay refused if one of two lost members is back too br
   expect(await refusedKeys(t, keys)).toEqual(keys)
 })
 
+it('two losses that are far apart refuse nothing, although a third member has just come back', async () => {
+  const t = await startWithLists(6, 1)
+  async function stall(index: number, seconds: number): Promise<void> {
+    t.pause(index)
+    await t.run('5s')
+    t.resume(index)
+    await t.run(seconds * 1_000)
+  }
+  await stall(5, 15)
+  t.losePower(4)
+  await t.run('20s')
+  await stall(3, 3)
+  t.losePower(5)
+  await t.run('8s')
+  const keys = times(200, i => `new-${i}`)
+  expect(await refusedKeys(t, keys)).toEqual([])
+})
+
 it('a list survives an update while its primary hangs, and its backup has left without a successor', async () => {
   const t = await startWithLists(3, 1)
   const key = KEYS.find(key => rankedMembers(t)(key).join() === '1,2,0') as string
