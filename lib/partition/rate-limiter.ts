@@ -10,6 +10,9 @@ const CHUNKS_PER_SECOND = 40
  * transfer is still on its way. A second one would wait behind it, and be late too (PROTOCOL Q9).
  */
 export const TRANSFER_MS_MAX = 150_000
+/** A transfer that is this late makes the member ping its peer. In a large mesh, the usual ping may be far away. */
+const TRANSFER_LATE_MS = 2_000
+export const TRANSFER_TERMS = { timeoutMs: TRANSFER_LATE_MS, spareTimeouts: TRANSFER_MS_MAX / TRANSFER_LATE_MS - 1 }
 
 /**
  * Limits the bytes a second. A transfer first waits for its turn. There are no bursts, because a large transfer would

@@ -61,6 +61,8 @@ export interface CallTerms {
    * slow frame. The reply is on its way then, and a second one would only wait behind it (PROTOCOL Q9).
    */
   readonly untilMs?: number
+  /** The call outlasts so many timeouts. Each one reports the peer as `unanswered`, so that a broken link ends. */
+  readonly spareTimeouts?: number
   /**
    * Gets each part of a reply, except for the last `found`, which is the reply of the call. Returns true if it needs no
    * more. A large part may arrive after a later one.
@@ -264,9 +266,14 @@ export class Client {
 
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
-    const { timeoutMs, untilMs = 0 } = call.terms
+    const { timeoutMs, untilMs = 0, spareTimeouts = 0 } = call.terms
     const moreMs = Math.floor(Math.min(untilMs, call.latency.progressAtMs + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
+    if (call.outlasted < spareTimeouts) {
+      call.outlasted++
+      this.#deadlines.set(call, timeoutMs)
+      return this.unanswered.emit(call.peer)
+    }
     if (!call.isInGrace && nowMs - call.dueMs > STALL_MS) {
       call.isInGrace = true
       this.#deadlines.set(call, GRACE_MS)
@@ -323,6 +330,8 @@ export class OpenCall extends Wait {
   departure: Departure = NOT_SENT
   /** The number of `waiting` replies. */
   waits = 0
+  /** The number of timeouts that it has outlasted. */
+  outlasted = 0
   /** The call has its additional time after a stall of this process. */
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */

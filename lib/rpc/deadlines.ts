@@ -11,8 +11,6 @@ import type { Cancel, Clock } from '../ports/runtime.ts'
 
 /** Empty queues that may stay until their timer fires. Beyond that, an empty queue is removed at once. */
 const IDLE_QUEUES_MAX = 8
-/** So is one with a longer timeout. The simulator would take its timer for a caller, and stay awake (`sim/sleep.ts`). */
-const IDLE_MS_MAX = 60_000
 
 export class Deadlines<W extends Wait> {
   readonly #clock: Clock
@@ -56,8 +54,7 @@ export class Deadlines<W extends Wait> {
     wait.queue = undefined
     wait.previous = undefined
     wait.next = undefined
-    if (queue.first !== undefined) return
-    if (this.#queues.size > IDLE_QUEUES_MAX || queue.timeoutMs > IDLE_MS_MAX) this.#remove(queue)
+    if (queue.first === undefined && this.#queues.size > IDLE_QUEUES_MAX) this.#remove(queue)
   }
 
   /** The timer of an empty queue would keep a member that has left in memory. */

@@ -1,5 +1,6 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Mesh, MeshEvents } from '../../lib/api/mesh.ts'
+import { rankedMembers } from './copied.ts'
 import { formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 /** Two members that cannot reach each other, while both reach all others. */
@@ -83,6 +84,16 @@ it('a broken path between two hosts costs no member its place, if only one membe
   await t.run('10s')
   expect(departed).toEqual([])
   expect(t.meshes.flatMap(({ members }) => members.filter(({ relay }) => relay !== undefined))).toHaveLength(2 * 7 * 7)
+})
+
+it('a late batch reveals a broken path in a large mesh, where pings are rare', async () => {
+  const t = await withProducts(24, 7_319)
+  await t.run('5s')
+  const [primary, backup] = rankedMembers(t)('k') as [number, number]
+  t.cut([primary], [backup])
+  await t.until(products(t, primary).set('k', 'value'))
+  await t.run('3500ms')
+  expect(mesh(t, primary).stats().partitionsWithoutBackup).toBe(0)
 })
 
 it('the relay is a data member, and not the busy application on its host', async () => {
