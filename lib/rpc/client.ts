@@ -246,10 +246,13 @@ export class Client {
     if (this.#latencies.size === 0) this.#deadlines.removeIdle()
   }
 
-  /** Returns a function that tells whether any of the calls that are open now is still open. */
+  /**
+   * Returns a function that tells whether any of the calls that are open now is still open, and within its first timeout.
+   * A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
+   */
   watch(): () => boolean {
     const calls = Array.from(this.#openCalls, ([, call]) => call)
-    return () => calls.some(call => this.#isOpen(call))
+    return () => calls.some(call => this.#isOpen(call) && call.outlasted === 0)
   }
 
   /** Nobody waits for the reply any more, and the peer may stop its work. */

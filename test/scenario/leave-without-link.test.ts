@@ -4,7 +4,7 @@
  */
 import { expect, it } from 'vitest'
 import { cluster } from '../../lib/testing.ts'
-import { mesh, times } from './story.ts'
+import { mesh, products, times, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `key-${i}`)
 
@@ -34,4 +34,12 @@ it('a leave ends by its deadline if one link is broken and the other one is sile
   const beganMs = t.now
   await t.until(mesh(t, 0).leave({ deadline: '400ms' }))
   expect(t.now - beganMs).toBeLessThan(600)
+})
+
+it('a leave does not wait until its deadline for a batch to a member that hangs', async () => {
+  const t = await withProducts(3, 1)
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'value'])))
+  await t.run('2s')
+  t.pause(1)
+  expect(await t.until(mesh(t, 0).leave({ deadline: '6s' }), '5500ms')).toMatchObject({ remaining: { records: 0 } })
 })
