@@ -106,7 +106,7 @@ export class Read implements OpenRead {
   #untilMs = 0
   /** How often the member that was asked has said that it is not the primary. */
   #misroutes = 0
-  /** A primary that has not answered within `timeout`. */
+  /** A primary that has answered nothing for `timeout`. */
   #timedOutAt: PeerId | undefined
   /** A primary that has had no room for the read. */
   #overloadedAt: PeerId | undefined

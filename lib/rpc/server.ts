@@ -50,7 +50,7 @@ export class Server {
   readonly #deps: ServerDeps
   readonly #handlers = new Map<string, Handler<never>>()
   readonly #open = new Map<PeerId, Map<number, Cancel>>()
-  /** Requests that wait until this member trusts its view. Their callers limit the wait. */
+  /** Requests that wait until this member trusts its view. That takes 3 s at most (PROTOCOL M6). */
   readonly #held = new Set<() => void>()
   /** The trace of the next request of a peer. */
   readonly #traceparents = new Map<PeerId, { readonly call: number; readonly text: string }>()
