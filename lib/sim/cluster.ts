@@ -382,7 +382,10 @@ function faultsOf(given: Partial<NetworkFaults> = {}): NetworkFaults {
   checkNames(given, new Set(Object.keys(QUIET)), 'faults of cluster')
   for (const [name, value] of Object.entries(given))
     if (!Number.isFinite(value)) refuse(`${name} of faults`, 'a number', value, 'Delays are milliseconds.')
-  return { ...QUIET, ...given }
+  const faults = { ...QUIET, ...given }
+  if (faults.bytesPerSecond < 1)
+    refuse('bytesPerSecond of faults', '1 or more', faults.bytesPerSecond, 'Use cut for a path that carries nothing.')
+  return faults
 }
 
 function isNear(a: ClusterNode, b: ClusterNode): boolean {

@@ -166,6 +166,7 @@ it.each<[string, unknown, unknown]>([
   ['cluster(3, { seed: 1 })', { seed: 1 }, undefined],
   ['cluster(3, { seed: 1 })', 0, { seed: 1 }],
   ["Did you mean 'loss'?", 3, { seed: 1, faults: { los: 0.1 } }],
+  ['Use cut', 3, { seed: 1, faults: { bytesPerSecond: 0 } }],
   ['Delays are milliseconds', 3, { seed: 1, faults: { delayMsMax: '50ms' } }],
   ["Did you mean 'start'?", 3, { seed: 1, strt: LOAD }]
 ])('a wrong call of cluster is refused with the advice "%s"', (text, size, options) => {
