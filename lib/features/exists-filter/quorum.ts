@@ -39,7 +39,7 @@ export class FilterQuorum {
   #joinedAtMs = Number.NEGATIVE_INFINITY
 
   /** `heardAtMs`: the time of the last frame of a silent member. Infinity for one that answers. */
-  constructor(hasEnded: (id: PeerId) => boolean, heardAtMs = (_id: PeerId): number => Number.POSITIVE_INFINITY) {
+  constructor(hasEnded: (id: PeerId) => boolean, heardAtMs: (id: PeerId) => number) {
     this.#hasEnded = hasEnded
     this.#heardAtMs = heardAtMs
   }
@@ -83,7 +83,7 @@ export class FilterQuorum {
   /** It runs before each change too. A restarted process has a new id, so losses that are days apart would add up. */
   #forget(nowMs: number): void {
     if (this.#lost.size === 0) return
-    // A stall may part two deaths of one split. This member would take itself for the majority after each of them.
+    // A stall may come between two deaths of one split. This member would take itself for the majority after each of them.
     const heardAllMs = Math.min(nowMs, ...[...this.#present].map(this.#heardAtMs))
     let wasLostLately = false
     for (const [id, lost] of this.#lost) {

@@ -2,6 +2,8 @@ import { describe, expect, it } from 'vitest'
 import { FilterQuorum, GRACE_MS } from '../../../lib/features/exists-filter/quorum.ts'
 import type { MemberRecord } from '../../../lib/membership/view.ts'
 
+const allAnswer = (): number => Number.POSITIVE_INFINITY
+
 type Listed = Pick<MemberRecord, 'id' | 'status'>
 
 /** Passes a view to the quorum. Each letter is a member. */
@@ -16,7 +18,7 @@ function view(
 }
 
 function quorumOf(members: string, ended = ''): FilterQuorum {
-  const quorum = new FilterQuorum(id => ended.includes(id))
+  const quorum = new FilterQuorum(id => ended.includes(id), allAnswer)
   view(quorum, members, -10_000)
   return quorum
 }
@@ -53,7 +55,7 @@ describe('the quorum of a filter', () => {
   })
 
   it('counts the lost members after a restart in the minority', () => {
-    const quorum = new FilterQuorum(() => false)
+    const quorum = new FilterQuorum(() => false, allAnswer)
     view(quorum, 'ab', 0)
     quorum.addLost(['a', 'c', 'd', 'e'], 0)
     expect([quorum.lost(0), quorum.isComplete(60_000)]).toEqual([['c', 'd', 'e'], false])
