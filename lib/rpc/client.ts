@@ -247,8 +247,8 @@ export class Client {
   }
 
   /**
-   * Returns a function that tells whether any of the calls that are open now is still open, and within its first timeout.
-   * A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
+   * Returns a function that tells whether any of the calls that are open now is still open. A call that has outlasted a
+   * timeout does not count. A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
    */
   watch(): () => boolean {
     const calls = Array.from(this.#openCalls, ([, call]) => call)
