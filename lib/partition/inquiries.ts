@@ -12,7 +12,7 @@ import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import { entryBytes } from '../store/record.ts'
 import type { Context } from '../topology/context.ts'
-import { type RateLimiter, TRANSFER_TERMS } from './rate-limiter.ts'
+import type { RateLimiter } from './rate-limiter.ts'
 import { EMPTY_LOG, type Lack, withPartition } from './state/entries.ts'
 import type { Partition } from './state/partition.ts'
 import type { TombstoneNews } from './tombstone-news.ts'
@@ -103,7 +103,7 @@ export class Inquiries {
         if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
           this.ask(partition, peer)
     }
-    client.begin(peer, request, TRANSFER_TERMS, reply => {
+    client.transfer(peer, request, reply => {
       const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
       this.#pausesMs.delete(peer)
       if (this.#isStopped || (reply instanceof CallFailed && reply.end === 'lost')) return
@@ -189,7 +189,7 @@ export class Inquiries {
       this.#running--
       this.#continue()
     }
-    client.begin(peer, request, TRANSFER_TERMS, reply => {
+    client.transfer(peer, request, reply => {
       if (this.#isStopped) return
       if (reply instanceof CallFailed || reply.type === 'overloaded') return this.#failed(fetch, reply, end)
       end()

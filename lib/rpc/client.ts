@@ -32,6 +32,10 @@ const EXTENSIONS_MAX = 16
 const STALL_MS = 200
 /** The additional time for a call after a stall. */
 const GRACE_MS = 500
+/** The deadline of a transfer: enough for the largest frame at 1 Mbit a second. */
+export const TRANSFER_MS_MAX = 150_000
+/** A transfer reports its peer after this time without an answer. In a large mesh, the next regular ping may take long. */
+const TRANSFER_TIMEOUT_MS = 2_000
 
 export type CallEnd = 'lost' | 'timeout' | 'overloaded'
 
@@ -61,8 +65,8 @@ export interface CallTerms {
    * slow frame. The reply is on its way then, and a second one would only wait behind it (PROTOCOL Q9).
    */
   readonly untilMs?: number
-  /** The call outlasts so many timeouts. Each one reports the peer as `unanswered`, so that a broken link ends. */
-  readonly spareTimeouts?: number
+  /** A timeout before `untilMs` only reports the peer, and does not end the call. */
+  readonly isTransfer?: boolean
   /**
    * Gets each part of a reply, except for the last `found`, which is the reply of the call. Returns true if it needs no
    * more. A large part may arrive after a later one.
@@ -109,6 +113,15 @@ export class Client {
 
   ask(peer: PeerId, request: Request, terms: CallTerms): Promise<Reply | CallFailed> {
     return new Promise(resolve => this.begin(peer, request, terms, resolve))
+  }
+
+  /**
+   * Begins a call that carries records. No other member could answer it, so it waits as long as its link is up. A second
+   * one would wait behind it, and be late too (PROTOCOL Q9).
+   */
+  transfer(peer: PeerId, request: Request, onEnd: OnEnd): void {
+    const untilMs = this.#deps.clock.monotonic() + TRANSFER_MS_MAX
+    this.begin(peer, request, { timeoutMs: TRANSFER_TIMEOUT_MS, untilMs, isTransfer: true }, onEnd)
   }
 
   /** `onEnd` is called once, unless the call is cancelled. For a refused call, that happens before `begin` returns. */
@@ -247,12 +260,12 @@ export class Client {
   }
 
   /**
-   * Returns a function that tells whether any of the calls that are open now is still open. A call that has outlasted a
-   * timeout does not count. A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
+   * Returns a function that tells whether any of the calls that are open now is still open. A transfer that has timed
+   * out does not count. A member that has left closes no silent link, so it would wait minutes for a peer that hangs.
    */
   watch(): () => boolean {
     const calls = Array.from(this.#openCalls, ([, call]) => call)
-    return () => calls.some(call => this.#isOpen(call) && call.outlasted === 0)
+    return () => calls.some(call => this.#isOpen(call) && !call.hasTimedOut)
   }
 
   /** Nobody waits for the reply any more, and the peer may stop its work. */
@@ -269,11 +282,11 @@ export class Client {
 
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
-    const { timeoutMs, untilMs = 0, spareTimeouts = 0 } = call.terms
+    const { timeoutMs, untilMs = 0, isTransfer } = call.terms
     const moreMs = Math.floor(Math.min(untilMs, call.latency.progressAtMs + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
-    if (call.outlasted < spareTimeouts) {
-      call.outlasted++
+    if (isTransfer && nowMs + timeoutMs <= untilMs) {
+      call.hasTimedOut = true
       this.#deadlines.set(call, timeoutMs)
       return this.unanswered.emit(call.peer)
     }
@@ -333,8 +346,8 @@ export class OpenCall extends Wait {
   departure: Departure = NOT_SENT
   /** The number of `waiting` replies. */
   waits = 0
-  /** The number of timeouts that it has outlasted. */
-  outlasted = 0
+  /** Only a transfer is still open then. */
+  hasTimedOut = false
   /** The call has its additional time after a stall of this process. */
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */

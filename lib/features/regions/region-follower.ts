@@ -14,11 +14,10 @@
  */
 import { NO_TAGS } from '../../codec/tags.ts'
 import type { Partitions } from '../../partition/partitions.ts'
-import { TRANSFER_MS_MAX } from '../../partition/rate-limiter.ts'
 import { forkOf, type History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { CallFailed } from '../../rpc/client.ts'
+import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
 import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'

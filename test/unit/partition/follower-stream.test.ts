@@ -30,7 +30,7 @@ function openStream(): Open {
     onEpoch: () => {},
     onReceipt: () => {},
     client: {
-      begin(_: string, { parts }: MessageOf<'follow'>, __: object, onEnd: (reply: object) => void) {
+      transfer(_: string, { parts }: MessageOf<'follow'>, onEnd: (reply: object) => void) {
         sent.push(parts.map(({ partition }) => partition))
         sentMs.push(clock.nowMs - 1_000)
         onEnd({ type: 'followed', receipts: ['held'], lastEpoch: 0, tombstones: [] })

@@ -14,10 +14,9 @@ const LACK = { after: 0, below: 0 }
 function start(begin: () => void) {
   const clock = new ManualClock()
   const client = fake<Client>({
-    begin: (_peer, _request, _terms, onEnd) => {
+    transfer: (_peer, _request, onEnd) => {
       begin()
       onEnd(new CallFailed('overloaded', false))
-      return fake()
     }
   })
   const inquiries = new Inquiries(

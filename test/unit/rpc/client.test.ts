@@ -25,6 +25,25 @@ async function end(call: Promise<Reply | CallFailed>): Promise<string> {
   return reply instanceof CallFailed ? `${reply.end}${reply.sent ? ' sent' : ''}` : reply.type
 }
 
+it('a transfer reports its peer after each 2 s without an answer, and ends after 150 s', () => {
+  const { clock, client } = setup()
+  const ends: unknown[] = []
+  const reportsS: number[] = []
+  const beganMs = clock.nowMs
+  client.unanswered.on(() => reportsS.push((clock.nowMs - beganMs) / 1_000))
+  client.transfer('peer', READ, end => ends.push(end))
+  const holdsUpLeave = client.watch()
+  for (let second = 1; second < 150; second++) {
+    clock.pass(1_000)
+    if (second <= 10) client.heard('peer', clock.nowMs)
+    expect(holdsUpLeave()).toBe(second < 12)
+  }
+  expect(reportsS.slice(0, 2)).toEqual([12, 14])
+  expect(ends).toEqual([])
+  clock.pass(1_000)
+  expect(ends).toMatchObject([{ end: 'timeout' }])
+})
+
 describe('a call', () => {
   it('ends with its reply, and leaves no timer behind', async () => {
     const { clock, client, ask } = setup()
