@@ -94,6 +94,8 @@ export interface Knobs {
   readonly partialEnds: boolean
   /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
   readonly starved: boolean
+  /** Links carry less than the members want to send (`narrow-links.ts`). No seed chooses this. */
+  readonly narrow: boolean
 }
 
 export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
@@ -155,7 +157,8 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     stalls: half() || half(),
     machinePauses: half(),
     partialEnds: half(),
-    starved: false
+    starved: false,
+    narrow: false
   }
 }
 
@@ -180,7 +183,17 @@ export function isPeaceful(knobs: Knobs): boolean {
   const { crash, split, oneWay, pause, loss, lostLinks, powerLoss, brokenPaths, slowLoops, lateWrites } = knobs
   const isCutOff = split || oneWay || loss || lostLinks || brokenPaths
   const hasStalls = knobs.shop && knobs.renewals && knobs.stalls
-  return !(isCutOff || hasStalls || crash || powerLoss || pause || slowLoops || lateWrites || knobs.starved)
+  return !(
+    isCutOff ||
+    hasStalls ||
+    crash ||
+    powerLoss ||
+    pause ||
+    slowLoops ||
+    lateWrites ||
+    knobs.starved ||
+    knobs.narrow
+  )
 }
 
 export const ZONES = 2

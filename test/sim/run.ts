@@ -133,7 +133,7 @@ class Simulation {
   readonly #ledger: Ledger | undefined
   readonly #paths = new Paths(
     () => this.#cluster,
-    index => this.#trouble.starvation.waiting.includes(index)
+    index => this.#trouble.starvation.waiting.includes(index) || this.#trouble.narrowLinks.areFull
   )
   readonly #trouble: Trouble
   /** The memory limit of each member. */
@@ -218,6 +218,7 @@ class Simulation {
       this.#trouble.endFaults()
     }
     if (this.#knobs.starved) void this.#trouble.starvation.begin()
+    if (this.#knobs.narrow) void this.#trouble.narrowLinks.repeat()
     const untilMs = this.#cluster.now + CHAOS_MS * (this.#knobs.starved ? 2 : 1)
     this.#isChaos = true
     while (this.#cluster.now < untilMs) {
@@ -228,6 +229,8 @@ class Simulation {
       await this.#advance(this.#random.float() * 120)
     }
     this.#isChaos = false
+    this.#trouble.narrowLinks.end()
+    while (this.#trouble.narrowLinks.areFull) await this.#advance(100)
     this.#trouble.endAllFaults()
     await this.#advance(SETTLE_MS + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     this.#tellCheckers(checker => checker.viewsSettled?.(this.#views()))

@@ -36,6 +36,10 @@ describe('the simulator', () => {
     expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
   })
 
+  withSeeds('finds no violation on narrow links', { from: 1, count: 2 }, async seed => {
+    expect((await runSeed(seed, { knobs: { narrow: true, bulk: true } })).violation).toBeUndefined()
+  })
+
   it('replays a seed event by event', async () => {
     const [first, second] = [await runSeed(1), await runSeed(1)]
     expect(second.traceHash).toBe(first.traceHash)

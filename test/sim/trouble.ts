@@ -9,6 +9,7 @@ import type { ClientCall } from './checkers/checker.ts'
 import { primaryOfKey } from './inspect.ts'
 import { type Knobs, machineOf, majorityOf, ZONES, zoneOf } from './knobs.ts'
 import type { Losses } from './losses.ts'
+import { NarrowLinks } from './narrow-links.ts'
 import { Starvation } from './starvation.ts'
 
 const CLOCK_JUMP_MS_MAX = 3_600_000
@@ -43,6 +44,7 @@ export interface TroubleHooks {
 
 export class Trouble {
   readonly starvation: Starvation
+  readonly narrowLinks: NarrowLinks
   readonly #knobs: Knobs
   readonly #cluster: Cluster
   readonly #random: Random
@@ -81,6 +83,7 @@ export class Trouble {
     this.#losses = losses
     this.#hooks = hooks
     this.starvation = new Starvation(cluster, random.fork('starvation'), () => this.#separationBegan())
+    this.narrowLinks = new NarrowLinks(cluster, random.fork('narrow'), () => this.#separationBegan())
   }
 
   /** Members are cut off, paused or slow, until the faults end. */
@@ -218,7 +221,7 @@ export class Trouble {
       const isBack = this.#random.float() < 0.7 || this.#knobs.minMembers || this.#remaining().length === 0
       if (!this.#cluster.isAlive(index) && isBack) this.#start(index)
     }
-    if (this.starvation.waiting.length > 0) this.#separationBegan()
+    if (this.starvation.waiting.length > 0 || this.narrowLinks.areFull) this.#separationBegan()
   }
 
   #makeMachineFault(): boolean {
