@@ -17,8 +17,9 @@ import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { isOverloaded, noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
 
-/** A member refuses if the views differ. */
-const REFUSALS_MAX = 8
+/** The pause after a repeated refusal doubles, so that waiting calls do not flood the member. */
+const REFUSED_PAUSE_MS_MIN = 25
+const REFUSED_PAUSE_MS_MAX = 400
 
 export type AskDeps = Pick<Context, 'clock' | 'client' | 'server' | 'topology'>
 
@@ -43,12 +44,13 @@ export async function askMember<Target extends PeerId | undefined | null>(
   const { clock, topology } = deps
   const endMs = clock.monotonic() + timeoutMs
   let error: MeshError | undefined
-  for (let refusals = 0; refusals <= REFUSALS_MAX; ) {
+  let refusals = 0
+  for (;;) {
     topology.checkOpen()
     const member: PeerId | undefined | null = target()
     if (member === null) return member as Extract<Target, null>
     const leftMs = endMs - clock.monotonic()
-    if (leftMs <= 0) break
+    if (leftMs <= 0) throw error ?? noPrimary(topology, cache)
     if (member === undefined || !topology.isReachable(member)) {
       await topology.nextChange(leftMs)
       continue
@@ -60,12 +62,26 @@ export async function askMember<Target extends PeerId | undefined | null>(
     } else if (reply instanceof CallFailed) {
       // The member may have done it. Without a link, it has the rest of the time to come back.
       error = notInTime(topology, cache, member)
-    } else if (reply.type === 'notPrimary') {
-      refusals++
-      await topology.syncViewWith(member)
-    } else return { member, reply }
+    } else if (reply.type === 'notPrimary') await afterRefusal(deps, member, ++refusals, endMs)
+    else return { member, reply }
   }
-  throw error ?? noPrimary(topology, cache)
+}
+
+/**
+ * Resolves when a call may be sent again. A member refuses it if the views differ, and a view sync usually mends that.
+ * But the member may need a while to believe a death (PROTOCOL M5). So only the deadline of the call ends its tries.
+ */
+export async function afterRefusal(
+  { clock, topology }: Pick<Context, 'clock' | 'topology'>,
+  member: PeerId,
+  refusals: number,
+  endMs: number
+): Promise<void> {
+  // A timer may fire early. A try in the last millisecond would time out, and its outcome would be unknown.
+  const leftMs = (): number => Math.max(0, endMs - clock.monotonic()) + 1
+  const pauseMs = Math.min(REFUSED_PAUSE_MS_MIN * 2 ** (refusals - 2), REFUSED_PAUSE_MS_MAX)
+  if (refusals > 1) await topology.nextChange(Math.min(pauseMs, leftMs()))
+  if (member !== topology.self) await within(clock, leftMs(), topology.syncViewWith(member))
 }
 
 async function replyOf(

@@ -145,3 +145,26 @@ it('a crash costs each remaining member one partition table', async () => {
   await t.run('3s')
   expect(t.tablesMade - before).toBe(3)
 })
+
+describe('a member that has not noticed a crash refuses calls until it believes the others (M5)', () => {
+  async function crashed(): Promise<Cluster> {
+    const t = await withProducts(4, 7_341)
+    t.cut([3], [0])
+    t.crash(3)
+    while (mesh(t, 1).members.length === 4) await t.run('5ms')
+    expect(mesh(t, 0).members).toHaveLength(4)
+    return t
+  }
+
+  it('writes wait for that', async () => {
+    const t = await crashed()
+    await t.until(products(t, 1).setMany(times(30, i => [`k${i}`, i])))
+    expect(mesh(t, 1).stats().writesResentTotal).toBeGreaterThan(0)
+  })
+
+  it('a list of keys waits for that, and asks seldom', async () => {
+    const t = await crashed()
+    expect(await t.until(products(t, 1).size())).toBe(0)
+    expect(mesh(t, 0).stats().requestsMisroutedTotal).toBeLessThan(9)
+  })
+})
