@@ -17,8 +17,8 @@ export interface CallOptions {
   /** Ends the wait of this call, which then rejects with the reason of the signal. A write may still be applied. */
   signal?: AbortSignal | undefined
   /**
-   * The most time that this call may take, with the loads that it waits for. By default, reads and writes have two and
-   * a half times the `timeout` of the mesh. Loads and `store` calls have their own time.
+   * The most time that this call may take, with the loads that it waits for. By default, it has two and a half
+   * times the `timeout` of the mesh. Loads and `store` calls have their own time.
    *
    * In `setMany`, `deleteMany` and `warm` it applies to each key. It does not interrupt the function of `update`.
    */
@@ -293,23 +293,23 @@ export function prefixOf(options: PrefixOptions | undefined, cache: string): str
 }
 
 /**
- * A write outlasts the detection of a dead primary (PROTOCOL Q3). So it has two and a half times as long as one call. A
+ * A call outlasts the detection of a dead primary (PROTOCOL Q3). So it has two and a half times as long as one request. A
  * write-through asks the primary twice, and calls `store` in between.
  */
-export function writeTimeoutMs(timeoutMs: number, storing?: CacheDefinition): number {
-  const writeMs = timeoutMs * TIMEOUT_FACTOR
-  if (storing?.store === undefined || storing.writeBehind !== undefined) return writeMs
-  return 2 * writeMs + storing.storeTimeoutMs
+export function defaultTimeoutMs(timeoutMs: number, storing?: CacheDefinition): number {
+  const callMs = timeoutMs * TIMEOUT_FACTOR
+  if (storing?.store === undefined || storing.writeBehind !== undefined) return callMs
+  return 2 * callMs + storing.storeTimeoutMs
 }
 
-/** The signal ends only the wait of the caller. The write has its own deadline, and may still be applied. */
-export function runWrite<T>(
+/** The signal ends only the wait of the caller. The work has its own deadline, and a write may still be applied. */
+export function runCall<T>(
   meshTimeoutMs: number,
   options: CallOptions | undefined,
   work: (timeoutMs: number) => Promise<T>,
   storing?: CacheDefinition
 ): Promise<T> {
-  const timeoutMs = callTimeoutMs(options) ?? writeTimeoutMs(meshTimeoutMs, storing)
+  const timeoutMs = callTimeoutMs(options) ?? defaultTimeoutMs(meshTimeoutMs, storing)
   return unlessAborted(options?.signal, () => work(timeoutMs))
 }
 

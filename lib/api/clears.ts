@@ -8,7 +8,7 @@ import { traced } from '../ports/tracing.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { type ClearOptions, type DeleteOptions, prefixOf, runWrite } from './call-options.ts'
+import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from './call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
   readonly broadcast: Broadcast
@@ -24,7 +24,7 @@ export async function clearKeys(
 ): Promise<void> {
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
-  const work = runWrite(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
+  const work = runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
   await work.finally(() => near.written(definition.namespace))
 }
 
@@ -46,7 +46,7 @@ export async function invalidateTags(
   const work = traced(
     tracing.invalidateTag,
     () => ({ cache: definition?.name, key: texts.join(' ') }),
-    () => runWrite(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
+    () => runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
   // Only a plain call leaves a tombstone, which ends the near entries here.
   if (!soft) await work

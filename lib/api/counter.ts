@@ -17,7 +17,7 @@ import {
   type CallOptions,
   checkCall,
   type PrefixOptions,
-  runWrite,
+  runCall,
   ttlMsOf
 } from './call-options.ts'
 import { clearKeys } from './clears.ts'
@@ -158,7 +158,7 @@ export class CounterHandle implements Counter<Key> {
     const backupAcks = flushAcksOf(this.definition, 'counter', options)
     const { flushTracker, longCalls } = this.#deps
     const flush = (ms: number) => longCalls.track(flushTracker.flush(this.definition, backupAcks, ms))
-    return { acked: await runWrite(this.#deps.timeoutMs, options, flush) }
+    return { acked: await runCall(this.#deps.timeoutMs, options, flush) }
   }
 
   #beginCall(call: CallName, options: CallOptions | undefined): void {
@@ -167,7 +167,7 @@ export class CounterHandle implements Counter<Key> {
   }
 
   #send<C extends Change>(change: C, options: CallOptions | undefined): Promise<ReplyTo<C>> {
-    return runWrite(this.#deps.timeoutMs, options, ms => this.#deps.writeClient.run(this.definition, change, ms))
+    return runCall(this.#deps.timeoutMs, options, ms => this.#deps.writeClient.run(this.definition, change, ms))
   }
 
   #beyondExact(key: Key, by: number, value: number): MeshError {

@@ -168,3 +168,12 @@ describe('a member that has not noticed a crash refuses calls until it believes 
     expect(mesh(t, 0).stats().requestsMisroutedTotal).toBeLessThan(9)
   })
 })
+
+it('lists of keys and explanations outlast the detection of a lost machine, as writes do', async () => {
+  const t = await withProducts(3, 7_342)
+  const key = keyOf(t, 2)
+  await t.until(products(t, 0).set(key, 1, { backupAcks: 1 }))
+  t.losePower(2)
+  const answers = Promise.all([products(t, 0).size(), products(t, 0).scan(0), products(t, 0).explain(key)])
+  expect(await t.until(answers)).toMatchObject([1, { keys: [key] }, { primary: expect.stringMatching(/member-[01]/) }])
+})

@@ -10,7 +10,7 @@
  */
 
 import type { CacheHandle } from '../../api/cache-handle.ts'
-import { type CallOptions, callTimeoutMs, checkCall, checkIterable, writeTimeoutMs } from '../../api/call-options.ts'
+import { type CallOptions, callTimeoutMs, checkCall, checkIterable, defaultTimeoutMs } from '../../api/call-options.ts'
 import type { Exists } from '../../api/exists.ts'
 import { awaited, orAborted, pause, unlessAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -87,19 +87,19 @@ export class ExistsHandle implements Exists<Key> {
       partition,
       before => withKeys(before, added)
     ])
-    const timeoutMs = callTimeoutMs(options) ?? this.#writeTimeoutMs
+    const timeoutMs = callTimeoutMs(options) ?? this.#defaultTimeoutMs
     await unlessAborted(options?.signal, () => this.#deps.longCalls.track(this.#change(definition, changes, timeoutMs)))
   }
 
   async clear(options?: CallOptions): Promise<void> {
     const { namespace } = this.#beginCall('clear', options)
-    const timeout = callTimeoutMs(options) ?? this.#writeTimeoutMs
+    const timeout = callTimeoutMs(options) ?? this.#defaultTimeoutMs
     await this.#deps.filterCache.clear({ prefix: [withoutVersion(namespace)], timeout, signal: options?.signal })
   }
 
   /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */
-  get #writeTimeoutMs(): number {
-    return writeTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
+  get #defaultTimeoutMs(): number {
+    return defaultTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
   }
 
   /** Makes a change in each of these partitions, until all members must know of it. */

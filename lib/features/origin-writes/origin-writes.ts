@@ -17,7 +17,7 @@
  * If the value is stored and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
  * the primary, and the key is left empty.
  */
-import { writeTimeoutMs } from '../../api/call-options.ts'
+import { defaultTimeoutMs } from '../../api/call-options.ts'
 import type { StorableWrite as Write } from '../../api/feature-calls.ts'
 import { readOptionsOf, removeOf } from '../../api/requests.ts'
 import { pause } from '../../base/async.ts'
@@ -165,7 +165,7 @@ export class OriginWrites {
   #invalidate(definition: CacheDefinition, key: string): void {
     const { writeClient, timeoutMs, throttledLog } = this.#deps
     const remove = removeOf(definition, decodeKey(key), undefined)
-    writeClient.run(definition, remove, writeTimeoutMs(timeoutMs)).catch((err: unknown) => {
+    writeClient.run(definition, remove, defaultTimeoutMs(timeoutMs)).catch((err: unknown) => {
       const message = `a call of the store of cache '${definition.name}' ended late, and the mesh has not confirmed that its key is dropped: it may still serve the old value`
       throttledLog.warn({ err, type: `late stores of ${definition.name}`, code: 'CACHEMESH_STORED_UNTOLD' }, message)
     })

@@ -6,7 +6,7 @@
  *
  * The other files are the commands themselves, as pure functions. `commands.ts` lists them.
  */
-import { runWrite } from '../../api/call-options.ts'
+import { runCall } from '../../api/call-options.ts'
 import type { FeatureCalls } from '../../api/feature-calls.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
@@ -20,7 +20,7 @@ export function structures({ clock, meshClock, random, timeoutMs, primary, write
   const caller = { clock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)
-    const work = runWrite(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))
+    const work = runCall(timeoutMs, undefined, ms => writeClient.run(definition, request, ms))
     const { refusal, reply, effect } = await work
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
     if (effect !== 'none') definition.counters.writes++
