@@ -8,6 +8,7 @@
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
+ * - `--departures` plays one departure and one short fault, in which no call may fail (`departures.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -16,6 +17,7 @@ import { execFileSync, fork } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
 import { commandLine, refuse } from '../command-line.ts'
+import { type DepartureKnobs, runDepartures } from './departures.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
 import type { Knobs } from './knobs.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
@@ -24,8 +26,18 @@ import { type Run, runSeed } from './run.ts'
 import { runSplits, type SplitKnobs } from './splits.ts'
 import { runStalls, type StallKnobs } from './stalls.ts'
 
-const USAGE =
-  "Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] [--knobs '{}'] [--restarts | --regions | --deploys | --splits | --stalls]   or   npm run sim -- --seed SEED [--knobs '{}'] [--restarts | --regions | --deploys | --splits | --stalls]"
+/** The other kinds of histories, by their option. */
+const HISTORIES = {
+  restarts: runRestarts,
+  regions: runRegions,
+  deploys: runDeploys,
+  splits: runSplits,
+  stalls: runStalls,
+  departures: runDepartures
+}
+const KINDS = Object.keys(HISTORIES) as (keyof typeof HISTORIES)[]
+const CHOICES = `[--knobs '{}'] [${KINDS.map(kind => `--${kind}`).join(' | ')}]`
+const USAGE = `Usage: npm run sim -- [--seeds COUNT] [--from SEED] [--jobs COUNT] ${CHOICES}   or   npm run sim -- --seed SEED ${CHOICES}`
 
 /** The result of one seed, as a job reports it. */
 interface Outcome {
@@ -34,7 +46,7 @@ interface Outcome {
   readonly failures: readonly string[]
 }
 
-type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs>
+type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs>
 
 type Judge = (seed: number) => Promise<Outcome>
 
@@ -64,17 +76,12 @@ function currentCommit(): string {
 }
 
 function failureOf({ seed, violation, knobs }: Run): string {
-  const mode = (['regions', 'deploys', 'restarts', 'splits', 'stalls'] as const).find(name => args[name])
-  const command = `npm run sim -- --seed ${seed}${mode === undefined ? '' : ` --${mode}`}${args.knobs === undefined ? '' : ` --knobs '${args.knobs}'`}`
+  const command = `npm run sim -- --seed ${seed}${kind === undefined ? '' : ` --${kind}`}${args.knobs === undefined ? '' : ` --knobs '${args.knobs}'`}`
   return `\nFAILED seed ${seed} at commit ${currentCommit()}\n  ${violation?.stack}\n  knobs ${knobs}\n  replay: ${command}\n`
 }
 
 function play(seed: number): Promise<Run> {
-  if (args.regions) return runRegions(seed, options)
-  if (args.deploys) return runDeploys(seed, options)
-  if (args.splits) return runSplits(seed, options)
-  if (args.stalls) return runStalls(seed, options)
-  return args.restarts ? runRestarts(seed, options) : runSeed(seed, options)
+  return (kind === undefined ? runSeed : HISTORIES[kind])(seed, options)
 }
 
 async function replay(seed: number): Promise<number> {
@@ -154,10 +161,12 @@ const args = commandLine(
     regions: { type: 'boolean', default: false },
     deploys: { type: 'boolean', default: false },
     splits: { type: 'boolean', default: false },
-    stalls: { type: 'boolean', default: false }
+    stalls: { type: 'boolean', default: false },
+    departures: { type: 'boolean', default: false }
   },
   USAGE
 )
+const kind = KINDS.find(name => args[name])
 const options = { knobs: parseKnobs(args.knobs ?? '{}') }
 if (process.send !== undefined) process.on('message', async (seed: number) => process.send?.(await judge(seed)))
 else if (args.seed !== undefined) process.exitCode = await replay(wholeNumber('seed', args.seed))
