@@ -4,7 +4,7 @@
  */
 import type { Stats } from '../observe/stats.ts'
 import type { Random } from '../ports/runtime.ts'
-import { type Address, CONNECT_MS_MAX, type PeerId } from '../ports/transport.ts'
+import { type Address, DIAL_STEP_MS_MAX, type PeerId } from '../ports/transport.ts'
 import type { MemberFields, MembershipMessage } from '../rpc/messages.ts'
 import { PeerState } from './peer-state.ts'
 import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type View } from './view.ts'
@@ -332,7 +332,7 @@ export class MemberTable {
     if (known !== undefined) return known
     const peerState = new PeerState(record.id, record.addresses, nowMs, this.#firstDialMs(record))
     // A client asks for a relay only when its dial has failed.
-    if (record.addresses.length === 0) peerState.silentSinceMs = nowMs + CONNECT_MS_MAX
+    if (record.addresses.length === 0) peerState.silentSinceMs = nowMs + DIAL_STEP_MS_MAX
     this.peerStates.set(record.id, peerState)
     return peerState
   }

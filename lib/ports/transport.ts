@@ -17,8 +17,10 @@
  *    overwrite it.
  * 5. `connect` resolves once the link is up, with the id that the peer has proved.
  *    - An address of this member resolves with `self`, and no link is made.
- *    - It rejects within `CONNECT_MS_MAX` with a message that says why. The error is `NoAnswer` if nobody has answered
- *      or refused by then, and `NobodyListens` if the host has refused.
+ *    - A dial has a few steps of one round trip each. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
+ *      silent address fails after that time, and a slow path gets its link.
+ *    - It rejects with a message that says why. The error is `NoAnswer` if a step has taken too long, and
+ *      `NobodyListens` if the host has refused.
  *    - A link that the peer has just closed may still count as up here. `onDown` then follows.
  *    - With `anew` it does not wait for an earlier dial of the same address. That dial may hang although the path is
  *      free again. It goes on all the same, because it may only be slow.
@@ -80,8 +82,8 @@ export const FRAME_BYTES_MAX = 16 * 1024 * 1024
 /** `send` copies frames of up to this size, in bytes. */
 export const COPIED_FRAME_BYTES_MAX = 384 * 1024
 
-/** Every `connect` settles within this time. */
-export const CONNECT_MS_MAX = 3_000
+/** Each end of a new link waits at most this long for the next answer of the other one (PROTOCOL M11). */
+export const DIAL_STEP_MS_MAX = 3_000
 
 /**
  * `connect` gives this reason if the two sides do not share a secret and a mesh. Neither can tell which of the two it
@@ -90,7 +92,11 @@ export const CONNECT_MS_MAX = 3_000
 export const STRANGERS = 'it has another secret, or none, or its mesh has another name'
 
 /** `connect` got no answer in time. A member may be there all the same: a slow process, or one behind a broken path. */
-export class NoAnswer extends Error {}
+export class NoAnswer extends Error {
+  constructor() {
+    super('no answer in time')
+  }
+}
 
 /** `connect` was refused by the host: it is there, and no process listens at the address. */
 export class NobodyListens extends Error {

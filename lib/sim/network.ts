@@ -20,8 +20,8 @@ import { GOSSIP_BYTES_MAX } from '../ports/pubsub.ts'
 import type { Cancel, Random } from '../ports/runtime.ts'
 import {
   type Address,
-  CONNECT_MS_MAX,
   COPIED_FRAME_BYTES_MAX,
+  DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
@@ -152,13 +152,14 @@ export class Network {
 
   /**
    * Sends a request and waits for the answer. Each direction may be cut, and then only the deadline ends the call.
+   * A real dial has several such steps, so it takes three or four times as long.
    */
   #dial(from: SimTransport, relay: SimTransport | undefined, find: () => SimTransport | undefined): Promise<PeerId> {
     return new Promise((resolve, reject) => {
       let isOver = false
-      const cancelTimeout = this.world.after(CONNECT_MS_MAX, from.process, () => {
+      const cancelTimeout = this.world.after(DIAL_STEP_MS_MAX, from.process, () => {
         isOver = true
-        reject(new NoAnswer('no answer in time'))
+        reject(new NoAnswer())
       })
       const target = find()
       if (target === from) return this.#settleDial(from, cancelTimeout, 0, () => resolve(from.self))

@@ -1,11 +1,13 @@
+import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import { connect as connectTls, createServer, type TLSSocket } from 'node:tls'
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { PrivateKey } from '@libp2p/interface'
 import { peerIdFromPrivateKey } from '@libp2p/peer-id'
 import { afterEach, describe, expect, test } from 'vitest'
-import { type Admitted, admitDialer, dialMember, socketTo } from '../../lib/adapters/libp2p/handshake.ts'
+import { type Admitted, admitDialer, dialMember } from '../../lib/adapters/libp2p/handshake.ts'
 import { type MeshKey, meshKeys } from '../../lib/adapters/mesh-keys.ts'
+import { NoAnswer } from '../../lib/ports/transport.ts'
 import { listenOnLoopback } from './loopback.ts'
 import { settleInRealTime as settle } from './settle.ts'
 
@@ -52,8 +54,13 @@ async function listenAs({ keys, privateKey }: Side) {
   return { address, outcomes }
 }
 
-async function dial(address: { host: string; port: number }, { keys, privateKey }: Side, deadlineMs = 5_000) {
-  const admitted = await dialMember(socketTo(address), keys, privateKey, AbortSignal.timeout(deadlineMs))
+async function dial(address: { host: string; port: number }, { keys, privateKey }: Pick<Side, 'keys' | 'privateKey'>) {
+  const open = async () => {
+    const socket = connect(address).on('error', () => {})
+    await once(socket, 'connect')
+    return socket
+  }
+  const admitted = await dialMember(open, keys, privateKey)
   cleanups.push(() => admitted.socket.destroy())
   return admitted
 }
@@ -120,8 +127,7 @@ describe('the handshake', () => {
       const mirror = await tlsListener(raw, keys[0] as MeshKey)
       mirror.pipe(mirror)
     })
-    const signal = AbortSignal.timeout(5_000)
-    await expect(dialMember(socketTo(address), keys, privateKey, signal)).rejects.toThrow(/did not prove its own key/)
+    await expect(dial(address, { keys, privateKey })).rejects.toThrow(/did not prove its own key/)
   })
 
   test.each(['dialer', 'listener'] as const)('leaves a %s that closes its socket at a forged record', async role => {
@@ -142,9 +148,23 @@ describe('the handshake', () => {
     await settle(() => socket.destroyed, 'the socket is closed')
   })
 
-  test('ends at the deadline of the dialer if the listener falls silent', async () => {
+  test('ends at the dialer if the listener falls silent', async () => {
     const address = await listen(() => {})
-    await expect(dial(address, await side(), 100)).rejects.toThrow(/timeout/)
+    await expect(dial(address, await side())).rejects.toThrow(NoAnswer)
+  })
+
+  test('ends at the listener if a proof comes byte by byte', async () => {
+    const listener = await side()
+    const { address, outcomes } = await listenAs(listener)
+    const [key] = listener.keys as [MeshKey]
+    const socket = connectTls({ ...address, pskCallback: () => key, checkServerIdentity: () => undefined })
+    await once(
+      socket.on('error', () => {}),
+      'secureConnect'
+    )
+    const timer = setInterval(() => socket.write('x'), 100)
+    cleanups.push(() => clearInterval(timer))
+    await expect(outcomes[0]).rejects.toThrow(NoAnswer)
   })
 
   test.each(['dialer', 'listener'] as const)('fails if large packets to the %s are lost', async role => {

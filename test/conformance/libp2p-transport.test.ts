@@ -18,9 +18,10 @@ import { StreamSocket } from '../../lib/adapters/libp2p/stream-socket.ts'
 import { Tcp } from '../../lib/adapters/libp2p/tcp.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import type { Address, LinkEvents } from '../../lib/ports/transport.ts'
+import { type Address, DIAL_STEP_MS_MAX, type LinkEvents, NoAnswer } from '../../lib/ports/transport.ts'
 import { freezingProxy } from './freezing-proxy.ts'
 import { freeAddress, throwingLog } from './libp2p-world.ts'
+import { listenOnLoopback } from './loopback.ts'
 import { settleInRealTime as settle } from './settle.ts'
 
 /** Problems that only the real network has: frozen sockets, peers that break the protocol, ports and processes. */
@@ -117,6 +118,26 @@ describe('links', () => {
     const later = b.transport.connect(a.address, { anew: true })
     expect(await Promise.all([slow, later])).toEqual([a.transport.self, a.transport.self])
     expect(b.events.history).toEqual(['up'])
+  })
+
+  test('a dial makes its link on a path where it takes longer than one step may', async () => {
+    const [a, b] = [await member(), await member()]
+    const [host, port] = a.address.split(':')
+    const { address, end } = await listenOnLoopback(near => {
+      const far = connect(Number(port), host)
+      // Each answer of the listener takes half of the time for a step.
+      far.on('data', bytes => void sleep(DIAL_STEP_MS_MAX / 2).then(() => near.write(bytes)))
+      near.pipe(far)
+      for (const socket of [near, far]) cleanups.push(() => socket.destroy())
+      for (const socket of [near, far]) socket.on('error', () => {})
+    })
+    cleanups.push(end)
+    expect(await b.transport.connect(`${address.host}:${address.port}`)).toBe(a.transport.self)
+  })
+
+  test('a dial gets no answer from a peer that proves itself and never greets', async () => {
+    const [a, { tcp }] = [await member(), await rawPeer()]
+    await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(NoAnswer)
   })
 
   test('a frame over the limit ends the link and is not delivered', async () => {
@@ -327,6 +348,20 @@ describe('strangers', () => {
     expect(await b.transport.connect(a.address)).toBe(a.transport.self)
   })
 
+  test('a stranger loses its connection if it is silent, or sends a byte now and then', async () => {
+    const [host, port] = (await member()).address.split(':')
+    const open = () =>
+      connect(Number(port), host)
+        .on('error', () => {})
+        .resume()
+    const [silent, slow] = [open(), open()]
+    // This is the head of a TLS record with 16 KiB.
+    slow.write(Uint8Array.of(22, 3, 1, 64, 0))
+    const timer = setInterval(() => slow.write('x'), 100)
+    cleanups.push(() => clearInterval(timer))
+    await settle(() => silent.destroyed && slow.destroyed, 'both are closed')
+  })
+
   test('programs that are no members are refused, and nobody is warned of them', async () => {
     const a = await member()
     let strangers = 0
@@ -475,7 +510,7 @@ async function rawPeer() {
   cleanups.push(node.stop, () => stop.abort())
   await node.libp2p.start()
   const tcp = new Tcp(node, { keys: KEYS, onStranger: () => {}, stopped: stop.signal, log: throwingLog })
-  const connectTo = async (address: Address) => node.upgradeOutbound(await tcp.dial(address, stop.signal), stop.signal)
+  const connectTo = async (address: Address) => node.upgradeOutbound(await tcp.dial(address), stop.signal)
   const dial = async (address: Address) => {
     const connection = await connectTo(address)
     const greetings: Greeting[] = []

@@ -2,14 +2,14 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmod, mkdtemp, readdir, rm, stat, utimes, writeFile } from 'node:fs/promises'
-import { createServer } from 'node:net'
+import { connect, createServer } from 'node:net'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { local } from '../../lib/adapters/discovery/local.ts'
 import { socketPath } from '../../lib/adapters/discovery/private-directory.ts'
-import { dialSocketFile } from '../../lib/adapters/libp2p/socket-file.ts'
+import { dialBySocketFile } from '../../lib/adapters/libp2p/socket-file.ts'
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
 import { createMesh } from '../../lib/index.ts'
@@ -77,7 +77,8 @@ describe('a socket file', () => {
     const { address } = await member()
     const keys = KEYS.map(({ identity }) => ({ identity, psk: Buffer.alloc(32) }))
     const path = socketPath(dir, address) as string
-    const dial = dialSocketFile(path, keys, await generateKeyPair('Ed25519'), AbortSignal.timeout(10_000))
+    const privateKey = await generateKeyPair('Ed25519')
+    const dial = dialBySocketFile(connect(path), keys, privateKey)
     // The first one that notices it closes the connection.
     await expect(dial).rejects.toThrow(/did not prove its own key|closed in the handshake/)
   })

@@ -1,8 +1,8 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import {
   type Address,
-  CONNECT_MS_MAX,
   COPIED_FRAME_BYTES_MAX,
+  DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
@@ -609,7 +609,7 @@ async function refused(
 ): Promise<void> {
   const startMs = world.nowMs()
   await expect(during(world.settle, from.connect(address), 'a refusal'), address).rejects.toThrow(message)
-  expect(world.nowMs() - startMs).toBeLessThanOrEqual(CONNECT_MS_MAX)
+  expect(world.nowMs() - startMs).toBeLessThanOrEqual(DIAL_STEP_MS_MAX)
 }
 
 /** Sends frames of many sizes in both directions and on both lanes, and compares all bytes. */

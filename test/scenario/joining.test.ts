@@ -8,7 +8,7 @@ import { seeds } from '../../lib/discovery/sources.ts'
 import { PARTITIONS } from '../../lib/placement/hash.ts'
 import type { DiscoverySource } from '../../lib/ports/discovery.ts'
 import { noLog } from '../../lib/ports/runtime.ts'
-import { CONNECT_MS_MAX, NoAnswer } from '../../lib/ports/transport.ts'
+import { DIAL_STEP_MS_MAX, NoAnswer } from '../../lib/ports/transport.ts'
 import { Process } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { formed, mesh, newcomer, times, watch } from './story.ts'
@@ -152,7 +152,7 @@ describe('a joining member', () => {
   it('finds the others although its discovery first names the ports of three silent machines', async () => {
     const t = await formed(2, { seed: 9411, start: declare })
     const connect = t.network.connect.bind(t.network)
-    const silence = () => t.sleep(CONNECT_MS_MAX).then(() => Promise.reject(new NoAnswer('no answer in time')))
+    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new NoAnswer()))
     vi.spyOn(t.network, 'connect').mockImplementation((from, to) => (/^off/.test(to) ? silence() : connect(from, to)))
     const late = newcomer(t, seeds(['off-1', 'off-2', 'off-3', 'member-0'].map(host => `${host}:7700-7731`)))
     await t.until(late.start())

@@ -24,14 +24,15 @@
  */
 import './polyfill.ts'
 import { constants } from 'node:crypto'
-import { connect, type Socket } from 'node:net'
+import type { Socket } from 'node:net'
 import type { Duplex } from 'node:stream'
+import { clearTimeout, setTimeout } from 'node:timers'
 import { connect as connectTls, createSecureContext, type SecureContext, TLSSocket } from 'node:tls'
 import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { PeerId, PrivateKey } from '@libp2p/interface'
 import { peerIdFromPublicKey } from '@libp2p/peer-id'
-import { whenAborted } from '../../base/async.ts'
-import { STRANGERS } from '../../ports/transport.ts'
+import { NO_BYTES } from '../../base/bytes.ts'
+import { DIAL_STEP_MS_MAX, NoAnswer, STRANGERS } from '../../ports/transport.ts'
 import { isFinalIdentity, isIdentityOf, type MeshKey, withMoreToTry } from '../mesh-keys.ts'
 
 /** A connection whose other end has proved the key of the mesh, and then its own. */
@@ -39,6 +40,9 @@ export interface Admitted {
   readonly socket: Socket
   readonly peer: PeerId
 }
+
+/** A step ends a little earlier than promised, because its timer may fire late. */
+export const STEP_MS_MAX = DIAL_STEP_MS_MAX - 100
 
 const OTHER_PROGRAM = "another program listens there: give the port of the option 'listen'"
 
@@ -49,41 +53,24 @@ export class StrangerError extends Error {
   }
 }
 
-/** Opens a way for bytes to a member, without any protection. */
-export type Open = (signal: AbortSignal) => Promise<Duplex>
-
-export function socketTo(address: { host: string; port: number } | { path: string }) {
-  return async (signal: AbortSignal): Promise<Socket> => {
-    const socket = connect({ ...address, noDelay: true })
-    const cancel = whenAborted(signal, () => socket.destroy(signal.reason))
-    // If TLS began earlier, Node would lose the key when it tries the next address of a name.
-    await next(socket, 'connect').finally(cancel)
-    return socket
-  }
-}
-
-/** Connects to a member. It tries one key after the other until the listener knows one. */
+/** Connects to a member. It opens an unprotected way for one key after the other, until the listener knows one. */
 export async function dialMember(
-  open: Open,
+  open: () => Promise<Duplex>,
   keys: readonly MeshKey[],
-  privateKey: PrivateKey,
-  signal: AbortSignal
+  privateKey: PrivateKey
 ): Promise<Admitted> {
   for (const [i, key] of keys.entries()) {
     const hasMore = i < keys.length - 1
     try {
-      return await dialWith(open, hasMore ? withMoreToTry(key) : key, privateKey, signal)
+      return await dialWith(await open(), hasMore ? withMoreToTry(key) : key, privateKey)
     } catch (error) {
-      signal.throwIfAborted()
       if (!isRefusal(error)) throw error
     }
   }
   throw new StrangerError()
 }
 
-async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal: AbortSignal): Promise<Admitted> {
-  const raw = await open(signal)
-  const cancel = whenAborted(signal, () => raw.destroy(signal.reason))
+async function dialWith(raw: Duplex, key: MeshKey, privateKey: PrivateKey): Promise<Admitted> {
   try {
     const socket = connectTls({
       socket: raw,
@@ -92,7 +79,7 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
       checkServerIdentity: () => new Error('the listener showed a certificate instead of the key')
     })
     closeAtTlsError(socket)
-    await next(socket, 'secureConnect').catch((cause: NodeJS.ErrnoException) => {
+    await step(socket, 'secureConnect').catch((cause: NodeJS.ErrnoException) => {
       // A member has no certificate. It may refuse with an alert, but it speaks TLS.
       const isOtherProgram = socket.authorizationError || /^ERR_SSL_(?!.*ALERT)/.test(cause.code ?? '')
       throw isOtherProgram ? new Error(OTHER_PROGRAM, { cause }) : cause
@@ -101,8 +88,6 @@ async function dialWith(open: Open, key: MeshKey, privateKey: PrivateKey, signal
   } catch (error) {
     raw.destroy()
     throw error
-  } finally {
-    cancel()
   }
 }
 
@@ -122,7 +107,7 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
   })
   closeAtTlsError(socket)
   try {
-    await next(socket, 'secure')
+    await step(socket, 'secure')
   } catch (error) {
     throw isStranger ? new StrangerError() : error
   }
@@ -164,11 +149,11 @@ export async function exchangeProofs(
       Buffer.concat([Buffer.from(`cachemesh ${by} `), publicKey, exported])
     const ownKey = privateKey.publicKey.raw
     socket.write(Buffer.concat([ownKey, await privateKey.sign(signed(role, ownKey)), PADDING]))
-    const proof = await read(socket, PUBLIC_KEY_BYTES + SIGNATURE_BYTES)
-    await read(socket, PADDING.length)
+    const proof = await read(socket, PUBLIC_KEY_BYTES + SIGNATURE_BYTES + PADDING.length)
     const peerKey = publicKeyFromRaw(proof.subarray(0, PUBLIC_KEY_BYTES))
+    const signature = proof.subarray(PUBLIC_KEY_BYTES, -PADDING.length)
     const peerRole = role === 'dialer' ? 'listener' : 'dialer'
-    if (!(await peerKey.verify(signed(peerRole, peerKey.raw), proof.subarray(PUBLIC_KEY_BYTES))))
+    if (!(await peerKey.verify(signed(peerRole, peerKey.raw), signature)))
       throw new Error('the peer did not prove its own key')
     return peerIdFromPublicKey(peerKey)
   } catch (error) {
@@ -180,21 +165,26 @@ export async function exchangeProofs(
 /** Reads exactly so many bytes. A `read` with a size would make a `readable` event of each incomplete one at once. */
 export async function read(socket: Duplex, bytes: number): Promise<Buffer> {
   let received: Buffer = Buffer.alloc(0)
-  while (received.length < bytes) {
-    const chunk: Buffer | null = socket.read()
-    if (chunk === null) await next(socket, 'readable')
-    else received = Buffer.concat([received, chunk])
+  const isWhole = (): boolean => {
+    received = Buffer.concat([received, socket.read() ?? NO_BYTES])
+    return received.length >= bytes
   }
+  if (!isWhole()) await step(socket, 'readable', isWhole)
   if (received.length > bytes) socket.unshift(received.subarray(bytes))
   return received.subarray(0, bytes)
 }
 
-/** Resolves with the next event of this name. Rejects when the socket closes, with the error that has closed it. */
-function next(socket: Duplex, event: string): Promise<void> {
+/**
+ * One step of a handshake: it waits for an event of this name after which `isDone`. A peer that is too slow loses its
+ * socket, even if it sends a byte now and then. Rejects when the socket closes, with the error that has closed it.
+ */
+export function step(socket: Duplex, event: string, isDone = () => true): Promise<void> {
   return new Promise((resolve, reject) => {
-    const onEvent = () => settle(resolve)
+    const timer = setTimeout(() => socket.destroy(new NoAnswer()), STEP_MS_MAX)
+    const onEvent = () => isDone() && settle(resolve)
     const onClose = () => settle(() => reject(socket.errored ?? new Error('the connection closed in the handshake')))
     const settle = (outcome: () => void) => {
+      clearTimeout(timer)
       socket.off(event, onEvent)
       socket.off('close', onClose)
       outcome()

@@ -24,13 +24,14 @@ import type { Connection } from '@libp2p/interface'
 import { unlessAborted } from '../../base/async.ts'
 import {
   type Address,
-  CONNECT_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
+  NoAnswer,
   type PeerId
 } from '../../ports/transport.ts'
 import { FrameStream, type FrameStreamEvents } from './frame-stream.ts'
+import { STEP_MS_MAX } from './handshake.ts'
 import { lanesOf } from './muxer.ts'
 import { relayOf } from './node.ts'
 
@@ -69,6 +70,7 @@ interface Link {
 
 const LANES: readonly Lane[] = ['data', 'bulk']
 const CLOSE_MS_MAX = 500
+const TOO_SLOW = 'no greeting in time'
 
 /** The most addresses that are remembered for a link. A peer is rarely dialled by more than a few names. */
 const ADDRESSES_MAX = 8
@@ -119,7 +121,7 @@ export class Libp2pLinks {
       onEnd: reason => this.#fail(candidate, reason),
       onDrain: () => {}
     })
-    const timer = setTimeout(() => this.#fail(candidate, 'no answer in time'), CONNECT_MS_MAX).unref()
+    const timer = setTimeout(() => this.#fail(candidate, TOO_SLOW), STEP_MS_MAX).unref()
     const candidate: Candidate = { id, connection, data, timer }
     this.#candidates.set(connection, candidate)
     this.#offerNext(id)
@@ -130,7 +132,8 @@ export class Libp2pLinks {
     const candidate = this.#candidates.get(connection)
     const reason =
       candidate === undefined ? 'the connection has ended' : await unlessAborted(signal, () => decisionOf(candidate))
-    if (!this.#hasLinkLike(connection)) throw new Error(`no link to ${connection.remotePeer}: ${reason}`)
+    if (this.#hasLinkLike(connection)) return
+    throw reason === TOO_SLOW ? new NoAnswer() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
 
   /** Ends the link to a peer, and all its candidates. */

@@ -16,8 +16,7 @@
  * - It can have `RELAYED_STREAMS_MAX` streams on that connection.
  * - The relay holds at most about three windows (`WINDOW_BYTES`) for each direction of a stream. Then the sender has to
  *   wait for the reader.
- * - The listener ends a stream whose dialer has not proved itself within `CONNECT_MS_MAX`. So does a relay that does not
- *   get the key, or cannot open the second stream.
+ * - It loses a stream on which a step takes too long, as on a socket (`step` in `handshake.ts`).
  * - A relay passes bytes between direct connections only. So two relays in a row need two members that cheat.
  */
 import './polyfill.ts'
@@ -25,10 +24,9 @@ import { pipeline } from 'node:stream'
 import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { Connection, Stream } from '@libp2p/interface'
 import { peerIdFromPublicKey, peerIdFromString } from '@libp2p/peer-id'
-import { whenAborted } from '../../base/async.ts'
-import { CONNECT_MS_MAX, type PeerId } from '../../ports/transport.ts'
+import { NoAnswer, type PeerId } from '../../ports/transport.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { admitDialer, dialMember, PUBLIC_KEY_BYTES, read } from './handshake.ts'
+import { admitDialer, dialMember, PUBLIC_KEY_BYTES, read, STEP_MS_MAX } from './handshake.ts'
 import { type MeshNode, relayOf } from './node.ts'
 import { StreamSocket } from './stream-socket.ts'
 
@@ -40,6 +38,7 @@ export const RELAYED_STREAMS_MAX = 32
 export interface RelayInit {
   readonly keys: readonly MeshKey[]
   readonly node: MeshNode
+  readonly stopped: AbortSignal
   /** The connection that has the direct link to this peer. */
   readonly directConnectionTo: (peer: PeerId) => Connection | undefined
 }
@@ -54,53 +53,52 @@ export class Relay {
   }
 
   /** Connects to the peer through the member at the other end of this connection. */
-  async dial(carrier: Connection, peer: PeerId, signal: AbortSignal): Promise<Connection> {
-    const { keys, node } = this.#init
+  async dial(carrier: Connection, peer: PeerId): Promise<Connection> {
+    const { keys, node, stopped } = this.#init
     const key = peerIdFromString(peer).publicKey?.raw
     if (key === undefined) throw new Error(`${peer} is not the id of a member`)
-    const admitted = await dialMember(() => openStream(carrier, key, signal), keys, node.privateKey, signal)
+    const admitted = await dialMember(() => openStream(carrier, key), keys, node.privateKey)
     if (admitted.peer.toString() !== peer) {
       admitted.socket.destroy()
       throw new Error('the relay has led to another member')
     }
-    return await node.upgradeOutbound(admitted, signal, carrier.remotePeer.toString())
+    return await node.upgradeOutbound(admitted, stopped, carrier.remotePeer.toString())
   }
 
   /** Takes a stream that a peer has opened: as the listener, or as the relay. */
   async onStream(stream: Stream, connection: Connection): Promise<void> {
     const socket = new StreamSocket(stream)
-    const signal = AbortSignal.timeout(CONNECT_MS_MAX)
-    const cancel = whenAborted(signal, () => socket.destroy(signal.reason))
     try {
       const key = await read(socket, PUBLIC_KEY_BYTES)
-      if (key.equals(this.#ownKey)) await this.#admit(socket, connection, signal)
-      else await this.#passOn(socket, connection, key, signal)
+      if (key.equals(this.#ownKey)) await this.#admit(socket, connection)
+      else await this.#passOn(socket, connection, key)
     } catch (error) {
       this.#init.node.log.trace('a relayed connection has failed - %e', error)
       socket.destroy(error as Error)
-    } finally {
-      cancel()
     }
   }
 
-  async #admit(socket: StreamSocket, carrier: Connection, signal: AbortSignal): Promise<void> {
-    const { keys, node } = this.#init
-    await node.upgradeInbound(await admitDialer(socket, keys, node.privateKey), signal, carrier.remotePeer.toString())
+  async #admit(socket: StreamSocket, carrier: Connection): Promise<void> {
+    const { keys, node, stopped } = this.#init
+    await node.upgradeInbound(await admitDialer(socket, keys, node.privateKey), stopped, carrier.remotePeer.toString())
   }
 
-  async #passOn(socket: StreamSocket, connection: Connection, key: Uint8Array, signal: AbortSignal): Promise<void> {
+  async #passOn(socket: StreamSocket, connection: Connection, key: Uint8Array): Promise<void> {
     const peer = peerIdFromPublicKey(publicKeyFromRaw(key)).toString()
     const onward = this.#init.directConnectionTo(peer)
     if (onward === undefined || relayOf(connection) !== undefined) throw new Error(`no direct link leads on to ${peer}`)
-    const next = await openStream(onward, key, signal)
+    const next = await openStream(onward, key)
     pipeline(socket, next, socket, () => {
       // Either end has closed the connection, or is gone. Both streams have ended by now.
     })
   }
 }
 
-async function openStream(connection: Connection, listenerKey: Uint8Array, signal: AbortSignal): Promise<StreamSocket> {
-  const stream = await connection.newStream(RELAY_PROTOCOL, { signal, maxOutboundStreams: RELAYED_STREAMS_MAX })
+async function openStream(connection: Connection, listenerKey: Uint8Array): Promise<StreamSocket> {
+  const options = { signal: AbortSignal.timeout(STEP_MS_MAX), maxOutboundStreams: RELAYED_STREAMS_MAX }
+  const stream = await connection.newStream(RELAY_PROTOCOL, options).catch(error => {
+    throw options.signal.aborted ? new NoAnswer() : error
+  })
   const socket = new StreamSocket(stream)
   socket.write(listenerKey)
   return socket

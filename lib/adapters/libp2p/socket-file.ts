@@ -18,24 +18,19 @@ import './polyfill.ts'
 import { createHmac, randomBytes } from 'node:crypto'
 import type { Socket } from 'node:net'
 import type { PrivateKey } from '@libp2p/interface'
-import { whenAborted } from '../../base/async.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { type Admitted, exchangeProofs, read, StrangerError, socketTo } from './handshake.ts'
+import { type Admitted, exchangeProofs, read, StrangerError } from './handshake.ts'
 
 const RANDOM_BYTES = 32
 /** An identity is shorter, and blanks follow it. */
 const IDENTITY_BYTES = 32
 
-/** Connects to the member that listens on a socket file. Undefined if nobody does. */
-export async function dialSocketFile(
-  path: string,
+/** Greets the member that listens on a socket file. */
+export async function dialBySocketFile(
+  socket: Socket,
   keys: readonly MeshKey[],
-  privateKey: PrivateKey,
-  signal: AbortSignal
-): Promise<Admitted | undefined> {
-  const socket = await socketTo({ path })(signal).catch(() => undefined)
-  if (socket === undefined) return undefined
-  const cancel = whenAborted(signal, () => socket.destroy(signal.reason))
+  privateKey: PrivateKey
+): Promise<Admitted> {
   try {
     const offer = Buffer.concat([randomBytes(RANDOM_BYTES), ...keys.map(identityOf)])
     socket.write(Buffer.concat([Buffer.of(keys.length), offer]))
@@ -46,8 +41,6 @@ export async function dialSocketFile(
   } catch (error) {
     socket.destroy()
     throw error
-  } finally {
-    cancel()
   }
 }
 

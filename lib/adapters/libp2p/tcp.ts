@@ -4,23 +4,32 @@
  *
  * A stranger who reaches the port can cost little:
  * - A connection without a byte is a socket and a timer. TLS begins with the first bytes.
+ * - A connection without the key ends after the time of one step. At the listener, a handshake takes one round trip.
  * - At most `STRANGERS_MAX` connections wait for their handshake. The oldest makes room for a new one. So silent
  *   connections do not keep a member out.
  * - A member that is admitted never competes with strangers again.
  */
 import { once } from 'node:events'
 import { rm } from 'node:fs/promises'
-import { type AddressInfo, createServer, type ListenOptions, type Server, type Socket } from 'node:net'
+import {
+  type AddressInfo,
+  connect,
+  createServer,
+  type ListenOptions,
+  type NetConnectOpts,
+  type Server,
+  type Socket
+} from 'node:net'
 import { clearTimeout, setTimeout } from 'node:timers'
 import { whenAborted } from '../../base/async.ts'
 import type { Logger } from '../../ports/runtime.ts'
-import { type Address, CONNECT_MS_MAX } from '../../ports/transport.ts'
+import type { Address } from '../../ports/transport.ts'
 import { socketPath } from '../discovery/private-directory.ts'
 import { formatAddress, parseAddress, plainHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { type Admitted, admitDialer, dialMember, StrangerError, socketTo } from './handshake.ts'
+import { type Admitted, admitDialer, dialMember, STEP_MS_MAX, StrangerError, step } from './handshake.ts'
 import type { MeshNode } from './node.ts'
-import { admitBySocketFile, dialSocketFile } from './socket-file.ts'
+import { admitBySocketFile, dialBySocketFile } from './socket-file.ts'
 
 const STRANGERS_MAX = 256
 
@@ -30,7 +39,7 @@ export interface TcpInit {
   /** The directory with the socket files of this host. */
   readonly socketDirectory?: string | undefined
   readonly onStranger: (host: string) => void
-  /** Ends all listening. */
+  /** Ends all listening and all handshakes. */
   readonly stopped: AbortSignal
   readonly log: Logger
 }
@@ -44,13 +53,27 @@ export class Tcp {
     this.#init = init
   }
 
-  async dial(address: Address, signal: AbortSignal): Promise<Admitted> {
-    const { keys } = this.#init
+  async dial(address: Address): Promise<Admitted> {
+    const { keys, stopped } = this.#init
     const { privateKey } = this.#node
     const { host, port } = parseAddress(address)
     const path = this.#socketFileOf(formatAddress(host, port))
-    const byFile = path === undefined ? undefined : await dialSocketFile(path, keys, privateKey, signal)
-    return byFile ?? (await dialMember(socketTo({ host, port }), keys, privateKey, signal))
+    let socket: Socket | undefined
+    const open = async (place: NetConnectOpts): Promise<Socket> => {
+      stopped.throwIfAborted()
+      socket = connect(place)
+      // If TLS began earlier, Node would lose the key when it tries the next address of a name.
+      await step(socket, 'connect')
+      return socket
+    }
+    const cancel = whenAborted(stopped, () => socket?.destroy())
+    try {
+      const byFile = path === undefined ? undefined : await open({ path }).catch(() => undefined)
+      if (byFile !== undefined) return await dialBySocketFile(byFile, keys, privateKey)
+      return await dialMember(() => open({ host, port, noDelay: true }), keys, privateKey)
+    } finally {
+      cancel()
+    }
   }
 
   /** Resolves with the port, which the system chooses for port 0. */
@@ -130,7 +153,7 @@ class Strangers {
     const [oldest] = this.#waiting
     if (oldest !== undefined && this.#waiting.size >= STRANGERS_MAX) this.#drop(oldest)
     this.#waiting.add(socket)
-    const timer = setTimeout(() => this.#drop(socket), CONNECT_MS_MAX)
+    const timer = setTimeout(() => this.#drop(socket), STEP_MS_MAX)
     const leave = (): void => {
       clearTimeout(timer)
       this.#waiting.delete(socket)

@@ -20,16 +20,13 @@
 
 import './polyfill.ts'
 import { setMaxListeners } from 'node:events'
-import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
-import { whenAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import type { PubSub } from '../../ports/pubsub.ts'
 import type { Logger } from '../../ports/runtime.ts'
 import {
   type Address,
-  CONNECT_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
   type LinkEvents,
@@ -71,9 +68,6 @@ const FLUSH_MS_MAX = 500
 /** The most dials at the same time. The core needs far fewer, so more would mean a bug in it. */
 const DIALS_MAX = 1_024
 
-/** A dial ends a little earlier than `CONNECT_MS_MAX`, because its timer may fire late. */
-const DIAL_MS_MAX = CONNECT_MS_MAX - 100
-
 class Libp2pTransport implements Transport {
   readonly self: PeerId
   readonly pubsub: Libp2pPubSub
@@ -104,8 +98,9 @@ class Libp2pTransport implements Transport {
       onUnlinked: connection => this.pubsub.withdraw(connection)
     })
     const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
-    this.#tcp = new Tcp(node, { ...init, onStranger, stopped: this.#stopped.signal })
-    this.#relay = new Relay({ keys: init.keys, node, directConnectionTo: id => this.#directConnectionTo(id) })
+    const stopped = this.#stopped.signal
+    this.#tcp = new Tcp(node, { ...init, onStranger, stopped })
+    this.#relay = new Relay({ keys: init.keys, node, stopped, directConnectionTo: id => this.#directConnectionTo(id) })
     this.pubsub = new Libp2pPubSub(node, this.#links, init.log)
   }
 
@@ -153,9 +148,7 @@ class Libp2pTransport implements Transport {
     if (this.#links.connectionTo(peer) !== undefined) return
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
-    await this.#dial(async signal => {
-      await this.#links.join(await this.#relay.dial(carrier, peer, signal), signal)
-    })
+    await this.#dial(async signal => this.#links.join(await this.#relay.dial(carrier, peer), signal))
   }
 
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
@@ -202,7 +195,7 @@ class Libp2pTransport implements Transport {
     if (known !== undefined && !anew) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
     return await this.#dial(async signal => {
-      const admitted = await this.#tcp.dial(address, signal)
+      const admitted = await this.#tcp.dial(address)
       const id = admitted.peer.toString()
       if (id === this.self) admitted.socket.destroy()
       else await this.#links.join(await this.#node.upgradeOutbound(admitted, signal), signal)
@@ -211,20 +204,15 @@ class Libp2pTransport implements Transport {
     })
   }
 
-  /** Ends a dial at its deadline or at the stop, and gives its errors the form that `Transport` promises. */
-  async #dial<T>(dial: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    const controller = new AbortController()
-    const timer = setTimeout(() => controller.abort(new NoAnswer('no answer in time')), DIAL_MS_MAX)
-    const cancel = whenAborted(this.#stopped.signal, () => controller.abort(this.#stopped.signal.reason))
+  /** Gives the errors of a dial the form that `Transport` promises. Each step has its own deadline. */
+  async #dial<T>(dial: (stopped: AbortSignal) => Promise<T>): Promise<T> {
     try {
-      return await dial(controller.signal)
+      return await dial(this.#stopped.signal)
     } catch (error) {
-      controller.signal.throwIfAborted()
+      this.#stopped.signal.throwIfAborted()
+      if (error instanceof NoAnswer) throw error
       if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
       throw new Error(reasonOf(error), { cause: error })
-    } finally {
-      clearTimeout(timer)
-      cancel()
     }
   }
 
