@@ -14,7 +14,14 @@ import { Signal } from '../base/signal.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Cancel, Clock, Logger } from '../ports/runtime.ts'
-import { type Lane, type LinkEvents, type PeerId, STRANGERS, type Transport } from '../ports/transport.ts'
+import {
+  DIAL_STEP_MS_MAX,
+  type Lane,
+  type LinkEvents,
+  type PeerId,
+  STRANGERS,
+  type Transport
+} from '../ports/transport.ts'
 import type { MeshClock } from '../store/version.ts'
 import type { Client } from './client.ts'
 import { ClockVote } from './clock-vote.ts'
@@ -23,7 +30,6 @@ import type { Message, MessageOf, MessageType, Notice, Reply, Request } from './
 import type { Outbox } from './outbox.ts'
 import type { Server } from './server.ts'
 
-const HELLO_MS_MAX = 3_000
 /** The pieces of a frame count as a sign of life this often. A peer is silent only after twice as long. */
 const PIECES_EVERY_MS = 250
 /**
@@ -161,9 +167,9 @@ export class Links implements LinkEvents {
 
   onUp(peer: PeerId, relay?: PeerId): void {
     const { clock, outbox, hello } = this.#deps
-    const tooLate = `it has not accepted this member within ${HELLO_MS_MAX} ms`
+    const tooLate = `it has not accepted this member within ${DIAL_STEP_MS_MAX} ms`
     outbox.open(peer, hello())
-    const disarm = clock.after(HELLO_MS_MAX, () => void this.#refuse(peer, tooLate))
+    const disarm = clock.after(DIAL_STEP_MS_MAX, () => void this.#refuse(peer, tooLate))
     const link = {
       relay,
       hello: undefined,
