@@ -32,6 +32,8 @@ import type { Server } from './server.ts'
 
 /** The pieces of a frame count as a sign of life this often. A peer is silent only after twice as long. */
 const PIECES_EVERY_MS = 250
+/** A frame of this size counts as a piece too. It may be one of many, and pings wait behind them all. */
+const PIECE_BYTES_MIN = 4_096
 /**
  * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
  * one range of ports.
@@ -74,6 +76,7 @@ interface Link {
   region: string | undefined
   /** A piece of a slow frame counts too. */
   lastFrameAtMs: number
+  lastPieceAtMs?: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
   /** Ends the wait for its hello. */
@@ -213,8 +216,8 @@ export class Links implements LinkEvents {
   onPiece(peer: PeerId): void {
     const link = this.#links.get(peer)
     const nowMs = this.#deps.clock.monotonic()
-    if (link?.isUp !== true || nowMs - link.lastFrameAtMs < PIECES_EVERY_MS) return
-    link.lastFrameAtMs = nowMs
+    if (link?.isUp !== true || nowMs - (link.lastPieceAtMs ?? 0) < PIECES_EVERY_MS) return
+    link.lastFrameAtMs = link.lastPieceAtMs = nowMs
     this.#deps.client.heardPiece(peer, nowMs)
     this.#deps.outbox.beat(peer)
   }
@@ -241,6 +244,7 @@ export class Links implements LinkEvents {
     // After its first hello, a peer sends something only if it accepts this member.
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#greeted(peer, link)
+    if (bytes.length >= PIECE_BYTES_MIN) this.onPiece(peer)
     link.lastFrameAtMs = this.#deps.clock.monotonic()
     if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
       this.#deps.client.heard(peer, link.lastFrameAtMs)

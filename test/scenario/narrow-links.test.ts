@@ -98,3 +98,18 @@ it('the warning about a late region names the narrow path', async () => {
   await t.run('38s')
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ message: expect.stringContaining('too narrow') }])
 })
+
+/** Member 1 has 3 MB of values that are too small for the bulk lane. They need 3 s to member 0. */
+async function withSmallValues(seed: number): Promise<{ t: Cluster; keys: string[] }> {
+  const t = await withProducts(3, seed, { backups: 0 })
+  const keys = keysOf(t, 1, 200)
+  await t.until(Promise.all(keys.map(key => products(t, 1).set(key, new Uint8Array(15_000)))))
+  narrow(t, 1)
+  return { t, keys }
+}
+
+it('a reader keeps its link while pings wait behind many small replies', async () => {
+  const { t, keys } = await withSmallValues(13)
+  await t.until(Promise.all(keys.map(key => products(t, 0).get(key))))
+  expect(mesh(t, 1).stats().linksSilentTotal).toBe(0)
+})
