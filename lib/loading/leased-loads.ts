@@ -14,7 +14,7 @@ import type { Loads } from './loads.ts'
 import type { Origin, OriginRun } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
 
-/** The primary takes the result within this time. */
+/** `refresh` and `warm` wait this long for the primary to take the result. */
 const RESULT_MS_MAX = 3_000
 
 export interface LeasedLoadsDeps extends Pick<Context, 'self' | 'client' | 'outbox' | 'cacheEvents'> {
@@ -62,6 +62,8 @@ export class LeasedLoads {
     if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
     const reply = await this.#deps.client.ask(primary, result, { timeoutMs: RESULT_MS_MAX })
     if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
+    // A late result is still on its way, and the release would overtake it (PROTOCOL Q9).
+    if (reply instanceof CallFailed && reply.end === 'timeout') return false
     // The primary is overloaded. So another caller may load.
     this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false

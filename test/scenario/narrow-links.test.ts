@@ -99,6 +99,15 @@ it('the warning about a late region names the narrow path', async () => {
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ message: expect.stringContaining('too narrow') }])
 })
 
+it('a burst of leased loads is stored, although the results wait for the link', async () => {
+  const t = await withProducts(2, 12, { backups: 0 })
+  const keys = keysOf(t, 1, 8)
+  narrow(t, 1)
+  await t.until(Promise.all(keys.map(key => products(t, 0).getOrSet(key, () => MEGABYTE))))
+  await t.run('10s')
+  expect(mesh(t, 1).stats()).toMatchObject({ records: 8, leasesLostTotal: 0 })
+})
+
 /** Member 1 has 3 MB of values that are too small for the bulk lane. They need 3 s to member 0. */
 async function withSmallValues(seed: number): Promise<{ t: Cluster; keys: string[] }> {
   const t = await withProducts(3, seed, { backups: 0 })
