@@ -20,6 +20,7 @@ import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { isOverloaded, type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
+import { TIMEOUT_FACTOR } from './read.ts'
 import type { ReadRequest, Stored } from './read-request.ts'
 import { type Reads, timedOut, type WaitLimits } from './reads.ts'
 
@@ -123,8 +124,8 @@ export class ReadMany {
     const { clock, reads } = this.#deps
     const untilMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
     const found = new Array<KeyState>(request.encodedKeys.length).fill('alone')
-    const askMs = Math.min(timeoutMs ?? Infinity, this.#deps.timeoutMs)
-    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askMs)))
+    const askUntilMs = Math.min(untilMs ?? Infinity, clock.monotonic() + this.#deps.timeoutMs * TIMEOUT_FACTOR)
+    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const readAlone = async (index: number): Promise<void> => {
       const leftMs = untilMs === undefined ? undefined : untilMs - clock.monotonic()
       const single = request.alone(index)
@@ -154,7 +155,7 @@ export class ReadMany {
   }
 
   /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
-  #askPrimaries(request: ManyRequest, found: KeyState[], timeoutMs: number): Promise<void>[] {
+  #askPrimaries(request: ManyRequest, found: KeyState[], untilMs: number): Promise<void>[] {
     const { definition, encodedKeys } = request
     const { topology } = this.#deps
     const byPrimary = new Map<PeerId | undefined, number[]>()
@@ -176,7 +177,7 @@ export class ReadMany {
       if (primary === topology.self) for (const index of indexes) found[index] = this.#readHere(request, index)
       else
         for (let from = 0; from < indexes.length; from += KEYS_MAX)
-          calls.push(this.#ask(primary, indexes.slice(from, from + KEYS_MAX), request, found, timeoutMs))
+          calls.push(this.#ask(primary, indexes.slice(from, from + KEYS_MAX), request, found, untilMs))
     }
     return calls
   }
@@ -196,10 +197,10 @@ export class ReadMany {
     indexes: readonly number[],
     request: ManyRequest,
     found: KeyState[],
-    timeoutMs: number
+    untilMs: number
   ): Promise<void> {
     const { client, clock } = this.#deps
-    const untilMs = clock.monotonic() + timeoutMs
+    const timeoutMs = Math.min(this.#deps.timeoutMs, untilMs - clock.monotonic())
     const { definition, encodedKeys, room } = request
     const { namespace, counters } = definition
     let next = 0
@@ -219,14 +220,14 @@ export class ReadMany {
     }
     const isPrimaryNeeded = needsPrimary(request)
     const keys = indexes.map(index => encodedKeys[index] as string)
-    const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs - clock.monotonic())
+    const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
         if (why === 'slow' || isPrimaryNeeded) return
         client.cancel(call)
         resolve()
       }
-      const terms = { timeoutMs, onPart: takePart, onSlow }
+      const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys }, terms, reply => {
         // The next request needs time for its answer too.
         if (isOverloaded(reply) && untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS)

@@ -122,3 +122,8 @@ it('a reader keeps its link while pings wait behind many small replies', async (
   await t.until(Promise.all(keys.map(key => products(t, 0).get(key))))
   expect(mesh(t, 1).stats().linksSilentTotal).toBe(0)
 })
+
+it('getMany waits while its values arrive', async () => {
+  const { t, keys } = await withSmallValues(14)
+  expect(await t.until(products(t, 0).getMany(keys))).not.toContain(undefined)
+})

@@ -24,7 +24,8 @@ async function readThree(end: Reply | CallFailed) {
     ...{ clock, client, primary: fake() },
     topology: fakeTopology({ primaryOfKey: () => 'peer', isReachable: () => true, nameOf: id => id }),
     reads: fake({ read: async () => undefined }),
-    timeoutMs: 100
+    // Too short for a pause after `overloaded`.
+    timeoutMs: 50
   })
   const ask = {
     definition: cacheDefinition('c', { ttl: '1h', backups: 0 }),
