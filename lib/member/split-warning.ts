@@ -114,7 +114,7 @@ export class SplitWarning {
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },
       haveEnded
         ? `${share} have ended without goodbye: ${names}. Values that only they had are lost. Look why they have ended. A process that calls leave() first hands its values over.`
-        : `this process cannot reach ${share} any more: ${names}. Check them and the network. If they have crashed, values that only they had are lost. ${this.#costOfSplit()}`
+        : `this process cannot reach ${share} any more: ${names}. Check them, the network and its MTU. If they have crashed, values that only they had are lost. ${this.#costOfSplit()}`
     )
   }
 

@@ -74,7 +74,7 @@ describe('the log of a mesh', () => {
 
 describe('the warnings of a split', () => {
   const KEYS = times(400, i => `key-${i}`)
-  const CRASH = 'Check them and the network. If they have crashed, values that only they had are lost.'
+  const CRASH = 'Check them, the network and its MTU. If they have crashed, values that only they had are lost.'
   const SPLIT =
     'If the network is broken, both sides take writes, and later only the last write of each key stays. With the option minMembers, the smaller side refuses calls instead.'
 
