@@ -119,6 +119,8 @@ export class LocalLoad extends Wait {
     if (this.#hasBegun) return
     this.#hasBegun = true
     this.#deps.localLoads.clear(this)
+    const { awaitedPeer } = this.#read
+    if (awaitedPeer !== undefined) this.#deps.client.waitedInVain.emit(awaitedPeer)
     this.#load()
   }
 

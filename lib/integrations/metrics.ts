@@ -82,7 +82,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'requestsTimedOutTotal',
     'Requests to other members without an answer in time.',
-    'Rises steadily: a process hangs or is overloaded, and others wait for it. Look for `CACHEMESH_BUSY` in the logs, or for a full network.'
+    'Rises steadily: a process hangs or is overloaded, and others wait for it. Look for `CACHEMESH_BUSY` and `CACHEMESH_TIMEOUTS` in the logs.'
   ),
   ofMember(
     'loadsUnstoredTotal',

@@ -38,6 +38,7 @@ import { Store } from '../store/store.ts'
 import type { PartitionChange } from '../topology/partition-map.ts'
 import { buildContext, type Ports } from './build-context.ts'
 import { ExtensionPoints, type Feature } from './feature.ts'
+import { warnOfTimeouts } from './timeout-warning.ts'
 
 type Serving = ReturnType<typeof buildServing>
 export type Modules = Serving & ReturnType<typeof buildApi>
@@ -49,6 +50,7 @@ export function buildMember(ports: Ports, settings: MeshSettings, features: read
   const modules = { ...serving, ...buildApi(serving) }
   for (const make of features) points.plugIn(make(modules), modules.store)
   connect(modules)
+  warnOfTimeouts(modules)
   return modules
 }
 

@@ -95,6 +95,8 @@ export interface ClientDeps {
 export class Client {
   /** A peer did not answer a call in time. It may be unreachable. */
   readonly unanswered = new Signal<PeerId>()
+  /** A read or a write has given up on a peer that had not even said `waiting`. */
+  readonly waitedInVain = new Signal<PeerId>()
   /** Called before each request, so that changes which still wait for others leave before it. */
   beforeRequest: (peer: PeerId) => void = () => {}
   readonly #deps: ClientDeps
@@ -296,6 +298,7 @@ export class Client {
       return
     }
     this.#deps.stats.requestsTimedOutTotal++
+    if (call.waits === 0 && (call.type === 'read' || call.type === 'change')) this.waitedInVain.emit(call.peer)
     this.unanswered.emit(call.peer)
     this.#deps.outbox.post(call.peer, call.id, { type: 'cancel' })
     this.#fail(call, 'timeout')

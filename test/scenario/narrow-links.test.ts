@@ -99,6 +99,40 @@ it('the warning about a late region names the narrow path', async () => {
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ message: expect.stringContaining('too narrow') }])
 })
 
+/** Makes a call each second. The result has the warnings of member 0. */
+async function warningsOf(t: Cluster, call: (second: number) => Promise<unknown>): Promise<readonly object[]> {
+  for (let second = 0; second < 30; second++) {
+    call(second).catch(() => {})
+    await t.run('1s')
+  }
+  return mesh(t, 0).memberStats().warnings
+}
+
+const LATE = { code: 'CACHEMESH_TIMEOUTS', message: expect.stringMatching(/^member-1\S* answers too late/) }
+
+it('one warning names the peer if writes exceed the link', async () => {
+  const t = await withProducts(2, 9, { backups: 0 })
+  narrow(t, 0.5)
+  expect(await warningsOf(t, () => products(t, 0).set(keyOf(t, 1), MEGABYTE))).toMatchObject([LATE])
+})
+
+it('one warning names the peer if a narrow link sends reads to the origin', async () => {
+  const t = await withProducts(2, 10, { backups: 0, load: () => MEGABYTE }, ROOMY)
+  const keys = keysOf(t, 1, 5)
+  await t.until(products(t, 1).getMany(keys))
+  narrow(t, 0.5)
+  expect(await warningsOf(t, second => products(t, 0).get(keys[second % 5] as string))).toMatchObject([LATE])
+  expect(mesh(t, 0).stats().requestsTimedOutTotal).toBe(0)
+})
+
+it('a member that hangs gives no warning about the network', async () => {
+  const t = await withProducts(3, 11, { backups: 0 })
+  const key = keyOf(t, 1)
+  t.pause(1)
+  expect(await warningsOf(t, () => products(t, 0).set(key, 1))).toEqual([])
+  expect(mesh(t, 0).stats().requestsTimedOutTotal).toBeGreaterThan(0)
+})
+
 it('a burst of leased loads is stored, although the results wait for the link', async () => {
   const t = await withProducts(2, 12, { backups: 0 })
   const keys = keysOf(t, 1, 8)

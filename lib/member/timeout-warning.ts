@@ -1,0 +1,28 @@
+/**
+ * Warns the operator if reads and writes wait in vain for one peer again and again. The peer stays a member on a full or
+ * lossy network, so no other warning comes. A read with a loader does not even fail.
+ */
+import { LRUCache } from 'lru-cache'
+import type { PeerId } from '../ports/transport.ts'
+import type { Context } from '../topology/context.ts'
+
+/** It must happen in so many seconds of a minute. A lost member is dead sooner, so it gives no warning. */
+const SECONDS_MIN = 10
+const QUIET_MS = 600_000
+const PEERS_MAX = 1_024
+
+export function warnOfTimeouts({ client, clock, throttledLog, topology }: Context): void {
+  const secondsOf = new LRUCache<PeerId, number[]>({ maxSize: PEERS_MAX, sizeCalculation: () => 1 })
+  client.waitedInVain.on(peer => {
+    const second = Math.floor(clock.monotonic() / 1_000)
+    const before = secondsOf.get(peer) ?? []
+    if (before.at(-1) === second) return
+    const seconds = [...before.filter(earlier => second - earlier < 60), second]
+    secondsOf.set(peer, seconds)
+    if (seconds.length < SECONDS_MIN) return
+    throttledLog.warn(
+      { err: 'timeouts', peer, type: 'calls', code: 'CACHEMESH_TIMEOUTS', quietMs: QUIET_MS },
+      `${topology.nameOf(peer)} answers too late again and again, so calls fail or reads go to your database. If it or this process warns with CACHEMESH_BUSY, begin there. Otherwise the network is probably full, or loses packets: check the traffic and the TCP retransmissions of both hosts.`
+    )
+  })
+}
