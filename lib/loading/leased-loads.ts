@@ -5,9 +5,10 @@
  * The member sends the result to the primary. Its own callers wait for that only in `refresh` and `warm`.
  * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
+import { within } from '../base/async.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
-import type { MessageOf } from '../rpc/messages.ts'
+import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
 import { emitFill } from './load-results.ts'
 import type { Loads } from './loads.ts'
@@ -17,7 +18,7 @@ import type { LoadResult } from './run-loader.ts'
 /** `refresh` and `warm` wait this long for the primary to take the result. */
 const RESULT_MS_MAX = 3_000
 
-export interface LeasedLoadsDeps extends Pick<Context, 'self' | 'client' | 'outbox' | 'cacheEvents'> {
+export interface LeasedLoadsDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'outbox' | 'cacheEvents'> {
   readonly loads: Loads
   readonly origin: Origin
 }
@@ -51,7 +52,8 @@ export class LeasedLoads {
       const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
       const kept = { ttlMs, negative, keep, backups }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
-      if (await this.#sendResult(primary, message)) emitFill(this.#deps.cacheEvents, target, result)
+      const isStored = await within(this.#deps.clock, RESULT_MS_MAX, this.#sendResult(primary, message))
+      if (isStored) emitFill(this.#deps.cacheEvents, target, result)
       return result
     })
     return waitsForPrimary ? sent : done
@@ -60,10 +62,9 @@ export class LeasedLoads {
   /** Returns whether the primary has stored the result. */
   async #sendResult(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<boolean> {
     if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
-    const reply = await this.#deps.client.ask(primary, result, { timeoutMs: RESULT_MS_MAX })
+    // A timeout would cancel a late result, or the release would overtake it (PROTOCOL Q9).
+    const reply = await new Promise<Reply | CallFailed>(resolve => this.#deps.client.transfer(primary, result, resolve))
     if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
-    // A late result is still on its way, and the release would overtake it (PROTOCOL Q9).
-    if (reply instanceof CallFailed && reply.end === 'timeout') return false
     // The primary is overloaded. So another caller may load.
     this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false

@@ -118,7 +118,7 @@ export class Client {
   }
 
   /**
-   * Begins a call that carries records. No other member could answer it, so it waits as long as its link is up. A second
+   * Begins a call that carries values. No other member could answer it, so it waits as long as its link is up. A second
    * one would wait behind it, and be late too (PROTOCOL Q9).
    */
   transfer(peer: PeerId, request: Request, onEnd: OnEnd): void {

@@ -165,3 +165,22 @@ it('a new primary stores its earlier result only for the rest of the ttl', async
   await t.run('400ms')
   expect(await t.until(products(t, 1).has(key))).toBe(false)
 })
+
+it('a primary that has stood still for 3 s takes the result of a lease, so no reader waits for its end', async () => {
+  const t = await withProducts(3, 7_344, { backups: 0 })
+  const key = keyOf(t, 1)
+  const load = (): string => {
+    t.pause(1)
+    return 'first'
+  }
+  await t.until(products(t, 0).getOrSet(key, load))
+  await t.run('3100ms')
+  t.resume(1)
+  await t.run('300ms')
+  const read = watch(
+    t,
+    products(t, 1).getOrSet(key, () => 'second')
+  )
+  await t.run('100ms')
+  expect(read.value).toBe('first')
+})
