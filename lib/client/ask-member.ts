@@ -11,7 +11,7 @@
 import { pause, within } from '../base/async.ts'
 import type { MeshError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { CallFailed } from '../rpc/client.ts'
+import { ANSWERS_WITHIN_MS, CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
@@ -77,11 +77,13 @@ export async function afterRefusal(
   refusals: number,
   endMs: number
 ): Promise<void> {
-  // A timer may fire early. A try in the last millisecond would time out, and its outcome would be unknown.
+  // A timer may fire early, and a wait for the deadline must not end before it.
   const leftMs = (): number => Math.max(0, endMs - clock.monotonic()) + 1
   const pauseMs = Math.min(REFUSED_PAUSE_MS_MIN * 2 ** (refusals - 2), REFUSED_PAUSE_MS_MAX)
   if (refusals > 1) await topology.nextChange(Math.min(pauseMs, leftMs()))
   if (member !== topology.self) await within(clock, leftMs(), topology.syncViewWith(member))
+  // A try without time for its answer would end with an unknown outcome, although nothing was done.
+  if (refusals > 1 && leftMs() < ANSWERS_WITHIN_MS) await topology.nextChange(leftMs())
 }
 
 async function replyOf(

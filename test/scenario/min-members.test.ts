@@ -3,7 +3,7 @@ import type { Mesh } from '../../lib/api/mesh.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { makeClient } from './client.ts'
-import { errorOf, formed, mesh, times, watch } from './story.ts'
+import { errorOf, formed, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const SMALLER_SIDE = [0, 1]
 const LARGER_SIDE = [2, 3, 4]
@@ -222,4 +222,15 @@ describe('minMembers', () => {
       expect(confirmed.filter(item => !items.includes(item))).toEqual([])
     }
   )
+})
+
+it('a write that is refused until its deadline has a known outcome', async () => {
+  const options = (index: number) => (index === 0 ? {} : { minMembers: 3 })
+  const t = await withProducts(5, 7_343, {}, { options, faults: { delayMsMin: 10, delayMsMax: 30 } })
+  const key = keyOf(t, 1)
+  t.cut(SMALLER_SIDE, LARGER_SIDE)
+  await t.run('5s')
+  const writes = times(50, i => watch(t, products(t, 0).set(key, i, { timeout: 1_000 + 20 * i })))
+  await t.run('3s')
+  for (const { error } of writes) expect(error).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
