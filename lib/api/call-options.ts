@@ -18,7 +18,7 @@ export interface CallOptions {
   signal?: AbortSignal | undefined
   /**
    * The most time that this call may take, with the loads that it waits for. By default, it has two and a half
-   * times the `timeout` of the mesh. Loads and `store` calls have their own time.
+   * times the `timeout` of the mesh, and `getMany` up to twice that. Loads and `store` calls have their own time.
    *
    * In `setMany`, `deleteMany` and `warm` it applies to each key. It does not interrupt the function of `update`.
    */

@@ -17,7 +17,7 @@
  *    overwrite it.
  * 5. `connect` resolves once the link is up, with the id that the peer has proved.
  *    - An address of this member resolves with `self`, and no link is made.
- *    - A dial has a few steps of one round trip each. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
+ *    - A dial has a few steps of about one round trip. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
  *      silent address fails after that time, and a slow path gets its link.
  *    - It rejects with a message that says why. The error is `NoAnswer` if a step has taken too long, and
  *      `NobodyListens` if the host has refused.

@@ -95,7 +95,7 @@ export interface ClientDeps {
 export class Client {
   /** A peer did not answer a call in time. It may be unreachable. */
   readonly unanswered = new Signal<PeerId>()
-  /** A read or a write has given up on a peer that had not even said `waiting`. */
+  /** A read or a write has given up on a peer that had sent neither a reply nor `waiting`. */
   readonly waitedInVain = new Signal<PeerId>()
   /** Called before each request, so that changes which still wait for others leave before it. */
   beforeRequest: (peer: PeerId) => void = () => {}
@@ -349,7 +349,7 @@ export class OpenCall extends Wait {
   departure: Departure = NOT_SENT
   /** The number of `waiting` replies. */
   waits = 0
-  /** Only a transfer is still open then. */
+  /** Only a transfer stays open after a timeout. */
   hasTimedOut = false
   /** The call has its additional time after a stall of this process. */
   isInGrace = false

@@ -53,7 +53,7 @@ export class StrangerError extends Error {
   }
 }
 
-/** Connects to a member. It opens an unprotected way for one key after the other, until the listener knows one. */
+/** Connects to a member. It tries one key after the other until the listener knows one. Each try calls `open`. */
 export async function dialMember(
   open: () => Promise<Duplex>,
   keys: readonly MeshKey[],
@@ -175,7 +175,7 @@ export async function read(socket: Duplex, bytes: number): Promise<Buffer> {
 }
 
 /**
- * One step of a handshake: it waits for an event of this name after which `isDone`. A peer that is too slow loses its
+ * One step of a handshake: it waits until this event comes and `isDone` is true. A peer that is too slow loses its
  * socket, even if it sends a byte now and then. Rejects when the socket closes, with the error that has closed it.
  */
 export function step(socket: Duplex, event: string, isDone = () => true): Promise<void> {
