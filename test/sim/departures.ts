@@ -19,6 +19,7 @@ const FAULT_MS_MAX = 1_000
 const ORIGIN_MS = 10
 
 export interface DepartureKnobs {
+  /** With fewer than three data members, calls may fail: one departure then looks like an even split (PROTOCOL Q8). */
   readonly members: number
   readonly departure: 'crash' | 'powerLoss' | 'hang' | 'leave'
   /** A new process takes its place at once. */
