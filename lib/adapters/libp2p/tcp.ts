@@ -68,6 +68,7 @@ export class Tcp {
     }
     const cancel = whenAborted(stopped, () => socket?.destroy())
     try {
+      // A socket file is only a shorter way, and may be missing or left over. TCP then decides, and gives the error.
       const byFile = path === undefined ? undefined : await open({ path }).catch(() => undefined)
       if (byFile !== undefined) return await dialBySocketFile(byFile, keys, privateKey)
       return await dialMember(() => open({ host, port, noDelay: true }), keys, privateKey)
