@@ -76,7 +76,8 @@ interface Link {
   region: string | undefined
   /** A piece of a slow frame counts too. */
   lastFrameAtMs: number
-  lastPieceAtMs?: number
+  /** When this member last answered a piece with a sign of life. */
+  lastPieceAtMs: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
   /** Ends the wait for its hello. */
@@ -179,6 +180,7 @@ export class Links implements LinkEvents {
       isUp: false,
       region: undefined,
       lastFrameAtMs: 0,
+      lastPieceAtMs: 0,
       viewHash: undefined,
       disarm
     }
@@ -216,7 +218,7 @@ export class Links implements LinkEvents {
   onPiece(peer: PeerId): void {
     const link = this.#links.get(peer)
     const nowMs = this.#deps.clock.monotonic()
-    if (link?.isUp !== true || nowMs - (link.lastPieceAtMs ?? 0) < PIECES_EVERY_MS) return
+    if (link?.isUp !== true || nowMs - link.lastPieceAtMs < PIECES_EVERY_MS) return
     link.lastFrameAtMs = link.lastPieceAtMs = nowMs
     this.#deps.client.heardPiece(peer, nowMs)
     this.#deps.outbox.beat(peer)
