@@ -6,7 +6,7 @@ import { LRUCache } from 'lru-cache'
 import type { PeerId } from '../ports/transport.ts'
 import type { Context } from '../topology/context.ts'
 
-/** The warning needs a timeout in so many seconds of one minute. A lost member counts as dead sooner. */
+/** The warning comes when this many seconds of the last minute had a timeout. A lost member counts as dead sooner. */
 const SECONDS_MIN = 10
 const QUIET_MS = 600_000
 const PEERS_MAX = 1_024
