@@ -1,7 +1,7 @@
 /** Links that carry less than the members want to send. Nothing may be sent twice only because it is late. */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
-import { keyOf, keysOf, mesh, products, withProducts } from './story.ts'
+import { keyOf, keysOf, mesh, orOurError, products, withProducts } from './story.ts'
 
 const MEGABYTE = new Uint8Array(1_000_000)
 const ROOMY = { options: { memory: '1gb' } } as const
@@ -102,7 +102,7 @@ it('the warning about a late region names the narrow path', async () => {
 /** Makes a call each second. The result has the warnings of member 0. */
 async function warningsOf(t: Cluster, call: (second: number) => Promise<unknown>): Promise<readonly object[]> {
   for (let second = 0; second < 30; second++) {
-    call(second).catch(() => {})
+    void orOurError(call(second))
     await t.run('1s')
   }
   return mesh(t, 0).memberStats().warnings
