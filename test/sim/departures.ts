@@ -1,5 +1,5 @@
 /**
- * An ordinary bad day: one member departs, and another one has a short fault at about the same time. The applications
+ * One member departs, and another one has a short fault at about the same time. The applications
  * of all others go on calling. The other histories accept most failed calls, because they have worse faults.
  *
  * No call fails, and no key is missing.
@@ -42,14 +42,12 @@ function declare(member: Mesh, origin: () => Promise<void>): void {
   member.cache('behind', { ttl: '1h', store: origin, writeBehind: true })
 }
 
-async function expectAll(count: Promise<number>, expected: number): Promise<void> {
-  if ((await count) !== expected) throw new Error(`It found ${await count} of ${expected} keys.`)
-}
-
 const keptOf = (member: Mesh) => member.cache<number>('kept')
 
 const CALLS: Readonly<Record<string, Call>> = {
-  get: (member, key) => expectAll(keptOf(member).has(key).then(Number), 1),
+  get: async (member, key) => {
+    if ((await keptOf(member).get(key)) === undefined) throw new Error('It found no value.')
+  },
   load: (member, key) => member.cache('cleared').get(key),
   set: (member, key) => keptOf(member).set(key, 2),
   'acknowledged set': (member, key) => keptOf(member).set(key, 2, { backupAcks: 1 }),
@@ -63,7 +61,10 @@ const CALLS: Readonly<Record<string, Call>> = {
 
 const CALLS_OF_ALL_KEYS: Readonly<Record<string, Call>> = {
   getMany: member => keptOf(member).getMany(KEYS),
-  size: member => expectAll(keptOf(member).size(), KEYS.length),
+  size: async member => {
+    const size = await keptOf(member).size()
+    if (size !== KEYS.length) throw new Error(`It found ${size} of ${KEYS.length} keys.`)
+  },
   clear: member => member.cache('cleared').clear(),
   'soft clear': member => member.cache('cleared').clear({ soft: true })
 }
