@@ -11,8 +11,8 @@ import type { Partition } from './state/partition.ts'
 import { TakeoverQueue } from './takeover-queue.ts'
 
 /**
- * A new primary begins without the members that have not answered by then. It waits in parts, each in a turn of its own.
- * So a process that was blocked has still most of the time to read the answers.
+ * A new primary begins without the members that have not answered by then, except for the previous primary. It waits in
+ * parts, each in a turn of its own. So a process that was blocked has still most of the time to read the answers.
  */
 const SILENT_MS = 250
 const SILENT_PARTS = 5
@@ -80,21 +80,35 @@ export class Takeovers {
   }
 
   #begin(numbers: readonly number[], epoch: NewEpoch, others: readonly PeerId[]): void {
-    const { store, clock, partitionAt } = this.#deps
+    const { store, partitionAt } = this.#deps
     for (const number of numbers) {
       this.#queue.remove(number)
       store.setRole(number, true)
       partitionAt(number).take(epoch, others)
     }
-    if (others.length === 0) return
-    const goOn = (): void => {
-      for (const partition of numbers.map(partitionAt))
-        if (isSameEpoch(partition.promised, epoch)) partition.otherLogs.choose()
-    }
-    const wait = (parts: number): void => {
-      clock.after(SILENT_MS / SILENT_PARTS, () => (parts === 1 ? goOn() : wait(parts - 1)))
-    }
-    wait(SILENT_PARTS)
+    if (others.length > 0) this.#goOnAfter(SILENT_PARTS, numbers.map(partitionAt), epoch)
+  }
+
+  /** Begins the epoch without the members that are still silent after so many parts of the wait. */
+  #goOnAfter(parts: number, partitions: readonly Partition[], epoch: NewEpoch): void {
+    this.#deps.clock.after(SILENT_MS / SILENT_PARTS, () => {
+      if (parts > 1) return this.#goOnAfter(parts - 1, partitions, epoch)
+      const waiting: Partition[] = []
+      for (const partition of partitions) {
+        if (!isSameEpoch(partition.promised, epoch)) continue
+        if (this.#awaitsPreviousPrimary(partition)) waiting.push(partition)
+        else partition.otherLogs.choose()
+      }
+      if (waiting.length > 0) this.#goOnAfter(1, waiting, epoch)
+    })
+  }
+
+  /** A blocked primary has confirmed writes that no other member has yet. Without them, reads would go back in time. */
+  #awaitsPreviousPrimary({ number, role, followers, otherLogs }: Partition): boolean {
+    const { topology } = this.#deps
+    const previous = otherLogs.previousPrimary
+    const isSilent = role === 'taking' && followers.find(previous)?.phase === 'asked'
+    return isSilent && !topology.isCutOff(previous) && topology.movingMs(number) > 0
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */

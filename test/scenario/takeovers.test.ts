@@ -86,6 +86,21 @@ async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: st
   note.mockRestore()
 }
 
+it.each([
+  { stall: '1200ms', value: 'new' },
+  { stall: '2s', value: 'old' }
+] as const)('a read waits up to 1.5 s for the last write of the previous primary (%o)', async ({ stall, value }) => {
+  const t = await withProducts(3, 9_119, { load: () => 'loaded' }, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 1) as [string]
+  await t.until(products(t, 2).set(key, 'old'))
+  await t.run('5s')
+  await writeLeaveAndStall(t, [key], 'new')
+  const reading = products(t, 0).get(key)
+  await t.run(stall)
+  t.resume(2)
+  expect(await t.until(reading)).toBe(value)
+})
+
 it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
   const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
   const keys = keysHeldBy(t, 2, 2, 1) as [string, string]

@@ -91,6 +91,11 @@ export class OtherLogs<P extends NewPrimary> {
     this.#deps = deps
   }
 
+  /** The member of the last foreign epoch. */
+  get previousPrimary(): PeerId {
+    return this.#lastForeign.member
+  }
+
   heardOf(foreign: Epoch): void {
     this.#lastForeign = foreign
   }
