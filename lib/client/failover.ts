@@ -105,9 +105,9 @@ export class Backups {
     return call
   }
 
-  #requestOf({ request, partition }: OpenRead, mayLoad: boolean): MessageOf<'readBackup'> {
-    const { definition, encodedKey: key, mode, freshness } = request
-    const seenStamp = this.#deps.sessionVersions.seenStamp(partition)
+  #requestOf(read: OpenRead, mayLoad: boolean): MessageOf<'readBackup'> {
+    const { definition, encodedKey: key, mode, freshness } = read.request
+    const seenStamp = this.#deps.sessionVersions.seenStamp(read)
     return { type: 'readBackup', namespace: definition.namespace, key, mode, freshness, seenStamp, mayLoad }
   }
 
@@ -122,7 +122,7 @@ export class Backups {
     // On the other side of a split, this member may have been the primary, and the new one has not merged its value yet.
     if (this.#deps.backupReads.isOutdated(request.definition.namespace, request.encodedKey, reply.stamp))
       return 'absent'
-    this.#deps.sessionVersions.seen(partition, reply.stamp)
+    this.#deps.sessionVersions.seen(partition, request.definition.backups, reply.stamp)
     return storedAnswer(reply, 'backup', undefined)
   }
 }

@@ -81,10 +81,10 @@ export class LocalLoad extends Wait {
 
   /** The result of a recent load of this key. */
   recentResult(): Answer | FailedLoad | undefined {
-    const { request, partition } = this.#read
+    const { request } = this.#read
     if (request.freshness === 'refresh') return undefined
     const { primary, sessionVersions, topology } = this.#deps
-    const seenStamp = sessionVersions.seenStamp(partition)
+    const seenStamp = sessionVersions.seenStamp(this.#read)
     const reply = primary.loads.localResult(request.definition.namespace, request.encodedKey, seenStamp)
     return reply && this.#read.answerIn(reply, topology.self)
   }
@@ -125,11 +125,11 @@ export class LocalLoad extends Wait {
   }
 
   #loadHere(): void {
-    const { request, partition, isOver } = this.#read
+    const { request, isOver } = this.#read
     const { definition, encodedKey: key, loader, freshness } = request
     if (isOver || loader === undefined) return
     const { primary, sessionVersions, topology } = this.#deps
-    const seenStamp = sessionVersions.seenStamp(partition)
+    const seenStamp = sessionVersions.seenStamp(this.#read)
     const localRequest = { definition, key, loader, freshness, seenStamp }
     this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
       this.#loaded(this.#read.answerIn(reply, topology.self))

@@ -134,9 +134,9 @@ export function answerOf(
 /**
  * The highest stamp that this member has seen in each partition, in its reads and writes (PROTOCOL Q6). Each read from
  * a backup carries it, and a backup that is not as new gives no answer. So a backup never returns an older value than
- * an earlier read or write of this member.
+ * an earlier read or write of this member. The same holds for a shared load without the primary.
  *
- * There is one stamp for a partition, not for a key. That takes 128 KiB and one comparison, however many keys there
+ * There is one stamp for a partition, not for a key. That takes 64 KiB and one comparison, however many keys there
  * are. It is enough, because a backup gets the changes of a partition in order.
  *
  * Some values are not covered until the primary answers again:
@@ -153,13 +153,19 @@ export class SessionVersions {
     this.#clock = clock
   }
 
-  seen(partition: number, stamp: number): void {
-    this.#stamps ??= new Float64Array(PARTITIONS)
-    if (stamp > (this.#stamps[partition] as number)) this.#stamps[partition] = stamp
+  seen(partition: number, backups: number, stamp: number): void {
+    const place = placeOf(partition, backups)
+    this.#stamps ??= new Float64Array(2 * PARTITIONS)
+    if (stamp > (this.#stamps[place] as number)) this.#stamps[place] = stamp
   }
 
-  seenStamp(partition: number): number {
-    const stamp = this.#stamps?.[partition] ?? 0
+  seenStamp({ partition, request }: OpenRead): number {
+    const stamp = this.#stamps?.[placeOf(partition, request.definition.backups)] ?? 0
     return this.#clock.knows(stamp) ? stamp : 0
   }
+}
+
+/** Values without backups have a stamp of their own. No backup gets them, so each one would seem to be behind. */
+function placeOf(partition: number, backups: number): number {
+  return backups > 0 ? partition : PARTITIONS + partition
 }

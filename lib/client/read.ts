@@ -370,7 +370,7 @@ export class Read implements OpenRead {
   }
 
   #noteSeen(stamp: number): void {
-    if (this.request.definition.backups > 0) this.#deps.sessionVersions.seen(this.partition, stamp)
+    this.#deps.sessionVersions.seen(this.partition, this.request.definition.backups, stamp)
   }
 
   /** The callers get the stored value. With a lease, this member also loads a new one for later readers. */

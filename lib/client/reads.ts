@@ -54,7 +54,7 @@ export class Reads {
     const found = primary.plainValue(namespace, encodedKey)
     if (found === undefined) return undefined
     counters.reads.local++
-    if (found.backups > 0) sessionVersions.seen(found.partition, found.stamp)
+    sessionVersions.seen(found.partition, found.backups, found.stamp)
     return found
   }
 

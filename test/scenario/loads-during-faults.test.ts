@@ -84,9 +84,10 @@ it('a slow load that began before a delete does not answer reads after it', asyn
   expect([early.value, late.value]).toEqual(['old', 'new'])
 })
 
-it('a process that has deleted a key does not join its own earlier load of it', async () => {
+it.each([0, 1])('a process that has deleted a key does not join its own earlier load (%i backups)', async backups => {
   let row = 'old'
   const t: Cluster = await withProducts(3, 9620, {
+    backups,
     load: async () => {
       const found = row
       await t.sleep('1s')
