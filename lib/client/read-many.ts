@@ -200,7 +200,10 @@ export class ReadMany {
     untilMs: number
   ): Promise<void> {
     const { client, clock } = this.#deps
-    const timeoutMs = Math.min(this.#deps.timeoutMs, untilMs - clock.monotonic())
+    const isPrimaryNeeded = needsPrimary(request)
+    // No other member has the values, so this request gets the time of all attempts of a single read.
+    const leftMs = untilMs - clock.monotonic()
+    const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
     const { definition, encodedKeys, room } = request
     const { namespace, counters } = definition
     let next = 0
@@ -218,7 +221,6 @@ export class ReadMany {
         else if (state === 'alone') room.expectLarge()
       }
     }
-    const isPrimaryNeeded = needsPrimary(request)
     const keys = indexes.map(index => encodedKeys[index] as string)
     const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs)
     return new Promise(resolve => {

@@ -5,7 +5,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Cluster } from '../../lib/testing.ts'
 import { keysHeldBy } from './copied.ts'
-import { formed, mesh, times, watch, withProducts } from './story.ts'
+import { formed, keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(60, i => `key-${i}`)
 
@@ -31,6 +31,16 @@ describe('a stored value', () => {
       await t.run('6s')
       expect(reads.filter(({ value }) => value === undefined).map(({ error }) => String(error))).toEqual([])
     }
+  })
+
+  it('is found by get and getMany alike, if it has no backup and its primary pauses for 2.3 s', async () => {
+    const t = await withProducts(3, 706, { backups: 0 })
+    const key = keyOf(t, 0)
+    await t.until(products(t, 1).set(key, 1))
+    t.pause(0)
+    const reads = Promise.all([products(t, 1).get(key), products(t, 1).getMany([key])])
+    void t.sleep('2300ms').then(() => t.resume(0))
+    expect(await t.until(reads)).toEqual([1, [1]])
   })
 
   it('is found by a member that stalled for ten seconds and has no links yet', async () => {
