@@ -43,6 +43,8 @@ interface PrimaryProcess {
   /** Tells a `flush` that more writes came while it waited. */
   writes: number
   hasHandedOver: boolean
+  /** A flush has confirmed its writes, so it is not noted any more. Its hand-over then goes unnoticed. */
+  isConfirmed: boolean
 }
 
 export class FlushTracker {
@@ -65,7 +67,7 @@ export class FlushTracker {
     const known = primaries.get(id)
     if (known !== undefined && known.instanceId === instanceId) return void known.writes++
     if (known !== undefined) primaries.set(`${id} ${known.instanceId}`, known)
-    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false })
+    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false, isConfirmed: false })
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
@@ -101,7 +103,7 @@ export class FlushTracker {
     const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
     const answers = await Promise.all(asked.map(([, primary]) => this.#ask(cache, primary, backupAcks, timeoutMs)))
     // The members that have its records now were noted meanwhile, and nobody has asked them yet.
-    if (asked.some(([, primary]) => primary.hasHandedOver))
+    if (asked.some(([, { hasHandedOver, isConfirmed }], i) => hasHandedOver || (isConfirmed && answers[i] === null)))
       return this.flush(cache, backupAcks, endMs - clock.monotonic())
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
@@ -113,8 +115,10 @@ export class FlushTracker {
         lacking.push(primary.id)
         continue
       }
+      if (primaries.get(name) !== primary || primary.writes !== writes) continue
+      primary.isConfirmed = answer !== null
       // A departed member is reported once. The next flush does not ask about its writes.
-      if (primaries.get(name) === primary && primary.writes === writes) primaries.delete(name)
+      primaries.delete(name)
     }
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })

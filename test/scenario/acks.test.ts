@@ -188,6 +188,16 @@ describe('flush', () => {
     expect(await t.until(flushed)).toEqual({ acked: 0 })
   })
 
+  it('does not fail if a later flush is confirmed first, and the primary then leaves', async () => {
+    const t = await startCluster(8236, 3)
+    await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
+    const left = watch(t, mesh(t, 1).leave())
+    while (t.partsOf(1).membership.self.status !== 'left') await t.run(1)
+    const flushes: Promise<unknown>[] = []
+    for (; left.state === 'pending'; await t.run(2)) flushes.push(products(t, 0).flush())
+    await t.until(Promise.all(flushes))
+  })
+
   it('reports an unknown outcome after a primary has left before its records had moved', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
