@@ -54,15 +54,15 @@ export class Reconnects {
   }
 
   /**
-   * A stable link is redialled at once. An unstable one has to wait, or two members that refuse each other would dial
-   * without a pause.
+   * A lost link is redialled at once, because that tells whether the peer has ended. After further unstable ones the dial
+   * has to wait, or two members that refuse each other would dial without a pause.
    */
   linkDown(peerState: PeerState, nowMs: number): void {
     peerState.isLinked = false
     peerState.relay = undefined
     const wasStable = nowMs - peerState.linkedAtMs >= STABLE_LINK_MS
     peerState.dialFailures = wasStable ? 0 : peerState.dialFailures + 1
-    peerState.nextDialAtMs = wasStable ? nowMs : nowMs + this.#redialMs(peerState, nowMs)
+    peerState.nextDialAtMs = peerState.dialFailures <= 1 ? nowMs : nowMs + this.#redialMs(peerState, nowMs)
     this.#dialIfDue(peerState, nowMs)
   }
 

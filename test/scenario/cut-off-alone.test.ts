@@ -227,6 +227,21 @@ it('no update is refused after two killed processes have got successors at their
   expect(await refusedKeys(t, keys)).toEqual([])
 })
 
+it('no update is refused after a deploy that kills each process as soon as its successor is ready', async () => {
+  const t = await withProducts(6, 1, {}, { newIds: true })
+  for (const spare of [4, 5]) t.crash(spare)
+  await t.run('5s')
+  for (const old of [1, 2, 3]) {
+    const next = old === 3 ? 1 : old + 3
+    t.restart(next)
+    await t.until(new Promise(resolve => mesh(t, next).on('ready', resolve)))
+    t.crash(old)
+  }
+  await t.run('1s')
+  const keys = times(200, i => `new-${i}`)
+  expect(await refusedKeys(t, keys)).toEqual([])
+})
+
 it('a member reads its own copy if no path leads to the new primary', async () => {
   const t = await startWithLists(4, 1)
   const key = KEYS.find(key => !rankedMembers(t)(key).slice(0, 2).includes(3)) as string
