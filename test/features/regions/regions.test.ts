@@ -81,6 +81,15 @@ describe('two regions', () => {
     expect(lagMs).toBeLessThan(5 * NEWS_MS)
   })
 
+  it('do not lag after a member has stood still during a clear, although writes go on', async () => {
+    const { t } = await twoRegions(62)
+    t.pause(5)
+    await t.until(products(t, 0).clear({ prefix: 'p1' }))
+    void t.sleep('2s').then(() => t.resume(5))
+    for (let i = 0; i < 25; i++, await t.run(200)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 12)))
+    expect(Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))).toBeLessThan(5 * NEWS_MS)
+  })
+
   it('have a mesh each', async () => {
     const { t } = await twoRegions(1)
     const seen = [0, 3].map(index =>
