@@ -1,25 +1,34 @@
 /**
- * One member departs, and another one has a short fault at about the same time. The applications
- * of all others go on calling. The other histories accept most failed calls, because they have worse faults.
+ * One member departs, and another one has a short fault at about the same time. Or a deploy replaces all data members.
+ * The applications of all others go on calling. The other histories accept most failed calls, because they have worse
+ * faults.
  *
- * No call fails, and no key is missing.
+ * No call fails, no key is missing, and each `add` counts once. A second region hears of each change, and is heard. If
+ * the members of a deploy leave, no call is slow and no stored key is loaded.
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { mesh, times } from '../scenario/story.ts'
+import { mesh, times, watch } from '../scenario/story.ts'
 import { Violation } from './checkers/checker.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = times(60, i => `key-${i}`)
 const DEPARTS_AT_MS = 500
 const CALLS_END_MS = 5_000
+const DEPLOY_MS_MAX = 20_000
 const FAULT_MS_MIN = 20
 const FAULT_MS_MAX = 1_000
 const ORIGIN_MS = 10
+/** Copies of whole partitions begin 300 ms after each new table, and a `flush` waits for them. */
+const GRACEFUL_CALL_MS_MAX = 1_000
+/** The values of a killed member have backups again. */
+const COPIED_MS = 1_000
+const FAR_MEMBERS = 2
+const NEWS_MS_MAX = 5_000
 
 export interface DepartureKnobs {
-  /** With fewer than three data members, calls may fail: one departure then looks like an even split (PROTOCOL Q8). */
+  /** With two data members, calls may fail: one stalls or its clock jumps, and then it loses the other (PROTOCOL Q8). */
   readonly members: number
   readonly departure: 'crash' | 'powerLoss' | 'hang' | 'leave'
   /** A new process takes its place at once. */
@@ -31,18 +40,26 @@ export interface DepartureKnobs {
   readonly faultMs: number
   /** The first member has no keys. */
   readonly hasClient: boolean
+  /** The order in which a deploy replaces members. They leave or crash, and no member has a fault. */
+  readonly deploy: 'none' | 'newFirst' | 'oldFirst' | 'together'
+  /** So many members are replaced at once, if they leave. One member always runs. */
+  readonly atOnce: number
+  /** The members of a second region have contacts that depart. */
+  readonly hasRegion: boolean
 }
 
 type Call = (member: Mesh, key: string) => Promise<unknown>
 
 function declare(member: Mesh, origin: () => Promise<void>): void {
-  member.cache('kept', { ttl: '1h' })
+  member.cache('kept', { ttl: '1h', regions: false })
+  member.cache('copied', { ttl: '1h', regions: 'copy', backupAcks: 1 })
   member.cache('cleared', { ttl: '1h', staleWhileRevalidate: '1m', load: () => origin().then(() => 1) })
   member.cache('through', { ttl: '1h', store: origin })
   member.cache('behind', { ttl: '1h', store: origin, writeBehind: true })
 }
 
 const keptOf = (member: Mesh) => member.cache<number>('kept')
+const hitsOf = (member: Mesh) => member.counter('hits', { ttl: '1h', backupAcks: 1 })
 
 const CALLS: Readonly<Record<string, Call>> = {
   get: async (member, key) => {
@@ -54,7 +71,7 @@ const CALLS: Readonly<Record<string, Call>> = {
   update: (member, key) => keptOf(member).update(key, () => 3),
   touch: (member, key) => keptOf(member).touch(key, '1h'),
   delete: (member, key) => member.cache('cleared').delete(key),
-  add: (member, key) => member.counter('hits', { ttl: '1h' }).add(key),
+  add: (member, key) => member.counter('visits', { ttl: '1h' }).add(key),
   'write-through': (member, key) => member.cache('through').set(key, 1),
   'write-behind': (member, key) => member.cache('behind').set(key, 1)
 }
@@ -79,27 +96,43 @@ class DepartureHistory implements History {
   readonly #knobs: DepartureKnobs
   /** The last member departs. */
   readonly #last: number
-  readonly #calls: Promise<unknown>[] = []
+  /** The members whose applications take requests, in this region and in the other one. */
+  readonly #callers: Set<number>
+  readonly #far: readonly number[]
+  readonly #calls: { readonly index: number; readonly ended: Promise<unknown> }[] = []
+  readonly #added = new Map<string, number>()
+  readonly #copied = new Set<string>()
   #violation: Violation | undefined
 
   constructor(seed: number, knobs: Partial<DepartureKnobs>) {
     this.#random = cluster(1, { seed }).random.fork('departures')
+    const deploy = knobs.deploy ?? (seed % 2 === 1 ? 'none' : this.#pick(['newFirst', 'oldFirst', 'together']))
     this.#knobs = {
       members: 4 + this.#random.integer(3),
-      departure: this.#pick(['crash', 'powerLoss', 'hang', 'leave']),
+      departure: this.#pick(deploy === 'none' ? ['crash', 'powerLoss', 'hang', 'leave'] : ['crash', 'leave', 'leave']),
       isReplaced: this.#pick([true, false]),
       fault: this.#pick(['stall', 'slowLoop', 'lostLink', 'unaware', 'cut', 'clockJump']),
       faultAfterMs: this.#random.integer(this.#pick([50, 500, 4_000])) - this.#pick([10, 200]),
       faultMs: Math.round(FAULT_MS_MIN * (FAULT_MS_MAX / FAULT_MS_MIN) ** this.#random.float()),
       hasClient: this.#pick([true, false]),
+      ...{ deploy, atOnce: this.#pick([1, 2, 6]), hasRegion: this.#pick([true, false, false]) },
       ...knobs
     }
-    this.#last = this.#knobs.members - 1
-    this.#t = cluster(this.#knobs.members, {
-      ...{ seed, newIds: true },
+    const { members, hasClient, hasRegion } = this.#knobs
+    // The successors of a deploy have addresses of their own.
+    const near = deploy === 'none' ? members : 2 * members
+    this.#last = members - 1
+    this.#callers = new Set(times(deploy === 'none' ? this.#last : members, index => index))
+    this.#far = times(hasRegion ? FAR_MEMBERS : 0, i => near + i)
+    this.#t = cluster(near + this.#far.length, {
+      ...{ seed, newIds: true, faults: { betweenRegionsMs: 40 } },
       start: member => declare(member, () => this.#t.sleep(ORIGIN_MS)),
-      options: index => (index === 0 && this.#knobs.hasClient ? { weight: 0 } : {})
+      options: index => ({
+        ...(index === 0 && hasClient && { weight: 0 }),
+        ...(hasRegion && { region: index < near ? 'near' : 'far' })
+      })
     })
+    for (let spare = members; spare < near; spare++) this.#t.crash(spare)
   }
 
   get summary(): History['summary'] {
@@ -113,11 +146,66 @@ class DepartureHistory implements History {
     await t.run('6s')
     await t.until(keptOf(mesh(t, 0)).setMany(KEYS.map(key => [key, 1])))
     await t.run('1s')
-    void t.sleep(DEPARTS_AT_MS).then(() => this.#depart())
-    void t.sleep(DEPARTS_AT_MS + this.#knobs.faultAfterMs).then(() => this.#disturb())
-    for (const endMs = t.now + CALLS_END_MS; t.now < endMs; await t.run(this.#random.integer(30))) this.#call()
-    await t.until(Promise.all(this.#calls))
+    const trouble = watch(
+      t,
+      t.sleep(DEPARTS_AT_MS).then(() => (this.#knobs.deploy === 'none' ? this.#depart() : this.#deploy()))
+    )
+    if (this.#knobs.deploy === 'none')
+      void t.sleep(DEPARTS_AT_MS + this.#knobs.faultAfterMs).then(() => this.#disturb())
+    const endMs = t.now + CALLS_END_MS
+    const isDeploying = (): boolean => trouble.state === 'pending' && t.now < endMs + DEPLOY_MS_MAX
+    for (; t.now < endMs || isDeploying(); await t.run(this.#random.integer(30))) this.#callAny()
+    await t.until(Promise.all([trouble.promise, ...this.#calls.map(({ ended }) => ended)]), '10s')
+    if (this.#far.length > 0) await t.run(NEWS_MS_MAX)
+    await t.until(this.#judge())
     if (this.#violation !== undefined) throw this.#violation
+  }
+
+  async #judge(): Promise<void> {
+    const near = mesh(this.#t, this.#pick([...this.#callers]))
+    for (const [key, added] of this.#added) {
+      const count = await hitsOf(near).get(key)
+      if (count !== added) this.#broke('each add counts once', `${key} has ${count} of ${added}`)
+    }
+    for (const member of [near, ...this.#far.map(index => mesh(this.#t, index))]) {
+      const wrong = new Set(this.#copied)
+      for await (const key of member.cache('copied').keys()) if (!wrong.delete(key)) wrong.add(key)
+      if (wrong.size > 0) this.#broke('regions hear of all changes', `${member.id} is wrong about ${[...wrong]}`)
+    }
+  }
+
+  async #deploy(): Promise<void> {
+    const { members, hasClient, deploy, departure, atOnce } = this.#knobs
+    const old = [...this.#callers].slice(hasClient ? 1 : 0)
+    const size = departure === 'leave' ? Math.min(atOnce, old.length - (deploy === 'newFirst' ? 0 : 1)) : 1
+    while (old.length > 0) {
+      const batch = old.splice(0, size)
+      const start = () => Promise.all(batch.map(index => this.#start(members + index)))
+      const stop = () => Promise.all(batch.map(index => this.#stop(index)))
+      if (deploy === 'together') await Promise.all([start(), stop()])
+      else await (deploy === 'newFirst' ? start().then(stop) : stop().then(start))
+    }
+  }
+
+  async #start(index: number): Promise<void> {
+    await this.#t.sleep(this.#random.integer(100))
+    this.#t.restart(index)
+    await new Promise(resolve => mesh(this.#t, index).on('ready', resolve))
+    this.#callers.add(index)
+  }
+
+  /** The application ends its requests first, as the guide says. */
+  async #stop(index: number): Promise<void> {
+    await this.#t.sleep(this.#random.integer(100))
+    this.#callers.delete(index)
+    await Promise.all(this.#calls.filter(call => call.index === index).map(({ ended }) => ended))
+    if (this.#isGraceful) await mesh(this.#t, index).leave()
+    this.#t.crash(index)
+    if (!this.#isGraceful) await this.#t.sleep(COPIED_MS)
+  }
+
+  get #isGraceful(): boolean {
+    return this.#knobs.deploy !== 'none' && this.#knobs.departure === 'leave'
   }
 
   async #depart(): Promise<void> {
@@ -147,15 +235,54 @@ class DepartureHistory implements History {
     t.slow(one, 0)
   }
 
-  #call(): void {
-    const [name, call] = this.#pick(Object.entries(this.#random.float() < 0.1 ? CALLS_OF_ALL_KEYS : CALLS))
-    const [index, key, beganMs] = [this.#random.integer(this.#last), this.#pick(KEYS), this.#t.now]
-    if (!this.#t.canReach(index, index)) return
-    const failed = (error: Error): void => {
-      const what = `the ${name} of ${key} by member ${index} from ${beganMs} to ${this.#t.now}`
-      this.#violation ??= new Violation('no call fails', `${what}: ${error.message}`)
+  #callAny(): void {
+    const roll = this.#random.float()
+    if (roll < 0.1) this.#call(...this.#pick(Object.entries(CALLS_OF_ALL_KEYS)))
+    else if (roll < 0.8) this.#call(...this.#pick(Object.entries(CALLS)))
+    else if (roll < 0.9 || !this.#isGraceful) this.#call('acknowledged add', (member, key) => this.#add(member, key))
+    else if (roll < 0.93) this.#call('flush', member => keptOf(member).flush())
+    else this.#call('getOrSet', (member, key) => keptOf(member).getOrSet(key, () => this.#loaded(key)))
+    if (this.#far.length === 0) return
+    if (roll < 0.1) this.#call('clear', member => member.cache('cleared').clear(), this.#far)
+    else if (roll < 0.4) this.#call('load', (member, key) => member.cache('cleared').get(key), this.#far)
+    this.#call('change', member => this.#change(member), this.#pick([this.#far, [...this.#callers]]))
+  }
+
+  async #add(member: Mesh, key: string): Promise<void> {
+    this.#added.set(key, (this.#added.get(key) ?? 0) + 1)
+    await hitsOf(member).add(key)
+  }
+
+  #loaded(key: string): number {
+    this.#broke('no stored key is loaded', `${key} at ${this.#t.now}`)
+    return 1
+  }
+
+  /** Each key is set once and deleted once at most. So no later change hides one that was not told. */
+  async #change(member: Mesh): Promise<void> {
+    const [oldest] = this.#copied
+    if (oldest !== undefined && this.#copied.size > 50 && this.#random.float() < 0.3) {
+      this.#copied.delete(oldest)
+      return void (await member.cache('copied').delete(oldest))
     }
-    this.#calls.push(call(mesh(this.#t, index), key).catch(failed))
+    const key = `${this.#calls.length}`
+    await member.cache('copied').set(key, 1)
+    this.#copied.add(key)
+  }
+
+  #call(name: string, call: Call, callers: readonly number[] = [...this.#callers]): void {
+    const [t, index, key, beganMs] = [this.#t, this.#pick(callers), this.#pick(KEYS), this.#t.now]
+    if (!t.canReach(index, index)) return
+    const what = (): string => `the ${name} of ${key} by member ${index} from ${beganMs} to ${t.now}`
+    const ended = call(mesh(t, index), key).then(
+      () => this.#isGraceful && t.now - beganMs > GRACEFUL_CALL_MS_MAX && this.#broke('no call is slow', what()),
+      (error: Error) => this.#broke('no call fails', `${what()}: ${error.message}`)
+    )
+    this.#calls.push({ index, ended })
+  }
+
+  #broke(promise: string, what: string): void {
+    this.#violation ??= new Violation(promise, what)
   }
 
   #pick<const T>(list: readonly T[]): T {

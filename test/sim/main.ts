@@ -8,7 +8,7 @@
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
- * - `--departures` plays one departure and one short fault, in which no call may fail (`departures.ts`).
+ * - `--departures` plays a deploy, or one departure and one short fault, in which no call may fail (`departures.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
