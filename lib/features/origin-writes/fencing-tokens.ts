@@ -35,6 +35,8 @@ import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 const TOKENS_MAX = 65_536
 /** No token is open for longer. */
 const LIFE_MS_MAX = 60 * 60_000
+/** Beyond that, the oldest notice for an issuer without a link is dropped, and its token expires. */
+const UNSENT_MAX = 1_024
 
 /** The open tokens of one key. `stamp` is the version of the first one. */
 interface KeyTokens extends OpenWrite {
@@ -53,11 +55,16 @@ export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'ran
 export class FencingTokens {
   readonly #deps: FencingTokensDeps
   readonly #byKey = new Map<string, KeyTokens>()
+  /** An issuer that has hung gets its keys back. Without these notices, its tokens would block them. */
+  readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   #size = 0
 
   constructor(deps: FencingTokensDeps) {
     this.#deps = deps
     deps.links.listen(['tokenOver'], (_, notice) => this.end(deps.self, notice))
+    deps.links.up.on(() => {
+      for (const [issuer, notice] of this.#unsent.splice(0)) this.#send(issuer, notice)
+    })
   }
 
   get isFull(): boolean {
@@ -107,9 +114,14 @@ export class FencingTokens {
 
   /** A write has ended, and may have gone to another primary. So its issuer need not wait for the token any more. */
   end(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
-    if (issuer !== this.#deps.self) return void this.#deps.outbox.post(issuer, 0, notice)
+    if (issuer !== this.#deps.self) return this.#send(issuer, notice)
     const tokens = this.#byKey.get(rowName(notice.namespace, notice.key))
     if (tokens?.open.has(notice.fencingToken)) this.#abandon(tokens, notice.fencingToken)
+  }
+
+  #send(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
+    if (this.#deps.links.has(issuer)) this.#deps.outbox.post(issuer, 0, notice)
+    else if (this.#unsent.push([issuer, notice]) > UNSENT_MAX) this.#unsent.shift()
   }
 
   /** The key was changed without a token. The values of open tokens may be older than that, so they are not cached. */

@@ -567,6 +567,19 @@ describe('during a write-through', () => {
     expect(origin.calls).toBe(0)
   })
 
+  it('leaves no token at a primary that hangs meanwhile, and comes back', async () => {
+    const { t, origin } = await startMesh(2059)
+    const key = keyOf(t, 1)
+    await t.until(products(t, 0).set(key, 1))
+    origin.beforeMs = () => 100
+    void t.sleep(50).then(() => t.pause(1))
+    await t.until(products(t, 0).update(key, () => 2))
+    await t.run('1s')
+    t.resume(1)
+    await t.run('3s')
+    await t.until(products(t, 0).set(key, 3, { timeout: '1s' }))
+  })
+
   it('a primary that stalls before it issues a fencing token prevents the call of the store', async () => {
     const { t, origin } = await startMesh(2046)
     const key = keyOf(t, 0)
