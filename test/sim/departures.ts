@@ -25,7 +25,9 @@ const GRACEFUL_CALL_MS_MAX = 1_000
 /** The values of a killed member have backups again. */
 const COPIED_MS = 1_000
 const FAR_MEMBERS = 2
-const NEWS_MS_MAX = 5_000
+/** A silent contact is replaced by then. Steady changes must not keep an earlier one from being told again. */
+const NEWS_GO_ON_MS = 4_000
+const NEWS_MS_MAX = 2_000
 
 export interface DepartureKnobs {
   /** With two data members, calls may fail: one stalls or its clock jumps, and then it loses the other (PROTOCOL Q8). */
@@ -155,10 +157,19 @@ class DepartureHistory implements History {
     const endMs = t.now + CALLS_END_MS
     const isDeploying = (): boolean => trouble.state === 'pending' && t.now < endMs + DEPLOY_MS_MAX
     for (; t.now < endMs || isDeploying(); await t.run(this.#random.integer(30))) this.#callAny()
+    if (this.#far.length > 0) await this.#expectNews()
     await t.until(Promise.all([trouble.promise, ...this.#calls.map(({ ended }) => ended)]), '10s')
     if (this.#far.length > 0) await t.run(NEWS_MS_MAX)
     await t.until(this.#judge())
     if (this.#violation !== undefined) throw this.#violation
+  }
+
+  async #expectNews(): Promise<void> {
+    const t = this.#t
+    for (const endMs = t.now + NEWS_GO_ON_MS; t.now < endMs; await t.run(100))
+      this.#call('change', member => this.#change(member), this.#far)
+    const lagMs = Math.max(...[...this.#callers, ...this.#far].map(index => mesh(t, index).stats().regionLagMs))
+    if (lagMs > NEWS_MS_MAX) this.#broke('regions hear of all changes', `one lags by ${lagMs} ms`)
   }
 
   async #judge(): Promise<void> {
