@@ -55,10 +55,10 @@ export class FailureDetector {
     this.#countsMembers = countsMembers
   }
 
-  /** A frame of the peer came at `atMs`. */
+  /** Bytes of the peer came at `atMs`. */
   received(peerState: PeerState, atMs: number): void {
     peerState.lastReceivedAtMs = Math.max(peerState.lastReceivedAtMs, atMs)
-    // A frame from before the last ping does not answer that ping.
+    // Bytes from before the last ping do not answer that ping.
     if (this.#watched.has(peerState) && atMs >= peerState.lastPingAtMs) this.#cameBack(peerState)
   }
 

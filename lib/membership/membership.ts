@@ -426,10 +426,10 @@ export class Membership {
     })
   }
 
-  /** Links note when a frame arrives, because a step for each frame would cost more than the frame. */
+  /** Links note when bytes arrive, because a step each time would cost more than a frame. */
   #stepHeard(sinceMs: number): void {
     const { links } = this.#deps
-    for (const peer of links.heardSince(sinceMs)) this.#step({ type: 'heard', peer, atMs: links.lastFrameAtMs(peer) })
+    for (const peer of links.heardSince(sinceMs)) this.#step({ type: 'heard', peer, atMs: links.heardAtMs(peer) })
   }
 
   #isOther(peer: PeerId): boolean {

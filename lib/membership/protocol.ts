@@ -35,7 +35,7 @@ export type MembershipEvent =
   | { type: 'linkUp'; peer: PeerId; record: MemberFields; relay?: PeerId | undefined }
   | { type: 'linkRefused'; peer: PeerId }
   | { type: 'linkDown'; peer: PeerId }
-  /** The latest frame of the peer came at `atMs`. */
+  /** The latest bytes of the peer came at `atMs`. */
   | { type: 'heard'; peer: PeerId; atMs: number }
   /** The hash of the peer's view has changed, or differs from that of this member. */
   | { type: 'viewHash'; peer: PeerId; viewHash: number }

@@ -61,8 +61,8 @@ export interface LinkEvents {
   onDown(peer: PeerId, reason: string): void
   onFrame(peer: PeerId, lane: Lane, frame: Uint8Array): void
   onDrain(peer: PeerId, lane: Lane): void
-  /** A piece of a frame has come. On a narrow link, the frame may take seconds, and small ones wait behind it. */
-  onPiece?(peer: PeerId): void
+  /** Bytes have come on the link: of a frame, of gossip, or of a link that it relays. A frame follows its bytes. */
+  onBytes?(peer: PeerId, count: number): void
   /** `host` is the host from which the stranger dialled. */
   onStranger?(host: string): void
 }

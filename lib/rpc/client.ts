@@ -61,8 +61,8 @@ export interface CallTerms {
   /** After a `waiting` reply the call ends `timeoutMs + loadMs` later. */
   readonly loadMs?: number
   /**
-   * Until this monotonic time, `timeoutMs` counts from the last answer of the peer to any call, or its last piece of a
-   * slow frame. The reply is on its way then, and a second one would only wait behind it (PROTOCOL Q9).
+   * Until this monotonic time, `timeoutMs` counts from the last bytes of the peer. The reply may wait behind them, and
+   * a second one would only wait longer (PROTOCOL Q9).
    */
   readonly untilMs?: number
   /** A timeout before `untilMs` only reports the peer, and does not end the call. */
@@ -99,6 +99,8 @@ export class Client {
   readonly waitedInVain = new Signal<PeerId>()
   /** Called before each request, so that changes which still wait for others leave before it. */
   beforeRequest: (peer: PeerId) => void = () => {}
+  /** When the last bytes of a peer came. `Links` knows that. */
+  heardAtMs: (peer: PeerId) => number = () => Number.NEGATIVE_INFINITY
   readonly #deps: ClientDeps
   readonly #openCalls = new RisingMap<OpenCall>()
   /** Peers with a link. */
@@ -192,12 +194,6 @@ export class Client {
     else latency.answered(nowMs)
   }
 
-  /** A piece of a slow frame has arrived. Replies may wait behind it. */
-  heardPiece(peer: PeerId, nowMs: number): void {
-    const latency = this.#latencies.get(peer)
-    if (latency !== undefined) latency.progressAtMs = nowMs
-  }
-
   #newLatency(peer: PeerId): PeerLatency {
     this.#firstLinkAtMs ||= this.#deps.clock.monotonic()
     return new PeerLatency(this.#deps.clock, why => this.#peerIsLate(peer, why))
@@ -285,7 +281,7 @@ export class Client {
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
     const { timeoutMs, untilMs = 0, isTransfer } = call.terms
-    const moreMs = Math.floor(Math.min(untilMs, call.latency.progressAtMs + timeoutMs) - nowMs)
+    const moreMs = Math.floor(Math.min(untilMs, this.heardAtMs(call.peer) + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
     if (isTransfer && nowMs + timeoutMs <= untilMs) {
       call.hasTimedOut = true
@@ -430,8 +426,6 @@ export class PeerLatency {
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0
-  /** The time of the last answer, or piece of a slow frame. */
-  progressAtMs = Number.NEGATIVE_INFINITY
   readonly #clock: Clock
   readonly #onLate: (why: Slowness) => void
   /** When the first request was sent after the last answer of the peer; 0 if there was none. */
@@ -467,7 +461,6 @@ export class PeerLatency {
 
   answered(nowMs = this.#clock.monotonic()): void {
     if (this.isSilent) this.#stalled(nowMs - this.#waitingSinceMs)
-    this.progressAtMs = nowMs
     this.#waitingSinceMs = 0
     this.isSilent = false
   }

@@ -30,10 +30,10 @@ import type { Message, MessageOf, MessageType, Notice, Reply, Request } from './
 import type { Outbox } from './outbox.ts'
 import type { Server } from './server.ts'
 
-/** The pieces of a frame count as a sign of life this often. A peer is silent only after twice as long. */
-const PIECES_EVERY_MS = 250
-/** A frame of this size counts as a piece too. It may be one of many, and pings wait behind them all. */
-const PIECE_BYTES_MIN = 4_096
+/** So many received bytes get an answer. Pings and answers are far smaller, so an idle link stays idle. */
+const ANSWERED_BYTES = 4_096
+/** The answers are this far apart. Others are asked about a peer only after twice as long. */
+const ANSWER_EVERY_MS = 250
 /**
  * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
  * one range of ports.
@@ -74,10 +74,11 @@ interface Link {
   isUp: boolean
   /** The region of the peer, if it is another one. */
   region: string | undefined
-  /** A piece of a slow frame counts too. */
-  lastFrameAtMs: number
-  /** When this member last answered a piece with a sign of life. */
-  lastPieceAtMs: number
+  /** When the last bytes came. */
+  heardAtMs: number
+  /** When this member last answered bytes, and how many have come since. */
+  answeredAtMs: number
+  unansweredBytes: number
   /** The hash of the peer's view in its last frame. */
   viewHash: number | undefined
   /** Ends the wait for its hello. */
@@ -110,6 +111,7 @@ export class Links implements LinkEvents {
   constructor(deps: LinksDeps) {
     this.#deps = deps
     const { clock, throttledLog } = deps
+    deps.client.heardAtMs = peer => this.heardAtMs(peer)
     this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers() })
     this.#inbox = new Inbox({
       onSpent: bytes => deps.transport.release(bytes),
@@ -156,17 +158,17 @@ export class Links implements LinkEvents {
     return this.#links.get(peer)?.relay
   }
 
-  /** The peers of which a frame has come since then. */
+  /** The peers of which bytes have come since then. */
   heardSince(sinceMs: number): PeerId[] {
     const heard: PeerId[] = []
     this.#links.forEach((link, peer) => {
-      if (link.lastFrameAtMs >= sinceMs && this.has(peer)) heard.push(peer)
+      if (link.heardAtMs >= sinceMs && this.has(peer)) heard.push(peer)
     })
     return heard
   }
 
-  lastFrameAtMs(peer: PeerId): number {
-    return this.#links.get(peer)?.lastFrameAtMs ?? 0
+  heardAtMs(peer: PeerId): number {
+    return this.#links.get(peer)?.heardAtMs ?? 0
   }
 
   onUp(peer: PeerId, relay?: PeerId): void {
@@ -179,8 +181,7 @@ export class Links implements LinkEvents {
       hello: undefined,
       isUp: false,
       region: undefined,
-      lastFrameAtMs: 0,
-      lastPieceAtMs: 0,
+      ...{ heardAtMs: clock.monotonic(), answeredAtMs: 0, unansweredBytes: 0 },
       viewHash: undefined,
       disarm
     }
@@ -214,13 +215,19 @@ export class Links implements LinkEvents {
     this.#deps.outbox.drained(peer, lane)
   }
 
-  /** The pings of the peer wait behind its frame, and so do its pongs. So both ends need another sign of life. */
-  onPiece(peer: PeerId): void {
+  /**
+   * Any bytes show that the peer is alive (PROTOCOL M4). Its pings may wait behind them, so it gets no pong. An empty
+   * frame tells it that they arrive.
+   */
+  onBytes(peer: PeerId, count: number): void {
     const link = this.#links.get(peer)
-    const nowMs = this.#deps.clock.monotonic()
-    if (link?.isUp !== true || nowMs - link.lastPieceAtMs < PIECES_EVERY_MS) return
-    link.lastFrameAtMs = link.lastPieceAtMs = nowMs
-    this.#deps.client.heardPiece(peer, nowMs)
+    if (link === undefined) return
+    link.heardAtMs = this.#deps.clock.monotonic()
+    link.unansweredBytes += count
+    if (!link.isUp || link.unansweredBytes < ANSWERED_BYTES || link.heardAtMs - link.answeredAtMs < ANSWER_EVERY_MS)
+      return
+    link.answeredAtMs = link.heardAtMs
+    link.unansweredBytes = 0
     this.#deps.outbox.beat(peer)
   }
 
@@ -246,10 +253,8 @@ export class Links implements LinkEvents {
     // After its first hello, a peer sends something only if it accepts this member.
     if (!this.#accepts(peer, link, frame, isFirstHello) || isFirstHello) return
     if (!link.isUp) this.#greeted(peer, link)
-    if (bytes.length >= PIECE_BYTES_MIN) this.onPiece(peer)
-    link.lastFrameAtMs = this.#deps.clock.monotonic()
     if (frame.messages.some(({ message }) => this.#isAnswer(message.type)))
-      this.#deps.client.heard(peer, link.lastFrameAtMs)
+      this.#deps.client.heard(peer, link.heardAtMs)
     if (link.region === undefined) this.#compareViews(peer, link, frame.viewHash)
     this.#inbox.add(peer, frame.messages, bytes)
   }

@@ -40,9 +40,9 @@ const CONNECT_AGAIN_MS = 1_000
 const LATE_MS = 50
 const RELAY_LOST = 'the relay is gone'
 const IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
-/** Real lanes share a socket. So many bytes of a full bulk lane stand before a small frame. */
+/** Real lanes share a socket. So many bytes of a full bulk lane, or of gossip, stand before a small frame. */
 const WINDOW_BYTES = 512 * 1024
-/** The receiver of a slow frame hears of its pieces this often. */
+/** The bytes of a slow frame arrive in pieces, one in this time. */
 const PIECE_MS = 100
 
 export interface NetworkFaults {
@@ -63,6 +63,7 @@ export class Network {
   readonly faults: NetworkFaults
   readonly #random: Random
   readonly #listening = new Map<Address, SimTransport>()
+  readonly #transports = new Map<PeerId, SimTransport>()
   readonly #cuts = new Set<string>()
   readonly #links = new Set<Link>()
   /** The last time that any link came up or went down. */
@@ -89,7 +90,9 @@ export class Network {
     realms: readonly string[] = [''],
     region = ''
   ): SimTransport {
-    return new SimTransport(this, process, self, address, realms, region)
+    const transport = new SimTransport(this, process, self, address, realms, region)
+    this.#transports.set(self, transport)
+    return transport
   }
 
   pubsub(process: Process, self: PeerId): PubSub {
@@ -310,21 +313,32 @@ export class Network {
     const { lanes } = link.end(from)
     const state = lanes[lane]
     const msPerByte = 1_000 / this.faults.bytesPerSecond
-    const carryMs = parcel.bytes * msPerByte
-    const behindMs = lane === 'data' && lanes.bulk.inFlightBytes > WINDOW_BYTES ? WINDOW_BYTES * msPerByte : 0
+    const isFull = Math.max(lanes.bulk.inFlightBytes, lanes.gossip.inFlightBytes) > WINDOW_BYTES
+    const behindMs = lane === 'data' && isFull ? WINDOW_BYTES * msPerByte : 0
     const delayMs = this.#delayMsVia(link.relay) + extraMs + this.#stallMs() + this.#distanceMs(from, to)
-    const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs + behindMs) + carryMs
-    for (let beforeMs = PIECE_MS; beforeMs < carryMs; beforeMs += PIECE_MS)
-      this.#travel(link.relay, atMs - beforeMs - this.world.nowMs, to.process, () => to.receivePiece(link))
+    const atMs = Math.max(state.lastArrivalMs, this.world.nowMs + delayMs + behindMs) + parcel.bytes * msPerByte
     state.lastArrivalMs = atMs
-    if (atMs - this.world.nowMs > LATE_MS) this.lateUntilMs = Math.max(this.lateUntilMs, atMs)
-    this.#travel(link.relay, atMs - this.world.nowMs, to.process, () => {
+    this.#carry(link, to, parcel.bytes, atMs, () => {
       state.inFlightBytes -= parcel.bytes
       parcel.deliver()
       if (state.isBlocked && state.inFlightBytes < IN_FLIGHT_BYTES_MAX / 2) {
         state.isBlocked = false
         this.world.after(0, from.process, () => from.drained(link, lane))
       }
+    })
+  }
+
+  /** The last of these bytes arrives at `atMs`. */
+  #carry(link: Link, to: SimTransport, bytes: number, atMs: number, arrive: () => void): void {
+    const pieceBytes = Math.ceil((this.faults.bytesPerSecond * PIECE_MS) / 1_000)
+    const inMs = atMs - this.world.nowMs
+    let restBytes = bytes
+    for (let beforeMs = PIECE_MS; restBytes > pieceBytes; beforeMs += PIECE_MS, restBytes -= pieceBytes)
+      this.#travel(link.relay, inMs - beforeMs, to.process, () => to.receiveBytes(link, pieceBytes))
+    if (inMs > LATE_MS) this.lateUntilMs = Math.max(this.lateUntilMs, atMs)
+    this.#travel(link.relay, inMs, to.process, () => {
+      if (restBytes > 0) to.receiveBytes(link, restBytes)
+      arrive()
     })
   }
 
@@ -342,9 +356,25 @@ export class Network {
       const copies = this.#random.float() < this.faults.gossipDuplication ? 2 : 1
       for (let i = 0; i < copies; i++) {
         if (this.#random.float() < this.faults.gossipLoss) continue
-        this.world.after(this.delayMs() * 3, listener.process, () => listener.onMessage(message.slice()))
+        this.#gossip(from, listener.name, listener.process, message.length, () => listener.onMessage(message.slice()))
       }
     }
+  }
+
+  /** Gossip takes its share of a direct link. It arrives without one too. */
+  #gossip(sender: PeerId, peer: PeerId, process: Process, bytes: number, arrive: () => void): void {
+    const delayMs = this.delayMs() * 3
+    const from = this.#transports.get(sender)
+    const [link, to] = [from?.linkTo(peer), from?.directPeer(peer)]
+    if (from === undefined || link === undefined || to === undefined)
+      return void this.world.after(delayMs, process, arrive)
+    const state = link.end(from).lanes.gossip
+    state.inFlightBytes += bytes
+    state.lastArrivalMs = Math.max(state.lastArrivalMs, this.world.nowMs) + (bytes * 1_000) / this.faults.bytesPerSecond
+    this.#carry(link, to, bytes, state.lastArrivalMs + delayMs, () => {
+      state.inFlightBytes -= bytes
+      arrive()
+    })
   }
 }
 
@@ -504,8 +534,9 @@ export class SimTransport implements Transport {
     this.#network.world.after(0, this.process, () => this.#events?.onFrame(peer, lane, frame))
   }
 
-  receivePiece(link: Link): void {
-    if (link.end(this).state === 'up') this.#events?.onPiece?.(link.otherEnd(this).self)
+  receiveBytes(link: Link, count: number): void {
+    const { state, isReported } = link.end(this)
+    if (state === 'up' && isReported) this.#events?.onBytes?.(link.otherEnd(this).self, count)
   }
 
   drained(link: Link, lane: Lane): void {
@@ -539,7 +570,7 @@ class End {
   /** `onUp` has been called. A frame that is sent before belongs to an older link. */
   isReported = false
   /** The lanes in which this end sends. */
-  readonly lanes = { data: new LaneState(), bulk: new LaneState() }
+  readonly lanes = { data: new LaneState(), bulk: new LaneState(), gossip: new LaneState() }
   /** Parcels that a cut holds back. */
   readonly heldBack: { lane: Lane; parcel: Parcel }[] = []
 }

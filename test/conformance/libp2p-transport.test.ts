@@ -36,7 +36,7 @@ class RecordedEvents implements LinkEvents {
   readonly ups: string[] = []
   readonly history: string[] = []
   frames = 0
-  pieces = 0
+  readonly byteCounts: number[] = []
   onUp(peer: string): void {
     this.ups.push(peer)
     this.history.push('up')
@@ -47,8 +47,8 @@ class RecordedEvents implements LinkEvents {
   onFrame(): void {
     this.frames++
   }
-  onPiece(): void {
-    this.pieces++
+  onBytes(_peer: string, count: number): void {
+    this.byteCounts.push(count)
   }
   onDrain(): void {}
 }
@@ -78,12 +78,13 @@ describe('links', () => {
     await settle(() => b.events.frames === 1, 'a frame on the new link')
   })
 
-  test('the pieces of a large frame are reported before it is whole', async () => {
+  test('the bytes of a large frame are reported before it is whole', async () => {
     const [a, b] = [await member(), await member()]
     await b.transport.connect(a.address)
     b.transport.send(a.transport.self, 'bulk', new Uint8Array(1_000_000))
     await settle(() => a.events.frames === 1, 'the frame')
-    expect(a.events.pieces).toBeGreaterThan(1)
+    expect(Math.max(...a.events.byteCounts)).toBeLessThan(1_000_000)
+    expect(a.events.byteCounts.reduce((sum, count) => sum + count)).toBeGreaterThan(1_000_000)
   })
 
   test('a dial with the option anew does not wait for an earlier dial that hangs', async () => {

@@ -79,6 +79,22 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
       expect(received).toEqual(['first', 'first'])
     })
 
+    test('the transport reports the bytes of a message', async () => {
+      const [publisher, listener] = [await make(), await make()]
+      let [isReceived, reported] = [false, 0]
+      listener.pubsub.subscribe(TOPIC, () => {
+        isReceived = true
+      })
+      const onBytes = (_: string, count: number): void => {
+        reported += count
+      }
+      const [address] = await during(world.settle, listener.transport.start({ ...NO_EVENTS, onBytes }), 'a start')
+      await during(world.settle, publisher.transport.start(NO_EVENTS), 'a start')
+      await during(world.settle, publisher.transport.connect(address!), 'a connect')
+      await publishUntil(publisher.pubsub, TOPIC, 'x'.repeat(10_000), () => isReceived)
+      expect(reported).toBeGreaterThanOrEqual(10_000)
+    })
+
     test('a message reaches a subscriber whose link runs through a relay', async () => {
       const received: string[] = []
       const [publisher, relay, listener] = [await make(), await make(), await make()]

@@ -161,3 +161,30 @@ it('getMany waits while its values arrive', async () => {
   const { t, keys } = await withSmallValues(14)
   expect(await t.until(products(t, 0).getMany(keys))).not.toContain(undefined)
 })
+
+/** Member 0 publishes a megabyte a second, for so many seconds. All members listen. */
+async function flood(t: Cluster, seconds: number): Promise<void> {
+  for (const member of t.meshes) member.topic('flood').on(() => {})
+  for (let sent = 0; sent < 20 * seconds; sent++) {
+    mesh(t, 0).topic('flood').publish(new Uint8Array(50_000))
+    await t.run('50ms')
+  }
+}
+
+it('all links stay while pings wait behind the messages of a topic', async () => {
+  const t = await withProducts(3, 15)
+  narrow(t, 0.1)
+  await flood(t, 10)
+  expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0, 0])
+})
+
+it.each([
+  [0, 1],
+  [1, 0]
+])('the messages of a topic do not hide that the path from %i to %i is broken', async (from, to) => {
+  const t = await withProducts(3, 16)
+  await flood(t, 1)
+  t.cutOneWay([from], [to])
+  await flood(t, 2)
+  expect(mesh(t, 0).members.filter(({ relay }) => relay !== undefined)).toHaveLength(1)
+})

@@ -19,8 +19,6 @@ export const frameMemory = new SpareMemory()
 
 export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
-  /** Bytes have come, and their frame is not whole yet. */
-  onPiece?(): void
   onEnd(reason: string): void
   /**
    * There is room again after `send` has refused a frame. This may come from inside another call, so it must only take
@@ -98,10 +96,7 @@ export class FrameStream {
   #onBytes(bytes: Uint8Array): void {
     // The receiver of a frame may have ended the link. The rest of the piece was not meant for the next link.
     if (this.#events === undefined) return
-    if (this.#reader.push(bytes, () => this.#events !== undefined)) {
-      if (this.#reader.isInFrame) this.#events?.onPiece?.()
-      return
-    }
+    if (this.#reader.push(bytes, () => this.#events !== undefined)) return
     // `#end` comes first, because the abort causes a close event, and the listener should get this reason instead.
     this.#end('the peer announced a frame over the limit')
     this.#stream.abort(new Error('frame over the limit'))
@@ -133,10 +128,6 @@ export class FrameReader {
   constructor(frameBytesMax: number, onFrame: (frame: Uint8Array) => void) {
     this.frameBytesMax = frameBytesMax
     this.#onFrame = onFrame
-  }
-
-  get isInFrame(): boolean {
-    return this.#body !== undefined
   }
 
   /** Returns false if a frame is over the limit. All later bytes are then useless. */

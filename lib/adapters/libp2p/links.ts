@@ -215,7 +215,6 @@ export class Libp2pLinks {
     if (older !== undefined) this.#end(older, 'the peer has opened a newer link')
     const eventsOf = (lane: Lane): FrameStreamEvents => ({
       onFrame: frame => this.#host.deliver(events => events.onFrame(id, lane, frame)),
-      onPiece: () => this.#host.deliver(events => events.onPiece?.(id)),
       onEnd: reason => this.#end(link, reason),
       onDrain: () =>
         this.#host.deliver(events => {
@@ -227,6 +226,9 @@ export class Libp2pLinks {
     const bulk = new FrameStream(lanesOf(connection).bulk, FRAME_BYTES_MAX, eventsOf('bulk'))
     const link: Link = { id, connection, lanes: { data, bulk }, offer, addresses: new Set(), isReported: false }
     this.#links.set(id, link)
+    lanesOf(connection).data.muxer.onReceived = count => {
+      if (this.#links.get(id) === link) this.#host.deliver(events => events.onBytes?.(id, count))
+    }
     this.#host.onLinked(connection)
     this.#host.deliver(events => {
       link.isReported = true

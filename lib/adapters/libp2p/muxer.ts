@@ -61,6 +61,8 @@ interface MuxStreamInit extends AbstractStreamInit {
 
 /** The streams of one connection, and their turns. */
 class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
+  /** Hears of all received bytes before their streams do. */
+  onReceived: ((count: number) => void) | undefined
   readonly wire: Wire
   readonly #streams = new Map<number, MuxStream>()
   /** The streams that have bytes to send, in the order of their turns. */
@@ -83,6 +85,7 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
       onBytes: (stream, bytes) => this.#streams.get(stream)?.receive(bytes)
     })
     const onChunk = (chunk: Uint8Array): void => {
+      this.onReceived?.(chunk.length)
       if (this.status !== 'closed' && !reader.push(chunk))
         this.wire.abort(new Error('the peer broke the muxer’s rules'))
     }
@@ -192,14 +195,14 @@ export class MuxStream extends AbstractStream {
   /** Gets all later bytes without an event. Earlier bytes come as an event. */
   onBytes: ((bytes: Uint8Array) => void) | undefined
   readonly number: number
-  readonly #muxer: MeshMuxer
+  readonly muxer: MeshMuxer
   readonly #queue = new ByteQueue()
   #sendCredit = WINDOW_BYTES
   #receiveCredit = WINDOW_BYTES
 
   constructor(init: MuxStreamInit) {
     super(init)
-    this.#muxer = init.muxer
+    this.muxer = init.muxer
     this.number = init.number
     this.addEventListener('close', () => {
       this.#queue.clear()
@@ -217,16 +220,16 @@ export class MuxStream extends AbstractStream {
       const piece = this.#newPiece(bytes)
       piece.set(head, piece.length - bytes)
       piece.set(body, piece.length - body.length)
-      this.#muxer.wire.writePiece(piece)
+      this.muxer.wire.writePiece(piece)
       return
     }
     this.#queue.push(head)
     this.#queue.push(body)
-    this.#muxer.wire.atOnce(() => {
+    this.muxer.wire.atOnce(() => {
       while (this.#sendQueued());
     })
     if (body.length <= COPIED_FRAME_BYTES_MAX) this.#queue.letGoOf(body)
-    if (this.#sendCredit > 0) this.#muxer.requestTurn(this)
+    if (this.#sendCredit > 0) this.muxer.requestTurn(this)
   }
 
   /** The bytes that wait in this stream. */
@@ -237,10 +240,10 @@ export class MuxStream extends AbstractStream {
   /** Sends one piece of the queue, if there are bytes, credit and room for it. */
   #sendQueued(): boolean {
     const bytes = Math.min(PIECE_BYTES, this.#queue.byteLength, this.#sendCredit)
-    if (bytes === 0 || this.#muxer.wire.isFull) return false
+    if (bytes === 0 || this.muxer.wire.isFull) return false
     const piece = this.#newPiece(bytes)
     this.#queue.take(bytes, piece, piece.length - bytes)
-    this.#muxer.wire.writePiece(piece)
+    this.muxer.wire.writePiece(piece)
     return true
   }
 
@@ -254,7 +257,7 @@ export class MuxStream extends AbstractStream {
 
   takeTurn(): void {
     this.#sendQueued()
-    if (this.queuedBytes > 0 && this.#sendCredit > 0) this.#muxer.requestTurn(this)
+    if (this.queuedBytes > 0 && this.#sendCredit > 0) this.muxer.requestTurn(this)
     this.safeDispatchEvent('drain')
   }
 
@@ -267,13 +270,13 @@ export class MuxStream extends AbstractStream {
     const hadNone = this.#sendCredit === 0
     this.#sendCredit += bytes
     if (this.#sendCredit > WINDOW_BYTES) return false
-    if (hadNone && this.queuedBytes > 0) this.#muxer.requestTurn(this)
-    this.#muxer.giveTurns()
+    if (hadNone && this.queuedBytes > 0) this.muxer.requestTurn(this)
+    this.muxer.giveTurns()
     return true
   }
 
   #maySendNow(bytes: number): boolean {
-    return bytes <= this.#sendCredit && bytes <= PIECE_BYTES_MAX && this.queuedBytes === 0 && !this.#muxer.wire.isFull
+    return bytes <= this.#sendCredit && bytes <= PIECE_BYTES_MAX && this.queuedBytes === 0 && !this.muxer.wire.isFull
   }
 
   /** The bytes belong at its end. Credit for the peer goes with them, which saves a write and a wakeup of the peer. */
@@ -307,7 +310,7 @@ export class MuxStream extends AbstractStream {
 
   #returnCredit(): void {
     const credit = this.#takeCredit(WINDOW_BYTES / 2)
-    if (credit > 0) this.#muxer.sendHead('credit', this.number, credit)
+    if (credit > 0) this.muxer.sendHead('credit', this.number, credit)
   }
 
   /** The bytes that the reader has consumed since the last time, or 0 if they are fewer than `bytesMin`. */
@@ -322,11 +325,11 @@ export class MuxStream extends AbstractStream {
 
   override async sendCloseWrite(options?: AbortOptions): Promise<void> {
     await this.whenSent(options?.signal)
-    this.#muxer.sendHead('fin', this.number, 0)
+    this.muxer.sendHead('fin', this.number, 0)
   }
 
   override sendReset(): void {
-    this.#muxer.sendHead('reset', this.number, 0)
+    this.muxer.sendHead('reset', this.number, 0)
   }
 
   /** As in yamux, the peer gets no message, and its bytes are dropped. */

@@ -69,7 +69,7 @@ export class Contacts {
   awakeIn(region: string): PeerId | undefined {
     const { clock, links } = this.#deps
     const contact = this.in(region)
-    const isAwake = contact !== undefined && clock.monotonic() - links.lastFrameAtMs(contact) < AWAKE_MS_MAX
+    const isAwake = contact !== undefined && clock.monotonic() - links.heardAtMs(contact) < AWAKE_MS_MAX
     return isAwake ? contact : undefined
   }
 
@@ -94,7 +94,7 @@ export class Contacts {
   #tick(): void {
     const { clock, links, outbox } = this.#deps
     for (const contact of this.#contacts.keys())
-      if (clock.monotonic() - links.lastFrameAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
+      if (clock.monotonic() - links.heardAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
       else outbox.beat(contact)
     this.#search()
     this.#cancelTick = clock.after(TICK_MS, () => this.#tick())

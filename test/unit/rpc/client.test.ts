@@ -32,10 +32,10 @@ it('a transfer reports its peer after each 2 s without an answer, and ends after
   const beganMs = clock.nowMs
   client.unanswered.on(() => reportsS.push((clock.nowMs - beganMs) / 1_000))
   client.transfer('peer', READ, end => ends.push(end))
+  client.heardAtMs = () => Math.min(clock.nowMs, beganMs + 10_000)
   const holdsUpLeave = client.watch()
   for (let second = 1; second < 150; second++) {
     clock.pass(1_000)
-    if (second <= 10) client.heard('peer', clock.nowMs)
     expect(holdsUpLeave()).toBe(second < 12)
   }
   expect(reportsS.slice(0, 2)).toEqual([12, 14])
