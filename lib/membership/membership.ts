@@ -202,7 +202,7 @@ export class Membership {
   }
 
   /**
-   * The time since the last frame from the peer, at most 30 seconds. A longer silence means that the path broke before
+   * The time since the last bytes from the peer, at most 30 seconds. A longer silence means that the path broke before
    * the peer died.
    */
   sinceLastFrameMs(peer: PeerId): number {

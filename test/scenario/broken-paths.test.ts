@@ -153,6 +153,22 @@ describe('a silent link', () => {
     expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
   })
 
+  it('stays if its path has come back lately, and gets a relay as fast as before a minute later', async () => {
+    const t = await withProducts(3, 7_321)
+    const key = keyOf(t, 1)
+    for (const gap of ['600ms', '1500ms', '2s'] as const) {
+      t.cut([0], [1])
+      watch(t, products(t, 0).get(key))
+      await t.run(gap)
+      t.heal()
+      await t.run('1s')
+    }
+    expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0, 0])
+    await t.run('1m')
+    t.cut([0], [1])
+    await t.until(products(t, 0).set(key, 'value'), '2s')
+  })
+
   it('stays if a peer wakes, and another member hears that first', async () => {
     const t = await withProducts(10, 7_317)
     for (let stallMs = 1_500; stallMs < 2_500; stallMs += 50) {
