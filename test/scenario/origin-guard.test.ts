@@ -311,7 +311,7 @@ describe('far more loads than the origin can take', () => {
   }
 
   it('keep all permits in use, and each member gets its share', async () => {
-    const { read } = await flooded(1145, 2 * LOAD_MS)
+    const { read } = await flooded(1162, 2 * LOAD_MS)
     await read(6 * LOAD_MS)
     const members = await read(18 * LOAD_MS)
     expect(members.length).toBeGreaterThan(0.9 * 18 * LIMIT)
