@@ -205,7 +205,7 @@ export class Membership {
    * The time since the last bytes from the peer, at most 30 seconds. A longer silence means that the path broke before
    * the peer died.
    */
-  sinceLastFrameMs(peer: PeerId): number {
+  sinceHeardMs(peer: PeerId): number {
     const lastReceivedAtMs = this.#protocol.lastReceivedAtMs(peer)
     return lastReceivedAtMs === 0
       ? 0

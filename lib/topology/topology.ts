@@ -266,9 +266,9 @@ export class Topology {
     return this.#membership.peers.isSuspect(peer)
   }
 
-  /** See `Membership.sinceLastFrameMs`. */
-  sinceLastFrameMs(peer: PeerId): number {
-    return this.#membership.sinceLastFrameMs(peer)
+  /** See `Membership.sinceHeardMs`. */
+  sinceHeardMs(peer: PeerId): number {
+    return this.#membership.sinceHeardMs(peer)
   }
 
   /** See `FailureDetector.isAnySilent`. */
