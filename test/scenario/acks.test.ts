@@ -188,6 +188,14 @@ describe('flush', () => {
     expect(await t.until(flushed)).toEqual({ acked: 0 })
   })
 
+  it('counts both backups, although the primary also has a cache with one', async () => {
+    const t = await startCluster(7_480, 3, { backups: 2 })
+    const others = mesh(t, 0).cache('others', { ttl: '1h', backups: 1 })
+    await t.until(others.setMany(times(20, i => [`key-${i}`, i])))
+    await t.until(products(t, 0).set('lamp', 1))
+    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 2 })
+  })
+
   it('does not fail if a later flush is confirmed first, and the primary then leaves', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))

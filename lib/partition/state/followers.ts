@@ -377,10 +377,12 @@ export class Followers<P extends Primary> {
   /** How many of the first `wanted` followers have all changes up to this position, and how many should have. */
   copiesOf(position: number, wanted: number): { readonly held: number; readonly needed: number } {
     const replicas = this.#deps.replicasOf(this.#number, wanted)
-    let needed = 0
-    while (needed < wanted && needed + 1 < replicas.length && this.has(needed + 1)) needed++
+    const needed = Math.max(0, Math.min(wanted, replicas.length - 1))
+    // A follower lacks nothing if no record has so many backups.
+    const hasAll = (rank: number): boolean =>
+      !this.has(rank) || this.#isHeldBy(replicas[rank] as PeerId, rank, position)
     let held = 0
-    while (held < needed && this.#isHeldBy(replicas[held + 1] as PeerId, held + 1, position)) held++
+    while (held < needed && hasAll(held + 1)) held++
     return { held, needed }
   }
 
