@@ -43,8 +43,8 @@ interface PrimaryProcess {
   /** Tells a `flush` that more writes came while it waited. */
   writes: number
   hasHandedOver: boolean
-  /** A flush has confirmed its writes, so it is not noted any more. Its hand-over then goes unnoticed. */
-  isConfirmed: boolean
+  /** The answer by which a flush has removed it. Other open flushes need it, because its hand-over goes unnoticed. */
+  confirmed?: { readonly askedFor: number; readonly answer: AckCount }
 }
 
 export class FlushTracker {
@@ -67,7 +67,7 @@ export class FlushTracker {
     const known = primaries.get(id)
     if (known !== undefined && known.instanceId === instanceId) return void known.writes++
     if (known !== undefined) primaries.set(`${id} ${known.instanceId}`, known)
-    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false, isConfirmed: false })
+    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false })
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
@@ -103,12 +103,13 @@ export class FlushTracker {
     const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
     const answers = await Promise.all(asked.map(([, primary]) => this.#ask(cache, primary, backupAcks, timeoutMs)))
     // The members that have its records now were noted meanwhile, and nobody has asked them yet.
-    if (asked.some(([, { hasHandedOver, isConfirmed }], i) => hasHandedOver || (isConfirmed && answers[i] === null)))
+    if (asked.some(([, primary]) => primary.hasHandedOver))
       return this.flush(cache, backupAcks, endMs - clock.monotonic())
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
     for (const [i, [name, primary, writes]] of asked.entries()) {
-      const answer = answers[i] as AckCount | null
+      const { confirmed } = primary
+      const answer = answers[i] ?? (confirmed !== undefined && confirmed.askedFor >= wanted ? confirmed.answer : null)
       if (answer !== null) acked = Math.min(acked, answer.acked)
       if (answer === null) departed.push(primary.id)
       else if (answer.acked < answer.wanted) {
@@ -116,7 +117,7 @@ export class FlushTracker {
         continue
       }
       if (primaries.get(name) !== primary || primary.writes !== writes) continue
-      primary.isConfirmed = answer !== null
+      if (answer !== null) primary.confirmed = { askedFor: wanted, answer }
       // A departed member is reported once. The next flush does not ask about its writes.
       primaries.delete(name)
     }

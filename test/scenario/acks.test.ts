@@ -206,6 +206,18 @@ describe('flush', () => {
     await t.until(Promise.all(flushes))
   })
 
+  it('reports an unknown outcome after a crash, although a later flush has confirmed fewer backups', async () => {
+    const t = await startCluster(8237, 3, { backups: 2 })
+    const [primary, backup, last] = rankedMembers(t)('key') as [number, number, number]
+    const cache = products(t, backup)
+    t.pause(last)
+    await t.until(cache.set('key', 1))
+    const flushed = cache.flush({ backupAcks: 2 })
+    await t.until(cache.flush({ backupAcks: 1 }), '100ms')
+    t.crash(primary)
+    expect(await errorOf(t, flushed)).toMatchObject({ code: 'ERR_MESH_BACKUPS', outcome: 'unknown' })
+  })
+
   it('reports an unknown outcome after a primary has left before its records had moved', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
