@@ -37,8 +37,6 @@ const INQUIRY_EVERY_MS = 1_000
 const INQUIRY_GAP_MS = 200
 /** A link is made anew if others hear the peer after this time. By then, TCP has repeated a lost packet twice. */
 const BROKEN_PATH_MS = 1_000
-/** A silence that has ended is remembered for so many times its length (PROTOCOL M9). */
-const REMEMBERED_TIMES = 30
 const PROBES_MAX = 64
 /** Up to this number of members, a member compares all its links. */
 const SMALL_MESH_MAX = 16
@@ -61,7 +59,7 @@ export class FailureDetector {
   received(peerState: PeerState, atMs: number): void {
     peerState.lastReceivedAtMs = Math.max(peerState.lastReceivedAtMs, atMs)
     // Bytes from before the last ping do not answer that ping.
-    if (this.#watched.has(peerState) && atMs >= peerState.lastPingAtMs) this.#cameBack(peerState, atMs)
+    if (this.#watched.has(peerState) && atMs >= peerState.lastPingAtMs) this.#cameBack(peerState)
   }
 
   /** The peer has answered a ping, perhaps the first of several. */
@@ -73,12 +71,10 @@ export class FailureDetector {
   linkUp(peerState: PeerState, nowMs: number): void {
     peerState.lastReceivedAtMs = peerState.acceptedAtMs = nowMs
     peerState.askedAtMs = undefined
-    this.#cameBack(peerState, nowMs)
+    this.#cameBack(peerState)
   }
 
-  #cameBack(peerState: PeerState, atMs: number): void {
-    const rememberedMs = REMEMBERED_TIMES * Math.min(peerState.silentMs(atMs), BROKEN_PATH_MS)
-    peerState.slowUntilMs = Math.max(peerState.slowUntilMs, atMs + rememberedMs)
+  #cameBack(peerState: PeerState): void {
     this.#watched.delete(peerState)
     peerState.silentSinceMs = undefined
     peerState.isHeardByOthers = undefined
@@ -244,9 +240,7 @@ export class FailureDetector {
     const overdueMs = silentMs - this.#memberTable.graceMs
     const isGone = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasEnded && !isLinked))
     if (isGone && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
-    // A slow path looks like a broken one, but it has come back before. TCP doubles its wait with each further loss.
-    const slowMs = Math.max(0, peerState.slowUntilMs - nowMs) / REMEMBERED_TIMES
-    if (isLinked && overdueMs >= (isHeardByOthers === true ? BROKEN_PATH_MS + 2 * slowMs : TAKEOVER_MS))
+    if (isLinked && overdueMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
       this.#memberTable.closeSilent(peerState.peer)
   }
 

@@ -34,8 +34,6 @@ export class PeerState {
   lastReceivedAtMs = 0
   /** The time of the first ping without an answer, or of the loss of the link. Undefined if the peer answers. */
   silentSinceMs: number | undefined
-  /** Earlier silences are forgotten at this time. The longer they were, the later it is. */
-  slowUntilMs = 0
   /** The peer was silent for `LEASE_MS`, and nobody hears it. */
   isSuspect = false
   lastPingAtMs = Number.NEGATIVE_INFINITY

@@ -153,20 +153,20 @@ describe('a silent link', () => {
     expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
   })
 
-  it('stays if its path has come back lately, and gets a relay as fast as before a minute later', async () => {
-    const t = await withProducts(3, 7_321)
-    const key = keyOf(t, 1)
-    for (const gap of ['600ms', '1500ms', '2s'] as const) {
-      t.cut([0], [1])
-      watch(t, products(t, 0).get(key))
-      await t.run(gap)
-      t.heal()
-      await t.run('1s')
-    }
-    expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0, 0])
-    await t.run('1m')
+  it('gets a relay before minMembers refuses calls, also if its path has come back lately', async () => {
+    const t = await formed(3, {
+      seed: 7_322,
+      options: { minMembers: 3 },
+      start: member => member.cache('products', { ttl: '1h' })
+    })
+    const key = keyOf(t, 0)
     t.cut([0], [1])
-    await t.until(products(t, 0).set(key, 'value'), '2s')
+    for (const from of [0, 1]) watch(t, products(t, from).get(keyOf(t, 1 - from)))
+    await t.run('800ms')
+    t.heal()
+    await t.run('1s')
+    t.cut([0], [1])
+    for (let i = 0; i < 40; i++, await t.run('100ms')) await t.until(products(t, 0).set(key, 'value'))
   })
 
   it('stays if a peer wakes, and another member hears that first', async () => {
