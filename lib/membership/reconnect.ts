@@ -13,7 +13,7 @@ import type { MemberTable } from './member-table.ts'
 import type { PeerState } from './peer-state.ts'
 import { isPresentIn } from './view.ts'
 
-/** A link that lasted this long is redialled at once. */
+/** A link that ends sooner counts as a failed dial. */
 const STABLE_LINK_MS = 1_000
 const REDIAL_MS = 100
 /** A member without a link counts as dead after 3 s. So a present one is dialled several times before that. */
@@ -54,8 +54,8 @@ export class Reconnects {
   }
 
   /**
-   * A lost link is redialled at once, because that tells whether the peer has ended. After further unstable ones the dial
-   * has to wait, or two members that refuse each other would dial without a pause.
+   * A lost link is redialled at once, because that tells whether the peer has ended. An unstable link after an earlier
+   * failure has to wait, or two members that refuse each other would dial without a pause.
    */
   linkDown(peerState: PeerState, nowMs: number): void {
     peerState.isLinked = false

@@ -99,7 +99,7 @@ export class Client {
   readonly waitedInVain = new Signal<PeerId>()
   /** Called before each request, so that changes which still wait for others leave before it. */
   beforeRequest: (peer: PeerId) => void = () => {}
-  /** When the last bytes of a peer came. `Links` knows that. */
+  /** The time of the last bytes from a peer. `Links` sets this function. */
   heardAtMs: (peer: PeerId) => number = () => Number.NEGATIVE_INFINITY
   readonly #deps: ClientDeps
   readonly #openCalls = new RisingMap<OpenCall>()

@@ -32,7 +32,7 @@ import type { Server } from './server.ts'
 
 /** So many received bytes get an answer. Pings and answers are far smaller, so an idle link stays idle. */
 const ANSWERED_BYTES = 4_096
-/** The answers are this far apart. Others are asked about a peer only after twice as long. */
+/** The answers are at least this far apart. Others are asked about a peer only after twice as long. */
 const ANSWER_EVERY_MS = 250
 /**
  * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
@@ -158,7 +158,7 @@ export class Links implements LinkEvents {
     return this.#links.get(peer)?.relay
   }
 
-  /** The peers of which bytes have come since then. */
+  /** The peers whose bytes have come since then. */
   heardSince(sinceMs: number): PeerId[] {
     const heard: PeerId[] = []
     this.#links.forEach((link, peer) => {

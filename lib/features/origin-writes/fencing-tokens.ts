@@ -35,7 +35,7 @@ import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 const TOKENS_MAX = 65_536
 /** No token is open for longer. */
 const LIFE_MS_MAX = 60 * 60_000
-/** Beyond that, the oldest notice for an issuer without a link is dropped, and its token expires. */
+/** Notices for issuers without a link. Beyond that, the oldest one is dropped, and its token expires. */
 const UNSENT_MAX = 1_024
 
 /** The open tokens of one key. `stamp` is the version of the first one. */
