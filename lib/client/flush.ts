@@ -2,7 +2,7 @@
  * `flush`: waits until backups have the writes that this member has sent. It asks each primary that has made such
  * writes since it last confirmed them.
  *
- *   A makes a write ─▶ A is noted ─▶ flush ─▶ A: k backups have it        ─▶ A is removed
+ *   A makes a write ─▶ A is noted ─▶ flush ─▶ A: k backups have it        ─▶ A is confirmed for k; with all, it is removed
  *                                          ├▶ A: fewer have it in time    ─▶ too few, and A stays noted
  *                                          └▶ A has departed or restarted ─▶ unknown, and reported once
  *   A leaves, and has handed all records over ─▶ the remaining members are noted instead
@@ -43,8 +43,12 @@ interface PrimaryProcess {
   /** Tells a `flush` that more writes came while it waited. */
   writes: number
   hasHandedOver: boolean
-  /** The answer by which a flush has removed it. Other open flushes need it, because its hand-over goes unnoticed. */
-  confirmed?: { readonly askedFor: number; readonly answer: AckCount }
+  /** Its answer to a flush that covered all these writes. It serves each flush that asks for no more backups. */
+  confirmed: { readonly askedFor: number; readonly answer: AckCount } | undefined
+}
+
+function confirmedAnswer({ confirmed }: PrimaryProcess, wanted: number): AckCount | undefined {
+  return confirmed !== undefined && confirmed.askedFor >= wanted ? confirmed.answer : undefined
 }
 
 export class FlushTracker {
@@ -65,9 +69,13 @@ export class FlushTracker {
     }
     const instanceId = this.#deps.topology.instanceIdOf(id)
     const known = primaries.get(id)
-    if (known !== undefined && known.instanceId === instanceId) return void known.writes++
+    if (known !== undefined && known.instanceId === instanceId) {
+      known.writes++
+      known.confirmed = undefined
+      return
+    }
     if (known !== undefined) primaries.set(`${id} ${known.instanceId}`, known)
-    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false })
+    primaries.set(id, { id, instanceId, writes: 1, hasHandedOver: false, confirmed: undefined })
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
@@ -82,9 +90,10 @@ export class FlushTracker {
     }
   }
 
-  /** One departed member stays, which is enough to make the next flush fail. */
+  /** The departed member with the fewest confirmed backups stays, which is enough to make the next flush fail. */
   #forgetDeparted(primaries: Map<string, PrimaryProcess>): void {
     const departed = [...primaries].filter(([, primary]) => this.#hasDeparted(primary))
+    departed.sort(([, a], [, b]) => (a.confirmed?.askedFor ?? 0) - (b.confirmed?.askedFor ?? 0))
     for (const [name] of departed.slice(1)) primaries.delete(name)
   }
 
@@ -101,15 +110,17 @@ export class FlushTracker {
     const { clock } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
-    const answers = await Promise.all(asked.map(([, primary]) => this.#ask(cache, primary, backupAcks, timeoutMs)))
+    const answerOf = async (primary: PrimaryProcess): Promise<AckCount | null> =>
+      confirmedAnswer(primary, wanted) ?? this.#ask(cache, primary, backupAcks, timeoutMs)
+    const answers = await Promise.all(asked.map(([, primary]) => answerOf(primary)))
     // The members that have its records now were noted meanwhile, and nobody has asked them yet.
     if (asked.some(([, primary]) => primary.hasHandedOver))
       return this.flush(cache, backupAcks, endMs - clock.monotonic())
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
     for (const [i, [name, primary, writes]] of asked.entries()) {
-      const { confirmed } = primary
-      const answer = answers[i] ?? (confirmed !== undefined && confirmed.askedFor >= wanted ? confirmed.answer : null)
+      // Another flush may have confirmed and removed the primary meanwhile. Then its hand-over goes unnoticed.
+      const answer = answers[i] ?? confirmedAnswer(primary, wanted) ?? null
       if (answer !== null) acked = Math.min(acked, answer.acked)
       if (answer === null) departed.push(primary.id)
       else if (answer.acked < answer.wanted) {
@@ -117,9 +128,11 @@ export class FlushTracker {
         continue
       }
       if (primaries.get(name) !== primary || primary.writes !== writes) continue
-      if (answer !== null) primary.confirmed = { askedFor: wanted, answer }
+      if (answer !== null && confirmedAnswer(primary, wanted) === undefined)
+        primary.confirmed = { askedFor: wanted, answer }
+      const hasAllBackups = wanted >= cache.backups || (answer !== null && answer.wanted < wanted)
       // A departed member is reported once. The next flush does not ask about its writes.
-      primaries.delete(name)
+      if (answer === null || hasAllBackups) primaries.delete(name)
     }
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })

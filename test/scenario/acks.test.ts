@@ -206,6 +206,18 @@ describe('flush', () => {
     await t.until(Promise.all(flushes))
   })
 
+  it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
+    const t = await startCluster(8238, 3, { backups: 2 })
+    const [primary, backup, last] = rankedMembers(t)('key') as [number, number, number]
+    const cache = products(t, backup)
+    t.pause(last)
+    await t.until(cache.set('key', 1))
+    await t.until(cache.flush({ backupAcks: 1 }))
+    expect(await errorOf(t, cache.flush({ timeout: '300ms' }))).toMatchObject({ acked: 1, wanted: 2 })
+    t.crash(primary)
+    expect(await t.until(cache.flush({ backupAcks: 1 }))).toEqual({ acked: 1 })
+  })
+
   it('reports an unknown outcome after a crash, although a later flush has confirmed fewer backups', async () => {
     const t = await startCluster(8237, 3, { backups: 2 })
     const [primary, backup, last] = rankedMembers(t)('key') as [number, number, number]
