@@ -108,7 +108,7 @@ it('a touch and a soft delete wait for a newer value that the silent previous pr
   await t.run('1s')
   await writeLeaveAndStall(t, keys, 'new')
   const changes = Promise.all([products(t, 1).touch(keys[0], '1m'), products(t, 1).delete(keys[1], { soft: true })])
-  await t.run('1s')
+  await t.run('2s')
   t.resume(2)
   await t.until(changes)
   await t.run('1s')

@@ -86,7 +86,7 @@ export interface Knobs {
   readonly stores: boolean
   /** The shop gives old values new versions, while they are cleared or their primary leaves. */
   readonly renewals: boolean
-  /** The primary of such a value may stand still for less than a second. */
+  /** The primary of such a value may stand still for up to 2.2 s. */
   readonly stalls: boolean
   /** A pause stops all members of a machine. */
   readonly machinePauses: boolean

@@ -21,6 +21,8 @@ const CARTS = 4
 const SESSION_MS = 6_000
 const PROLONG_AFTER_MS_MAX = 4_000
 const WRITE_EVERY_MS = 1
+/** A new primary waits 1.5 s for the previous one (PROTOCOL P3). With this much more, each stall outlasts that. */
+const PREVIOUS_PRIMARY_MS = 1_300
 const WRITES_MAX = 1_000
 /** A soft clear of so many keys takes several slices. */
 const MANY_OFFERS = 300
@@ -100,7 +102,7 @@ export class Shop {
       await this.#cluster.sleep(WRITE_EVERY_MS)
       if (!isRunning() || wrote === WRITES_MAX) return
     }
-    this.#trouble.stall(member)
+    this.#trouble.stall(member, PREVIOUS_PRIMARY_MS)
     await this.#cluster.sleep(ROUND_TRIP_MS)
     this.#renew('offers', key)
   }

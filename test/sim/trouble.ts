@@ -163,12 +163,13 @@ export class Trouble {
   }
 
   /** Stops a member for a moment. That may cost no record, so `losses.ts` is not told. */
-  stall(member: number): void {
+  stall(member: number, moreMs = 0): void {
     if (!this.#knobs.stalls || this.#isOver || this.isSeparated || !this.#cluster.canReach(member, member)) return
     this.#cluster.pause(member)
     this.#stalled.add(member)
     this.#hooks.disturb()
-    void this.#cluster.sleep(STALL_MS_MIN + this.#stallRandom.float() * (STALL_MS_MAX - STALL_MS_MIN)).then(() => {
+    const stallMs = STALL_MS_MIN + this.#stallRandom.float() * (STALL_MS_MAX - STALL_MS_MIN)
+    void this.#cluster.sleep(stallMs + moreMs).then(() => {
       if (this.#stalled.delete(member)) this.#cluster.resume(member)
       this.#hooks.disturb()
     })
