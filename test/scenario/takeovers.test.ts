@@ -119,6 +119,8 @@ it('a load does not replace a value that the silent previous primary still has',
   const t = await withProducts(3, 9_113, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 1) as [string]
   await writeLeaveAndStall(t, [key], 'written')
+  // The first read is still open when the epoch begins without member 2.
+  await t.run('1s')
   const load = vi.fn(() => 'loaded')
   for (let read = 0; read < 3; read++) expect(await t.until(products(t, 1).getOrSet(key, load))).toBe('loaded')
   expect(load).toHaveBeenCalledTimes(1)
