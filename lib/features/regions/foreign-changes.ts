@@ -32,7 +32,9 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
    * The application has just started, and may still declare caches. Only then this member knows whether to merge two values.
    */
   readonly awaitsCaches: () => boolean
-  readonly followerOf: (region: string) => Pick<RegionFollower, 'isUntold' | 'isCleared'> | undefined
+  readonly followerOf: (
+    region: string
+  ) => Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted'> | undefined
 }
 
 export class ForeignChanges {
@@ -59,11 +61,16 @@ export class ForeignChanges {
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
     if (own !== undefined && this.#isToMerge(own, change, region)) {
       // If both regions merged, their results would meet again. This one waits until the other has its value.
-      if (region < this.#deps.region) return undefined
+      if (region < this.#deps.region && this.#deps.followerOf(region)?.mustWait(own.partition)) return undefined
       if (this.#merge(own, change)) return backups
     }
     this.#copy(change, own, backups)
     return backups
+  }
+
+  /** All changes of a part were made. */
+  accepted(partition: number, region: string): void {
+    this.#deps.followerOf(region)?.accepted(partition)
   }
 
   /** Nobody loads a cache that is not declared yet. So it can take what comes. */

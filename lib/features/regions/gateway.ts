@@ -110,6 +110,7 @@ export class Gateway {
           make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
+    foreign.accepted(partition, region)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: store.lastPosition(partition) }
     return new Promise(resolve =>
       partitions.confirm(

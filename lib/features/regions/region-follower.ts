@@ -96,6 +96,8 @@ export class RegionFollower {
   readonly #forgotten = new Map<number, readonly string[]>()
   /** Partitions whose position the other members have not heard of. */
   readonly #unannounced = new Set<number>()
+  /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
+  readonly #refused = new Map<number, number>()
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
   #sinceMs = 0
   /** Caches whose changes were passed over, because no member has declared them yet. */
@@ -229,6 +231,21 @@ export class RegionFollower {
 
   isUntold(partition: number, position: number): boolean {
     return position > this.#positionOf(partition)
+  }
+
+  /**
+   * A value of the region must wait until the region has the log as it is now. Later changes do not count, because steady
+   * writes would keep the value out for ever.
+   */
+  mustWait(partition: number): boolean {
+    const position = this.#refused.get(partition) ?? this.#deps.store.lastPosition(partition)
+    this.#refused.set(partition, position)
+    return this.isUntold(partition, position)
+  }
+
+  /** No value of the region waits in this partition any more. */
+  accepted(partition: number): void {
+    this.#refused.delete(partition)
   }
 
   /** Changes from the files were passed over, and are told when their cache is declared. So the positions are too high. */

@@ -915,6 +915,17 @@ describe('regions with copies', () => {
     expect(t.meshes.reduce((sum, member) => sum + member.stats().mergesTotal, 0)).toBe(both.length)
   })
 
+  it('merge a value into a key that the other region writes all the time', async () => {
+    const t = await sessions(17, (a, b) => [...new Set([...a.value, ...b.value])].sort())
+    const add = (index: number, item: string) =>
+      t.until(products(t, index).update('ada', cart => [...((cart as string[]) ?? []), item]))
+    await add(0, 'lamp')
+    for (let i = 0; i < 40; i++, await t.run(50)) await add(3, `chair ${i}`)
+    expect(await t.until(products(t, 3).get('ada'))).toContain('lamp')
+    await t.run('2s')
+    for (const index of [1, 4]) expect(await t.until(products(t, index).get('ada'))).toHaveLength(41)
+  })
+
   it('lose no value to an earlier clear whose news comes late', async () => {
     const t = await sessions(26)
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
