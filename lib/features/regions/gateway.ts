@@ -37,9 +37,11 @@ export class Gateway {
     const { self, server, client, links, topology, changes, partitions, timeoutMs } = deps
     server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
       for (const tombstone of tombstones) changes.clear(tombstone)
-      // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`rpc/links.ts`).
-      const isSpread = tombstones.length === 0 || partitions.spreadTombstones(BACKUP_MS_MAX)
+      // A contact that has just started may know no data member yet, and so has told none.
+      const isSpread =
+        tombstones.length === 0 || (topology.dataMembers().length > 0 && partitions.spreadTombstones(BACKUP_MS_MAX))
       const mayPassOn = links.regionOf(peer) !== undefined
+      // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`rpc/links.ts`).
       void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>
         respond(isTold ? { type: 'regionChanged', held } : { type: 'overloaded' })
       )

@@ -736,6 +736,26 @@ describe('flush with regions', () => {
     expect(await read(late)).toEqual([2])
   })
 
+  it('waits for a clear that only a contact has, which has not found its own region yet', async () => {
+    let row = 1
+    const t = await formed(3, {
+      seed: 19,
+      start: member => member.cache('products', { ttl: '1d', load: () => row }),
+      options: index => ({ region: index === 0 ? 'eu' : 'us', weight: index === 2 ? 0 : 1 })
+    })
+    await t.until(products(t, 1).get('k'))
+    t.cut([1], [0, 2])
+    t.restart(2)
+    await t.run('20s')
+    row = 2
+    await t.until(products(t, 0).clear())
+    await t.run('1s')
+    t.crash(2)
+    t.heal()
+    await t.until(products(t, 0).flush({ regions: true, timeout: '10s' }))
+    expect(await t.until(products(t, 1).get('k'))).toBe(2)
+  })
+
   it('waits for both of two large keys of one partition that keep changing', async () => {
     const { t } = await twoRegions(64, { load: undefined, regions: 'copy' } as never)
     const keys = keysOfOnePartition('sim', 'products', 2)
