@@ -86,7 +86,8 @@ export class ForeignChanges {
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
-    return own?.kind === 'value' && own.isNews && own.stamp !== stamp && value !== undefined
+    if (own?.kind !== 'value' || !own.isNews || value === undefined) return false
+    return own.stamp !== stamp || orderOf(own, value) !== 0
   }
 
   #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
@@ -122,9 +123,10 @@ export class ForeignChanges {
   /** The later version stays, also that of a copy in another version of the cache. */
   #copy({ namespace, key, stamp, value }: ForeignChange, own: StoredRecord | undefined, backups: number): void {
     const { store, versions, primary } = this.#deps
-    if (own !== undefined && own.stamp > stamp) return
+    const order = own === undefined ? -1 : own.stamp - stamp || orderOf(own, value)
+    if (order > 0) return
     // A touched value has the same version, and a later expiry.
-    if (own?.stamp === stamp && !this.#lastsLonger(value, own)) return
+    if (own !== undefined && order === 0 && !this.#lastsLonger(value, own)) return
     // A region that has not heard of the change here gets this value in its place.
     const mark = { isNews: store.isUntold(namespace, key), stamp }
     const others = versions
@@ -167,6 +169,11 @@ export class ForeignChanges {
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
     store.addRangeTombstone({ ...clear, ...own })
   }
+}
+
+/** Two regions may give two values the same version. Both then choose by the bytes. */
+function orderOf(own: StoredRecord, value: ForeignChange['value']): number {
+  return own.kind === 'value' && value !== undefined ? Buffer.compare(own.bytes, value.bytes) : 0
 }
 
 function removeOf(namespace: string, key: string, backups: number): Change {

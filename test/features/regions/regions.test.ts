@@ -935,6 +935,26 @@ describe('regions with copies', () => {
     expect(t.meshes.reduce((sum, member) => sum + member.stats().mergesTotal, 0)).toBe(both.length)
   })
 
+  it.each([
+    ['latest', ['us']],
+    [(a, b) => [...new Set([...a.value, ...b.value])].sort(), ['eu', 'us']]
+  ] as [Parameters<typeof sessions>[1], string[]][])(
+    'agree on two values with one version: %#',
+    async (merge, cart) => {
+      const t = await sessions(17, merge)
+      const stamp = Math.max(...[...EU, ...US].map(index => t.partsOf(index).meshClock.stamp()))
+      const spies = [...EU, ...US].map(index => vi.spyOn(t.partsOf(index).meshClock, 'stamp').mockReturnValue(stamp))
+      await t.until(Promise.all([products(t, 0).set('ada', ['eu']), products(t, 3).set('ada', ['us'])]))
+      for (const spy of spies) spy.mockRestore()
+      await t.run('2s')
+      // The backups have it too.
+      t.crash(primaryOfKey(t, 'ada'))
+      await t.run('2s')
+      const live = [...EU, ...US].filter(index => t.isAlive(index))
+      for (const index of live) expect(await t.until(products(t, index).get('ada'))).toEqual(cart)
+    }
+  )
+
   it('merge a value into a key that the other region writes all the time', async () => {
     const t = await sessions(17, (a, b) => [...new Set([...a.value, ...b.value])].sort())
     const add = (index: number, item: string) =>
