@@ -206,12 +206,18 @@ describe('flush', () => {
     await t.until(Promise.all(flushes))
   })
 
-  it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
-    const t = await startCluster(8238, 3, { backups: 2 })
-    const [primary, backup, last] = rankedMembers(t)('key') as [number, number, number]
-    const cache = products(t, backup)
-    t.pause(last)
+  /** The first backup has written a key, and the second one stands still. */
+  async function withSilentSecondBackup(seed: number) {
+    const t = await startCluster(seed, 3, { backups: 2 })
+    const [primary, first, second] = rankedMembers(t)('key') as [number, number, number]
+    const cache = products(t, first)
+    t.pause(second)
     await t.until(cache.set('key', 1))
+    return { t, cache, primary }
+  }
+
+  it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
+    const { t, cache, primary } = await withSilentSecondBackup(8238)
     await t.until(cache.flush({ backupAcks: 1 }))
     expect(await errorOf(t, cache.flush({ timeout: '300ms' }))).toMatchObject({ acked: 1, wanted: 2 })
     t.crash(primary)
@@ -219,11 +225,7 @@ describe('flush', () => {
   })
 
   it('reports an unknown outcome after a crash, although a later flush has confirmed fewer backups', async () => {
-    const t = await startCluster(8237, 3, { backups: 2 })
-    const [primary, backup, last] = rankedMembers(t)('key') as [number, number, number]
-    const cache = products(t, backup)
-    t.pause(last)
-    await t.until(cache.set('key', 1))
+    const { t, cache, primary } = await withSilentSecondBackup(8237)
     const flushed = cache.flush({ backupAcks: 2 })
     await t.until(cache.flush({ backupAcks: 1 }), '100ms')
     t.crash(primary)
