@@ -172,9 +172,10 @@ function connect(modules: Modules): void {
 }
 
 /** Running loads are closed before the records move. */
-function tableChanged({ primary, partitions, lives }: Modules, change: PartitionChange): void {
+function tableChanged({ primary, partitions, near, lives }: Modules, change: PartitionChange): void {
   if (change.lost.length > 0) primary.lose(new Set(change.lost))
   partitions.tableChanged(change)
+  if (change.after !== change.before) near.tableChanged()
   for (const life of lives) life.tableChanged?.()
 }
 

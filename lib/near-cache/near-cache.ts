@@ -181,6 +181,11 @@ export class NearCache {
       if (entry.stamp < stamp && isInRange(key, range)) this.#entries.delete(key)
   }
 
+  /** Ends the entries whose key has another primary now. */
+  dropMoved(primaryOf: (key: string) => PeerId | undefined): void {
+    for (const [key, entry] of this.#entries.entries()) if (entry.primary !== primaryOf(key)) this.drop(key)
+  }
+
   clear(): void {
     this.#entries.clear()
   }

@@ -179,6 +179,12 @@ export class NearCaches {
     else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
   }
 
+  /** A new primary does not know who has near entries of its keys, so it would not tell of their changes. */
+  tableChanged(): void {
+    const { topology } = this.#deps
+    for (const [namespace, near] of this.#caches) near.dropMoved(key => topology.primaryOfKey(namespace, key))
+  }
+
   /** Values of all caches may have changed. */
   dropAll(): void {
     this.#changedAtMs.fill(this.#deps.clock.monotonic())

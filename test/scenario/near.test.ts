@@ -282,6 +282,20 @@ describe('a primary that does not answer', () => {
   })
 })
 
+it('a change ends near entries at once after their key has moved, and the other entries stay', async () => {
+  const t = await withProducts(3, 9302, { near: {} }, { options: weighing([1, 0, 1]) })
+  const [key, staying] = [keyOf(t, 0), keyOf(t, 2)]
+  for (const each of [key, staying]) {
+    await t.until(products<string>(t, 2).set(each, 'v1'))
+    await t.until(products(t, 1).get(each))
+  }
+  await t.until(mesh(t, 0).leave())
+  await t.until(products<string>(t, 2).set(key, 'v2'))
+  await t.run(20)
+  expect(await entry(t, 1, key)).toMatchObject({ value: 'v2', from: 'primary' })
+  expect(await sourceOf(t, 1, staying)).toBe('near')
+})
+
 it('near entries do not hide a short window of refreshAhead from the primary', async () => {
   const t = await withProducts(2, 9420, { near: {}, ttl: '4s', refreshAhead: 0.2, load: () => 'row' })
   const key = keyOf(t, 0)
