@@ -14,8 +14,9 @@ export interface Member {
   readonly host: string
   /** The process id on that host. */
   readonly pid: number
+  /** 0 while the member has no keys: also while it joins, and while it is `'leaving'`. */
   readonly weight: number
-  /** Only the event `leave` has `'left'` and `'dead'`. */
+  /** A member that is `'leaving'` hands its last values over. Only the event `leave` has `'left'` and `'dead'`. */
   readonly status: 'alive' | 'suspect' | 'leaving' | 'left' | 'dead'
   /** True for the member of this process. */
   readonly self: boolean
@@ -39,8 +40,8 @@ export function memberOf(
     zone: zone === '' ? undefined : zone,
     host,
     pid,
-    weight,
-    status: status !== 'alive' ? 'leaving' : topology.isSuspect(id) ? 'suspect' : 'alive',
+    weight: status === 'leaving' ? 0 : weight,
+    status: topology.isSuspect(id) ? 'suspect' : status,
     self: id === self,
     relay: topology.relayOf(id)
   }

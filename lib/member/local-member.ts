@@ -337,7 +337,7 @@ export class LocalMember implements Mesh {
     if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
-    await membership.leave(untilMs - this.#ports.clock.monotonic())
+    if (this.#settings.weight > 0) membership.resign()
     for (const life of lives) await life.resigned?.()
     await this.#finishCalls(untilMs)
     const handedOver = await partitions.handOver(untilMs)
@@ -346,6 +346,7 @@ export class LocalMember implements Mesh {
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
+    await membership.leave(untilMs - this.#ports.clock.monotonic())
     return handedOver
   }
 
@@ -392,7 +393,7 @@ export class LocalMember implements Mesh {
     for (const record of departed) {
       const isDead = lost.includes(record)
       this.#logChange(record, members, isDead ? 'does not answer and counts as dead' : 'left')
-      this.#events.emit('leave', { ...this.#memberOf(record), status: isDead ? 'dead' : 'left' })
+      this.#events.emit('leave', { ...this.#memberOf(record), weight: record.weight, status: isDead ? 'dead' : 'left' })
     }
     for (const record of joined) {
       this.#logChange(record, members, returned.includes(record) ? 'answers again' : 'joined')

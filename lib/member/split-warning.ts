@@ -88,7 +88,7 @@ export class SplitWarning {
     // Further members may be about to be lost.
     const isAnySilent = (): boolean => topology.isAnySilent()
     this.#whenSettled(TOGETHER_MS, isAnySilent, () => this.#judge())
-    return { members: membership.view.dataMembers().length + departed, lost: new Map() }
+    return { members: withKeys(membership.view.present()).length + departed, lost: new Map() }
   }
 
   /** Only a member that serves waits longer. One that has left hears nobody, so its timer would repeat for ever. */
@@ -105,10 +105,11 @@ export class SplitWarning {
     const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view, id))
     const haveEnded = missing.every(({ id }) => peers.hasEnded(id))
     const isOrdinary = haveEnded && missing.length < 2
-    const isLarge = (members - view.dataMembers().length) * 2 >= members
+    const remaining = withKeys(view.present()).length
+    const isLarge = (members - remaining) * 2 >= members
     if (!this.#isServing || isOrdinary || !isLarge) return
     this.#missing = new Set(missing.map(({ id }) => id))
-    const share = `${missing.length} of ${missing.length + view.dataMembers().length} members`
+    const share = `${missing.length} of ${missing.length + remaining} members`
     const names = listOf(missing.map(record => view.nameOf(record)))
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },

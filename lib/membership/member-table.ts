@@ -178,11 +178,12 @@ export class MemberTable {
     })
   }
 
-  /** An unknown member is added only if it is alive and the sender has a link to it. */
-  #isCredible({ id, incarnation, status, firstHand }: MemberFields, sender?: PeerId): boolean {
+  /** An unknown member is added only if it is present and the sender has a link to it. */
+  #isCredible(record: MemberFields, sender?: PeerId): boolean {
+    const { id, incarnation, firstHand } = record
     const known = this.#view.get(id)
     if (sender !== id && incarnation > (known?.incarnation ?? 0) + INCARNATION_STEP_MAX) return false
-    return known !== undefined || (status === 'alive' && firstHand)
+    return known !== undefined || (isPresent(record) && firstHand)
   }
 
   /** A rumour adds no member (PROTOCOL M2). This member dials the address and adds the peer if it answers. */
@@ -196,7 +197,7 @@ export class MemberTable {
    */
   #isContestable(record: MemberFields, nowMs: number): boolean {
     const known = this.#view.get(record.id)
-    if (record.status !== 'dead' || known?.status !== 'alive' || known.instanceId !== record.instanceId) return false
+    if (record.status !== 'dead' || known?.instanceId !== record.instanceId || !isPresent(known)) return false
     const peerState = this.peerStates.get(record.id)
     const isAnswering = peerState?.isLinked === true && peerState.silentMs(nowMs) < REFUTE_MS_MAX + this.graceMs
     return supersedes(record, known) && isAnswering
@@ -240,7 +241,7 @@ export class MemberTable {
   ): void {
     if (instanceId !== this.#self.instanceId) return
     const isRefutation = (each: MemberFields): boolean =>
-      each.id === id && each.instanceId === instanceId && each.status === 'alive'
+      each.id === id && each.instanceId === instanceId && isPresent(each)
     const refutation = records.find(each => isRefutation(each) && each.incarnation > incarnation)
     const isReported =
       refutation === undefined

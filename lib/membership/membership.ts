@@ -28,8 +28,6 @@ import { type WaitOptions, Waits } from './waits.ts'
 
 /** After its announcement, a member waits at most this long for the others. So the whole join takes at most 10 s. */
 const JOIN_MS_MAX = 8_000
-/** A leaving member waits this long for a broken link. */
-const RELINK_MS_MAX = 1_000
 /** By then, a member that sends nothing to any member is declared dead. */
 const SINCE_LAST_FRAME_MS_MAX = 30_000
 /** A relay that has not made a link by then may still do so, and the next one is asked too. */
@@ -145,17 +143,15 @@ export class Membership {
     this.#step({ type: 'weighed', change: { nextWeight } })
   }
 
-  /**
-   * Tells all members that this one leaves. Waits up to `deadlineMs` for their answers. A link that has just broken is
-   * first made again, because the new primaries ask for the records of this member at once (PROTOCOL P6).
-   */
-  async leave(deadlineMs: number): Promise<void> {
-    const { clock } = this.#deps
-    const untilMs = clock.monotonic() + deadlineMs
-    const isLinked = (): boolean => this.#protocol.isLinkedToAll()
-    if (!isLinked()) await this.#waits.until(isLinked, { timeoutMs: Math.min(deadlineMs, RELINK_MS_MAX) })
+  /** From now on, this member has no partitions. It stays present, so a link that breaks is made again (PROTOCOL P6). */
+  resign(): void {
+    this.#step({ type: 'resign' })
+  }
+
+  /** Tells all members that this one has left. Waits up to `timeoutMs` for their answers. */
+  async leave(timeoutMs: number): Promise<void> {
     this.#step({ type: 'leave' })
-    await this.#waits.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs: untilMs - clock.monotonic() })
+    await this.#waits.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
   }
 
   async stop(): Promise<void> {

@@ -32,6 +32,8 @@ export type MembershipEvent =
   | { type: 'listening'; addresses: readonly Address[] }
   /** This member takes a share of the partitions, or plans to. */
   | { type: 'weighed'; change: Partial<Pick<MemberRecord, 'weight' | 'nextWeight' | 'seat' | 'servesSinceMs'>> }
+  /** This member gives its partitions up. It keeps its links until it leaves. */
+  | { type: 'resign' }
   | { type: 'linkUp'; peer: PeerId; record: MemberFields; relay?: PeerId | undefined }
   | { type: 'linkRefused'; peer: PeerId }
   | { type: 'linkDown'; peer: PeerId }
@@ -176,12 +178,6 @@ export class Protocol {
     })
   }
 
-  /** True if this member has links to all data members that are alive. */
-  isLinkedToAll(): boolean {
-    const others = this.view.dataMembers().filter(({ id }) => id !== this.self.id && !this.isSuspect(id))
-    return others.every(({ id }) => this.isLinked(id))
-  }
-
   /** True if all linked peers have answered since this member left. A dead one does not count: it may hang with its link open. */
   isLeaveAcknowledged(): boolean {
     return this.#memberTable
@@ -208,6 +204,8 @@ export class Protocol {
         return this.#updateSelf({ addresses: event.addresses })
       case 'weighed':
         return this.#weightChanged(event.change)
+      case 'resign':
+        return this.#announce({ status: 'leaving' })
       case 'linkUp':
         return this.#linkUp(event.record, event.relay, nowMs)
       case 'linkRefused':
@@ -257,9 +255,13 @@ export class Protocol {
 
   #weightChanged(change: Partial<MemberRecord>): void {
     const { weight, nextWeight } = { ...this.self, ...change }
-    if (this.#memberTable.hasLeft || (weight === this.self.weight && nextWeight === this.self.nextWeight)) return
+    const isNew = weight !== this.self.weight || nextWeight !== this.self.nextWeight
+    if (isNew && this.self.status === 'alive') this.#announce(change)
+  }
+
+  /** Gossip may not reach every member yet, so each one is told too. */
+  #announce(change: Partial<MemberRecord>): void {
     this.#updateSelf(change)
-    // Gossip may not reach every member yet.
     this.#sendSelf(this.#memberTable.linked())
   }
 
@@ -431,10 +433,9 @@ export class Protocol {
     this.#sendLeave(this.#memberTable.linked(), nowMs)
   }
 
-  /** With `minMembers`, all peers are pinged to the end, because this member serves its callers only while they answer. */
   #repeatLeave(nowMs: number): void {
     const isDue = ({ hasAcknowledgedLeave, lastPingAtMs }: PeerState): boolean =>
-      (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
+      !hasAcknowledgedLeave && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
     this.#sendLeave(this.#memberTable.linked().filter(isDue), nowMs)
   }
 

@@ -23,7 +23,7 @@ import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { MemberTable } from './member-table.ts'
 import type { PeerState } from './peer-state.ts'
-import { isPresentIn, recordHashOf, type View } from './view.ts'
+import { isPresent, isPresentIn, recordHashOf, type View } from './view.ts'
 
 const SYNC_GAP_MS = 200
 const SYNCS_PER_SECOND_MAX = 10
@@ -120,10 +120,10 @@ export class ViewSync {
   endUncertainty(nowMs: number): void {
     if (this.#uncertainSinceMs === undefined) return
     const { view } = this.#memberTable
-    const unsynced = [...this.#unsynced].map(id => view.get(id)?.status)
-    const isAnswerPossible = unsynced.includes('alive')
+    const unsynced = [...this.#unsynced].flatMap(id => view.get(id) ?? [])
+    const isAnswerPossible = unsynced.some(isPresent)
     if (isAnswerPossible && nowMs - this.#uncertainSinceMs <= UNCERTAIN_MS_MAX) return
-    this.#becomeCertain(isAnswerPossible || unsynced.includes('dead'))
+    this.#becomeCertain(isAnswerPossible || unsynced.some(({ status }) => status === 'dead'))
   }
 
   #becomeCertain(isLeftBehind: boolean): void {

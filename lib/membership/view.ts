@@ -4,7 +4,7 @@
  * Views merge in any order. Members that received the same records hold the same view, however often each record came.
  * The merge is commutative, associative and idempotent (PROTOCOL M1).
  *
- * Two records of one member are ordered by incarnation, then alive < dead < left, then their other fields.
+ * Two records of one member are ordered by incarnation, then alive < leaving < dead < left, then their other fields.
  * Only the member itself raises its incarnation, so it has the last word about itself.
  *
  * A view has two hashes. Each is the XOR of one print per record, so a change costs one print only.
@@ -19,7 +19,7 @@ import type { MemberFields } from '../rpc/messages.ts'
 
 export type MemberRecord = Omit<MemberFields, 'firstHand'>
 
-const STATUS_RANK = { alive: 0, dead: 1, left: 2 } as const
+const STATUS_RANK = { alive: 0, leaving: 1, dead: 2, left: 3 } as const
 
 /**
  * A record of a departed member stays, so that an outdated "alive" does not bring the member back. The oldest go first.
@@ -59,7 +59,7 @@ export class View {
 
   /** Only these count for `minMembers`. A client, like the command `cachemesh`, must not complete a majority. */
   listening(): readonly MemberRecord[] {
-    this.#listening ??= this.present().filter(({ addresses }) => addresses.length > 0)
+    this.#listening ??= this.present().filter(({ status, addresses }) => status === 'alive' && addresses.length > 0)
     return this.#listening
   }
 
@@ -103,8 +103,8 @@ export class View {
 
 export const NOBODY = new View(new Map(), 0, 0)
 
-export function isPresent(record: MemberRecord): boolean {
-  return record.status === 'alive'
+export function isPresent({ status }: Pick<MemberRecord, 'status'>): boolean {
+  return status === 'alive' || status === 'leaving'
 }
 
 export function isPresentIn(view: View, id: string): boolean {
@@ -165,7 +165,7 @@ function presentPrint(record: MemberRecord | undefined): number {
 }
 
 function placementPrint(record: MemberRecord | undefined): number {
-  if (record === undefined || !isPresent(record) || !isDataMember(record)) return 0
+  if (record === undefined || !isDataMember(record)) return 0
   let print = placementPrints.get(record)
   if (print === undefined) {
     const { id, instanceId, weight, seat, zone, host } = record
@@ -176,7 +176,7 @@ function placementPrint(record: MemberRecord | undefined): number {
 }
 
 function isDataMember(record: MemberRecord): boolean {
-  return record.weight > 0
+  return record.status === 'alive' && record.weight > 0
 }
 
 function detailsText(record: MemberRecord): string {

@@ -48,15 +48,14 @@ export class PlannedChanges {
   }
 
   async #answerWhenPrepared(): Promise<void> {
-    const { clock, topology } = this.#deps
+    const { clock } = this.#deps
     this.#isWatching = true
     const untilMs = clock.monotonic() + KEEP_MS_MAX
     let isReady = this.#isPrepared()
     // Each look visits all partitions with records, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
-    const leavers = topology.leavers().filter(id => topology.recordOf(id)?.weight !== 0)
-    for (const respond of this.#askers) respond({ type: 'prepared', isReady, leavers })
+    for (const respond of this.#askers) respond({ type: 'prepared', isReady })
     this.#askers.clear()
   }
 
@@ -103,10 +102,13 @@ export class PlannedChanges {
     return isAgreed && (weight === 0 || this.#reachesAll()) && this.#isPrepared()
   }
 
-  /** A data member without a link has copied nothing here. Within 3 s it has a link again, or is dead. */
+  /**
+   * A primary without a link has copied nothing here, and one that is leaving may have last records and open writes.
+   * Within 3 s it has a link again, or is dead.
+   */
   #reachesAll(): boolean {
     const { topology, self } = this.#deps
-    return topology.dataMembers().every(({ id }) => id === self || topology.isReachable(id))
+    return topology.members().every(({ id, weight }) => id === self || weight === 0 || topology.isReachable(id))
   }
 
   /** Undefined if the peer cannot say. */
@@ -116,9 +118,7 @@ export class PlannedChanges {
       client.begin(peer, request, { timeoutMs }, reply => {
         const answer = reply instanceof CallFailed ? undefined : reply
         if (answer?.type === 'notPrimary') void topology.syncViewWith(peer)
-        if (answer?.type !== 'prepared') return resolve(undefined)
-        // Without a link to a member that has left, a newcomer would miss its last records and open writes.
-        resolve(answer.isReady && (request.weight === 0 || answer.leavers.every(id => topology.isReachable(id))))
+        resolve(answer?.type === 'prepared' ? answer.isReady : undefined)
       })
     })
   }

@@ -108,7 +108,7 @@ export class Takeovers {
     const { topology } = this.#deps
     const previous = otherLogs.previousPrimary
     const isSilent = role === 'taking' && followers.find(previous)?.phase === 'asked'
-    return isSilent && !topology.isCutOff(previous) && topology.movingMs(number) > 0
+    return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
@@ -124,13 +124,11 @@ export class Takeovers {
     return { stamp: this.lastEpochStamp, member: self, apartFrom: stampOf(apartFromMs) }
   }
 
-  /** All data members, and those that are joining or leaving. At the start of a mesh, any member may have files. */
+  /** At the start of a mesh, any member may have files. */
   #othersWithRecords(isFirst: boolean): PeerId[] {
     const { topology, self } = this.#deps
-    const members = isFirst ? topology.members() : topology.dataMembers()
-    const ids = new Set([...members.map(({ id }) => id), ...topology.nextTable().ids, ...topology.leavers()])
-    ids.delete(self)
-    return [...ids]
+    const ids = isFirst ? topology.members().map(({ id }) => id) : topology.holders()
+    return ids.filter(id => id !== self)
   }
 
   heardEpoch(stamp: number): void {

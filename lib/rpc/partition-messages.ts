@@ -32,8 +32,6 @@ import {
 
 /** Records in one batch or page. The sender ends it earlier if they have many bytes. */
 const RECORDS_MAX = 4_096
-/** A view has no more members. */
-const LEAVERS_MAX = 4_096
 /** The records of one partition. So many prints have 8 MB. */
 const PRINTS_MAX = 2 ** 20
 /** Partitions in one message. */
@@ -214,14 +212,13 @@ export const REPLICA_LAYOUTS = {
    * next, and tells whether all copies are there.
    */
   prepare: { weight },
-  /** `leavers` are the data members that have left, and still have a link to the sender. */
-  prepared: { isReady: flag, leavers: listOf(peerText, LEAVERS_MAX, 'leavers') },
+  prepared: { isReady: flag },
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
   flush: { backupAcks: count, untilMs: real },
   flushed: { acked: count, wanted: count },
   /** The sender has given its copies of these partitions up, and has room for them now. */
   roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') },
-  /** The sender has left, and other members have all its records. */
+  /** The sender is leaving, and other members have all its records. */
   handedOver: {}
 } as const
 

@@ -15,7 +15,7 @@
  */
 import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
-import type { MemberRecord, View } from '../membership/view.ts'
+import { isPresentIn, type MemberRecord, type View } from '../membership/view.ts'
 import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
 import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
@@ -70,13 +70,12 @@ export class PartitionMap {
   constructor(deps: PartitionMapDeps) {
     this.#deps = deps
     const { membership } = deps
-    const statusOf = (peer: PeerId) => membership.view.get(peer)?.status ?? 'dead'
     this.losses = new RecentLosses({
       self: deps.self,
       minMembers: deps.minMembers,
-      isGone: peer => statusOf(peer) === 'dead' || (statusOf(peer) === 'left' && !membership.peers.isLinked(peer)),
+      isGone: peer => !isPresentIn(membership.view, peer),
       isSuspect: peer => membership.peers.isSuspect(peer),
-      hasEnded: peer => statusOf(peer) === 'left' || membership.peers.hasEnded(peer),
+      hasEnded: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasEnded(peer),
       countMembers: () => this.table.ids.length,
       sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
       deathDelayMs: () => membership.deathDelayMs,
@@ -87,6 +86,11 @@ export class PartitionMap {
     this.#processes = processesIn(this.view)
     this.processesHash = hashOf(this.#processes)
     this.table = this.next = this.#build([])
+  }
+
+  /** See `Topology.holders`. */
+  get holders(): readonly PeerId[] {
+    return [...this.#processes.keys()]
   }
 
   primaryPartitions(): number {
@@ -155,7 +159,10 @@ export class PartitionMap {
 
 /** The data members with the weight that they have now, or with the one that they will have. */
 function placedIn(view: View, when: keyof Places): Placed[] {
-  const members = view.present().map(record => placesOf(record)[when])
+  const members = view
+    .present()
+    .filter(({ status }) => status === 'alive')
+    .map(record => placesOf(record)[when])
   const placed = members.filter(({ weight }) => weight > 0)
   // Somebody may have copied the files of a member. Then the first one has the seat.
   const holders = new Map<string, PeerId>()
@@ -182,11 +189,11 @@ function placesOf(record: MemberRecord): Places {
   return made
 }
 
-/** The processes that have partitions, or will have some: their instance ids by member. */
+/** The processes that have partitions, will have some, or still hand theirs over: their instance ids by member. */
 function processesIn(view: View): ReadonlyMap<PeerId, number> {
   const processes = new Map<PeerId, number>()
-  for (const { id, instanceId, weight, nextWeight } of view.present())
-    if (weight + nextWeight > 0) processes.set(id, instanceId)
+  for (const { id, instanceId, status, weight, nextWeight } of view.present())
+    if (weight + nextWeight > 0 || status === 'leaving') processes.set(id, instanceId)
   return processes
 }
 

@@ -48,7 +48,7 @@ const NEVER = Number.NEGATIVE_INFINITY
 export interface RecentLossesDeps {
   readonly self: PeerId
   readonly minMembers: number
-  /** True if the peer is dead or unknown, or has left and has no link any more. */
+  /** True if the peer is dead or unknown, or has left. */
   readonly isGone: (peer: PeerId) => boolean
   /** A second lost member may not count as dead yet. */
   readonly isSuspect: (peer: PeerId) => boolean

@@ -128,6 +128,11 @@ export class Topology {
     return this.#membership.view.dataMembers()
   }
 
+  /** The data members, and those that are joining or leaving. Any of them may have records. */
+  holders(): readonly PeerId[] {
+    return this.#partitionMap.holders
+  }
+
   /** False while the only members that could take the records of this one are still joining. */
   hasSuccessor(): boolean {
     const others = this.members().filter(
@@ -145,7 +150,7 @@ export class Topology {
     return record === undefined ? peer : this.#membership.view.nameOf(record)
   }
 
-  /** Undefined if the peer has departed. A leaving member counts as present until its link is down. */
+  /** Undefined if the peer has departed. One that has said goodbye still answers until its link is down. */
   instanceIdOf(peer: PeerId): number | undefined {
     const { view } = this.#membership
     const isHere = isPresentIn(view, peer) || peer === this.self || this.#deps.links.has(peer)
@@ -250,15 +255,6 @@ export class Topology {
   /** The member that relays the link to this peer, because the path between the two is broken. */
   relayOf(peer: PeerId): PeerId | undefined {
     return this.#deps.links.relayOf(peer)
-  }
-
-  linked(): readonly PeerId[] {
-    return this.#deps.links.peers()
-  }
-
-  /** Linked members that are leaving. They may still hold records. */
-  leavers(): readonly PeerId[] {
-    return this.linked().filter(peer => this.recordOf(peer)?.status === 'left')
   }
 
   /** The peer has not answered for 2.5 s, and nobody hears it. So it counts for nothing. */

@@ -8,7 +8,7 @@ const anyRecord: fc.Arbitrary<MemberRecord> = fc.record(
     id: fc.constantFrom(...IDS),
     instanceId: fc.integer({ min: 1, max: 3 }),
     incarnation: fc.integer({ min: 0, max: 4 }),
-    status: fc.constantFrom('alive', 'dead', 'left'),
+    status: fc.constantFrom('alive', 'leaving', 'dead', 'left'),
     weight: fc.constantFrom(0, 1, 2),
     nextWeight: fc.constantFrom(0, 1),
     seat: fc.constantFrom('', 's'),

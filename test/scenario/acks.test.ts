@@ -200,7 +200,7 @@ describe('flush', () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     const left = watch(t, mesh(t, 1).leave())
-    while (t.partsOf(1).membership.self.status !== 'left') await t.run(1)
+    while (t.partsOf(1).membership.self.status !== 'leaving') await t.run(1)
     const flushes: Promise<unknown>[] = []
     for (; left.state === 'pending'; await t.run(2)) flushes.push(products(t, 0).flush())
     await t.until(Promise.all(flushes))

@@ -4,7 +4,7 @@
  */
 import { expect, it } from 'vitest'
 import { cluster } from '../../lib/testing.ts'
-import { mesh, products, times, withProducts } from './story.ts'
+import { mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `key-${i}`)
 
@@ -42,4 +42,30 @@ it('a leave does not wait until its deadline for a batch to a member that hangs'
   await t.run('2s')
   t.pause(1)
   expect(await t.until(mesh(t, 0).leave({ deadline: '6s' }), '5500ms')).toMatchObject({ remaining: { records: 0 } })
+})
+
+/** Member 0 has the only copy of its values, and has just given its partitions up. */
+async function resigned(seed: number, deadline: '5s' | '20s') {
+  const t = await withProducts(3, seed, { backups: 0 })
+  await t.until(products(t, 1).setMany(KEYS.map(key => [key, key])))
+  const left = watch(t, mesh(t, 0).leave({ deadline }))
+  while (!t.partsOf(0).topology.isLeaving()) await t.run(1)
+  return { t, left }
+}
+
+it('a member that leaves dials again, and others list it until it has handed everything over', async () => {
+  const { t, left } = await resigned(2, '20s')
+  t.cut([0], [1])
+  t.disconnect(0, 1)
+  await t.run('400ms')
+  expect(mesh(t, 2).members.find(({ id }) => id === mesh(t, 0).id)).toMatchObject({ status: 'leaving', weight: 0 })
+  t.heal()
+  await t.run('2s')
+  expect(left.value).toMatchObject({ remaining: { records: 0 } })
+})
+
+it('a member that is cut off while it leaves does not take itself for the last one', async () => {
+  const { t, left } = await resigned(3, '5s')
+  t.cut([0], [1, 2])
+  expect((await t.until(left.promise)).remaining.records).toBeGreaterThan(0)
 })

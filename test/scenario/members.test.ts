@@ -187,7 +187,7 @@ describe('the events of a mesh', () => {
     t.crash(1)
     await t.run('10s')
     await t.until(mesh(t, 2).leave())
-    expect(views).toEqual(['member-0 alive,member-2 alive', 'member-0 alive'])
+    expect(views).toEqual(['member-0 alive,member-2 alive', 'member-0 alive,member-2 leaving', 'member-0 alive'])
   })
 })
 

@@ -101,6 +101,19 @@ it.each([
   expect(await t.until(reading)).toBe(value)
 })
 
+it('a read also waits while the link to the previous primary is made again', async () => {
+  const t = await withProducts(3, 9_120, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 1) as [string]
+  await t.until(products(t, 2).set(key, 'old'))
+  await t.run('5s')
+  await writeLeaveAndStall(t, [key], 'new')
+  t.disconnect(1, 2)
+  const reading = products(t, 0).get(key)
+  await t.run('700ms')
+  t.resume(2)
+  expect(await t.until(reading)).toBe('new')
+})
+
 it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
   const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
   const keys = keysHeldBy(t, 2, 2, 1) as [string, string]

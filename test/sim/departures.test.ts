@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { Broadcast } from '../../lib/client/broadcast.ts'
+import { Topology } from '../../lib/topology/topology.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
 import { runDepartures } from './departures.ts'
@@ -18,4 +19,21 @@ it('random departures find a list of keys that gives up before a lost machine is
   })
   const knobs = { departure: 'powerLoss', deploy: 'none', hasRegion: false } as const
   await expectFoundIn(seed => runDepartures(seed, { knobs }), /no call fails: the size/)
+})
+
+it('random departures find a new primary that gives up a member that leaves as soon as their link is down', {
+  tags: ['long']
+}, async () => {
+  const { holders } = Topology.prototype
+  plant(Topology.prototype, 'holders', function (this: Topology) {
+    return holders.call(this).filter(id => this.recordOf(id)?.status !== 'leaving' || this.isReachable(id))
+  })
+  const knobs = {
+    departure: 'leave',
+    deploy: 'none',
+    leaveFault: 'cutAndLost',
+    faultMs: 700,
+    hasRegion: false
+  } as const
+  await expectFoundIn(seed => runDepartures(seed, { knobs }), /reads go forward/)
 })

@@ -4,12 +4,13 @@
  * faults.
  *
  * No call fails, no key is missing, and each `add` counts once. A second region hears of each change, and is heard. If
- * the members of a deploy leave, no call is slow and no stored key is loaded.
+ * the members of a deploy leave, no call is slow and no stored key is loaded. While a member leaves, each read of its
+ * keys finds the last write. That holds although the member has a short fault just when it gives its partitions up.
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { mesh, times, watch } from '../scenario/story.ts'
+import { keysOf, mesh, times, watch } from '../scenario/story.ts'
 import { Violation } from './checkers/checker.ts'
 import { type History, played, type Run } from './run.ts'
 
@@ -25,6 +26,7 @@ const GRACEFUL_CALL_MS_MAX = 1_000
 /** The values of a killed member have backups again. */
 const COPIED_MS = 1_000
 const FAR_MEMBERS = 2
+const FOLLOWED_KEYS = 4
 /** A silent contact is replaced by then. Steady changes must not keep an earlier one from being told again. */
 const NEWS_GO_ON_MS = 4_000
 const NEWS_MS_MAX = 2_000
@@ -42,18 +44,21 @@ export interface DepartureKnobs {
   readonly faultMs: number
   /** The first member has no keys. */
   readonly hasClient: boolean
-  /** The order in which a deploy replaces members. They leave or crash, and no member has a fault. */
+  /** The order in which a deploy replaces members. They leave or crash, and no member that stays has a fault. */
   readonly deploy: 'none' | 'newFirst' | 'oldFirst' | 'together'
   /** So many members are replaced at once, if they leave. One member always runs. */
   readonly atOnce: number
   /** The members of a second region have contacts that depart. */
   readonly hasRegion: boolean
+  /** The fault of a member that leaves, between it and another one. `cutAndLost`: their dials fail too. */
+  readonly leaveFault: 'none' | 'stall' | 'lostLink' | 'cut' | 'cutAndLost'
 }
 
 type Call = (member: Mesh, key: string) => Promise<unknown>
 
 function declare(member: Mesh, origin: () => Promise<void>): void {
   member.cache('kept', { ttl: '1h', regions: false })
+  member.cache('followed', { ttl: '1h', regions: false })
   member.cache('copied', { ttl: '1h', regions: 'copy', backupAcks: 1 })
   member.cache('cleared', { ttl: '1h', staleWhileRevalidate: '1m', load: () => origin().then(() => 1) })
   member.cache('through', { ttl: '1h', store: origin })
@@ -118,6 +123,7 @@ class DepartureHistory implements History {
       faultMs: Math.round(FAULT_MS_MIN * (FAULT_MS_MAX / FAULT_MS_MIN) ** this.#random.float()),
       hasClient: this.#pick([true, false]),
       ...{ deploy, atOnce: this.#pick([1, 2, 6]), hasRegion: this.#pick([true, false, false]) },
+      leaveFault: this.#pick(['none', 'stall', 'lostLink', 'cut', 'cutAndLost']),
       ...knobs
     }
     const { members, hasClient, hasRegion } = this.#knobs
@@ -210,7 +216,7 @@ class DepartureHistory implements History {
     await this.#t.sleep(this.#random.integer(100))
     this.#callers.delete(index)
     await Promise.all(this.#calls.filter(call => call.index === index).map(({ ended }) => ended))
-    if (this.#isGraceful) await mesh(this.#t, index).leave()
+    if (this.#isGraceful) await this.#leave(index)
     this.#t.crash(index)
     if (!this.#isGraceful) await this.#t.sleep(COPIED_MS)
   }
@@ -226,9 +232,41 @@ class DepartureHistory implements History {
       return t.sleep(2_000 + this.#random.integer(4_000)).then(() => t.resume(last))
     }
     if (departure === 'powerLoss') return t.losePower(last)
-    if (departure === 'leave') await mesh(t, last).leave()
+    if (departure === 'leave') await this.#leave(last)
     t.crash(last)
     if (isReplaced) t.restart(last)
+  }
+
+  async #leave(index: number): Promise<void> {
+    const [t, leaver] = [this.#t, mesh(this.#t, index)]
+    const keys = keysOf(t, index, FOLLOWED_KEYS, { cache: 'followed', by: index })
+    const followed = keys.map(key => this.#follow(key, () => leaver.state !== 'left'))
+    const [{ remaining }] = await Promise.all([leaver.leave(), this.#disturbLeaver(index), ...followed])
+    if (remaining.records > 0) this.#broke('a leave hands everything over', `${leaver.id} keeps ${remaining.records}`)
+  }
+
+  /** Writes and reads the key in turns. A backup may answer with an older value, but never to the writer. */
+  async #follow(key: string, goesOn: () => boolean): Promise<void> {
+    const writeAndRead: Call = async member => {
+      const [cache, written] = [member.cache<number>('followed'), this.#t.now]
+      await cache.set(key, written)
+      const read = await (this.#random.float() < 0.5 ? cache.get(key) : cache.update(key, old => old ?? 0))
+      if (read === undefined || read < written) this.#broke('reads go forward', `${key} is ${read} after ${written}`)
+    }
+    while (goesOn()) await Promise.all([this.#call('write and read', writeAndRead), this.#t.sleep(1)])
+  }
+
+  async #disturbLeaver(index: number): Promise<void> {
+    const [t, { leaveFault, faultMs }] = [this.#t, this.#knobs]
+    while (!t.partsOf(index).topology.isLeaving() && mesh(t, index).state !== 'left') await t.sleep(1)
+    await t.sleep(this.#random.integer(this.#pick([1, 10])))
+    const other = this.#pick([...this.#callers])
+    if (leaveFault === 'stall') t.pause(index)
+    if (leaveFault === 'cut' || leaveFault === 'cutAndLost') t.cut([index], [other])
+    if (leaveFault === 'lostLink' || leaveFault === 'cutAndLost') t.disconnect(index, other)
+    await t.sleep(faultMs)
+    t.heal()
+    t.resume(index)
   }
 
   async #disturb(): Promise<void> {
@@ -281,15 +319,17 @@ class DepartureHistory implements History {
     this.#copied.add(key)
   }
 
-  #call(name: string, call: Call, callers: readonly number[] = [...this.#callers]): void {
+  #call(name: string, call: Call, callers: readonly number[] = [...this.#callers]): Promise<unknown> | undefined {
     const [t, index, key, beganMs] = [this.#t, this.#pick(callers), this.#pick(KEYS), this.#t.now]
-    if (!t.canReach(index, index)) return
+    if (!t.canReach(index, index)) return undefined
     const what = (): string => `the ${name} of ${key} by member ${index} from ${beganMs} to ${t.now}`
+    const slowMs = GRACEFUL_CALL_MS_MAX + (this.#knobs.leaveFault === 'none' ? 0 : 2 * this.#knobs.faultMs)
     const ended = call(mesh(t, index), key).then(
-      () => this.#isGraceful && t.now - beganMs > GRACEFUL_CALL_MS_MAX && this.#broke('no call is slow', what()),
+      () => this.#isGraceful && t.now - beganMs > slowMs && this.#broke('no call is slow', what()),
       (error: Error) => this.#broke('no call fails', `${what()}: ${error.message}`)
     )
     this.#calls.push({ index, ended })
+    return ended
   }
 
   #broke(promise: string, what: string): void {
