@@ -96,8 +96,9 @@ export class Takeovers {
       const waiting: Partition[] = []
       for (const partition of partitions) {
         if (!isSameEpoch(partition.promised, epoch)) continue
-        if (this.#awaitsPreviousPrimary(partition)) waiting.push(partition)
-        else partition.otherLogs.choose()
+        if (!this.#awaitsPreviousPrimary(partition)) partition.otherLogs.choose()
+        // A member whose log is copied now may lose its link. Then it is silent again.
+        if (partition.role === 'taking' && !this.#isStopped) waiting.push(partition)
       }
       if (waiting.length > 0) this.#goOnAfter(1, waiting, epoch)
     })

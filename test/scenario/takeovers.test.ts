@@ -114,6 +114,22 @@ it('a read also waits while the link to the previous primary is made again', asy
   expect(await t.until(reading)).toBe('new')
 })
 
+it('a read also waits if the link breaks while a newcomer fetches the last write of the previous primary', async () => {
+  const t = await withProducts(3, 9_121, {}, SLOW)
+  const [key] = keysHeldBy(t, 1, 2, 1) as [string]
+  await t.until(mesh(t, 2).leave())
+  await t.until(products(t, 1).set(key, 'old'))
+  await t.run('3s')
+  t.restart(2)
+  while (t.partsOf(2).membership.self.weight === 0) await t.run(1)
+  vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
+  const fetch = vi.spyOn(Inquiries.prototype, 'fetch').mockImplementationOnce(() => {})
+  await t.until(products(t, 1).set(key, 'new'))
+  while (fetch.mock.calls.length === 0) await t.run(1)
+  t.disconnect(1, 2)
+  expect(await t.until(products(t, 0).get(key))).toBe('new')
+})
+
 it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
   const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
   const keys = keysHeldBy(t, 2, 2, 1) as [string, string]

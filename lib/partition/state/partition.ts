@@ -150,9 +150,7 @@ export class Partition {
   linkLost(id: PeerId): void {
     const other = this.followers.find(id)
     if (other === undefined) return
-    const wasCopying = other.phase === 'copying'
     this.followers.forget(other)
-    if (wasCopying) this.otherLogs.choose()
     this.followers.progressed()
   }
 
@@ -170,8 +168,7 @@ export class Partition {
     if (gone.length > 0) this.followers.remove(other => gone.includes(other))
     for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))
     for (const other of this.followers.all) if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
-    if (gone.some(({ phase }) => phase === 'copying')) this.otherLogs.choose()
-    else if (this.role === 'taking') this.otherLogs.chooseIfHeard()
+    if (this.role === 'taking') this.otherLogs.chooseIfHeard()
     const isUnchanged = gone.length + this.followers.all.length === 0 && !this.followers.has(0)
     if (this.role === 'primary' && !isUnchanged) this.followers.ranksChanged()
   }
