@@ -175,12 +175,12 @@ describe('a view', () => {
     )
   })
 
-  it('counts the present members with a weight above 0 as data members', () => {
+  it('counts the members that are alive and have a weight above 0 as data members', () => {
     fc.assert(
       fc.property(anyRecords, records => {
         const view = merged(NOBODY, records)
         expect(view.dataMembers()).toEqual(
-          [...view.records.values()].filter(record => isPresent(record) && record.weight > 0)
+          [...view.records.values()].filter(({ status, weight }) => status === 'alive' && weight > 0)
         )
       })
     )
