@@ -183,7 +183,8 @@ export class LocalMember implements Mesh {
     const { topology, membership } = this.modules
     const isEnoughHere = membership.view.listening().length >= this.#settings.minMembers
     const mustServe = isEnoughHere || !isNumberGiven
-    return mustServe && !topology.hearsEnough() ? topology.membersHeard() : membership.view.present().length
+    if (mustServe && !topology.hearsEnough()) return topology.membersHeard()
+    return topology.members().filter(({ status }) => status !== 'leaving').length
   }
 
   async leave(options: { deadline?: Duration | undefined } = {}): Promise<Remaining> {

@@ -50,6 +50,17 @@ describe('a mesh', () => {
     expect(error.message).toContain('2 of 3 members are here')
   })
 
+  it('does not count a member that is leaving in ready()', async () => {
+    const t = await withProducts(3, 813)
+    void products(t, 0).getOrSet(keyOf(t, 1), () => t.sleep('4s').then(() => 1))
+    await t.run('10ms')
+    void mesh(t, 0).leave()
+    await t.run('1s')
+    expect(mesh(t, 1).members.map(({ status }) => status)).toContain('leaving')
+    const error = await errorOf(t, mesh(t, 1).ready({ members: 3, timeout: '1s' }))
+    expect(error.message).toContain('2 of 3 members are here')
+  })
+
   it('resolves ready() when a member has the share of its partitions that `warm` names', async () => {
     const t = await formed(2, { seed: 812 })
     const share = vi.spyOn(Partitions.prototype, 'syncedShare').mockReturnValue(0.5)
