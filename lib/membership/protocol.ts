@@ -433,9 +433,10 @@ export class Protocol {
     this.#sendLeave(this.#memberTable.linked(), nowMs)
   }
 
+  /** With `minMembers`, all peers are pinged to the end, because this member serves its callers only while they answer. */
   #repeatLeave(nowMs: number): void {
     const isDue = ({ hasAcknowledgedLeave, lastPingAtMs }: PeerState): boolean =>
-      !hasAcknowledgedLeave && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
+      (!hasAcknowledgedLeave || this.#minMembers > 1) && nowMs - lastPingAtMs >= URGENT_PING_EVERY_MS
     this.#sendLeave(this.#memberTable.linked().filter(isDue), nowMs)
   }
 

@@ -140,6 +140,16 @@ describe('minMembers', () => {
     await t.until(Promise.all([slow, leaving.promise]))
   })
 
+  it('lets a member serve its callers while a hanging one does not answer its goodbye', async () => {
+    const t = await formed(4, { seed: 33, options: index => ({ minMembers: 2, weight: index === 3 ? 0 : 1 }) })
+    const products = mesh(t, 0).cache('products', { ttl: '1h' })
+    t.pause(3)
+    const leaving = watch(t, mesh(t, 0).leave())
+    await t.run('3s')
+    await t.until(products.set('k', 2))
+    expect(leaving.state).toBe('pending')
+  })
+
   it('ends the iteration of keys() when members disappear', async () => {
     const t = await startFive(4)
     const products = mesh(t, 0).cache<number>('products')
