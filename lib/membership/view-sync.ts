@@ -229,7 +229,8 @@ export class ViewSync {
     if ((isPeerCertain || this.isCertain) && !this.#maySideBeSmaller(isPeerCertain)) {
       // A process that has joined or come back since does not know whether the others have declared this member dead.
       const before = this.#trusted?.get(peer)
-      const wasThere = before?.status === 'alive' && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
+      const wasThere =
+        before !== undefined && isPresent(before) && before.instanceId === this.#memberTable.view.get(peer)?.instanceId
       if (!wasThere) this.#memberTable.do({ type: 'declaredDead', wasAsleep: true })
       return this.#becomeCertain(false)
     }

@@ -2,9 +2,9 @@
  * A member leaves while its link to one of the others is broken. The other hears of the leave from a third member. It
  * becomes primary of some counts, and continues them (PROTOCOL P6).
  */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { cluster } from '../../lib/testing.ts'
-import { mesh, products, times, watch, withProducts } from './story.ts'
+import { keyOf, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `key-${i}`)
 
@@ -68,4 +68,20 @@ it('a member that is cut off while it leaves does not take itself for the last o
   const { t, left } = await resigned(3, '5s')
   t.cut([0], [1, 2])
   expect((await t.until(left.promise)).remaining.records).toBeGreaterThan(0)
+})
+
+it('a member that has stalled takes the word of a leaving one that nobody has declared it dead', async () => {
+  const t = await withProducts(2, 4)
+  void products(t, 0).getOrSet(keyOf(t, 1), () => t.sleep('9s').then(() => 1))
+  await t.run('10ms')
+  void mesh(t, 0).leave({ deadline: '20s' })
+  await t.run('1s')
+  const declaredDead = vi.fn()
+  t.partsOf(1).membership.declaredDead.on(declaredDead)
+  t.pause(1)
+  await t.run('2600ms')
+  t.resume(1)
+  await t.run('1s')
+  expect(mesh(t, 0).state).toBe('leaving')
+  expect(declaredDead).not.toHaveBeenCalled()
 })
