@@ -153,7 +153,8 @@ export class Follower {
       this.#seen(shared.round)
       this.#upToDate(nowMs - shared.lagMs)
     }
-    return nowMs - this.#roundMs < SILENT_MS && this.#mesh.members.some(({ id }) => id === shared.reader)
+    const isReaderHere = this.#mesh.members.some(({ id, status }) => id === shared.reader && status !== 'leaving')
+    return nowMs - this.#roundMs < SILENT_MS && isReaderHere
   }
 
   /** Reads until another member does, or until the triggers change. */

@@ -2,7 +2,7 @@
 import { PGlite } from '@electric-sql/pglite'
 import pg from 'pg'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
-import { type Cache, createMesh, type LoadingCache, type Mesh } from '../../../lib/index.ts'
+import { type Cache, createMesh, type LoadingCache, type Member, type Mesh } from '../../../lib/index.ts'
 import { placeNow, readChanges, removeChanges } from '../../../lib/integrations/postgres/changes.ts'
 import { Connection } from '../../../lib/integrations/postgres/connection.ts'
 import { setupSql } from '../../../lib/integrations/postgres/setup-sql.ts'
@@ -327,6 +327,18 @@ describe('a database that does not answer', () => {
 })
 
 describe('a reader', () => {
+  it('is replaced as soon as its member is leaving', async () => {
+    await setUp(['products'])
+    const leaving = { ...(mesh.members[0] as Member), id: 'other', self: false, status: 'leaving' } as const
+    const members = [...mesh.members, leaving]
+    vi.spyOn(mesh, 'members', 'get').mockReturnValue(members)
+    // The record moves on, so the reader never seems silent.
+    let round = 0
+    const shared = mesh.cache('cachemesh/postgres', { ttl: '1h', near: false, regions: false })
+    vi.spyOn(shared, 'get').mockImplementation(async () => ({ reader: 'other', round: ++round, lagMs: 0 }))
+    await followed()
+  })
+
   it('removes changes after ten minutes, and clears no cache for that', async () => {
     await setUp(['products'])
     let minutes = 0
