@@ -40,8 +40,9 @@ export function memberOf(
     zone: zone === '' ? undefined : zone,
     host,
     pid,
-    weight: status === 'leaving' ? 0 : weight,
-    status: topology.isSuspect(id) ? 'suspect' : status,
+    weight: status === 'alive' ? weight : 0,
+    // The last messages of a topic may come after the goodbye of their publisher.
+    status: topology.isSuspect(id) ? 'suspect' : status === 'alive' ? 'alive' : 'leaving',
     self: id === self,
     relay: topology.relayOf(id)
   }

@@ -371,3 +371,20 @@ it('a listener that begins anew after each message gets no late double', async (
   await t.run('1s')
   expect(heard).toEqual(['once'])
 })
+
+it('does not name a publisher as left if its last messages come after its goodbye', async () => {
+  const t = await formed(3, { seed: 1 })
+  const statuses = new Set<string>()
+  mesh(t, 1)
+    .topic('news')
+    .on((_, from) => statuses.add(from.status))
+  await t.run('2s')
+  const news = mesh(t, 0).topic('news')
+  void mesh(t, 0).leave()
+  while (mesh(t, 0).state !== 'left') {
+    news.publish('message')
+    await t.run(1)
+  }
+  await t.run('1s')
+  expect([...statuses].filter(status => status !== 'alive')).toEqual(['leaving'])
+})
