@@ -79,7 +79,7 @@ export class FlushTracker {
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
-  /** The peer has left, and the other members have all its records (PROTOCOL P6). */
+  /** The peer is leaving, and the other members have all its records (PROTOCOL P6). */
   handedOver(peer: PeerId): void {
     for (const [namespace, primaries] of this.#primaries) {
       const primary = primaries.get(peer)

@@ -154,7 +154,7 @@ function connect(modules: Modules): void {
   })
   links.listen(['handedOver'], peer => {
     modules.flushTracker.handedOver(peer)
-    // The goodbye of the peer may have come in this turn too.
+    // The peer may have given its partitions up in this turn too.
     topology.applyView()
     topology.losses.handedOver(peer)
   })
