@@ -79,13 +79,13 @@ export class FlushTracker {
     if (primaries.size > MEMBERS_MAX) this.#forgetDeparted(primaries)
   }
 
-  /** The peer is leaving, and the other members have all its records (PROTOCOL P6). */
-  handedOver(peer: PeerId): void {
+  /** The process has left, and the other members have all its records (PROTOCOL P6). */
+  handedOver(peer: Pick<PrimaryProcess, 'id' | 'instanceId'>): void {
     for (const [namespace, primaries] of this.#primaries) {
-      const primary = primaries.get(peer)
-      if (primary === undefined || this.#hasDeparted(primary)) continue
+      const primary = primaries.get(peer.id)
+      if (primary === undefined || primary.instanceId !== peer.instanceId) continue
       primary.hasHandedOver = true
-      primaries.delete(peer)
+      primaries.delete(peer.id)
       for (const { id } of this.#deps.topology.dataMembers()) this.wrote(namespace, id)
     }
   }

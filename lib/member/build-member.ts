@@ -152,12 +152,6 @@ function connect(modules: Modules): void {
     permits.linkDown(peer)
     partitions.linkDown(peer)
   })
-  links.listen(['handedOver'], peer => {
-    modules.flushTracker.handedOver(peer)
-    // The peer may have given its partitions up in this turn too.
-    topology.applyView()
-    topology.losses.handedOver(peer)
-  })
   links.refused.on(peer => membership.linkRefused(peer))
   client.unanswered.on(peer => membership.unanswered(peer))
   partitions.merged.on(record => {
@@ -189,10 +183,12 @@ function viewChanged(modules: Modules, before: View, after: View): void {
     versions.memberDeparted(id, modules.store)
   }
   for (const { id } of changes.returned) versions.memberReturned(id)
+  for (const record of changes.handedOver) modules.flushTracker.handedOver(record)
   partitions.viewChanged(changes.departed.map(({ id }) => id))
   topology.membersChanged.emit(changes)
   const follow = (): void => {
     topology.applyView()
+    for (const { id } of changes.handedOver) topology.losses.handedOver(id)
     topology.changed()
   }
   // This member has joined or is leaving, and its application may call it within the same turn.

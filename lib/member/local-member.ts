@@ -342,12 +342,13 @@ export class LocalMember implements Mesh {
     for (const life of lives) await life.resigned?.()
     await this.#finishCalls(untilMs)
     const handedOver = await partitions.handOver(untilMs)
+    const hasHandedOver = this.modules.store.size === 0
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates } = this.modules
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
-    await membership.leave(untilMs - this.#ports.clock.monotonic())
+    await membership.leave(untilMs - this.#ports.clock.monotonic(), hasHandedOver)
     return handedOver
   }
 

@@ -148,9 +148,9 @@ export class Membership {
     this.#step({ type: 'resign' })
   }
 
-  /** Tells all members that this one has left. Waits up to `timeoutMs` for their answers. */
-  async leave(timeoutMs: number): Promise<void> {
-    this.#step({ type: 'leave' })
+  /** Says goodbye, and waits up to `timeoutMs` for the answers. `hasHandedOver`: other members have all its records. */
+  async leave(timeoutMs: number, hasHandedOver: boolean): Promise<void> {
+    this.#step({ type: 'leave', hasHandedOver })
     await this.#waits.until(() => this.#protocol.isLeaveAcknowledged(), { timeoutMs })
   }
 

@@ -53,7 +53,7 @@ export type MembershipEvent =
   | { type: 'syncView'; peer: PeerId }
   /** `awaited`: a caller waits until other members hold the same view. `graceMs`: see `starvation.ts`. */
   | { type: 'tick'; awaited: boolean; graceMs: number }
-  | { type: 'leave' }
+  | { type: 'leave'; hasHandedOver: boolean }
   /** The last tick is `LEASE_MS` ago by the wall clock. The monotonic clock does not show a sleep of the machine. */
   | { type: 'lapsed' }
 
@@ -234,7 +234,7 @@ export class Protocol {
         this.#memberTable.graceMs = event.graceMs
         return this.#tick(event.awaited, nowMs)
       case 'leave':
-        return this.#leave(nowMs)
+        return this.#leave(event.hasHandedOver, nowMs)
       case 'lapsed':
         // The monotonic clock may have shown the same stall already.
         return this.#memberTable.stallEndedAtMs === nowMs ? undefined : this.#distrustSelf(nowMs)
@@ -428,8 +428,8 @@ export class Protocol {
     return true
   }
 
-  #leave(nowMs: number): void {
-    this.#updateSelf({ status: 'left' })
+  #leave(hasHandedOver: boolean, nowMs: number): void {
+    this.#updateSelf({ status: 'left', weight: hasHandedOver ? 0 : this.self.weight })
     this.#sendLeave(this.#memberTable.linked(), nowMs)
   }
 

@@ -129,6 +129,8 @@ export interface ViewChanges {
   readonly departed: readonly MemberRecord[]
   /** Those of the departed that have said no goodbye. */
   readonly lost: readonly MemberRecord[]
+  /** Those of the departed that have said goodbye without a weight: other members have all their records (PROTOCOL P6). */
+  readonly handedOver: readonly MemberRecord[]
   readonly joined: readonly MemberRecord[]
   /** Those of the joined that were lost, and whose process has gone on all the time. */
   readonly returned: readonly MemberRecord[]
@@ -139,9 +141,14 @@ export function changesBetween(before: View, after: View): ViewChanges {
     !isPresentIn(view, id) || view.get(id)?.instanceId !== instanceId
   const departed = before.present().filter(record => lacks(after, record))
   const joined = after.present().filter(record => lacks(before, record))
+  const hasHandedOver = ({ id, instanceId }: MemberRecord): boolean => {
+    const last = after.get(id)
+    return last?.status === 'left' && last.instanceId === instanceId && last.weight === 0
+  }
   return {
     departed,
     lost: departed.filter(({ id }) => after.get(id)?.status !== 'left'),
+    handedOver: departed.filter(hasHandedOver),
     joined,
     returned: joined.filter(({ id, instanceId }) => before.get(id)?.instanceId === instanceId)
   }

@@ -217,9 +217,7 @@ export const REPLICA_LAYOUTS = {
   flush: { backupAcks: count, untilMs: real },
   flushed: { acked: count, wanted: count },
   /** The sender has given its copies of these partitions up, and has room for them now. */
-  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') },
-  /** The sender is leaving, and other members have all its records. */
-  handedOver: {}
+  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
 } as const
 
 export type LoggedWrite = Fields<typeof REPLICA_LAYOUTS.fetched>['entries'][number]['writes'][number]

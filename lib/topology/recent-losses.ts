@@ -153,7 +153,7 @@ export class RecentLosses {
     this.#departures.set(id, { tables, atMs, isAfterStall })
   }
 
-  /** The peer is leaving, and other members have all its records. */
+  /** The peer has left, and other members have all its records. */
   handedOver(peer: PeerId): void {
     this.#departures.delete(peer)
     this.#answers.clear()

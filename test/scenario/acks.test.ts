@@ -6,7 +6,18 @@ import { Followers } from '../../lib/partition/state/followers.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keysHeldBy, rankedMembers } from './copied.ts'
-import { errorOf, formed, keyOf, mesh, primaryOfKey, times, type Watched, watch, withProducts } from './story.ts'
+import {
+  errorOf,
+  formed,
+  keyOf,
+  mesh,
+  primaryOfKey,
+  times,
+  type Watched,
+  watch,
+  weighing,
+  withProducts
+} from './story.ts'
 
 function startCluster(seed: number, size: number, options: Omit<CounterOptions, 'ttl'> = {}): Promise<Cluster> {
   return formed(size, {
@@ -174,6 +185,17 @@ describe('flush', () => {
       await t.run('1s')
       expect(await t.until(products(t, 0).flush())).toEqual({ acked })
     }
+  })
+
+  it('does not fail if it hears only from another member that a primary has handed its records over', async () => {
+    const t = await withProducts(4, 8237, {}, { options: weighing([0, 1, 1, 1]) })
+    await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
+    const left = mesh(t, 1).leave()
+    while (t.partsOf(1).membership.self.status !== 'leaving') await t.run(1)
+    t.cut([0], [1])
+    await t.until(left)
+    await t.run('1s')
+    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 1 })
   })
 
   it('asks the remaining members if a primary hands its records over while it waits', async () => {

@@ -2,6 +2,8 @@ import { describe, expect, it } from 'vitest'
 import { record } from '../../member-record.ts'
 import { only, receivers, sent, TestMember } from './test-member.ts'
 
+const LEAVE = { type: 'leave', hasHandedOver: false } as const
+
 describe('a link', () => {
   it('that comes up adds the peer to the view, is gossiped, and starts a view sync at once', () => {
     const t = new TestMember()
@@ -231,7 +233,7 @@ describe('all members agree', () => {
 describe('leaving', () => {
   it('is announced over every link, and this member does not refute it', () => {
     const t = TestMember.linkedTo('a', 'z')
-    const effects = t.step({ type: 'leave' })
+    const effects = t.step(LEAVE)
     expect(receivers(effects, 'news')).toEqual(['a', 'z'])
     expect(receivers(effects, 'ping')).toEqual(['a', 'z'])
     expect(sent(effects, 'news', 'a')).toMatchObject([{ records: [{ id: 'm', status: 'left', incarnation: 2 }] }])
@@ -243,7 +245,7 @@ describe('leaving', () => {
 
   it('is acknowledged when every linked member has answered, and is repeated until then', () => {
     const t = TestMember.linkedTo('a', 'z')
-    t.step({ type: 'leave' })
+    t.step(LEAVE)
     expect(t.protocol.isLeaveAcknowledged()).toBe(false)
     // A frame that was sent before the leave is no acknowledgement.
     t.heard('a')
@@ -262,10 +264,10 @@ describe('leaving', () => {
 
   it('needs no acknowledgement from members without a link', () => {
     const alone = new TestMember()
-    alone.step({ type: 'leave' })
+    alone.step(LEAVE)
     expect(alone.protocol.isLeaveAcknowledged()).toBe(true)
     const t = TestMember.linkedTo('a')
-    t.step({ type: 'leave' })
+    t.step(LEAVE)
     t.linkDown('a')
     expect(t.protocol.isLeaveAcknowledged()).toBe(true)
   })
@@ -286,7 +288,7 @@ describe('leaving', () => {
   it('ends all dials, inquiries and suspicions of the member that leaves', () => {
     const t = TestMember.linkedTo('a', 'b')
     t.pass(2_000, () => [...t.heard('a'), ...t.heard('b')])
-    t.step({ type: 'leave' })
+    t.step(LEAVE)
     const effects = [...t.linkDown('a'), ...t.pass(60_000)]
     expect(only(effects, 'dial')).toEqual([])
     expect(receivers(effects, 'probe')).toEqual([])
@@ -321,7 +323,7 @@ describe('a member that has just started', () => {
 
   it('keeps weight 0 if it leaves before it has joined', () => {
     const t = new TestMember({ weight: 0 })
-    t.step({ type: 'leave' })
+    t.step(LEAVE)
     expect(t.step({ type: 'weighed', change: { weight: 1, servesSinceMs: 5 } })).toEqual([])
     expect(t.protocol.self).toMatchObject({ status: 'left', weight: 0 })
   })
