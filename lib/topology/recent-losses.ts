@@ -187,8 +187,12 @@ export class RecentLosses {
   /** The losses in these partitions, for a new member that takes them. */
   lostIn(partitions: readonly number[]): LostHolders[] {
     const all: LostHolders[] = []
-    if (this.#recent().size + this.#told.size === 0) return all
-    for (const partition of partitions)
+    const tables = [...this.#recent().values()].flatMap(({ tables }) => tables)
+    const isLost = (id: PeerId): boolean => Number.isFinite(this.#lostAtMs(id))
+    // Each group of holders has the first two replicas, and mostly one of them is here.
+    const mayBeLost = (partition: number): boolean =>
+      this.#told.size > 0 || tables.some(table => table.replicas(partition).slice(0, 2).every(isLost))
+    for (const partition of partitions.filter(mayBeLost))
       for (let backups = 1; backups <= BACKUPS_MAX; backups++) {
         const lost = this.#lostHolders(partition, backups)
         if (lost !== undefined) all.push(lost)
