@@ -158,6 +158,9 @@ export class FailureDetector {
 
   /** Another member cannot reach the peer and asks this one to probe it. */
   handleProbe(requester: PeerId, peer: PeerId, nowMs: number): void {
+    // Without a link, the requester may have missed the goodbye. It would declare the peer dead.
+    const records = this.#memberTable.newsFor(peer)
+    if (records[0]?.status === 'left') this.#memberTable.send(requester, { type: 'news', records })
     const peerState = this.#memberTable.peerStates.get(peer)
     if (peerState?.isLinked !== true || peerState.probeDeadlines.size >= PROBES_MAX) {
       this.#memberTable.send(requester, { type: 'probed', peer, heard: false })

@@ -153,7 +153,7 @@ export class MemberTable {
     return wanted.map(record => this.toFields(record))
   }
 
-  /** The record of the peer, if it must refute it. */
+  /** The record of the peer, if it has departed. A peer that lives must refute it. */
   newsFor(peer: PeerId): MemberFields[] {
     const record = this.#view.get(peer)
     return record === undefined || isPresent(record) ? [] : [this.toFields(record)]

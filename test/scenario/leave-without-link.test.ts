@@ -4,7 +4,7 @@
  */
 import { expect, it, vi } from 'vitest'
 import { cluster } from '../../lib/testing.ts'
-import { keyOf, mesh, products, times, watch, withProducts } from './story.ts'
+import { keyOf, mesh, products, times, watch, weighing, withProducts } from './story.ts'
 
 const KEYS = times(100, i => `key-${i}`)
 
@@ -62,6 +62,19 @@ it('a member that leaves dials again, and others list it until it has handed eve
   t.heal()
   await t.run('2s')
   expect(left.value).toMatchObject({ remaining: { records: 0 } })
+})
+
+it('a member that has missed the goodbye does not declare the leaver dead', async () => {
+  const t = await withProducts(3, 5, {}, { options: weighing([0, 1, 1]) })
+  const statuses: string[] = []
+  mesh(t, 1).on('leave', ({ status }) => statuses.push(status))
+  t.cut([0], [1])
+  t.disconnect(0, 1)
+  await t.until(mesh(t, 0).leave())
+  t.crash(0)
+  t.heal()
+  await t.run('5s')
+  expect(statuses).toEqual(['left'])
 })
 
 it('a member that is cut off while it leaves does not take itself for the last one', async () => {
