@@ -160,7 +160,7 @@ export class StoreLog implements Log {
     if (verdict === 'both' && record !== undefined) {
       // A side that began without the value has not changed it, but written another one.
       const isOlder = record.stamp < terms.sinceStamp || other.record.stamp < terms.ownSinceStamp
-      const merged = isOlder ? undefined : this.mergeValues(record, other)
+      const merged = this.mergeValues(record, other, isOlder)
       if (merged !== undefined) return merged
       const isLater = record.stamp > other.record.stamp
       // An older value was written before the split, and the other side has not known it.
@@ -212,9 +212,9 @@ export class StoreLog implements Log {
   }
 
   /** Undefined if the later value stays. */
-  mergeValues(own: StoredRecord, { record: other, writes }: Entry): StoredRecord | undefined {
+  mergeValues(own: StoredRecord, { record: other, writes }: Entry, isOlder = false): StoredRecord | undefined {
     const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
-    const bytes = tags && this.#mergedValue(own, other)
+    const bytes = tags && this.#mergedValue(own, other, isOlder)
     if (tags === undefined || bytes === undefined) return undefined
     const { store, writeLog, meshClock, onMerged } = this.#deps
     const [shorter, longer] = freshUntil(other) > freshUntil(own) ? [own, other] : [other, own]
@@ -243,10 +243,11 @@ export class StoreLog implements Log {
   }
 
   /** The value that `merge` of the cache makes of two values that were written apart. */
-  #mergedValue(own: StoredRecord, other: StoredRecord): Uint8Array | undefined {
+  #mergedValue(own: StoredRecord, other: StoredRecord, isOlder: boolean): Uint8Array | undefined {
     const { catalog, meshClock, stats, throttledLog } = this.#deps
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
-    const { merge, codec, name, load } = catalog.definition(own.namespace) ?? {}
+    const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
+    if (isOlder && mergeOlder === undefined) return undefined
     // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
     if ([own, other].some(({ negative, isNews }) => negative || (load !== undefined && !isNews))) return undefined
     // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
@@ -263,7 +264,7 @@ export class StoreLog implements Log {
     })
     stats.mergesTotal++
     try {
-      const merged = merge(entryFor(own), entryFor(other))
+      const merged = isOlder ? mergeOlder?.(entryFor(earlier), entryFor(later)) : merge(entryFor(own), entryFor(other))
       disregard(merged)
       const bytes = codec.encode(merged, location)
       if (bytes.length <= VALUE_BYTES_MAX) return bytes

@@ -146,6 +146,8 @@ export interface CacheDefinition {
   readonly backupAcks: number
   /** Decides between two values from two sides of a split. Undefined means that the later one wins. */
   readonly merge: ((a: Entry<unknown>, b: Entry<unknown>) => unknown) | undefined
+  /** Decides if one value is from before the other side began (PROTOCOL P8). Without it, the later one wins. */
+  readonly mergeOlder?: (earlier: Entry<unknown>, later: Entry<unknown>) => unknown
   readonly tagsOf: ((value: unknown, key: Key) => readonly string[]) | undefined
   /** About how many keys exist. 0 means that there is no exists filter. */
   readonly existsKeys: number

@@ -25,7 +25,13 @@ export function existsFilter(modules: Modules): Feature {
 /** The cache with the exists filters of all other caches. Every member declares it. */
 function filterCacheDefinition(): CacheDefinition {
   const merge = (a: Entry<PartitionFilter>, b: Entry<PartitionFilter>): PartitionFilter => joined(a.value, b.value)
+  // The clocks of two meshes differ, and a `fill` may have read its keys early. So an older record may have other keys.
+  const mergeOlder = (earlier: Entry<unknown>, later: Entry<unknown>): unknown => {
+    const filter = later.value as PartitionFilter
+    // An unfilled record may stand in for a lost one. The older filter would deny the keys of that one.
+    return filter.bits === undefined ? filter : joined(filter, earlier.value as PartitionFilter)
+  }
   // An old filter from the disk would deny keys that were added in the last second.
   const options = { ttl: 'forever', near: false, persist: false, backupAcks: 'all', merge, regions: 'copy' } as const
-  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: NUMBERED })
+  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: NUMBERED, mergeOlder })
 }

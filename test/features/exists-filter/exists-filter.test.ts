@@ -464,3 +464,42 @@ it('two meshes that meet use the later `fill`, and deny no key that was added in
     expect((await withoutValue(t, index, times(200, missingKey))).length).toBeGreaterThan(190)
   }
 })
+
+describe('a member that starts cut off, and meets the mesh later', () => {
+  const [first, second] = [times(300, i => `first:${i}`), times(300, i => `second:${i}`)]
+
+  /** Member 0 has a filter. Member 1 takes itself for the whole mesh. */
+  async function apart(addedBefore: string[], clockAheadMs: number): Promise<Cluster> {
+    const t = cluster(2, { seed: 1371, start: declare([]), options: () => ({ tombstoneTtl: '10s' }) })
+    t.cut([0], [1])
+    t.restart(0, { clockAheadMs: 0 })
+    await t.run('10s')
+    await t.until(products(t, 0).exists.fill(['known']))
+    await t.until(products(t, 0).exists.add(addedBefore))
+    t.restart(1, { clockAheadMs })
+    await t.run('10s')
+    return t
+  }
+
+  it('denies no key that the mesh has added, although its clock is ahead', async () => {
+    const t = await apart(first, 30_000)
+    await t.until(products(t, 1).exists.fill(['known']))
+    await t.until(products(t, 0).exists.add(second))
+    t.heal()
+    await t.run('30s')
+    expect(await withoutValue(t, 1, [...first, ...second, 'unknown'])).toEqual(['unknown'])
+  })
+
+  it('denies no key that it has added to a record that is lost', { tags: ['long'] }, async () => {
+    const t = await apart([], 0)
+    await t.until(products(t, 1).exists.add(first))
+    // A full memory removes records too.
+    await t.until(products(t, 1).exists.clear())
+    await t.run('15s')
+    await t.until(products(t, 1).exists.add(second))
+    t.heal()
+    await t.run('30s')
+    expect(mesh(t, 0).members).toHaveLength(2)
+    expect(await withoutValue(t, 0, [...first, ...second])).toEqual([])
+  })
+})
