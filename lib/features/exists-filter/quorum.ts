@@ -13,8 +13,8 @@
  * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member
  * denies a key, while both sides exchange their records.
  *
- * Not promised: that this holds if a member needs more than `GRACE_MS` to notice a split. The same goes for two splits
- * so close together that the members count different ones as lost.
+ * Not promised: that this holds if a member needs more than `GRACE_MS` to notice a split. The same goes for members
+ * that change sides before all are back: each side may then count as the majority.
  */
 import type { MemberRecord } from '../../membership/view.ts'
 import type { PeerId } from '../../ports/transport.ts'
