@@ -260,6 +260,8 @@ describe.skipIf(isMissing)('the live page', () => {
     await last?.ask('leave')
     await page.locator('#events .mesh', { hasText: 'has gone' }).waitFor()
     await page.getByText('2 processes share').waitFor()
+    // The page may still show the process as leaving.
+    await page.locator('#members li').nth(2).waitFor({ state: 'detached' })
     expect(await page.locator('#members li').count()).toBe(2)
     await page.locator('#members-ring .gone').waitFor()
     const newcomer = startShop()
