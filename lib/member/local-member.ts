@@ -195,9 +195,9 @@ export class LocalMember implements Mesh {
   }
 
   protected async leaveWithin(deadlineMs: number): Promise<Remaining> {
-    const handedOver = await this.#handOver(deadlineMs)
+    const remaining = await this.#handOver(deadlineMs)
     await this.close()
-    return handedOver
+    return remaining
   }
 
   /** The gauges of a feature are 0 in a member without it. */
@@ -341,7 +341,7 @@ export class LocalMember implements Mesh {
     if (this.#settings.weight > 0) membership.resign()
     for (const life of lives) await life.resigned?.()
     await this.#finishCalls(untilMs)
-    const handedOver = await partitions.handOver(untilMs)
+    const remaining = await partitions.handOver(untilMs)
     const hasHandedOver = this.modules.store.size === 0
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates } = this.modules
@@ -349,7 +349,7 @@ export class LocalMember implements Mesh {
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
     await membership.leave(untilMs - this.#ports.clock.monotonic(), hasHandedOver)
-    return handedOver
+    return remaining
   }
 
   /** Ends this member. All later calls fail. */

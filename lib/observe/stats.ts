@@ -190,7 +190,7 @@ export interface Rebalanced {
   readonly bytes: number
 }
 
-/** Partitions that a leaving member has handed over. `left` counts those that no member took in time. */
+/** Partitions that a leaving member has handed over. `remaining` counts those that no member took in time. */
 export interface Remaining extends Rebalanced {
   readonly remaining: { readonly partitions: number; readonly records: number }
 }
