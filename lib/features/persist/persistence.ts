@@ -8,7 +8,8 @@
  * positions. So a new primary learns what each of them is worth, as after a split (`partition/state/partition.ts`).
  *
  * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
- * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
+ * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2). A new mesh
+ * takes the files of a late member only while it still has all of its tombstones.
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
@@ -124,7 +125,7 @@ export class Persistence {
     const replay = new Replay(this.#deps)
     try {
       const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
-      if (restored !== undefined) {
+      if (restored !== undefined && !this.#isTooLate(restored.last)) {
         await replay.end(restored.last.atMs)
         this.#know(replay)
         return restored
@@ -159,6 +160,12 @@ export class Persistence {
     const { topology } = this.#deps
     // Without a mesh that serves, both may be `Infinity`.
     return topology.isServed() && servesSinceMs === topology.servesSinceMs()
+  }
+
+  /** A new mesh has forgotten its first clears. Its start may seem early, if a member with a slow clock has served first. */
+  #isTooLate({ atMs }: DiskFrame): boolean {
+    const { topology, meshClock, store } = this.#deps
+    return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
   }
 
   /** Undefined if the mesh has gone on without this member. */

@@ -518,6 +518,50 @@ it('the files of a process are void if the mesh has gone on without it', async (
   expect(await countOf(t, 'value', keys)).toBe(0)
 })
 
+describe('a process that is late for a start of all', () => {
+  /** Only member 0 has the keys. The others start without it. */
+  async function lateFor(seed: number): Promise<{ t: Cluster; keys: string[] }> {
+    const t = await onDisks(3, seed, { backups: 0 }, { tombstoneTtl: '1m' })
+    const keys = keysOf(t, 0, 20)
+    await write(t, 'value', keys)
+    await t.run('2s')
+    killAll(t)
+    await t.run('2m')
+    await startAll(t, [1, 2])
+    return { t, keys }
+  }
+
+  it('brings its values along', async () => {
+    const { t, keys } = await lateFor(9414)
+    await t.run('30s')
+    await startAll(t, [0])
+    expect(await countOf(t, 'value', keys)).toBe(keys.length)
+  })
+
+  it('brings no value back after the mesh has forgotten a clear', async () => {
+    const { t, keys } = await lateFor(9415)
+    await t.until(products(t, 1).clear())
+    await t.run('70s')
+    await startAll(t, [0])
+    expect(await countOf(t, 'value', keys)).toBe(0)
+  })
+
+  it('is not too late because the clock of the first process is behind', async () => {
+    const t = await onDisks(3, 9416, { backups: 0 }, { tombstoneTtl: '30s' })
+    const keys = keysOf(t, 0, 20)
+    await write(t, 'value', keys)
+    await t.run('2s')
+    killAll(t)
+    t.diskOf(2).removeFiles()
+    t.restart(2, { clockAheadMs: -40_000 })
+    await t.run('4s')
+    // Its files move the clock of the mesh ahead.
+    await startAll(t, [1])
+    await startAll(t, [0])
+    expect(await countOf(t, 'value', keys)).toBe(keys.length)
+  })
+})
+
 it('a process that crashes soon after a start of all does not read its older files again', async () => {
   const t = await onDisks(3, 9413)
   await write(t, 'value')
