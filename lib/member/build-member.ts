@@ -170,7 +170,7 @@ function tableChanged({ primary, partitions, near, lives }: Modules, change: Par
   if (change.lost.length > 0) primary.lose(new Set(change.lost))
   partitions.tableChanged(change)
   if (change.after !== change.before) near.tableChanged()
-  for (const life of lives) life.tableChanged?.()
+  for (const life of lives) life.tableChanged?.(change.lost)
 }
 
 function viewChanged(modules: Modules, before: View, after: View): void {

@@ -33,8 +33,8 @@ export interface Life {
   serving?(): Promise<void>
   /** The partitions hear of the view after this. */
   viewChanged?(view: View): void
-  /** Partitions have other primaries, and have begun to move. */
-  tableChanged?(): void
+  /** Partitions have other primaries, and have begun to move. This member was primary of the `lost` ones. */
+  tableChanged?(lost: readonly number[]): void
   /** False while no member may take another weight (PROTOCOL P5). */
   allowsWeight?(): boolean
   gauges?(): Partial<Gauges>

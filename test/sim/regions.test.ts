@@ -30,9 +30,9 @@ function expectFound(promise: RegExp, aimed: Partial<RegionKnobs> = {}): Promise
 describe('random histories of regions find', { tags: ['long'] }, () => {
   it('a new primary that takes unsent changes for told', async () => {
     const { heard } = RegionFollower.prototype
-    plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, notice) {
+    plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, peer, notice) {
       const positions = notice.positions.map(told => ({ ...told, position: told.position + 1_000 }))
-      heard.call(this, { ...notice, positions })
+      heard.call(this, peer, { ...notice, positions })
     })
     await expectFound(/regions converge|merged carts keep all items/)
   })

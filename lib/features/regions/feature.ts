@@ -36,7 +36,7 @@ function lifeOf(all: Regions): Life {
   return {
     joined: () => all.start().then(() => undefined),
     serving: () => all.told(),
-    tableChanged: () => all.handedOver(),
+    tableChanged: lost => all.handedOver(lost),
     needsPrimary: () => all.isLastToTell,
     gauges: () => ({ regionLagMs: all.lagMs, regionPartitionsWaiting: all.waiting }),
     report: () => ({ regions: all.lags }),

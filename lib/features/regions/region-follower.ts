@@ -14,7 +14,7 @@
  */
 import { NO_TAGS } from '../../codec/tags.ts'
 import type { Partitions } from '../../partition/partitions.ts'
-import { forkOf, type History } from '../../partition/state/history.ts'
+import { forkOf, type History, lastEpoch } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
@@ -220,9 +220,13 @@ export class RegionFollower {
   }
 
   forgotten(partition: number, namespaces: readonly string[]): void {
-    this.#forgotten.set(partition, [...new Set([...this.#forgottenIn(partition), ...namespaces])])
+    this.#addForgotten(partition, namespaces)
     this.#unannounced.add(partition)
     this.grown(partition)
+  }
+
+  #addForgotten(partition: number, namespaces: readonly string[]): void {
+    this.#forgotten.set(partition, [...new Set([...this.#forgottenIn(partition), ...namespaces])])
   }
 
   #forgottenIn(partition: number): readonly string[] {
@@ -292,17 +296,24 @@ export class RegionFollower {
     this.#unannounced.add(partition)
   }
 
-  /** The positions of this primary that have changed since the last call, or all of them. */
+  /** The next primary may have missed these positions. If it passes them on at once, so would all later ones. */
+  handedOver(partitions: readonly number[]): void {
+    for (const partition of partitions) this.#unannounced.add(partition)
+  }
+
+  /** The unannounced positions of the logs that this member has led last, or all of them. */
   positions(isForNewcomer = false): readonly Position[] {
     if (this.awaitsCaches) return []
+    const { partitions, topology } = this.#deps
     const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
     const positions: Position[] = []
     for (const partition of all) {
+      // A partition that moves has no primary for a while. So the last one tells, until it follows the next one.
+      if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) continue
       const position = this.#completeUpTo(partition)
       const forgotten = this.#forgottenIn(partition)
-      if ((position === 0 && forgotten.length === 0) || !this.#deps.partitions.isTaken(partition)) continue
       // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
-      const epoch = this.#deps.partitions.historyOf(partition).findLast(({ from }) => from < position)
+      const epoch = this.#histories[partition]?.findLast(({ from }) => from < position)
       if (epoch !== undefined)
         positions.push({ partition, epoch: epoch.stamp, member: epoch.member, position, forgotten })
       else if (forgotten.length > 0) positions.push({ partition, epoch: 0, member: '', position: 0, forgotten })
@@ -311,9 +322,9 @@ export class RegionFollower {
     return positions
   }
 
-  /** The primary of these partitions has told its positions. They count for the region that serves since `sinceMs`. */
-  heard({ sinceMs, positions, tombstones }: MessageOf<'regionPositions'>): void {
-    const { partitions } = this.#deps
+  /** A primary or a previous one has told its positions. They count for the region that serves since `sinceMs`. */
+  heard(peer: PeerId, { sinceMs, positions, tombstones }: MessageOf<'regionPositions'>): void {
+    const { partitions, topology } = this.#deps
     this.#addClears(tombstones)
     this.servesSince(sinceMs)
     if (sinceMs < this.#sinceMs) return
@@ -327,8 +338,9 @@ export class RegionFollower {
       } else {
         this.#positions[partition] = position
         this.#histories[partition] = history
-        if (forgotten.length > 0) this.#forgotten.set(partition, forgotten)
-        else this.#forgotten.delete(partition)
+        // A previous primary does not know what its successor has forgotten.
+        if (topology.primaryOf(partition) === peer) this.#forgotten.delete(partition)
+        if (forgotten.length > 0) this.#addForgotten(partition, forgotten)
       }
     }
   }

@@ -107,7 +107,7 @@ export class Regions implements NewsReader {
     partitions.lost.on(({ record }) => this.#lost(record))
     links.contactUp.on(() => this.#look())
     links.up.on(({ peer }) => this.#tellPositions([peer], true))
-    links.listen(['regionPositions'], (_, notice) => this.#followerOf(notice.region)?.heard(notice))
+    links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.heard(peer, notice))
   }
 
   /** The record that has won may be no news, such as a loaded value. With copies, some region tells it (PROTOCOL R3). */
@@ -245,7 +245,8 @@ export class Regions implements NewsReader {
   }
 
   /** Partitions have another primary. It must know how much of them the other regions have. */
-  handedOver(): void {
+  handedOver(lost: readonly number[]): void {
+    for (const follower of this.#followers) follower.handedOver(lost)
     this.#tellPositions(this.#deps.links.peers())
     this.#look()
   }

@@ -4,6 +4,7 @@ import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Exists } from '../../../lib/api/exists.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
+import { RegionFollower } from '../../../lib/features/regions/region-follower.ts'
 import { FollowerStream } from '../../../lib/partition/follower-stream.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { namespaceOf } from '../../../lib/topology/cache-definition.ts'
@@ -300,6 +301,31 @@ it('three regions hear of two clears that follow each other closely', async () =
   }
 })
 
+it.each([false, true])(
+  'a primary that has missed a position gets it with the partition, and tells nothing again; link breaks: %s',
+  async isBroken => {
+    const { t } = await twoRegions(63)
+    const sent = (): number => EU.reduce((sum, index) => sum + mesh(t, index).stats().regionChangesSentTotal, 0)
+    // A newcomer misses positions in this way if it joins between two moves.
+    const heard = vi.spyOn(RegionFollower.prototype, 'heard').mockImplementation(() => {})
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+    await t.run('6s')
+    if (!isBroken) heard.mockRestore()
+    const [before, { topology }] = [sent(), t.partsOf(0)]
+    watch(t, mesh(t, 0).leave())
+    while (topology.table().partitionsOf(topology.self).length > 0) await t.world.run(0.05)
+    if (isBroken) {
+      t.cut([0], [1, 2])
+      for (const next of [1, 2]) t.disconnect(0, next)
+      await t.run('50ms')
+      heard.mockRestore()
+      t.heal()
+    }
+    await t.run('5s')
+    expect([mesh(t, 0).state, before, sent()]).toEqual(['left', KEYS.length, KEYS.length])
+  }
+)
+
 describe('a cut between two regions', () => {
   it('stops nobody, and ends with equal values', async () => {
     const { t, write, read } = await twoRegions(6)
@@ -382,6 +408,27 @@ describe('a cut between two regions', () => {
     await t.until(products(t, 0).deleteMany(times(300, i => `other ${i}`)))
     await t.run('2s')
     if (end === 'leave') await t.until(mesh(t, 1).leave())
+    t.crash(1)
+    await t.run('5s')
+    t.heal()
+    await t.run('10s')
+    expect(await read(3)).toEqual([2])
+  })
+
+  it('may cost such tombstones and their primary, although a previous one tells its old positions late', async () => {
+    const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
+    await read(3)
+    t.cut(EU, US)
+    write(KEYS, 2)
+    await t.until(products(t, 0).deleteMany(KEYS))
+    await t.until(products(t, 0).deleteMany(times(300, i => `other ${i}`)))
+    const { heard } = RegionFollower.prototype
+    vi.spyOn(RegionFollower.prototype, 'heard').mockImplementation(function (this: RegionFollower, peer, notice) {
+      heard.call(this, peer, notice)
+      const positions = notice.positions.map(told => ({ ...told, forgotten: [] }))
+      heard.call(this, 'previous-primary', { ...notice, positions })
+    })
+    await t.run('2s')
     t.crash(1)
     await t.run('5s')
     t.heal()
