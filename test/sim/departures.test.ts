@@ -1,5 +1,7 @@
 import { expect, it } from 'vitest'
+import { NO_BYTES } from '../../lib/base/bytes.ts'
 import { Broadcast } from '../../lib/client/broadcast.ts'
+import { SentRecords } from '../../lib/partition/grown-records.ts'
 import { Topology } from '../../lib/topology/topology.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
@@ -19,6 +21,19 @@ it('random departures find a list of keys that gives up before a lost machine is
   })
   const knobs = { departure: 'powerLoss', deploy: 'none', hasRegion: false } as const
   await expectFoundIn(seed => runDepartures(seed, { knobs }), /no call fails: the size/)
+})
+
+it('random departures find a primary that sends a backup no new end of a list', { tags: ['long'] }, async () => {
+  const { shortened } = SentRecords.prototype
+  plant(SentRecords.prototype, 'shortened', function (this: SentRecords, whole) {
+    const part = shortened.call(this, whole)
+    const entries = part.entries.map(entry =>
+      entry.base === undefined ? entry : { ...entry, record: { ...entry.record, bytes: NO_BYTES } }
+    )
+    return { ...part, entries }
+  })
+  const knobs = { departure: 'crash', deploy: 'oldFirst', hasRegion: false } as const
+  await expectFoundIn(seed => runDepartures(seed, { knobs }), /each push counts once/)
 })
 
 it('random departures find a new primary that gives up a member that leaves as soon as their link is down', {

@@ -3,7 +3,7 @@
  * The applications of all others go on calling. The other histories accept most failed calls, because they have worse
  * faults.
  *
- * No call fails, no key is missing, and each `add` counts once. A second region hears of each change, and is heard. If
+ * No call fails, no key is missing, and each `add` and each push counts once. A second region hears of each change, and is heard. If
  * the members of a deploy leave, no call is slow and no stored key is loaded. While a member leaves, each read of its
  * keys finds the last write. That holds although the member has a short fault just when it gives its partitions up.
  */
@@ -15,6 +15,9 @@ import { Violation } from './checkers/checker.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = times(60, i => `key-${i}`)
+const LISTS = KEYS.slice(0, 4)
+/** Backups get only the new end of a list with more than 8 KB. */
+const FIRST_ITEM = 'x'.repeat(10_000)
 const DEPARTS_AT_MS = 500
 const CALLS_END_MS = 5_000
 const DEPLOY_MS_MAX = 20_000
@@ -59,6 +62,7 @@ type Call = (member: Mesh, key: string) => Promise<unknown>
 function declare(member: Mesh, origin: () => Promise<void>): void {
   member.cache('kept', { ttl: '1h', regions: false })
   member.cache('followed', { ttl: '1h', regions: false })
+  member.cache('lists', { ttl: '1h', regions: false, backupAcks: 1 })
   member.cache('copied', { ttl: '1h', regions: 'copy', backupAcks: 1 })
   member.cache('cleared', { ttl: '1h', staleWhileRevalidate: '1m', load: () => origin().then(() => 1) })
   member.cache('through', { ttl: '1h', store: origin })
@@ -66,6 +70,7 @@ function declare(member: Mesh, origin: () => Promise<void>): void {
 }
 
 const keptOf = (member: Mesh) => member.cache<number>('kept')
+const listsOf = (member: Mesh) => member.cache('lists')
 const hitsOf = (member: Mesh) => member.counter('hits', { ttl: '1h', backupAcks: 1 })
 
 const CALLS: Readonly<Record<string, Call>> = {
@@ -108,6 +113,7 @@ class DepartureHistory implements History {
   readonly #far: readonly number[]
   readonly #calls: { readonly index: number; readonly ended: Promise<unknown> }[] = []
   readonly #added = new Map<string, number>()
+  readonly #pushed = new Map(LISTS.map(key => [key, [FIRST_ITEM]]))
   readonly #copied = new Set<string>()
   #violation: Violation | undefined
 
@@ -153,6 +159,7 @@ class DepartureHistory implements History {
     const t = this.#t
     await t.run('6s')
     await t.until(keptOf(mesh(t, 0)).setMany(KEYS.map(key => [key, 1])))
+    for (const key of LISTS) await t.until(listsOf(mesh(t, 0)).apply(key, 'RPUSH', FIRST_ITEM))
     await t.run('1s')
     const trouble = watch(
       t,
@@ -183,6 +190,10 @@ class DepartureHistory implements History {
     for (const [key, added] of this.#added) {
       const count = await hitsOf(near).get(key)
       if (count !== added) this.#broke('each add counts once', `${key} has ${count} of ${added}`)
+    }
+    for (const [key, pushed] of this.#pushed) {
+      const items = (await listsOf(near).apply(key, 'LRANGE', 0, -1)).map(String)
+      if (`${items.sort()}` !== `${pushed.sort()}`) this.#broke('each push counts once', `${key} differs`)
     }
     for (const member of [near, ...this.#far.map(index => mesh(this.#t, index))]) {
       const wrong = new Set(this.#copied)
@@ -287,7 +298,8 @@ class DepartureHistory implements History {
   #callAny(): void {
     const roll = this.#random.float()
     if (roll < 0.1) this.#call(...this.#pick(Object.entries(CALLS_OF_ALL_KEYS)))
-    else if (roll < 0.8) this.#call(...this.#pick(Object.entries(CALLS)))
+    else if (roll < 0.65) this.#call(...this.#pick(Object.entries(CALLS)))
+    else if (roll < 0.8) this.#call('acknowledged push', member => this.#push(member))
     else if (roll < 0.9 || !this.#isGraceful) this.#call('acknowledged add', (member, key) => this.#add(member, key))
     else if (roll < 0.93) this.#call('flush', member => keptOf(member).flush())
     else this.#call('getOrSet', (member, key) => keptOf(member).getOrSet(key, () => this.#loaded(key)))
@@ -300,6 +312,12 @@ class DepartureHistory implements History {
   async #add(member: Mesh, key: string): Promise<void> {
     this.#added.set(key, (this.#added.get(key) ?? 0) + 1)
     await hitsOf(member).add(key)
+  }
+
+  async #push(member: Mesh): Promise<void> {
+    const [key, item] = [this.#pick(LISTS), `item-${this.#calls.length}`]
+    this.#pushed.get(key)?.push(item)
+    await listsOf(member).apply(key, 'RPUSH', item)
   }
 
   #loaded(key: string): number {
