@@ -10,6 +10,8 @@ const ALONE = [
   'test/docs/ways.test.ts',
   'test/unit/adapters/{data-thread,timers}.test.ts',
   'test/unit/integrations/cli/join.test.ts',
+  // The async context of its queries cannot be ended (`async-context.ts`).
+  'test/unit/integrations/drizzle.test.ts',
   'test/property/{codec-values-without-native,byte-queue}.test.ts',
   'test/conformance/backpressure.test.ts'
 ]

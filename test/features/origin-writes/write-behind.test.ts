@@ -1,4 +1,3 @@
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
@@ -7,6 +6,7 @@ import { FencingTokens } from '../../../lib/features/origin-writes/fencing-token
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
 import { WriteHandler } from '../../../lib/primary/write-handler.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { asyncContext } from '../../async-context.ts'
 import { keysHeldBy } from '../../scenario/copied.ts'
 import { Rows } from '../../scenario/rows.ts'
 import {
@@ -88,7 +88,7 @@ describe('write-behind', () => {
   })
 
   it('calls the store outside the async context of the write, with rising versions', async () => {
-    const requests = new AsyncLocalStorage<string>()
+    const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(3002, {
       store: (_key, _value, { version }) => void seen.push(requests.getStore(), version)
@@ -104,7 +104,7 @@ describe('write-behind', () => {
   })
 
   it('calls the store outside the async context of a read that waits for it', async () => {
-    const requests = new AsyncLocalStorage<string>()
+    const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(3007, { store: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 1)

@@ -1,4 +1,3 @@
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
@@ -7,6 +6,7 @@ import { Reads } from '../../../lib/client/reads.ts'
 import { WriteClient } from '../../../lib/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
+import { asyncContext } from '../../async-context.ts'
 import { loseLinksTo } from '../../scenario/copied.ts'
 import { Rows } from '../../scenario/rows.ts'
 import {
@@ -109,7 +109,7 @@ describe('write-through', () => {
   })
 
   it('calls the store in the async context of the write', async () => {
-    const requests = new AsyncLocalStorage<string>()
+    const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(2003, { store: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 0)

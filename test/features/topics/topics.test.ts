@@ -2,7 +2,6 @@
  * Topics: each listening member gets each message at most once, even if gossip is lost, doubled or out of order.
  * A faulty listener or publisher does not harm the others.
  */
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it, vi } from 'vitest'
 import type { Member } from '../../../lib/api/member.ts'
 import { ByteWriter } from '../../../lib/base/bytes.ts'
@@ -13,6 +12,7 @@ import { WIRE_VERSION_MIN } from '../../../lib/rpc/frame.ts'
 import { TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/rpc/gossip-messages.ts'
 import { Process } from '../../../lib/sim/world.ts'
 import type { Cluster } from '../../../lib/testing.ts'
+import { asyncContext } from '../../async-context.ts'
 import { formed, mesh, times } from '../../scenario/story.ts'
 
 interface Price {
@@ -202,7 +202,7 @@ describe('a publisher', () => {
 
   it('hears itself in a mesh of one, outside the async context of the call', async () => {
     const t = await formed(1, { seed: 7012 })
-    const request = new AsyncLocalStorage<string>()
+    const request = asyncContext()
     const received: unknown[] = []
     topic(t, 0).on((message, { self }) => received.push([message, self, request.getStore()]))
     await request.run('ada', () => {
