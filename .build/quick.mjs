@@ -9,6 +9,7 @@ import { existsSync, readFileSync } from 'node:fs'
 /** For each folder of `lib`, the tests that say most about it, beside its unit tests. `test/tidy.test.ts` checks the list. */
 const TESTS = JSON.parse(readFileSync(new URL('scenarios.json', import.meta.url), 'utf8'))
 const ALWAYS = ['test/tidy.test.ts', 'test/docs']
+const PROJECTS = ['--project', 'inside', '--project', 'few-partitions']
 
 const git = (...args) => execFileSync('git', args, { encoding: 'utf8' }).split('\n').filter(Boolean)
 const uncommitted = [...git('diff', '--name-only', 'HEAD'), ...git('ls-files', '--others', '--exclude-standard')]
@@ -28,7 +29,7 @@ const chosen = new Set([...ALWAYS, ...tests])
 for (const [command, ...args] of [
   ['biome', 'ci', ...changed.filter(file => /\.(ts|json)$/.test(file) && existsSync(file))],
   ['tsc', '--noEmit', '-p', 'tsconfig.json'],
-  ['vitest', 'run', '--config', 'test/vitest.config.ts', '--project', 'inside', '--tags-filter', '!long', ...chosen]
+  ['vitest', 'run', '--config', 'test/vitest.config.ts', ...PROJECTS, '--tags-filter', '!long', ...chosen]
 ]) {
   const { status } = spawnSync('npx', [command, ...args], { stdio: 'inherit' })
   if (status !== 0) process.exit(1)

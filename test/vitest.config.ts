@@ -19,6 +19,18 @@ const ALONE = [
 /** These stories run once more, with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
+/** Each `fill` of an exists filter changes a record in each partition twice, and these tests make over a hundred of them. */
+const WITH_FEW_PARTITIONS = ['test/features/exists-filter/{exists-filter,histories}.test.ts']
+
+/** An eighth of the partitions. A `fill` still needs more than one batch of changes. */
+const FEW_PARTITIONS: Plugin = {
+  name: 'few-partitions',
+  transform: {
+    filter: { id: /\/lib\/placement\/hash\.ts$/ },
+    handler: code => ({ code: code.replace(/(?<=const PARTITIONS = )\w+/, '$& / 8'), map: null })
+  }
+}
+
 /**
  * Members under test warn on purpose. Simulated ones live for a moment, and a large heap collects most of them young. Each
  * story takes other paths, so V8 compiles all the time. With less inlining, that is cheaper.
@@ -94,7 +106,7 @@ export default defineConfig({
         test: {
           name: 'inside',
           include: ['test/**/*.test.ts'],
-          exclude: ALONE,
+          exclude: [...ALONE, ...WITH_FEW_PARTITIONS],
           maxWorkers: WORKERS,
           // A new process for each file takes a third of the processor time. So files share the loaded modules, and no
           // test may leave them changed.
@@ -114,6 +126,17 @@ export default defineConfig({
           isolate: false,
           execArgv: FOR_SIMULATORS,
           setupFiles: ['test/without-features.ts']
+        }
+      },
+      {
+        extends: true,
+        plugins: [FEW_PARTITIONS],
+        test: {
+          name: 'few-partitions',
+          include: WITH_FEW_PARTITIONS,
+          maxWorkers: WORKERS,
+          isolate: false,
+          execArgv: FOR_SIMULATORS
         }
       },
       {
