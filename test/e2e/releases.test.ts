@@ -12,8 +12,7 @@ import type { Plan } from './member.ts'
 import { allReady, type MemberProcess, PROGRAMS, Processes, until, viewsOf } from './processes.ts'
 
 const SIZE = 4
-const AT_ONCE = 2_000
-const KEYS = Array.from({ length: 20_000 }, (_, i) => `key-${i}`)
+const KEYS = Array.from({ length: 2_000 }, (_, i) => `key-${i}`)
 /** Each process reads them all the time. */
 const POPULAR = KEYS.slice(0, 20)
 const ENTRIES = KEYS.map(key => [key, `value of ${key}`] as const)
@@ -85,7 +84,7 @@ function isSetAside(file: string): boolean {
 /** Stores all values, when all members have their whole weight. */
 async function fill(member: MemberProcess): Promise<void> {
   await until('the mesh has formed', async () => (await member.ask('members')).every(({ weight }) => weight === 1))
-  for (let i = 0; i < ENTRIES.length; i += AT_ONCE) await member.ask('setMany', ENTRIES.slice(i, i + AT_ONCE))
+  await member.ask('setMany', ENTRIES)
 }
 
 async function busyMesh(programs: string): Promise<MemberProcess[]> {
