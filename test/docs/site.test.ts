@@ -9,17 +9,16 @@ import { existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSy
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { promisify } from 'node:util'
-import { type Browser, chromium, type Page } from 'playwright-core'
+import type { Browser, Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { CHROMIUM, launch, newPage } from '../browser.ts'
 import { pagesOf } from '../pages.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
 const PICTURES = join(ROOT, '.artifacts/site')
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium'
 const BASE = '/mesh/'
 /** No server runs there. The test answers all requests with the files of the site. */
 const ORIGIN = 'http://site.test'
-const WAIT_MS = 120_000
 const SCREENS = [
   [1440, 'light'],
   [390, 'dark']
@@ -84,13 +83,12 @@ describe.skipIf(isMissing)('in a browser', () => {
   let browser: Browser
 
   beforeAll(async () => {
-    browser = await chromium.launch({ executablePath: CHROMIUM })
+    browser = await launch()
   })
   afterAll(() => browser.close())
 
   async function open(name: string, width: number, colorScheme: 'light' | 'dark' = 'light'): Promise<Page> {
-    const page = await browser.newPage({ viewport: { width, height: 900 }, colorScheme })
-    page.setDefaultTimeout(WAIT_MS)
+    const page = await newPage(browser, { viewport: { width, height: 900 }, colorScheme })
     page.on('pageerror', error => problems.push(String(error)))
     page.on('console', message => message.type() === 'error' && problems.push(message.text()))
     await page.route('**', route => {

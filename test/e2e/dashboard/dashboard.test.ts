@@ -10,18 +10,15 @@ import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
-import { type Browser, chromium, type Page } from 'playwright-core'
+import type { Browser, Page } from 'playwright-core'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { CHROMIUM, launch, newPage, WAIT_MS } from '../../browser.ts'
 import { AskedProcess } from '../asked.ts'
 import { PROGRAMS, plainEnv } from '../processes.ts'
 import { crowdedSample } from './crowd.ts'
 import type { ShopCommands } from './shop.ts'
 
-/** `.ci/run` installs it. Without it, these tests are skipped on the machine of a contributor. */
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium'
 const PICTURES = resolve(import.meta.dirname, '../../../.artifacts/dashboard')
-/** A page that hangs fails the test after this time. A busy machine may take long to draw it. */
-const WAIT_MS = 120_000
 const READERS = '1,000 readers want one missing key'
 
 const isMissing = !existsSync(CHROMIUM)
@@ -49,8 +46,7 @@ describe.skipIf(isMissing)('the live page', () => {
   }
 
   async function open(options: Parameters<Browser['newPage']>[0]): Promise<Page> {
-    const opened = await browser.newPage(options)
-    opened.setDefaultTimeout(WAIT_MS)
+    const opened = await newPage(browser, options)
     opened.on('pageerror', error => problems.push(String(error)))
     opened.on('console', message => {
       // The browser logs by itself that an action has failed, and that a visitor has not shown the word.
@@ -70,7 +66,7 @@ describe.skipIf(isMissing)('the live page', () => {
     await Promise.all(shops.map(shop => shop.ask('readForEver')))
     address = await first.ask('openPage')
     expect(others.length).toBe(2)
-    browser = await chromium.launch({ executablePath: CHROMIUM })
+    browser = await launch()
     page = await open({ viewport: { width: 1440, height: 900 } })
   })
 
@@ -87,8 +83,7 @@ describe.skipIf(isMissing)('the live page', () => {
 
   it('asks others for the word, which the command line prints', async () => {
     for (const width of [1440, 390]) {
-      const opened = await browser.newPage({ viewport: { width, height: 900 } })
-      opened.setDefaultTimeout(WAIT_MS)
+      const opened = await newPage(browser, { viewport: { width, height: 900 } })
       expect((await opened.goto(address.replace(/#.*/, '')))?.status()).toBe(403)
       await opened.screenshot({ path: join(PICTURES, `locked-${width}.png`) })
       expect(await opened.evaluate(FAINT_TEXTS)).toEqual([])
@@ -198,8 +193,7 @@ describe.skipIf(isMissing)('the live page', () => {
   })
 
   it('counts 100 members by host, and names those that differ', async () => {
-    const opened = await browser.newPage({ viewport: { width: 1440, height: 900 } })
-    opened.setDefaultTimeout(WAIT_MS)
+    const opened = await newPage(browser, { viewport: { width: 1440, height: 900 } })
     opened.on('pageerror', error => problems.push(String(error)))
     const body = `event: sample\ndata: ${JSON.stringify(crowdedSample())}\n\n`
     await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
@@ -216,8 +210,7 @@ describe.skipIf(isMissing)('the live page', () => {
   })
 
   async function phoneWith(sample: object): Promise<Page> {
-    const opened = await browser.newPage({ reducedMotion: 'reduce', viewport: { width: 375, height: 800 } })
-    opened.setDefaultTimeout(WAIT_MS)
+    const opened = await newPage(browser, { reducedMotion: 'reduce', viewport: { width: 375, height: 800 } })
     const body = `event: sample\ndata: ${JSON.stringify(sample)}\n\n`
     await opened.route('**/events', route => route.fulfill({ contentType: 'text/event-stream', body }))
     await opened.goto(address)

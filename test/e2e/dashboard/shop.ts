@@ -10,7 +10,7 @@ import { obey } from '../answers.ts'
 
 const PRODUCTS = 2_000
 const READS_AT_ONCE = 12
-const PAUSE_MS = 10
+const PAUSE_MS = 100
 
 export type ShopCommands = typeof commands
 
