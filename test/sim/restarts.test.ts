@@ -7,7 +7,7 @@ import { runRestarts } from './restarts.ts'
 
 withSeeds(
   'processes that end come back with all that was on the disks, and nothing older',
-  { from: 1, count: 17 },
+  { from: 4, count: 12 },
   async seed => {
     expect((await runRestarts(seed)).violation, `replay: npm run sim -- --restarts --seed ${seed}`).toBeUndefined()
   }

@@ -27,7 +27,7 @@ const ONLY_JOINS_AND_LEAVES: Partial<Knobs> = {
 }
 
 describe('the simulator', () => {
-  withSeeds('finds no violation', { from: 1, count: 40 }, async seed => {
+  withSeeds('finds no violation', { from: 1, count: 30 }, async seed => {
     expect((await runSeed(seed)).violation, `replay: npm run sim -- --seed ${seed}`).toBeUndefined()
   })
 

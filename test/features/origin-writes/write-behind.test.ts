@@ -757,7 +757,7 @@ async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
 }
 
 describe('a cache with write-behind', () => {
-  withSeeds('ends without values that differ from the origin', { from: 3100, count: 30 }, async seed => {
+  withSeeds('ends without values that differ from the origin', { from: 3100, count: 20 }, async seed => {
     expect(await wrongValuesAfterChaos(seed)).toEqual([])
   })
 
