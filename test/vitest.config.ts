@@ -16,7 +16,7 @@ const ALONE = [
   'test/conformance/backpressure.test.ts'
 ]
 
-/** These stories run once more, with members that have no feature. So the core stands alone. */
+/** These stories run once more, with few partitions and with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
 /** Each `fill` of an exists filter changes a record in each partition twice, and these tests make over a hundred of them. */
@@ -119,6 +119,7 @@ export default defineConfig({
       },
       {
         extends: true,
+        plugins: [FEW_PARTITIONS],
         test: {
           name: 'core',
           include: CORE,
