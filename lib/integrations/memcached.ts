@@ -8,7 +8,7 @@ import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { answer } from './memcached/commands.ts'
 import { Input } from './memcached/input.ts'
-import { type Door, isCutOff, openDoor } from './redis/listen.ts'
+import { type Client, type Door, isCutOff, openDoor } from './redis/listen.ts'
 import { type Database, DOOR_CACHE, type StoredKey } from './redis/session.ts'
 import { Turns } from './redis/turns.ts'
 
@@ -36,23 +36,35 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
       "Expected the Memcached door to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...DOOR_CACHE, ...cacheOptions })
-  return openDoor({ path, port, host }, socket => void serve(socket, cache))
+  return openDoor({ path, port, host }, socket => clientOf(socket, cache))
 }
 
-async function serve(socket: Socket, cache: Database): Promise<void> {
+function clientOf(socket: Socket, cache: Database): Client {
   const input = new Input(socket)
   const turns = new Turns()
   const send = (reply: Buffer | string) => new Promise(resolve => socket.write(reply, resolve))
-  try {
+  let isAnswering = false
+  let isDoorClosing = false
+  const serve = async (): Promise<void> => {
     for (let line = await input.line(); line !== undefined && !isCutOff(socket); line = await input.line()) {
+      if (isDoorClosing) continue
+      isAnswering = true
       const reply = await answer(cache, line, input)
       if (reply === undefined) break
       if (reply.length > 0) await send(reply)
+      isAnswering = false
+      if (isDoorClosing) socket.end()
       if (turns.isOver) await turns.next()
     }
-  } catch (error) {
-    // The client has gone, or has sent more than a line may have.
-    await send(`CLIENT_ERROR ${(error as Error).message}\r\n`)
   }
-  socket.destroySoon()
+  void serve()
+    // The client has gone, or has sent more than a line may have.
+    .catch((error: Error) => send(`CLIENT_ERROR ${error.message}\r\n`))
+    .then(() => socket.destroySoon())
+  return {
+    end: () => {
+      isDoorClosing = true
+      if (!isAnswering) socket.end()
+    }
+  }
 }

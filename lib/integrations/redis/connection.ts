@@ -12,7 +12,7 @@
 import type { Socket } from 'node:net'
 import { keyUseOf } from './commands.ts'
 import { ClientSession } from './execute.ts'
-import { isCutOff } from './listen.ts'
+import { type Client, isCutOff } from './listen.ts'
 import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
 import { type Answer, type Databases, type Request, wordOf } from './session.ts'
@@ -44,7 +44,7 @@ interface Waiting {
   repeat: (() => void) | undefined
 }
 
-export class Connection {
+export class Connection implements Client {
   readonly #socket: Socket
   /** The client has given the password. */
   readonly #admit: () => void
@@ -59,6 +59,7 @@ export class Connection {
   #isAlone = false
   #isServing = false
   #isFlushing = false
+  #isDoorClosing = false
   #unsent = ''
   /** Ends the wait of `#serve`. */
   #wake: (() => void) | undefined
@@ -87,6 +88,12 @@ export class Connection {
       databases.clients.delete(this.#session)
       databases.channels.update(this.#session, this.#session.channels)
     })
+  }
+
+  end(): void {
+    this.#isDoorClosing = true
+    this.#session.isLeaving = true
+    this.#flushSoon()
   }
 
   async #serve(): Promise<void> {
@@ -224,7 +231,7 @@ export class Connection {
   #sendLarge(value: Uint8Array): void {
     this.#unsent += `$${value.length}\r\n`
     this.#flush()
-    if (!this.#socket.destroyed) this.#socket.write(value)
+    if (this.#socket.writable) this.#socket.write(value)
     this.#unsent = '\r\n'
   }
 
@@ -242,9 +249,11 @@ export class Connection {
   }
 
   #flush(): void {
-    if (this.#unsent !== '' && !this.#socket.destroyed) this.#socket.write(this.#unsent, 'latin1')
+    if (this.#unsent !== '' && this.#socket.writable) this.#socket.write(this.#unsent, 'latin1')
     this.#unsent = ''
     const isOver = this.#session.isLeaving || this.#socket.readableEnded
-    if (isOver && this.#waiting.length === 0 && !this.#isServing) this.#socket.destroySoon()
+    if (!isOver || this.#waiting.length > 0 || this.#isServing) return
+    if (this.#isDoorClosing) this.#socket.end()
+    else this.#socket.destroySoon()
   }
 }

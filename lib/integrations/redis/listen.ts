@@ -30,6 +30,8 @@ const PASSWORD_LENGTH_MIN = 16
 const CLIENTS_MAX = 10_000
 /** After this time without a byte, the system asks the machine of a client. One that is gone would keep its place for ever. */
 const KEEP_ALIVE_MS = 60_000
+/** A door that closes waits this long for its clients. An idle one in a pool does not notice the end. */
+const CLOSE_MS_MAX = 2_000
 
 /** Throws for an address that would be open to others. */
 export function checkAddress({ path, port, host = '127.0.0.1', password, tls, insecure }: DoorAddress): void {
@@ -56,16 +58,29 @@ function refusal(expected: string): MeshError {
 export interface Door extends AsyncDisposable {
   /** The path of the socket file, or host and port. */
   readonly address: string
-  /** Ends all connections. Call it before `mesh.leave()`, so that clients look for another door. */
+  /**
+   * Answers the commands under way, begins no others, and ends all connections within 2 s. Call it before `mesh.leave()`,
+   * so that clients look for another door.
+   */
   close(): Promise<void>
+}
+
+export interface Client {
+  /**
+   * Begins no more commands, and ends this side of the socket after the last reply. Clients repeat a command without a
+   * reply at the next door, so an `INCR` would count twice. The socket is still read: a client whose write fails drops
+   * the replies that it has not read.
+   */
+  end(): void
 }
 
 /** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
 export async function openDoor(
   address: DoorAddress,
-  onSocket: (socket: Socket, admit: () => void) => void
+  onSocket: (socket: Socket, admit: () => void) => Client
 ): Promise<Door> {
   const sockets = new Set<Socket>()
+  const clients = new Set<Client>()
   const strangers = new Strangers()
   const server = createServerFor(address)
   // With TLS, a client is a stranger before it has said a word that the door can read.
@@ -82,13 +97,21 @@ export async function openDoor(
     socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
-    onSocket(socket, () => strangers.admit(socket))
+    const client = onSocket(socket, () => strangers.admit(socket))
+    clients.add(client)
+    socket.on('close', () => clients.delete(client))
+    // A handshake of TLS may end while the door closes.
+    if (!server.listening) client.end()
   })
   await listen(server, address)
   const close = async (): Promise<void> => {
     const closed = new Promise(resolve => server.close(resolve))
-    for (const socket of sockets) socket.destroy()
+    for (const client of clients) client.end()
+    const timer = setTimeout(() => {
+      for (const socket of sockets) socket.destroy()
+    }, CLOSE_MS_MAX)
     await closed
+    clearTimeout(timer)
   }
   return { address: addressOf(server), close, [Symbol.asyncDispose]: close }
 }

@@ -66,6 +66,22 @@ it('a client that ends behind its last command loses none of them', async () => 
   await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
+it('a door that closes answers the command under way, and begins no other', async () => {
+  const own = await memcachedDoor(mesh, { path: join(folder, 'closing.sock'), name: 'redis' })
+  const idle = connect(own.address).resume()
+  await once(idle, 'connect')
+  const cache = mesh.cache<unknown>('redis')
+  const set = cache.set.bind(cache)
+  let closed: Promise<unknown> | undefined
+  vi.spyOn(cache, 'set').mockImplementationOnce((...given) => {
+    closed = Promise.all([own.close(), once(idle, 'close')])
+    return set(...given)
+  })
+  expect(await talk('set first 0 0 1\r\na\r\nset second 0 0 1\r\nb\r\n', own)).toBe('STORED\r\n')
+  await closed
+  expect(await cache.getMany(['first', 'second'])).toEqual([Buffer.from('a'), undefined])
+})
+
 it('gats gives a value a new time, and a token that cas takes', async () => {
   const reply = await talk('set session 0 9000 1 noreply\r\na\r\ngats 1000 session noreply\r\n')
   const [, token] = /^VALUE session 0 1 (\d+)\r\na\r\nEND\r\n$/.exec(reply) ?? []

@@ -392,8 +392,37 @@ describe('the door', () => {
     const own = await redisDoor(mesh, { path: join(folder, 'closing.sock') })
     const socket = connect(own.address)
     await once(socket, 'connect')
-    await own.close()
-    await once(socket, 'close')
+    await Promise.all([own.close(), once(socket, 'close')])
     await expect(once(connect(own.address), 'connect')).rejects.toThrow('ENOENT')
+  })
+
+  it('answers the commands under way when it closes, so that a client repeats none at the next door', async () => {
+    const path = join(folder, 'deploy.sock')
+    const old = await opened({ path })
+    const client = new Redis(path).on('error', () => {})
+    onTestFinished(() => client.disconnect())
+    const cache = mesh.cache<unknown>('redis')
+    const apply = cache.apply.bind(cache) as (...given: unknown[]) => Promise<never>
+    vi.spyOn(cache, 'apply').mockImplementationOnce(async (...given: unknown[]) => {
+      const count = await apply(...given)
+      void old.close()
+      await opened({ path })
+      return count
+    })
+    expect(await client.incr('deployed')).toBe(1)
+    expect(await client.incr('deployed')).toBe(2)
+  })
+
+  it('begins no command while it closes, and cuts off a client that stays', async () => {
+    const own = await opened({ path: join(folder, 'stays.sock') })
+    const socket = connect({ path: own.address, allowHalfOpen: true })
+    onTestFinished(() => void socket.destroy())
+    socket.write('PING\r\n')
+    await once(socket, 'data')
+    const closed = own.close()
+    await once(socket, 'end')
+    expect(await new Promise(resolve => socket.write('SET late 1\r\n', resolve))).toBeFalsy()
+    await closed
+    expect(await redis.get('late')).toBeNull()
   })
 })
