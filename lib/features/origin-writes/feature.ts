@@ -108,13 +108,15 @@ function tellStored(
   { namespace, key, partition, stamp }: OpenWrite
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
-  const isLoadedElsewhere = settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
+  const mustTellRegions = isLate && settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
   const primary = topology.primaryOf(partition) ?? topology.self
-  if (primary === topology.self && !(isLate && isLoadedElsewhere)) return undefined
+  if (primary === topology.self && !mustTellRegions) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},
     (err: unknown) => {
+      // All data members have left meanwhile, so none serves the old value.
+      if (topology.primaryOf(partition) === undefined && !mustTellRegions) return
       const message =
         'a value was stored late, and the primary of its key could not be told: it may still serve the old value'
       log.warn({ err, code: 'CACHEMESH_STORED_UNTOLD' }, message)

@@ -527,6 +527,17 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
+  it('does not warn of an old value if all members leave together', async () => {
+    const { t, origin, warnings } = await startMesh(3035, { writeBehind: { delay: '60s' } })
+    const keys = times(200, i => `k${i}`)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
+    origin.beforeMs = () => 1 + t.random.float() * 20
+    const leave = (index: number) => t.sleep(index * 10).then(() => mesh(t, index).leave())
+    await t.until(Promise.all(times(3, leave)))
+    expect(origin.rows.size).toBe(keys.length)
+    expect(warnings).toEqual([])
+  })
+
   it('warns of lost values if the origin does not answer before the deadline', async () => {
     const { t, origin, warnings } = await startMesh(3032, { writeBehind: { delay: '60s' } })
     const keys = keysOf(t, 0, 30)
