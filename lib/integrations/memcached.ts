@@ -47,13 +47,12 @@ function clientOf(socket: Socket, cache: Database): Client {
   let isDoorClosing = false
   const serve = async (): Promise<void> => {
     for (let line = await input.line(); line !== undefined && !isCutOff(socket); line = await input.line()) {
-      if (isDoorClosing) continue
       isAnswering = true
       const reply = await answer(cache, line, input)
       if (reply === undefined) break
       if (reply.length > 0) await send(reply)
       isAnswering = false
-      if (isDoorClosing) socket.end()
+      if (isDoorClosing) break
       if (turns.isOver) await turns.next()
     }
   }
@@ -64,7 +63,8 @@ function clientOf(socket: Socket, cache: Database): Client {
   return {
     end: () => {
       isDoorClosing = true
-      if (!isAnswering) socket.end()
+      // A client with `noreply` does not read. It notices the end only when its next write fails.
+      if (!isAnswering) socket.destroy()
     }
   }
 }

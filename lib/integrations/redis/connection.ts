@@ -253,6 +253,7 @@ export class Connection implements Client {
     this.#unsent = ''
     const isOver = this.#session.isLeaving || this.#socket.readableEnded
     if (!isOver || this.#waiting.length > 0 || this.#isServing) return
+    // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isDoorClosing) this.#socket.end()
     else this.#socket.destroySoon()
   }

@@ -67,9 +67,8 @@ export interface Door extends AsyncDisposable {
 
 export interface Client {
   /**
-   * Begins no more commands, and ends this side of the socket after the last reply. Clients repeat a command without a
-   * reply at the next door, so an `INCR` would count twice. The socket is still read: a client whose write fails drops
-   * the replies that it has not read.
+   * Begins no more commands, and ends the connection after the last reply. Clients repeat an unanswered command at the
+   * next door, so an `INCR` would count twice.
    */
   end(): void
 }

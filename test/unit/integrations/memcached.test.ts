@@ -82,6 +82,18 @@ it('a door that closes answers the command under way, and begins no other', asyn
   expect(await cache.getMany(['first', 'second'])).toEqual([Buffer.from('a'), undefined])
 })
 
+it('a door that closes lets the next write of an idle client fail, because one with noreply reads nothing', async () => {
+  const own = await memcachedDoor(mesh, { path: join(folder, 'quiet.sock'), name: 'redis' })
+  const socket = connect({ path: own.address, allowHalfOpen: true }).on('error', () => {})
+  socket.write('version\r\n')
+  await once(socket, 'data')
+  const closed = own.close()
+  await once(socket, 'end')
+  const written = new Promise(resolve => socket.write('set quiet 0 0 1 noreply\r\na\r\n', resolve))
+  expect(await written).toMatchObject({ code: 'EPIPE' })
+  await closed
+})
+
 it('gats gives a value a new time, and a token that cas takes', async () => {
   const reply = await talk('set session 0 9000 1 noreply\r\na\r\ngats 1000 session noreply\r\n')
   const [, token] = /^VALUE session 0 1 (\d+)\r\na\r\nEND\r\n$/.exec(reply) ?? []
