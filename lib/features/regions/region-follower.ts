@@ -96,6 +96,8 @@ export class RegionFollower {
   readonly #forgotten = new Map<number, readonly string[]>()
   /** Partitions whose position the other members have not heard of. */
   readonly #unannounced = new Set<number>()
+  /** Partitions that this member has given up, and whose next primary has told no position yet. */
+  readonly #handedOver = new Set<number>()
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
@@ -298,7 +300,10 @@ export class RegionFollower {
 
   /** The next primary may have missed these positions. If it passes them on at once, so would all later ones. */
   handedOver(partitions: readonly number[]): void {
-    for (const partition of partitions) this.#unannounced.add(partition)
+    for (const partition of partitions) {
+      this.#handedOver.add(partition)
+      this.#unannounced.add(partition)
+    }
   }
 
   /** The unannounced positions of the logs that this member has led last, or all of them. */
@@ -310,6 +315,8 @@ export class RegionFollower {
     for (const partition of all) {
       // A partition that moves has no primary for a while. So the last one tells, until it follows the next one.
       if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) continue
+      // An empty log may never follow another one.
+      if (!topology.isPrimaryOf(partition) && !this.#handedOver.has(partition)) continue
       const position = this.#completeUpTo(partition)
       const forgotten = this.#forgottenIn(partition)
       // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
@@ -339,7 +346,10 @@ export class RegionFollower {
         this.#positions[partition] = position
         this.#histories[partition] = history
         // A previous primary does not know what its successor has forgotten.
-        if (topology.primaryOf(partition) === peer) this.#forgotten.delete(partition)
+        if (topology.primaryOf(partition) === peer) {
+          this.#forgotten.delete(partition)
+          this.#handedOver.delete(partition)
+        }
         if (forgotten.length > 0) this.#addForgotten(partition, forgotten)
       }
     }

@@ -326,6 +326,23 @@ it.each([false, true])(
   }
 )
 
+it('a new link brings each position once, although the first member was primary of all partitions', async () => {
+  const { t } = await twoRegions(64, { backups: 0 })
+  for (const index of EU) t.crash(index)
+  for (const index of EU) {
+    t.restart(index)
+    await t.run('3s')
+  }
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+  await t.run('6s')
+  const heard = vi.spyOn(RegionFollower.prototype, 'heard')
+  t.disconnect(0, 1)
+  await t.run('2s')
+  const told = heard.mock.calls.flatMap(([peer, { positions }]) => (peer === 'member-0' ? positions : []))
+  const primaries = told.map(({ partition }) => t.partsOf(0).topology.primaryOf(partition))
+  expect([...new Set(primaries)]).toEqual(['member-0'])
+})
+
 describe('a cut between two regions', () => {
   it('stops nobody, and ends with equal values', async () => {
     const { t, write, read } = await twoRegions(6)
