@@ -236,7 +236,12 @@ export class RegionFollower {
   }
 
   isUntold(partition: number, position: number): boolean {
-    return position > this.#positionOf(partition)
+    const upTo = this.#positionOf(partition)
+    if (position > upTo) return true
+    // A backup may have heard the position of another log, from the other side of a split.
+    const own = { history: this.#deps.partitions.historyOf(partition), upTo }
+    const history = this.#histories[partition] ?? own.history
+    return history !== own.history && position > forkOf(own, { history, upTo })
   }
 
   /**

@@ -416,6 +416,25 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
+  it('may outlast a split, its tombstones and their primary, although the other side has told more', async () => {
+    const { t, write, read } = await twoRegions(66, {}, { tombstoneTtl: '10s' })
+    t.cut([1, 2], [0, ...US])
+    await t.run('5s')
+    for (let i = 0; i < 4; i++) await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+    await t.run('12s')
+    await read(3)
+    write(KEYS, 2)
+    await t.until(products(t, 1).deleteMany(KEYS))
+    t.heal()
+    t.cut(EU, US)
+    await t.run('14s')
+    t.crash(1)
+    await t.run('5s')
+    t.heal()
+    await t.run('20s')
+    expect(await read(3)).toEqual([2])
+  })
+
   it.each(['crash', 'leave'] as const)('may cost more tombstones than fit, and their primary by a %s', async end => {
     const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
     await read(3)
