@@ -275,7 +275,8 @@ export class RegionFollower {
   look(): void {
     const { topology, store } = this.#deps
     for (const partition of topology.table().partitionsOf(topology.self))
-      if (store.lastPosition(partition) > this.#completeUpTo(partition)) this.grown(partition)
+      if (store.lastPosition(partition) > this.#completeUpTo(partition) || this.#forgotten.has(partition))
+        this.grown(partition)
     if (this.waiting > 0) this.#schedule()
   }
 

@@ -435,8 +435,12 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it.each(['crash', 'leave'] as const)('may cost more tombstones than fit, and their primary by a %s', async end => {
-    const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
+  it.each([
+    ['crash', 1],
+    ['crash', 0],
+    ['leave', 1]
+  ])('may cost more tombstones than fit, and their primary by a %s, with %i backups', async (end, backups) => {
+    const { t, write, read } = await twoRegions(40, { maxBytes: '20kb', backups })
     await read(3)
     t.cut(EU, US)
     write(KEYS, 2)
