@@ -32,6 +32,7 @@ const DISK_MS_MAX = 10_000
 
 export interface PersistenceDeps extends ReplayDeps, Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'log'> {
   readonly disk: Disk
+  readonly settings: { readonly minMembers: number }
 }
 
 /** Files that count: their last frame, and their size. */
@@ -132,6 +133,8 @@ export class Persistence {
       }
       replay.undo()
       await this.#inTime(disk.discard())
+      if (restored !== undefined)
+        log.info({}, 'this member starts without its files, because it comes more than tombstoneTtl after the others')
     } catch (error) {
       replay.undo()
       if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
@@ -164,7 +167,9 @@ export class Persistence {
 
   /** A new mesh has forgotten its first clears. Its start may seem early, if a member with a slow clock has served first. */
   #isTooLate({ atMs }: DiskFrame): boolean {
-    const { topology, meshClock, store } = this.#deps
+    const { topology, meshClock, store, settings } = this.#deps
+    // Such a mesh may have waited for this member all the time.
+    if (settings.minMembers > 1) return false
     return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
   }
 

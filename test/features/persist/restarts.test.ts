@@ -546,6 +546,18 @@ describe('a process that is late for a start of all', () => {
     expect(await countOf(t, 'value', keys)).toBe(0)
   })
 
+  it('is not too late while the first process waits for minMembers', async () => {
+    const t = await onDisks(3, 9417, { backups: 0 }, { tombstoneTtl: '30s', minMembers: 2 })
+    await write(t, 'value')
+    await t.run('2s')
+    killAll(t)
+    await startAll(t, [0])
+    await t.run('40s')
+    await startAll(t, [1])
+    await startAll(t, [2])
+    expect(await countOf(t, 'value')).toBe(KEYS.length)
+  })
+
   it('is not too late because the clock of the first process is behind', async () => {
     const t = await onDisks(3, 9416, { backups: 0 }, { tombstoneTtl: '30s' })
     const keys = keysOf(t, 0, 20)
