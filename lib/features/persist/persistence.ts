@@ -8,8 +8,7 @@
  * positions. So a new primary learns what each of them is worth, as after a split (`partition/state/partition.ts`).
  *
  * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
- * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2). A new mesh
- * takes the files of a late member only while it still has all of its tombstones.
+ * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
@@ -165,11 +164,12 @@ export class Persistence {
     return topology.isServed() && servesSinceMs === topology.servesSinceMs()
   }
 
-  /** A new mesh has forgotten its first clears. Its start may seem early, if a member with a slow clock has served first. */
+  /** A new mesh has served without these files for so long that it may have forgotten a clear (PROTOCOL D2). */
   #isTooLate({ atMs }: DiskFrame): boolean {
     const { topology, meshClock, store, settings } = this.#deps
-    // Such a mesh may have waited for this member all the time.
+    // With `minMembers`, the mesh may only have waited for this member.
     if (settings.minMembers > 1) return false
+    // The mesh seems to have begun before the last frame if its first member had a slow clock.
     return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
   }
 
