@@ -435,17 +435,23 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it.each([
-    ['crash', 1],
-    ['crash', 0],
-    ['leave', 1]
-  ])('may cost more tombstones than fit, and their primary by a %s, with %i backups', async (end, backups) => {
+  /** During a cut, one region deletes more keys than it has room for tombstones. The other one has the old values. */
+  async function withDroppedTombstones(backups: number) {
     const { t, write, read } = await twoRegions(40, { maxBytes: '20kb', backups })
     await read(3)
     t.cut(EU, US)
     write(KEYS, 2)
     await t.until(products(t, 0).deleteMany(KEYS))
     await t.until(products(t, 0).deleteMany(times(300, i => `other ${i}`)))
+    return { t, read }
+  }
+
+  it.each([
+    ['crash', 1],
+    ['crash', 0],
+    ['leave', 1]
+  ])('may cost more tombstones than fit, and their primary by a %s, with %i backups', async (end, backups) => {
+    const { t, read } = await withDroppedTombstones(backups)
     await t.run('2s')
     if (end === 'leave') await t.until(mesh(t, 1).leave())
     t.crash(1)
@@ -456,12 +462,7 @@ describe('a cut between two regions', () => {
   })
 
   it('may cost such tombstones and their primary, although a previous one tells its old positions late', async () => {
-    const { t, write, read } = await twoRegions(40, { maxBytes: '20kb' })
-    await read(3)
-    t.cut(EU, US)
-    write(KEYS, 2)
-    await t.until(products(t, 0).deleteMany(KEYS))
-    await t.until(products(t, 0).deleteMany(times(300, i => `other ${i}`)))
+    const { t, read } = await withDroppedTombstones(1)
     const { heard } = RegionFollower.prototype
     vi.spyOn(RegionFollower.prototype, 'heard').mockImplementation(function (this: RegionFollower, peer, notice) {
       heard.call(this, peer, notice)
