@@ -304,7 +304,7 @@ export class RegionFollower {
     this.#unannounced.add(partition)
   }
 
-  /** The next primary may have missed these positions. If it passes them on at once, so would all later ones. */
+  /** This member tells the positions of these partitions once more, because their next primary may have missed them. */
   handedOver(partitions: readonly number[]): void {
     for (const partition of partitions) {
       this.#handedOver.add(partition)
@@ -319,9 +319,9 @@ export class RegionFollower {
     const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
     const positions: Position[] = []
     for (const partition of all) {
-      // A partition that moves has no primary for a while. So the last one tells, until it follows the next one.
+      // A partition that moves has no primary for a while. So the previous primary tells, until it follows the next one.
       if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) continue
-      // An empty log may never follow another one.
+      // With an empty log, it may never follow. So it also stops when the next primary has told a position.
       if (!topology.isPrimaryOf(partition) && !this.#handedOver.has(partition)) continue
       const position = this.#completeUpTo(partition)
       const forgotten = this.#forgottenIn(partition)
