@@ -176,7 +176,8 @@ export const MESH_OPTIONS = {
   })),
   /**
    * How long a delete is remembered. After a longer split, old values that may have been deleted are dropped. At least
-   * '10s', and longer than any load. Default '1h'.
+   * '10s', and longer than any load. With `persist`, a process that comes later than this after a restart starts without
+   * its files. Default '1h'.
    */
   tombstoneTtl: option('1h' as Duration, (given, what) => ({ tombstoneTtlMs: tombstoneTtlMs(given, what) })),
   /** Bytes a second that this member sends or fetches at most, while keys move to other members. Default '32mb'. */
