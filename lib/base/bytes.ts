@@ -4,7 +4,7 @@
  * The reader trusts nothing. Before it allocates, it checks each length against the limit of its caller and the bytes
  * that are left. So a hostile length costs a comparison and not a gigabyte.
  */
-import { codeUnitAt } from './code-unit.ts'
+import { codeUnitAt, interned, shortAscii } from './strings.ts'
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
@@ -106,8 +106,10 @@ export class ByteWriter {
   }
 
   #reserve(more: number): void {
-    const needed = this.#length + more
-    if (needed <= this.#bytes.length) return
+    if (this.#length + more > this.#bytes.length) this.#grow(this.#length + more)
+  }
+
+  #grow(needed: number): void {
     const grown = uninitialised(Math.max(needed, this.#bytes.length * 2))
     grown.set(this.#bytes.subarray(0, this.#length))
     this.#bytes = grown
@@ -115,26 +117,28 @@ export class ByteWriter {
   }
 }
 
-/** The text that `sameText` has read last. */
-export interface LastText {
-  text: string
-}
+/** The texts that `repeatedText` has read, by a hash of their bytes. A text replaces the one before it in its place. */
+const KNOWN_BITS = 10
+const knownTexts = new Array<{ readonly bytes: Uint8Array; readonly text: string } | undefined>(2 ** KNOWN_BITS)
 
 export class ByteReader {
   /** The wire version of the bytes. */
   version = Number.POSITIVE_INFINITY
   readonly #bytes: Uint8Array
   readonly #view: DataView
-  /**
-   * The same bytes as a Buffer, made for the first text. Only a Buffer turns a part of itself into text without a copy.
-   */
+  /** The place of the bytes. `subarray` takes twice as long as a view that is made of these two. */
+  readonly #memory: ArrayBufferLike
+  readonly #offset: number
+  /** The same bytes, made for the first long text. Only a Buffer turns a part of itself into text without a copy. */
   #buffer: Buffer | undefined
   #at = 0
   #end: number
 
   constructor(bytes: Uint8Array) {
-    this.#bytes = new Uint8Array(bytes.buffer, bytes.byteOffset, bytes.byteLength)
-    this.#view = viewOf(bytes)
+    this.#memory = bytes.buffer
+    this.#offset = bytes.byteOffset
+    this.#bytes = new Uint8Array(this.#memory, this.#offset, bytes.length)
+    this.#view = new DataView(this.#memory, this.#offset, bytes.length)
     this.#end = bytes.length
   }
 
@@ -166,8 +170,7 @@ export class ByteReader {
     const length = this.length(max, name)
     // A view takes a hundred bytes itself, so all empty ones are the same.
     if (length === 0) return NO_BYTES
-    const at = this.#take(length)
-    return this.#bytes.subarray(at, at + length)
+    return new Uint8Array(this.#memory, this.#offset + this.#take(length), length)
   }
 
   text(max: number, name: string): string {
@@ -175,18 +178,34 @@ export class ByteReader {
     return this.#textAt(this.#take(length), length, name)
   }
 
-  /**
-   * Reads text that is probably the same as last time, like a cache name in the messages of a frame. A comparison is
-   * cheaper than a new string. Lookups with the old string are faster too, because its hash is known.
-   */
-  sameText(max: number, name: string, last: LastText): string {
+  /** Reads one of a few texts that come again and again, like the names of caches. The result is `interned`. */
+  repeatedText(max: number, name: string): string {
     const length = this.length(max, name)
     const at = this.#take(length)
-    if (!this.#isAsciiText(last.text, at, length)) last.text = this.#textAt(at, length, name)
-    return last.text
+    const place = this.#hashAt(at, length) >>> (32 - KNOWN_BITS)
+    const known = knownTexts[place]
+    if (known?.bytes.length === length && this.#isAt(known.bytes, at)) return known.text
+    const text = interned(this.#textAt(at, length, name))
+    knownTexts[place] = { bytes: this.#bytes.slice(at, at + length), text }
+    return text
+  }
+
+  #hashAt(at: number, length: number): number {
+    const bytes = this.#bytes
+    let hash = 0
+    for (let i = at; i < at + length; i++) hash = Math.imul(hash ^ (bytes[i] as number), 0x9e3779b1)
+    return hash
+  }
+
+  #isAt(wanted: Uint8Array, at: number): boolean {
+    const bytes = this.#bytes
+    for (let i = 0; i < wanted.length; i++) if (bytes[at + i] !== wanted[i]) return false
+    return true
   }
 
   #textAt(at: number, length: number, name: string): string {
+    const short = shortAscii(this.#bytes, at, length)
+    if (short !== undefined) return short
     if (length <= SHORT_TEXT_UNITS_MAX && this.#isAscii(at, at + length)) return this.#ascii(at, at + length)
     return this.#utf8(at, at + length, name)
   }
@@ -200,8 +219,7 @@ export class ByteReader {
   }
 
   #ascii(from: number, to: number): string {
-    const { buffer, byteOffset, byteLength } = this.#bytes
-    this.#buffer ??= Buffer.from(buffer, byteOffset, byteLength)
+    this.#buffer ??= Buffer.from(this.#memory, this.#offset, this.#bytes.length)
     return this.#buffer.toString('latin1', from, to)
   }
 
@@ -210,20 +228,10 @@ export class ByteReader {
     return true
   }
 
-  /** Whether this text stands here. False for text that is not ASCII, because its units are not its bytes. */
-  #isAsciiText(text: string, at: number, length: number): boolean {
-    if (text.length !== length) return false
-    for (let i = 0; i < length; i++) {
-      const unit = codeUnitAt(text, i)
-      if (unit !== this.#bytes[at + i] || unit > 0x7f) return false
-    }
-    return true
-  }
-
   /** Limits the reader to the next `length` bytes. Returns the end before that, for `widen`. */
   narrow(length: number): number {
     const endBefore = this.#end
-    if (length > this.left) throw new Malformed(`${length} bytes wanted, ${this.left} left`)
+    if (length > this.left) throw this.#tooFew(length)
     this.#end = this.#at + length
     return endBefore
   }
@@ -237,10 +245,14 @@ export class ByteReader {
   }
 
   #take(count: number): number {
-    if (count > this.left) throw new Malformed(`${count} bytes wanted, ${this.left} left`)
     const at = this.#at
-    this.#at += count
+    if (at + count > this.#end) throw this.#tooFew(count)
+    this.#at = at + count
     return at
+  }
+
+  #tooFew(count: number): Malformed {
+    return new Malformed(`${count} bytes wanted, ${this.left} left`)
   }
 }
 
@@ -252,7 +264,7 @@ function uninitialised(capacity: number): Uint8Array {
 }
 
 function viewOf(bytes: Uint8Array): DataView {
-  return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length)
 }
 
 /** A name for a key of a cache, for maps with keys of all caches. It is unique: no namespace contains a line break. */

@@ -190,7 +190,7 @@ function unpackEdited(bytes: Uint8Array, at: ValueLocation | undefined): unknown
 function decoded(bytes: Uint8Array, at: ValueLocation | undefined, read: (body: Buffer) => unknown): unknown {
   try {
     // The library reads text faster from a Buffer. It returns copies.
-    return read(Buffer.from(bytes.buffer, bytes.byteOffset + 1, bytes.byteLength - 1))
+    return read(Buffer.from(bytes.buffer, bytes.byteOffset + 1, bytes.length - 1))
   } catch {
     // The error is dropped on purpose, because its message may quote the data.
     throw decodeError(at, 'its bytes are damaged or of another version', SAME_EVERYWHERE)
@@ -219,7 +219,7 @@ function smallBytes(length: number): Uint8Array {
 
 /** Copies the body behind its format byte. The next value overwrites the buffer of the encoder. */
 function withFormat(format: number, body: Uint8Array): Uint8Array {
-  const bytes = smallBytes(1 + body.byteLength)
+  const bytes = smallBytes(1 + body.length)
   bytes[0] = format
   bytes.set(body, 1)
   return bytes
@@ -227,7 +227,7 @@ function withFormat(format: number, body: Uint8Array): Uint8Array {
 
 /** Copies the body into the memory that small Buffers share. Separate memory would cost more than the copy. */
 function bufferOf(bytes: Uint8Array): Buffer {
-  const body = Buffer.allocUnsafe(bytes.byteLength - 1)
+  const body = Buffer.allocUnsafe(bytes.length - 1)
   body.set(bytes.subarray(1))
   return body
 }

@@ -14,7 +14,7 @@
  * The hash does not keep the salt secret. A 64-bit salt does not protect against somebody who sees many hashes, but no
  * hash leaves the process from here.
  */
-import { codeUnitAt } from '../base/code-unit.ts'
+import { codeUnitAt } from '../base/strings.ts'
 
 export interface Salt {
   readonly low: number

@@ -86,6 +86,9 @@ export class CacheUsage {
   readonly name: string
   /** The seed differs between caches, and so do the hashes of a key that they share. */
   readonly #seed: HashSeed
+  /** A change looks for its key several times, so the last hash is kept. */
+  #lastKey: string | undefined
+  #lastHash = 0
   bytesMax = Number.POSITIVE_INFINITY
   /** The cache has a limit of its own, and is remembered without records. */
   isDeclared = false
@@ -110,7 +113,11 @@ export class CacheUsage {
   }
 
   hashOf(key: string): number {
-    return hashOf(key, this.#seed)
+    if (key !== this.#lastKey) {
+      this.#lastHash = hashOf(key, this.#seed)
+      this.#lastKey = key
+    }
+    return this.#lastHash
   }
 
   get valueBytes(): number {

@@ -7,7 +7,7 @@
  *
  * The index never shrinks. It keeps 4 bytes for each record of the time with the most records.
  */
-import { codeUnitAt } from '../base/code-unit.ts'
+import { codeUnitAt, shortAscii } from '../base/strings.ts'
 import { BUCKET_NEXT, HASH, NO_RECORD, type RowTable } from './rows.ts'
 
 const CHUNK_BITS = 12
@@ -147,10 +147,12 @@ export function hash64Of(key: string, seed: HashSeed): HashSeed {
   return { low, high: secondHalf[0] as number }
 }
 
+/** V8 knows of most strings that they have no such unit, and does not look at them. */
+const WIDE_UNIT = /[\u0100-\uffff]/
+
 /** A key takes one byte for each code unit if all units fit, which is nearly always so. Otherwise it takes two. */
 export function isWideKey(key: string): boolean {
-  for (let i = 0; i < key.length; i++) if (codeUnitAt(key, i) > 0xff) return true
-  return false
+  return WIDE_UNIT.test(key)
 }
 
 export function writeKey(key: string, isWide: boolean, bytes: Uint8Array, from: number): void {
@@ -176,7 +178,8 @@ export function isKeyAt(key: string, isWide: boolean, bytes: Uint8Array, from: n
 }
 
 export function readKey(units: number, isWide: boolean, bytes: Buffer, from: number): string {
-  return isWide ? bytes.toString('utf16le', from, from + units * 2) : bytes.toString('latin1', from, from + units)
+  if (isWide) return bytes.toString('utf16le', from, from + units * 2)
+  return shortAscii(bytes, from, units) ?? bytes.toString('latin1', from, from + units)
 }
 
 function unitAt(bytes: Uint8Array, at: number): number {

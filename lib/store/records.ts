@@ -246,8 +246,8 @@ export class Records implements CellDirectory {
     if ((flags & FLAG.largeValue) !== 0) return this.#largeValues.get(id) as Uint8Array
     const valueLength = lengths & VALUE_MASK
     if (valueLength === 0) return NO_BYTES
+    if (copy !== undefined) return copy(this.#slab.viewOf(cell, valueLength))
     const at = (cell & OFFSET_MASK) + 1
-    if (copy !== undefined) return copy(this.#slab.bytesOf(cell).subarray(at << 2, (at << 2) + valueLength))
     const words = (valueLength + 3) >>> 2
     if (words > POOLED_WORDS_MAX) return this.#slab.bytesOf(cell).slice(at << 2, (at << 2) + valueLength)
     if (this.#poolUsed + words > POOL_WORDS) {
@@ -273,6 +273,6 @@ function cellValueOf({ bytes, lifetime }: StoredRecord): Uint8Array {
 }
 
 function copyBytes(from: Uint8Array, to: Uint8Array, at: number): void {
-  if (from.length > 64) to.set(from, at)
+  if (from.length > 32) to.set(from, at)
   else for (let i = 0; i < from.length; i++) to[at + i] = from[i] as number
 }

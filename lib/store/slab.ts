@@ -38,6 +38,7 @@ const SCANNED_MIN = 64
 const NONE = -1
 
 interface Segment {
+  readonly memory: ArrayBuffer
   readonly words: Int32Array
   readonly bytes: Uint8Array
   /** The same bytes. Only a Buffer turns a part of itself into text, and its views take longer to make. */
@@ -106,6 +107,11 @@ export class Slab {
 
   bytesOf(cell: number): Uint8Array {
     return this.#segment(cell >>> OFFSET_BITS).bytes
+  }
+
+  /** The first bytes behind the head of a cell. `subarray` would take twice as long. */
+  viewOf(cell: number, length: number): Uint8Array {
+    return new Uint8Array(this.#segment(cell >>> OFFSET_BITS).memory, ((cell & OFFSET_MASK) + 1) << 2, length)
   }
 
   bufferOf(cell: number): Buffer {
@@ -225,6 +231,7 @@ export class Slab {
 function newSegment(words: number): Segment {
   const memory = new ArrayBuffer(words * 4)
   return {
+    memory,
     words: new Int32Array(memory),
     bytes: new Uint8Array(memory),
     buffer: Buffer.from(memory),

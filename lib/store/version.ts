@@ -91,7 +91,12 @@ export class MeshClock {
 
   /** Milliseconds since 2020. Never below a version that this member has made or received. */
   now(): number {
-    return Math.max(this.#clock.monotonic() + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
+    return this.at(this.#clock.monotonic())
+  }
+
+  /** The same for a caller that has just read the monotonic clock. */
+  at(monotonicMs: number): number {
+    return Math.max(monotonicMs + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
   }
 
   /** The same, but it may be the time of an earlier moment of this turn (`Clock.turnMs`). */

@@ -4,8 +4,10 @@
  * Name and version identify a cache in the mesh. Another version is another cache. So a rolling deploy that changes the
  * shape of the values never mixes two shapes.
  */
+
 import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
+import { interned } from '../base/strings.ts'
 import type { Duration } from '../base/units.ts'
 import type { Key } from '../codec/keys.ts'
 import { encodeTags, NO_TAGS } from '../codec/tags.ts'
@@ -179,7 +181,7 @@ const NOT_COMPARED = new Set<keyof CacheDefinition>([
 ])
 
 export function namespaceOf(name: string, version: string | number): string {
-  return JSON.stringify([name, String(version)])
+  return interned(JSON.stringify([name, String(version)]))
 }
 
 /** The name of the cache, as an application writes it. */
@@ -199,7 +201,7 @@ export function isCache(namespace: string): boolean {
 
 /** Differs from the namespace of every cache. So a counter and a cache may have the same name. */
 export function counterNamespaceOf(name: string): string {
-  return JSON.stringify(['counter', name, ''])
+  return interned(JSON.stringify(['counter', name, '']))
 }
 
 /** A cache has a version, and a counter has none. */

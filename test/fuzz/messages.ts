@@ -70,7 +70,7 @@ class RandomReader {
     return this.#dice.text(Math.floor(max / 4))
   }
 
-  sameText(max: number): string {
+  repeatedText(max: number): string {
     return this.text(max)
   }
 

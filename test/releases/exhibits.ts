@@ -108,7 +108,7 @@ function fullMessage(type: Message['type']): object {
   const text = (): string => `t${++last}`
   const reader = {
     ...{ u8: () => 1, length: () => 1, u32: () => ++last, f64: () => ++last },
-    ...{ bytes: () => Uint8Array.of(++last), text, sameText: text, left: Number.MAX_SAFE_INTEGER }
+    ...{ bytes: () => Uint8Array.of(++last), text, repeatedText: text, left: Number.MAX_SAFE_INTEGER }
   }
   return object(LAYOUTS[type], { type }).read(reader as unknown as ByteReader)
 }

@@ -18,10 +18,12 @@
  * A link ends when one of its lanes ends, even without an error. Its connection is closed then, and so is each refused
  * one.
  */
+
 import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
 import { unlessAborted } from '../../base/async.ts'
+import { interned } from '../../base/strings.ts'
 import {
   type Address,
   FRAME_BYTES_MAX,
@@ -115,7 +117,7 @@ export class Libp2pLinks {
   /** Takes a new connection, from either side. */
   add(connection: Connection): void {
     if (this.#isStopped) return closeConnection(connection)
-    const id = connection.remotePeer.toString()
+    const id = interned(connection.remotePeer.toString())
     const data = new FrameStream(lanesOf(connection).data, GREETING_BYTES, {
       onFrame: frame => this.#greeted(candidate, decodeGreeting(frame)),
       onEnd: reason => this.#fail(candidate, reason),

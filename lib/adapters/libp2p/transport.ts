@@ -23,6 +23,7 @@ import { setMaxListeners } from 'node:events'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
 import { MeshError } from '../../base/errors.ts'
+import { interned } from '../../base/strings.ts'
 import type { PubSub } from '../../ports/pubsub.ts'
 import type { Logger } from '../../ports/runtime.ts'
 import {
@@ -87,7 +88,7 @@ class Libp2pTransport implements Transport {
   constructor(init: Libp2pInit, node: MeshNode) {
     this.#init = init
     this.#node = node
-    this.self = node.libp2p.peerId.toString()
+    this.self = interned(node.libp2p.peerId.toString())
     this.#events = new OrderedEvents(init.log)
     // Each connection that is being upgraded listens for the stop.
     setMaxListeners(0, this.#stopped.signal)
@@ -196,7 +197,7 @@ class Libp2pTransport implements Transport {
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
     return await this.#dial(async signal => {
       const admitted = await this.#tcp.dial(address)
-      const id = admitted.peer.toString()
+      const id = interned(admitted.peer.toString())
       if (id === this.self) admitted.socket.destroy()
       else await this.#links.join(await this.#node.upgradeOutbound(admitted, signal), signal)
       this.#links.reachedAt(id, address)

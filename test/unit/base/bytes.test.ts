@@ -92,14 +92,21 @@ describe('a ByteReader', () => {
     expect(bytes.buffer).toBe(input.buffer)
   })
 
-  it('compares a text with the last one, and decodes it only if it is another', () => {
+  it('tells repeated texts apart, also if they are more than it remembers', () => {
+    const names = ['käse', 'kase', '', '__proto__', '7', ...Array.from({ length: 3_000 }, (_, i) => `cache ${i}`)]
+    const written = [...names, ...names].flatMap(name => [name, name])
     const to = new ByteWriter()
-    for (const name of ['käse', 'käse', 'kase', '', 'käse']) to.text(name)
+    for (const name of written) to.text(name)
     const from = new ByteReader(to.finish())
-    const last = { text: '' }
-    const read = Array.from({ length: 5 }, () => from.sameText(9, 'name', last))
-    expect(read).toEqual(['käse', 'käse', 'kase', '', 'käse'])
-    expect(() => new ByteReader(Uint8Array.of(1, 0, 0, 0, 0xff)).sameText(9, 'name', last)).toThrow(/not UTF-8/)
-    expect(last.text).toBe('käse')
+    expect(written.map(() => from.repeatedText(10, 'name'))).toEqual(written)
+    expect(() => new ByteReader(Uint8Array.of(1, 0, 0, 0, 0xff)).repeatedText(9, 'name')).toThrow(/not UTF-8/)
+  })
+
+  it('does not remember a repeated text by memory that is used again', () => {
+    const frame = Buffer.of(2, 0, 0, 0, 0, 0)
+    for (let i = 0; i < 128 ** 2; i++) {
+      frame.set([i >> 7, i & 127], 4)
+      expect(new ByteReader(frame).repeatedText(2, 'name')).toBe(frame.toString('latin1', 4))
+    }
   })
 })
