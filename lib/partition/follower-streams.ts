@@ -33,8 +33,10 @@ export class FollowerStreams {
 
   /** Undefined without a link. This member has none to itself. */
   to(peer: PeerId): FollowerStream | undefined {
-    const known = this.#streams.get(peer)
-    if (known !== undefined || !this.#deps.links.has(peer)) return known
+    return this.#streams.get(peer) ?? (this.#deps.links.has(peer) ? this.#open(peer) : undefined)
+  }
+
+  #open(peer: PeerId): FollowerStream {
     const { clock, acks, takeovers } = this.#deps
     const stream = new FollowerStream(peer, {
       ...this.#deps,

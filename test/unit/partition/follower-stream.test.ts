@@ -1,4 +1,4 @@
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { FollowerStream, type FollowerStreamDeps } from '../../../lib/partition/follower-stream.ts'
 import type { Partition } from '../../../lib/partition/state/partition.ts'
 import type { MessageOf } from '../../../lib/rpc/messages.ts'
@@ -15,8 +15,7 @@ interface Open {
 }
 
 /** A stream whose follower answers within the same turn. */
-function openStream(): Open {
-  const clock = new ManualClock()
+function openStream(clock = new ManualClock()): Open {
   const sentMs: number[] = []
   const sent: number[][] = []
   let isAwaited = false
@@ -58,6 +57,14 @@ it('gathers changes for 2 ms after a batch, unless a caller waits for the follow
   write(true)
   write(true)
   expect(sentMs.slice(3)).toEqual([4, 4.5])
+})
+
+it('sets one timer for the changes of a batch', () => {
+  const clock = new ManualClock()
+  const after = vi.spyOn(clock, 'after')
+  const { write } = openStream(clock)
+  for (let i = 0; i < 8; i++) write()
+  expect(after).toHaveBeenCalledTimes(2)
 })
 
 it('copies what a follower lacks between steady writes', () => {
