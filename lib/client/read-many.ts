@@ -141,10 +141,9 @@ export class ReadMany {
       found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
     const loads = request.loader !== undefined
-    const isOpen = (index: number) => found[index] === 'alone' || (loads && found[index] === 'absent')
-    await readEach([...found.keys()].filter(isOpen), readsMax, readAlone)
-    const isUndecodable = (index: number) => undecodableIn(found[index]) !== undefined
-    if (loads) await readEach([...found.keys()].filter(isUndecodable), readsMax, readAlone)
+    const open = indexesOf(found, state => state === 'alone' || (loads && state === 'absent'))
+    await readEach(open, readsMax, readAlone)
+    if (loads) await readEach(indexesOf(found, undecodableIn), readsMax, readAlone)
     signal?.throwIfAborted()
     request.room.check(request.definition.name)
     return found.map(state => {
@@ -260,6 +259,12 @@ function taken({ room, decode }: ManyRequest, index: number, stored: Stored | Ne
   } catch (error) {
     return { error }
   }
+}
+
+function indexesOf(states: readonly KeyState[], isWanted: (state: KeyState) => unknown): number[] {
+  const indexes: number[] = []
+  for (let index = 0; index < states.length; index++) if (isWanted(states[index])) indexes.push(index)
+  return indexes
 }
 
 function undecodableIn(state: KeyState): Undecodable | undefined {

@@ -169,12 +169,12 @@ export class NearCaches {
 
   /**
    * A write or a refresh of this process has ended. Even a failed one may have changed the key, so the near entry goes in
-   * any case. Without a key, all near entries of the cache go.
+   * any case. Without a key, all near entries of the cache go. A caller that knows the `partition` saves a hash.
    */
-  written(namespace: string, encodedKey?: string, isRemoval = false): void {
+  written(namespace: string, encodedKey?: string, isRemoval = false, partition?: number): void {
     const near = this.#caches.get(namespace)
     if (near === undefined) return
-    this.#noteChange(namespace, encodedKey)
+    this.#noteChange(namespace, encodedKey, partition)
     if (encodedKey === undefined) near.clear()
     else if (near.drop(encodedKey) && isRemoval) this.#tellRemoved(namespace, encodedKey)
   }
@@ -192,11 +192,11 @@ export class NearCaches {
   }
 
   /** Without a key, all keys may have changed. */
-  #noteChange(namespace: string, key?: string): void {
+  #noteChange(namespace: string, key?: string, partition?: number): void {
     const { clock, topology } = this.#deps
     const nowMs = clock.monotonic()
     if (key === undefined) this.#changedAtMs.fill(nowMs)
-    else this.#changedAtMs[topology.partitionOf(namespace, key)] = nowMs
+    else this.#changedAtMs[partition ?? topology.partitionOf(namespace, key)] = nowMs
   }
 
   /** Tells listeners that the near entry of a deleted key was dropped. A primary in this process tells them itself. */

@@ -90,10 +90,9 @@ export class Server {
 
   /** Returns the final reply, if it was given at once. */
   request(peer: PeerId, call: number, request: Request): Reply | undefined {
-    const open = this.#open.get(peer) ?? new Map<number, Cancel>()
-    this.#open.set(peer, open)
+    const open = this.#open.get(peer) ?? this.#firstOf(peer)
     // A peer that uses a call number twice must not leave the earlier request open for ever.
-    this.cancel(peer, call)
+    if (open.has(call)) this.cancel(peer, call)
     if (open.size >= REQUESTS_PER_PEER_MAX) return void this.#refuse(peer, call)
     this.#deps.stats.requestsServedTotal++
     let last: Reply | undefined
@@ -103,10 +102,16 @@ export class Server {
       if (last !== undefined) open.delete(call)
       if (!this.#deps.outbox.post(peer, call, reply)) this.#refuse(peer, call, reply.type === 'changed')
     }
-    const serve = () => this.#guarded(peer, request, respond, () => this.serve(peer, request, respond))
-    const withdraw = this.#traceparents.size === 0 ? serve() : this.#inTrace(peer, call, request, serve)
+    const isTraced = this.#traceparents.size > 0
+    const withdraw = isTraced ? this.#inTrace(peer, call, request, respond) : this.#guarded(peer, request, respond)
     if (last === undefined && withdraw !== undefined) open.set(call, withdraw)
     return last
+  }
+
+  #firstOf(peer: PeerId): Map<number, Cancel> {
+    const open = new Map<number, Cancel>()
+    this.#open.set(peer, open)
+    return open
   }
 
   traceparent(peer: PeerId, call: number, text: string): void {
@@ -114,12 +119,13 @@ export class Server {
   }
 
   /** A load that the request begins belongs to the trace of the caller. */
-  #inTrace(peer: PeerId, call: number, { type }: Request, serve: () => Cancel | undefined): Cancel | undefined {
+  #inTrace(peer: PeerId, call: number, request: Request, respond: Respond): Cancel | undefined {
+    const serve = () => this.#guarded(peer, request, respond)
     const traceparent = this.#traceparents.get(peer)
     if (traceparent?.call !== call) return serve()
     this.#traceparents.delete(peer)
     let withdraw: Cancel | undefined
-    const context = { request: type, member: peer, traceparent: traceparent.text }
+    const context = { request: request.type, member: peer, traceparent: traceparent.text }
     void this.#deps.tracing.serve.trace(context, async () => {
       withdraw = serve()
     })
@@ -161,7 +167,7 @@ export class Server {
   #hold(peer: PeerId, request: Request, respond: Respond, hasWaited: boolean, until?: Promise<void>): Cancel {
     let withdraw: Cancel | undefined
     const serve = (): void => {
-      withdraw = this.#guarded(peer, request, respond, () => this.serve(peer, request, respond, hasWaited))
+      withdraw = this.#guarded(peer, request, respond, hasWaited)
     }
     let isWithdrawn = false
     if (until === undefined) this.#held.add(serve)
@@ -177,10 +183,11 @@ export class Server {
   }
 
   /** An error here must neither end the process nor leave the caller without a reply. */
-  #guarded(peer: PeerId, { type }: Request, respond: Respond, work: () => Cancel | undefined): Cancel | undefined {
+  #guarded(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
     try {
-      return work()
+      return this.serve(peer, request, respond, hasWaited)
     } catch (error) {
+      const { type } = request
       const complaint = { err: error, peer, type }
       this.#deps.throttledLog.error(complaint, 'a request of another member failed inside cachemesh')
       respond({ type: 'internalError', reason: `${(error as Error).name} while serving ${type}` })
