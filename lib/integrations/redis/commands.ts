@@ -266,7 +266,8 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
 
 /** The keys that a request uses, and whether it writes them. Undefined if it must run alone. */
 export interface KeyUse {
-  readonly keys: readonly string[]
+  /** Their hashes. Commands whose keys share one wait for each other, which does no harm. */
+  readonly keys: readonly number[]
   readonly isWrite: boolean
 }
 
@@ -274,10 +275,37 @@ export function keyUseOf(name: string, request: Request): KeyUse | undefined {
   const { keys: places, isWrite = false, isAlone } = COMMANDS.get(name) ?? {}
   if (places === undefined || isAlone) return undefined
   const [first, last, step] = places
-  const keys: string[] = []
+  const keys: number[] = []
   const end = last === -1 ? request.length - 1 : Math.min(last, request.length - 1)
-  for (let i = first; i <= end; i += step) keys.push((request[i] as Buffer).toString('latin1'))
+  for (let i = first; i <= end; i += step) keys.push(hashOf(request[i] as Buffer))
   return { keys, isWrite }
+}
+
+/** 24 bits of FNV-1a. With more, a client could choose thousands of keys that share a bucket of a `Map`. */
+function hashOf(key: Buffer): number {
+  let hash = 0x811c9dc5 | 0
+  for (let i = 0; i < key.length; i++) hash = Math.imul(hash ^ (key[i] as number), 0x01000193)
+  return (hash ^ (hash >>> 24)) & 0xffffff
+}
+
+const SHORT_NAMES = new Map([...COMMANDS.keys()].map(name => [codeOf(Buffer.from(name)), name]))
+
+/** The same as `wordOf`. Frequent commands have short names, and need no new string. */
+export function commandNameOf(word: Buffer): string {
+  const code = codeOf(word)
+  return (code === undefined ? undefined : SHORT_NAMES.get(code)) ?? wordOf(word)
+}
+
+/** Up to six letters as one number, whatever their case. Undefined for any other word. */
+function codeOf(word: Buffer): number | undefined {
+  if (word.length > 6) return undefined
+  let code = 0
+  for (let i = 0; i < word.length; i++) {
+    const letter = ((word[i] as number) | 0x20) - 0x60
+    if (letter < 1 || letter > 26) return undefined
+    code = (code << 5) | letter
+  }
+  return code
 }
 
 function describe(_: Session, [, action, ...names]: Request): Reply {

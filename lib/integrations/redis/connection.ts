@@ -10,12 +10,12 @@
  * A client that sends and does not read is not read either. Large replies wait as values, and few of them at a time.
  */
 import type { Socket } from 'node:net'
-import { keyUseOf } from './commands.ts'
+import { commandNameOf, keyUseOf } from './commands.ts'
 import { ClientSession } from './execute.ts'
 import { type Client, isCutOff } from './listen.ts'
 import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
-import { type Answer, type Databases, type Request, wordOf } from './session.ts'
+import type { Answer, Databases, Request } from './session.ts'
 import { Turns } from './turns.ts'
 
 /** A request with more would hold up the process, and so would its reply. */
@@ -52,8 +52,8 @@ export class Connection implements Client {
   readonly #requests: RequestReader
   readonly #waiting: Waiting[] = []
   #waitingBytes = 0
-  /** The keys of the commands under way, and whether one of them writes the key. */
-  readonly #keys = new Map<string, boolean>()
+  /** The hashed keys of the commands under way, and whether one of them writes the key. */
+  readonly #keys = new Map<number, boolean>()
   #pending = 0
   /** A command without keys is under way. */
   #isAlone = false
@@ -102,7 +102,7 @@ export class Connection implements Client {
     try {
       for (let request = this.#next(); request !== undefined; request = this.#next()) {
         if (turns.isOver) await turns.next()
-        const name = wordOf(request[0])
+        const name = commandNameOf(request[0] as Buffer)
         if (this.#mustWait(name, request)) await this.#untilIdle()
         this.#run(name, request)
       }
@@ -207,7 +207,7 @@ export class Connection implements Client {
   /** Sends the first replies, as many as are here and as the client reads. */
   #sendReady(): void {
     this.#flushSoon()
-    let [first] = this.#waiting
+    let first = this.#waiting[0]
     while (first?.reply !== undefined && !this.#isBehind) {
       this.#waiting.shift()
       this.#waitingBytes -= first.bytes

@@ -143,9 +143,8 @@ export class RequestReader {
     const left = this.#bytes.length - this.#at
     if (left >= count) return true
     if (left + this.#laterBytes < count) return false
-    const rest = this.#bytes.subarray(this.#at)
-    this.#bytes =
-      left === 0 && this.#later.length === 1 ? (this.#later[0] as Buffer) : Buffer.concat([rest, ...this.#later])
+    const pieces = left === 0 ? this.#later : [this.#bytes.subarray(this.#at), ...this.#later]
+    this.#bytes = pieces.length === 1 ? (pieces[0] as Buffer) : Buffer.concat(pieces)
     this.#at = 0
     this.#later = []
     this.#laterBytes = 0

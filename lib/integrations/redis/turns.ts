@@ -2,6 +2,7 @@
  * Long work of a client, in pieces. Others are answered in between, because a door runs in the process of the
  * application.
  */
+import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 
 const PIECE_MS_MAX = 10
