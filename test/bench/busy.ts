@@ -40,7 +40,14 @@ const contenders: Record<string, Contender> = {
   'keys in their own thread': await mesh('thread', true)
 }
 if (isInstalled('redis-server')) {
-  const at = await processes.server('redis-server', port => ['--port', `${port}`, '--bind', '127.0.0.1', '--save', ''])
+  const { port: at } = await processes.server('redis-server', port => [
+    '--port',
+    `${port}`,
+    '--bind',
+    '127.0.0.1',
+    '--save',
+    ''
+  ])
   const { applications } = contenders['keys in the main thread'] as Contender
   contenders.Redis = { client: await client({ kind: 'redis', at, autoPipelining: false }), applications }
 }

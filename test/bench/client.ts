@@ -31,6 +31,7 @@ export type Order =
   | { readonly do: 'end' }
 
 export interface Slice {
+  readonly calls: number
   readonly callsPerS: number
   readonly p50Us: number
   readonly p99Us: number
@@ -92,6 +93,7 @@ class Client {
     const { user, system } = process.cpuUsage(cpu)
     const measured = latencies.subarray(0, Math.min(tally.calls, LATENCIES_MAX))
     return {
+      calls: tally.calls,
       callsPerS: tally.calls / (tookMs / 1_000),
       p50Us: untimed ? Number.NaN : quantile(measured, 0.5) * 1_000,
       p99Us: untimed ? Number.NaN : quantile(measured, 0.99) * 1_000,

@@ -2,30 +2,35 @@
  * The contenders that this machine has, and their processes. Each has a client process and a server process. Two Redis
  * clients share a server, because only one of them runs at a time.
  */
+import type { ChildProcess } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { userInfo } from 'node:os'
 import { join } from 'node:path'
 import type { Order, Slice } from './client.ts'
 import type { ContenderPlan } from './contenders.ts'
 import { NO_COPIES } from './mesh-options.ts'
-import { isInstalled, type Processes, type Program } from './processes.ts'
+import { isInstalled, type Processes, type Program, processorUsOf, type Server } from './processes.ts'
 import type { Row } from './report.ts'
 import { interleaved } from './rounds.ts'
 import type { Listening, ServerPlan } from './server.ts'
 
-/** Long enough for V8 to compile the code that is measured. A real process runs for days. */
-const WARM_UP = { callers: 64, ms: 2_000 } as const
+/** Three processes on two cores need so long to compile the code of an operation. A real process runs for days. */
+const WARM_UP = { callers: 64, ms: 4_000 } as const
 /** The additional time that an order may take on a busy machine. */
 const ORDER_MS_MAX = 60_000
+
+/** With the processor time of all servers for each call. */
+type Served = Slice & { readonly serversUs: number }
 
 export class Field {
   readonly secret = randomBytes(32).toString('hex')
   readonly leftOut: string[] = []
-  redisPort: number | undefined
-  memcachedPort: number | undefined
+  #redis: Server | undefined
+  #memcached: Server | undefined
   readonly #processes: Processes
   readonly #clients = new Map<string, Program<unknown>>()
-  /** The contenders that have run since the last `fill`. */
+  readonly #servers = new Map<string, readonly ChildProcess[]>()
+  /** The operations that each contender has run since the last `fill`. */
   readonly #warmedUp = new Set<string>()
   #meshes = 0
 
@@ -35,9 +40,9 @@ export class Field {
 
   static async open(processes: Processes): Promise<Field> {
     const field = new Field(processes)
-    if (isInstalled('redis-server')) field.redisPort = await field.#redis()
+    if (isInstalled('redis-server')) field.#redis = await field.#startRedis()
     else field.leftOut.push('Redis: redis-server is not on the PATH')
-    if (isInstalled('memcached')) field.memcachedPort = await field.#memcached()
+    if (isInstalled('memcached')) field.#memcached = await field.#startMemcached()
     else field.leftOut.push('memcached: it is not on the PATH')
     return field
   }
@@ -51,7 +56,7 @@ export class Field {
     const mesh = { kind: 'cachemesh', name: `bench-${++this.#meshes}`, secret: this.secret, bySocketFile } as const
     const addresses: string[] = []
     for (let i = 0; i < dataMembers; i++)
-      addresses.push(...(await this.#serve({ ...mesh, runningMembers: [...addresses] })))
+      addresses.push(...(await this.#serve({ ...mesh, runningMembers: [...addresses] }, name)))
     await this.add(name, { ...mesh, dataMembers: addresses, copying, cache: `bench ${name}` })
   }
 
@@ -66,23 +71,25 @@ export class Field {
   async echo(name: string, valueBytes: number, servers = 1, isEncrypted = false): Promise<void> {
     const ports: number[] = []
     for (let i = 0; i < servers; i++) {
-      const [address = ''] = await this.#serve({ kind: 'echo', valueBytes, isEncrypted })
+      const [address = ''] = await this.#serve({ kind: 'echo', valueBytes, isEncrypted }, name)
       ports.push(Number(address.split(':')[1]))
     }
     await this.add(name, { kind: 'echo', ports, isEncrypted })
   }
 
   async redisAndMemcached(): Promise<void> {
-    if (this.redisPort !== undefined) {
-      await this.add('Redis, ioredis', { kind: 'redis', at: this.redisPort, autoPipelining: false })
-      await this.add('  + auto-pipelining', { kind: 'redis', at: this.redisPort, autoPipelining: true })
-      await this.add('  by a Unix socket', { kind: 'redis', at: this.redisSocket, autoPipelining: false })
+    const [redis, memcached] = [this.#redis, this.#memcached]
+    if (redis !== undefined) {
+      await this.add('Redis, ioredis', { kind: 'redis', at: redis.port, autoPipelining: false }, redis)
+      await this.add('  + auto-pipelining', { kind: 'redis', at: redis.port, autoPipelining: true }, redis)
+      await this.add('  by a Unix socket', { kind: 'redis', at: this.redisSocket, autoPipelining: false }, redis)
     }
-    if (this.memcachedPort !== undefined)
-      await this.add('memcached, memjs', { kind: 'memcached', port: this.memcachedPort })
+    if (memcached !== undefined)
+      await this.add('memcached, memjs', { kind: 'memcached', port: memcached.port }, memcached)
   }
 
-  async add(name: string, plan: ContenderPlan): Promise<void> {
+  async add(name: string, plan: ContenderPlan, server?: Server): Promise<void> {
+    if (server !== undefined) this.#servers.set(name, [server.child])
     this.#clients.set(name, await this.#processes.program('client', plan))
   }
 
@@ -98,13 +105,16 @@ export class Field {
 
   /** Measures interleaved rounds of one kind of call, after a warm-up and a round that do not count. */
   async measure(names: readonly string[], rounds: number, order: Omit<Order & { do: 'run' }, 'do'>): Promise<Row[]> {
-    const run = async (name: string): Promise<Slice> => {
+    const run = async (name: string): Promise<Served> => {
       const client = this.#clients.get(name) as Program<unknown>
-      return (await client.ask<{ slice: Slice }>({ ...order, do: 'run' }, order.ms + ORDER_MS_MAX)).slice
+      const servers = this.#servers.get(name) ?? []
+      const beforeUs = processorUsOf(servers)
+      const { slice } = await client.ask<{ slice: Slice }>({ ...order, do: 'run' }, order.ms + ORDER_MS_MAX)
+      return { ...slice, serversUs: (processorUsOf(servers) - beforeUs) / slice.calls }
     }
     for (const name of names) {
-      if (this.#warmedUp.has(name)) continue
-      this.#warmedUp.add(name)
+      if (this.#warmedUp.has(`${name} ${order.operation}`)) continue
+      this.#warmedUp.add(`${name} ${order.operation}`)
       await (this.#clients.get(name) as Program<unknown>).ask({ ...order, ...WARM_UP, do: 'run' }, ORDER_MS_MAX)
     }
     await interleaved(names, 1, run)
@@ -124,33 +134,41 @@ export class Field {
     this.#clients.clear()
   }
 
-  async #serve(plan: ServerPlan): Promise<readonly string[]> {
-    return (await (await this.#processes.program<Listening>('server', plan)).started).addresses
+  /** The processor time of the server counts for `contender`. */
+  async #serve(plan: ServerPlan, contender?: string): Promise<readonly string[]> {
+    const { child, started } = await this.#processes.program<Listening>('server', plan)
+    if (contender !== undefined) this.#servers.set(contender, [...(this.#servers.get(contender) ?? []), child])
+    return (await started).addresses
+  }
+
+  get redisPort(): number | undefined {
+    return this.#redis?.port
   }
 
   get redisSocket(): string {
     return join(this.#processes.directory, 'redis.sock')
   }
 
-  async #redis(): Promise<number> {
+  #startRedis(): Promise<Server> {
     const settings = ['--bind', '127.0.0.1', '--save', '', '--appendonly', 'no', '--dir', this.#processes.directory]
     settings.push('--unixsocket', this.redisSocket)
     return this.#processes.server('redis-server', port => ['--port', `${port}`, ...settings])
   }
 
-  async #memcached(): Promise<number> {
+  #startMemcached(): Promise<Server> {
     const settings = ['-l', '127.0.0.1', '-U', '0', '-m', '256', '-I', '4m', '-u', userInfo().username]
     return this.#processes.server('memcached', port => ['-p', `${port}`, ...settings])
   }
 }
 
-function figuresOf(slices: readonly Slice[], untimed: boolean): Row['figures'] {
+function figuresOf(slices: readonly Served[], untimed: boolean): Row['figures'] {
   const figures = { 'calls/s': slices.map(slice => slice.callsPerS) }
   if (untimed) return { ...figures, 'ns a call': slices.map(slice => 1e9 / slice.callsPerS) }
   return {
     ...figures,
     'p50 µs': slices.map(slice => slice.p50Us),
     'p99 µs': slices.map(slice => slice.p99Us),
-    'client CPU µs': slices.map(slice => slice.cpuUs)
+    'client CPU µs': slices.map(slice => slice.cpuUs),
+    'servers CPU µs': slices.map(slice => slice.serversUs)
   }
 }

@@ -4,7 +4,7 @@
  */
 import { type ChildProcess, fork, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { accessSync, constants, mkdtempSync, rmSync } from 'node:fs'
+import { accessSync, constants, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
@@ -13,6 +13,11 @@ import { exitOnSignals } from '../command-line.ts'
 
 const START_MS_MAX = 30_000
 const POLL_MS = 20
+
+export interface Server {
+  readonly port: number
+  readonly child: ChildProcess
+}
 
 export class Processes {
   readonly directory = mkdtempSync(join(tmpdir(), 'cachemesh-bench-'))
@@ -44,8 +49,8 @@ export class Processes {
     return program
   }
 
-  /** Starts another server on a free port. Resolves with the port as soon as the server answers. */
-  async server(command: string, args: (port: number) => readonly string[]): Promise<number> {
+  /** Starts another server on a free port. Resolves as soon as the server answers. */
+  async server(command: string, args: (port: number) => readonly string[]): Promise<Server> {
     const port = await freePort()
     const child = spawn(command, args(port), { env: this.#env(), stdio: 'ignore', cwd: this.directory })
     this.#watch(child)
@@ -54,7 +59,7 @@ export class Processes {
       if (child.exitCode !== null || performance.now() > untilMs) throw new Error(`${command} did not start`)
       await sleep(POLL_MS)
     }
-    return port
+    return { port, child }
   }
 
   async endAll(): Promise<void> {
@@ -123,6 +128,15 @@ export class Program<First> {
       finished.abort()
     }
   }
+}
+
+/** The processor time of all threads of these processes. Only Linux tells it, so it is NaN elsewhere. */
+export function processorUsOf(processes: readonly Pick<ChildProcess, 'pid'>[]): number {
+  if (!existsSync('/proc/self/schedstat')) return Number.NaN
+  const files = processes.flatMap(({ pid }) =>
+    readdirSync(`/proc/${pid}/task`).map(thread => `/proc/${pid}/task/${thread}/schedstat`)
+  )
+  return files.reduce((us, file) => us + Number.parseInt(readFileSync(file, 'utf8'), 10) / 1_000, 0)
 }
 
 /** Whether a program of that name is on the PATH. */
