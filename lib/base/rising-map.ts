@@ -2,10 +2,7 @@
  * A map whose keys are numbers that mostly rise, like the numbers of calls. Its entries are in the order of their
  * numbers.
  *
- * A `Map` would do the same. But if a `Map` gains and loses entries all the time, the engine replaces its table again and
- * again, and each old table refers to the next one. Once a single table has reached the old generation, all later tables
- * stay in memory until the next full collection, with the values in them. That made every collection of a busy member
- * three to six times as long.
+ * It lies in two arrays, so it does not burden the garbage collector as a `Map` would (`busy-map.ts`).
  */
 export class RisingMap<V> {
   readonly #numbers: number[] = []
@@ -56,9 +53,11 @@ export class RisingMap<V> {
     return true
   }
 
+  /** The entries of this moment. Both lists are copied, because a delete may move all entries. */
   *[Symbol.iterator](): Iterator<readonly [number, V]> {
+    const numbers = [...this.#numbers]
     for (const [place, value] of [...this.#values].entries())
-      if (value !== undefined) yield [this.#numbers[place] as number, value]
+      if (value !== undefined) yield [numbers[place] as number, value]
   }
 
   /** The place of this number, or where it belongs. Nearly always, a new number is the highest and an old one the lowest. */

@@ -10,3 +10,22 @@ it('keeps the reply of another member when its frame is overwritten', () => {
   frame.fill(0)
   expect(log.replyTo(id, 0)).toEqual({ ...reply, reply: Buffer.of(1, 2, 3) })
 })
+
+it('keeps the open writes when it drops many others after their deadlines', () => {
+  const log = new WriteLog()
+  const reply = { type: 'written', stamp: 1 } as const
+  let number = 0
+  const write = (count: number, partition: number, untilMs: number, nowMs = 0) =>
+    Array.from({ length: count }, () => {
+      const id = { instanceId: 1, number: ++number, openFrom: 1, untilMs }
+      log.remember(id, reply, nowMs, { partition, namespace: 'n', key: 'k', position: number })
+      return id
+    })
+  write(100, 0, 5_000)
+  const open = write(100, 0, 60_000)
+  write(400, 1, 60_000)
+  log.cut(1, 0)
+  write(1, 0, 60_000, 10_000)
+  expect(open.filter(id => log.replyTo(id, 10_000) !== reply)).toEqual([])
+  expect(log.size).toBe(101)
+})
