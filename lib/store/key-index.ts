@@ -147,7 +147,7 @@ export function hash64Of(key: string, seed: HashSeed): HashSeed {
   return { low, high: secondHalf[0] as number }
 }
 
-/** V8 knows of most strings that they have no such unit, and does not look at them. */
+/** This is faster than a loop, because V8 does not search a string that has one byte for each unit. */
 const WIDE_UNIT = /[\u0100-\uffff]/
 
 /** A key takes one byte for each code unit if all units fit, which is nearly always so. Otherwise it takes two. */

@@ -42,8 +42,12 @@ export const PLAIN_TERMS: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 
 /** A TTL must be above 0. This one adds nothing to a time, so the value has ended even if the clock stands still. */
 export const ELAPSED_MS = Number.MIN_VALUE
 
-const SHADOW_OFFSET = 26
+/** In memory, a lifetime has three parts: the length of its tags, its times, and the tags. */
+const TIMES_OFFSET = 2
 const LIFETIME_BYTES_MIN = 34
+/** The times on their way to and from bytes. A `DataView` for each record would take longer than the copy. */
+const TIMES = new Float64Array(4)
+const TIMES_BYTES = new Uint8Array(TIMES.buffer)
 
 /** The times of a value that is stored. */
 export interface Expiry {
@@ -179,42 +183,50 @@ export function lifetimeBytes(lifetime: Lifetime | undefined): number {
   return lifetime === undefined ? 0 : LIFETIME_BYTES_MIN + lifetime.tags.length
 }
 
-/** The lifetime and the value behind it, in one piece of memory. */
-export function joinLifetime(lifetime: Lifetime, value: Uint8Array): Uint8Array {
+/** Takes `lifetimeBytes` from `at` on. The value follows them. */
+export function writeLifetime(lifetime: Lifetime, to: Uint8Array, at: number): void {
   const { freshUntilMs, revalidateUntilMs, aheadFromMs, shadowUntilMs, tags } = lifetime
-  // The store copies the result at once. So it can come from the pool of Node, which is much faster than new memory.
-  const joined = Buffer.allocUnsafe(lifetimeBytes(lifetime) + value.length)
-  joined.writeUInt16BE(tags.length, 0)
-  joined.writeDoubleBE(freshUntilMs, 2)
-  joined.writeDoubleBE(revalidateUntilMs, 10)
-  joined.writeDoubleBE(aheadFromMs, 18)
-  joined.writeDoubleBE(shadowUntilMs, SHADOW_OFFSET)
-  joined.set(tags, LIFETIME_BYTES_MIN)
-  joined.set(value, LIFETIME_BYTES_MIN + tags.length)
-  return new Uint8Array(joined.buffer, joined.byteOffset, joined.length)
+  to[at] = tags.length >>> 8
+  to[at + 1] = tags.length & 0xff
+  TIMES[0] = freshUntilMs
+  TIMES[1] = revalidateUntilMs
+  TIMES[2] = aheadFromMs
+  TIMES[3] = shadowUntilMs
+  to.set(TIMES_BYTES, at + TIMES_OFFSET)
+  if (tags.length > 0) to.set(tags, at + LIFETIME_BYTES_MIN)
+}
+
+/** The result is valid until the next call. */
+function timesIn(joined: Uint8Array): readonly [number, number, number, number] {
+  for (let i = 0; i < TIMES_BYTES.length; i++) TIMES_BYTES[i] = joined[TIMES_OFFSET + i] as number
+  return TIMES as never
+}
+
+function valueOffsetIn(joined: Uint8Array): number {
+  return LIFETIME_BYTES_MIN + ((joined[0] as number) << 8) + (joined[1] as number)
 }
 
 /** The shadow alone, for code that looks through many records. */
 export function shadowIn(joined: Uint8Array): number {
-  return new DataView(joined.buffer, joined.byteOffset, joined.length).getFloat64(SHADOW_OFFSET)
+  return timesIn(joined)[3]
 }
 
 /** The tags alone, as a view. */
 export function tagsIn(joined: Uint8Array): Uint8Array {
-  return joined.subarray(LIFETIME_BYTES_MIN, LIFETIME_BYTES_MIN + ((joined[0] as number) << 8) + (joined[1] as number))
+  return joined.subarray(LIFETIME_BYTES_MIN, valueOffsetIn(joined))
 }
 
-/** The inverse of `joinLifetime`. The value is a view. */
+/** Reads a lifetime and the value behind it. The value is a view. */
 export function splitLifetime(joined: Uint8Array): { lifetime: Lifetime; value: Uint8Array } {
-  const view = new DataView(joined.buffer, joined.byteOffset, joined.length)
-  const valueAt = LIFETIME_BYTES_MIN + view.getUint16(0)
+  const times = timesIn(joined)
+  const valueAt = valueOffsetIn(joined)
   const lifetime = {
-    freshUntilMs: view.getFloat64(2),
-    revalidateUntilMs: view.getFloat64(10),
-    aheadFromMs: view.getFloat64(18),
-    shadowUntilMs: view.getFloat64(SHADOW_OFFSET),
+    freshUntilMs: times[0],
+    revalidateUntilMs: times[1],
+    aheadFromMs: times[2],
+    shadowUntilMs: times[3],
     // A copy: the lifetime may be used for longer than the memory of the store is valid.
-    tags: joined.slice(LIFETIME_BYTES_MIN, valueAt)
+    tags: valueAt === LIFETIME_BYTES_MIN ? NO_TAGS : joined.slice(LIFETIME_BYTES_MIN, valueAt)
   }
   return { lifetime, value: joined.subarray(valueAt) }
 }

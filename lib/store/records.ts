@@ -14,7 +14,7 @@
 import { NO_BYTES } from '../base/bytes.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
-import { joinLifetime, type Lifetime, shadowIn, splitLifetime, tagsIn } from './lifetime.ts'
+import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
 import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
 import {
   BACKUPS_MASK,
@@ -92,13 +92,12 @@ export class Records implements CellDirectory {
 
   /** Returns the id of the new record. */
   add(cacheId: number, record: StoredRecord, hash: number): number {
-    const cellValue = cellValueOf(record)
     const id = this.rows.add()
     this.rows.set(id, HASH, hash)
     this.rows.set(id, CACHE, cacheId)
-    this.#writeRow(id, record, cellValue)
+    this.#writeRow(id, record)
     this.rows.set(id, CELL, this.#slab.add(id, this.cellWordsOf(id)))
-    this.#writeCell(id, record.key, cellValue)
+    this.#writeCell(id, record)
     this.#index.add(id)
     return id
   }
@@ -106,15 +105,14 @@ export class Records implements CellDirectory {
   /** Writes another record of the same key. */
   change(id: number, record: StoredRecord): void {
     const wordsBefore = this.cellWordsOf(id)
-    const cellValue = cellValueOf(record)
     this.#dropLargeValue(id)
-    this.#writeRow(id, record, cellValue)
+    this.#writeRow(id, record)
     // A cell of the same length is written in place. This is safe because readers have copies.
     if (this.cellWordsOf(id) !== wordsBefore) {
       this.#slab.remove(this.rows.get(id, CELL), wordsBefore)
       this.rows.set(id, CELL, this.#slab.add(id, this.cellWordsOf(id)))
     }
-    this.#writeCell(id, record.key, cellValue)
+    this.#writeCell(id, record)
   }
 
   remove(id: number): void {
@@ -212,9 +210,10 @@ export class Records implements CellDirectory {
     this.#slab.compact(writtenBytes >>> 2)
   }
 
-  #writeRow(id: number, record: StoredRecord, cellValue: Uint8Array): void {
+  #writeRow(id: number, record: StoredRecord): void {
     const { key, partition, kind, negative, isNews, backups, lifetime } = record
-    const isLarge = cellValue.length > SLAB_VALUE_BYTES_MAX
+    const length = valueLengthOf(record)
+    const isLarge = length > SLAB_VALUE_BYTES_MAX
     const flags =
       partition |
       (kind === 'tombstone' ? FLAG.tombstone : 0) |
@@ -225,21 +224,22 @@ export class Records implements CellDirectory {
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |
       (backups << BACKUPS_SHIFT)
     this.rows.set(id, FLAGS, (this.rows.get(id, FLAGS) & ~FLAGS_OF_RECORD) | flags)
-    this.rows.set(id, LENGTHS, (key.length << VALUE_BITS) | (isLarge ? 0 : cellValue.length))
+    this.rows.set(id, LENGTHS, (key.length << VALUE_BITS) | (isLarge ? 0 : length))
     this.rows.setDouble(id, STAMP, record.stamp)
     this.rows.setDouble(id, EXPIRES_AT, record.expiresAtMs)
   }
 
-  #writeCell(id: number, key: string, cellValue: Uint8Array): void {
+  #writeCell(id: number, record: StoredRecord): void {
     const cell = this.rows.get(id, CELL)
     const memory = this.#slab.bytesOf(cell)
     const at = ((cell & OFFSET_MASK) + 1) << 2
     if (this.rows.hasFlag(id, FLAG.largeValue)) {
-      this.#largeValues.set(id, memoryOf(cellValue) === undefined ? new Uint8Array(cellValue) : cellValue)
-      this.#largeBytes += cellValue.length
-    } else copyBytes(cellValue, memory, at)
+      const value = largeValueOf(record)
+      this.#largeValues.set(id, value)
+      this.#largeBytes += value.length
+    } else writeValue(record, memory, at)
     const keyAt = at + (this.rows.get(id, LENGTHS) & VALUE_MASK)
-    writeKey(key, this.rows.hasFlag(id, FLAG.wideKey), memory, keyAt)
+    writeKey(record.key, this.rows.hasFlag(id, FLAG.wideKey), memory, keyAt)
   }
 
   #readValue(id: number, flags: number, lengths: number, cell: number, copy: Copy | undefined): Uint8Array {
@@ -267,9 +267,22 @@ export class Records implements CellDirectory {
   }
 }
 
-/** The bytes that lie in the cell before the key. */
-function cellValueOf({ bytes, lifetime }: StoredRecord): Uint8Array {
-  return lifetime === undefined ? bytes : joinLifetime(lifetime, bytes)
+function valueLengthOf({ bytes, lifetime }: StoredRecord): number {
+  return lifetimeBytes(lifetime) + bytes.length
+}
+
+/** Writes the lifetime, and the value behind it. */
+function writeValue({ bytes, lifetime }: StoredRecord, to: Uint8Array, at: number): void {
+  if (lifetime !== undefined) writeLifetime(lifetime, to, at)
+  copyBytes(bytes, to, at + lifetimeBytes(lifetime))
+}
+
+function largeValueOf(record: StoredRecord): Uint8Array {
+  const { bytes, lifetime } = record
+  if (lifetime === undefined) return memoryOf(bytes) === undefined ? new Uint8Array(bytes) : bytes
+  const value = new Uint8Array(valueLengthOf(record))
+  writeValue(record, value, 0)
+  return value
 }
 
 function copyBytes(from: Uint8Array, to: Uint8Array, at: number): void {

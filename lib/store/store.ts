@@ -336,7 +336,7 @@ export class Store {
     const untilMs =
       replaced === undefined ? this.shadowOver(namespace, key, expiresAtMs) : shadowOf(replaced, expiresAtMs)
     const hasShadow = untilMs <= (lifetime?.shadowUntilMs ?? 0)
-    return hasShadow ? record : { ...record, ...withShadow({ expiresAtMs, lifetime }, untilMs) }
+    return hasShadow ? record : { ...record, lifetime: withShadow({ expiresAtMs, lifetime }, untilMs).lifetime }
   }
 
   /** The `NewsReader` may not have heard of the last change of this key. */

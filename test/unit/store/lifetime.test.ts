@@ -4,16 +4,25 @@ import {
   expiryFrom,
   expiryWithTtl,
   isPlainlyFresh,
-  joinLifetime,
+  type Lifetime,
   type LifetimeTerms,
+  lifetimeBytes,
   PLAIN_TERMS,
   softened,
   splitLifetime,
-  withShadow
+  withShadow,
+  writeLifetime
 } from '../../../lib/store/lifetime.ts'
 
 const NONE: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: new Uint8Array(0) }
 const lifetimeOf = (over: Partial<LifetimeTerms>, ttlMs = 1_000) => expiryFrom(100, ttlMs, { ...NONE, ...over })
+
+function joinLifetime(lifetime: Lifetime, value: Uint8Array): Uint8Array {
+  const memory = new Uint8Array(3 + lifetimeBytes(lifetime) + value.length)
+  writeLifetime(lifetime, memory, 3)
+  memory.set(value, 3 + lifetimeBytes(lifetime))
+  return memory.subarray(3)
+}
 
 describe('the lifetime of a value', () => {
   it('is only a time of expiry if there are no other options', () => {
