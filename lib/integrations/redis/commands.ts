@@ -2,6 +2,7 @@
  * The table of all commands. The checks of arguments, the replies of `COMMAND`, the order of a pipeline and the page of
  * supported commands are made from it.
  */
+import { randomInt } from 'node:crypto'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
 import { describeChannels, publish, subscribe, unsubscribe } from './channels.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'
@@ -266,7 +267,7 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
 
 /** The keys that a request uses, and whether it writes them. Undefined if it must run alone. */
 export interface KeyUse {
-  /** Their hashes. Commands whose keys share one wait for each other, which does no harm. */
+  /** Their hashes. If two keys share one by chance, a command only waits longer than it has to. */
   readonly keys: readonly number[]
   readonly isWrite: boolean
 }
@@ -281,11 +282,14 @@ export function keyUseOf(name: string, request: Request): KeyUse | undefined {
   return { keys, isWrite }
 }
 
-/** 24 bits of FNV-1a. With more, a client could choose thousands of keys that share a bucket of a `Map`. */
+/** Without it, a client could choose thousands of keys whose hashes share a bucket of a `Map`. */
+const SEED = randomInt(2 ** 30)
+
+/** 30 bits of FNV-1a. */
 function hashOf(key: Buffer): number {
-  let hash = 0x811c9dc5 | 0
+  let hash = SEED
   for (let i = 0; i < key.length; i++) hash = Math.imul(hash ^ (key[i] as number), 0x01000193)
-  return (hash ^ (hash >>> 24)) & 0xffffff
+  return (hash ^ (hash >>> 30)) & 0x3fffffff
 }
 
 const SHORT_NAMES = new Map([...COMMANDS.keys()].map(name => [codeOf(Buffer.from(name)), name]))

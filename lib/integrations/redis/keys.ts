@@ -10,10 +10,7 @@ import { Refusal } from './replies.ts'
 import type { Database, StoredKey } from './session.ts'
 
 export function keyOf(name: Buffer): StoredKey {
-  const text = name.toString()
-  // The decoder puts this character in the place of wrong bytes.
-  const isText = text !== '' && (!text.includes('\ufffd') || isUtf8(name))
-  return isText ? text : ['bytes', name.toString('latin1')]
+  return name.length > 0 && isUtf8(name) ? name.toString() : ['bytes', name.toString('latin1')]
 }
 
 /** The values of one request together, which are in memory at the same time. */

@@ -290,7 +290,7 @@ describe('a client that asks for too much', () => {
     })
     const reads = vi.spyOn(cache, 'getMany').mockImplementation(async keys => keys.map(() => undefined))
     reads.mockImplementationOnce(async () => [await held])
-    // A few keys share a hash, so sixteen commands have a little more than the limit.
+    // Two keys may share a hash, so sixteen commands have a little more than the limit.
     const keysOf = (i: number): string => Array.from({ length: 1_050 }, (_, j) => `${i}.${j}`).join(' ')
     const commands = Array.from({ length: 40 }, (_, i) => `MGET ${keysOf(i)}\r\n`)
     const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })

@@ -1,7 +1,6 @@
-/** The door has short ways for the names of commands and keys. They must give the same names as the long ones. */
+/** The door has a short way for the names of commands. It must give the same names as the long one. */
 import { expect, it } from 'vitest'
 import { COMMANDS, commandNameOf } from '../../../../lib/integrations/redis/commands.ts'
-import { keyOf } from '../../../../lib/integrations/redis/keys.ts'
 import { wordOf } from '../../../../lib/integrations/redis/session.ts'
 
 it('finds each command in small and in capital letters', () => {
@@ -17,10 +16,4 @@ it('takes no other word for a command', () => {
       expect(commandNameOf(word)).toBe(wordOf(word))
     }
   }
-})
-
-it('tells a key with wrong bytes from one with the character that stands for them', () => {
-  expect(keyOf(Buffer.from('a\ufffd'))).toBe('a\ufffd')
-  expect(keyOf(Buffer.of(0x61, 0xff))).toEqual(['bytes', 'a\xff'])
-  expect(keyOf(Buffer.of())).toEqual(['bytes', ''])
 })
