@@ -14,7 +14,7 @@ const CALLS_PER_CLOCK_READ = 32
 
 export type ValueKind = 'buffer' | 'object'
 
-export type Operation = 'get' | 'many' | 'set' | 'setMany'
+export type Operation = 'get' | 'many' | 'set' | 'setMany' | 'load'
 
 export type Order =
   | { readonly do: 'fill'; readonly value: ValueKind; readonly bytes: number }
@@ -51,6 +51,7 @@ class Client {
   #value: unknown
   #next = 0
   #batches = 0
+  readonly #load = async (): Promise<unknown> => this.#value
 
   constructor(contender: Contender) {
     this.#contender = contender
@@ -135,6 +136,7 @@ class Client {
 
   async #call(operation: Operation): Promise<void> {
     if (operation === 'get') return check(await this.#contender.get(this.#key()))
+    if (operation === 'load') return check(await this.#contender.load?.(`missing:${this.#next++}`, this.#load))
     if (operation === 'set') {
       await this.#contender.set(this.#key(), this.#value)
       return

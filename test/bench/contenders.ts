@@ -13,6 +13,10 @@ import { createMesh } from '../../lib/index.ts'
 import { EchoClient } from './echo.ts'
 import { type Copying, cacheOptions, discoveryOf } from './mesh-options.ts'
 
+/** Each load stores a new key, so the values must end soon. */
+const LOADED_TTL_S = 2
+const LOADED_TTL = `${LOADED_TTL_S}s` as const
+
 export interface Contender {
   get(key: string): Promise<unknown>
   /** Returns the value without a promise, if the contender can do that. */
@@ -21,6 +25,8 @@ export interface Contender {
   set(key: string, value: unknown): Promise<unknown>
   /** Missing if the contender has no call for many keys. */
   setMany?(keys: readonly string[], value: unknown): Promise<unknown>
+  /** Finds no value, so it calls the origin and stores the result. */
+  load?(key: string, origin: () => Promise<unknown>): Promise<unknown>
   /** Throws if the calls were not answered in the way that is measured. */
   verify?(): void
   /** Called before each slice, because near entries that were not used for a while must be confirmed. */
@@ -75,6 +81,7 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
   const mesh = await createMesh({ name, secret, listen: '127.0.0.1:0', weight: 0, discovery, log: false })
   const cache = mesh.cache<unknown>(cacheName, cacheOptions(copying, near !== undefined))
   await mesh.ready({ members: dataMembers.length + 1, timeout: '20s' })
+  let loads = 0
   return {
     ...(near === 'peek' && {
       getNow: (key: string) => cache.peek(key),
@@ -92,10 +99,15 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
     getMany: keys => cache.getMany(keys),
     set: (key, value) => cache.set(key, value),
     setMany: (keys, value) => cache.setMany(keys.map(key => [key, value])),
+    load(key, origin) {
+      loads++
+      return cache.getOrSet(key, origin, { ttl: LOADED_TTL })
+    },
     verify() {
-      const { readsLocalTotal, readsMissTotal, readsLoadTotal, readsNearTotal } = mesh.stats()
+      if (mesh.stats().readsLoadTotal !== loads) throw new Error('the loader has not answered exactly the missing keys')
+      const { readsLocalTotal, readsMissTotal, readsNearTotal } = mesh.stats()
       // By default, a process keeps hot keys near. No key is hot here, because all are read equally often.
-      if (readsLocalTotal + readsMissTotal + readsLoadTotal + (near === undefined ? readsNearTotal : 0) > 0)
+      if (readsLocalTotal + readsMissTotal + (near === undefined ? readsNearTotal : 0) > 0)
         throw new Error('some reads were not answered by another process')
       if (near !== undefined && readsNearTotal === 0) throw new Error('the near cache has answered no read')
     },
@@ -115,6 +127,12 @@ async function redis(at: number | string, enableAutoPipelining: boolean): Promis
     getMany: keys => client.mgetBuffer([...keys]),
     set: (key, value) => client.set(key, value as Buffer),
     setMany: (keys, value) => client.mset(keys.flatMap(key => [key, value as Buffer])),
+    async load(key, origin) {
+      if ((await client.getBuffer(key)) !== null) throw new Error('a key that was never set has a value')
+      const value = await origin()
+      await client.set(key, value as Buffer, 'EX', LOADED_TTL_S)
+      return value
+    },
     close: async () => client.disconnect()
   }
 }

@@ -77,10 +77,16 @@ export class Field {
     await this.add(name, { kind: 'echo', ports, isEncrypted })
   }
 
+  async redis(): Promise<void> {
+    const redis = this.#redis
+    if (redis !== undefined)
+      await this.add('Redis, ioredis', { kind: 'redis', at: redis.port, autoPipelining: false }, redis)
+  }
+
   async redisAndMemcached(): Promise<void> {
+    await this.redis()
     const [redis, memcached] = [this.#redis, this.#memcached]
     if (redis !== undefined) {
-      await this.add('Redis, ioredis', { kind: 'redis', at: redis.port, autoPipelining: false }, redis)
       await this.add('  + auto-pipelining', { kind: 'redis', at: redis.port, autoPipelining: true }, redis)
       await this.add('  by a Unix socket', { kind: 'redis', at: this.redisSocket, autoPipelining: false }, redis)
     }

@@ -1,14 +1,14 @@
 /** The options of `npm run bench`. */
 import { commandLine, namesOption, numberOption } from '../command-line.ts'
 
-const SECTIONS = ['get', 'many', 'set', 'members', 'local', 'near', 'memory', 'start', 'redis'] as const
+const SECTIONS = ['get', 'many', 'set', 'load', 'members', 'local', 'near', 'memory', 'start', 'redis'] as const
 export type Section = (typeof SECTIONS)[number]
 
 export interface BenchOptions {
   readonly rounds: number
   /** How long each contender runs in each round. */
   readonly sliceMs: number
-  /** The size of a value in the sections `get`, `many`, `set` and `members`. */
+  /** The size of a value in the sections `get`, `many`, `set`, `load` and `members`. */
   readonly valueBytes: number
   readonly sections: readonly Section[]
   /** Entries of the memory section. */

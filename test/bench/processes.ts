@@ -132,7 +132,7 @@ export class Program<First> {
 
 /** The processor time of all threads of these processes. Only Linux tells it, so it is NaN elsewhere. */
 export function processorUsOf(processes: readonly Pick<ChildProcess, 'pid'>[]): number {
-  if (!existsSync('/proc/self/schedstat')) return Number.NaN
+  if (processes.length === 0 || !existsSync('/proc/self/schedstat')) return Number.NaN
   const files = processes.flatMap(({ pid }) =>
     readdirSync(`/proc/${pid}/task`).map(thread => `/proc/${pid}/task/${thread}/schedstat`)
   )

@@ -61,6 +61,18 @@ export const measures: Record<
       return { cases: [...single, { title: '1 caller that writes 100 keys at once', compared: 'calls/s', rows }] }
     }
   },
+  load: {
+    about:
+      'getOrSet of a missing key, with an origin that answers at once, and the default backup. ioredis makes a GET ' +
+      'and a SET. It takes no lock, so several callers may load one key.',
+    async measure(options, field) {
+      await field.mesh('cachemesh', 2, ONE_BACKUP)
+      await field.mesh(BY_SOCKET_FILE, 2, ONE_BACKUP, true)
+      await field.redis()
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
+      return { cases: await byCallers([1, 64], 'load', options, field) }
+    }
+  },
   members: {
     about:
       `get with 64 callers in a mesh of ${MEMBERS} members, beside a bare TCP echo in as many processes. Each ` +
