@@ -26,6 +26,7 @@ export const DEPTH_MAX = 64
 const BYTES_MAX = 16 * 1024 * 1024
 
 const NAMED_ITEMS_MAX = 64
+const isOwn = Object.prototype.hasOwnProperty
 
 export interface EncodeRefusal {
   readonly path: string
@@ -117,7 +118,9 @@ function checkRich(value: object, kind: RichKind, depth: number, walk: Walk): Pr
 
 function checkRecord(record: Record<string, unknown>, depth: number, walk: Walk): Problem | undefined {
   if (hasSymbolKeys(record)) return newProblem('has a key that is a symbol: use strings as keys')
-  for (const key of Object.keys(record)) {
+  // In this form, V8 makes no list of the keys, and knows the place of each value.
+  for (const key in record) {
+    if (!isOwn.call(record, key)) continue
     if (key === '__proto__') return newProblem("has a key '__proto__': rename it")
     const problem = checkText(key, walk) ?? check(record[key], depth + 1, walk)
     if (problem !== undefined) return addStep(problem, propertyStep(key), record)

@@ -13,6 +13,8 @@
  * all platforms of Node except s390x.
  */
 
+import { codeUnitAt } from '../base/strings.ts'
+
 const VIEW_NAMES = [
   'Uint8Array',
   'Int8Array',
@@ -215,7 +217,7 @@ function bytesOf(value: ArrayBufferView | ArrayBuffer): Buffer {
 }
 
 export function startsWithMark(text: string): boolean {
-  return text.charCodeAt(0) === BYTE_ORDER_MARK
+  return text.length > 0 && codeUnitAt(text, 0) === BYTE_ORDER_MARK
 }
 
 function numberAt(plain: readonly unknown[], index: number): number {
