@@ -117,8 +117,8 @@ export class ByteWriter {
   }
 }
 
-/** The texts that `repeatedText` has read, by a hash of their bytes. A text replaces the one before it in its place. */
 const KNOWN_BITS = 10
+/** The texts that `repeatedText` has read, by a hash of their bytes. A text replaces the one before it in its place. */
 const knownTexts = new Array<{ readonly bytes: Uint8Array; readonly text: string } | undefined>(2 ** KNOWN_BITS)
 
 export class ByteReader {

@@ -110,10 +110,12 @@ export class Reads {
         ? undefined
         : this.#deps.clock.after(timeoutMs, () => giveUp(timedOut(read.request, timeoutMs)))
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
-    caller.clearLimits = () => {
+    const clearLimits = (): void => {
       cancelTimer?.()
       unlisten?.()
     }
+    // V8 makes a function in the old generation if it is assigned to a property directly.
+    caller.clearLimits = clearLimits
   }
 
   #callerGaveUp(read: Read, caller: Caller, reason: unknown): void {

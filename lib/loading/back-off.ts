@@ -45,7 +45,7 @@ export class LoadBackoffs {
   }
 
   of(namespace: string, key: string): LoadBackoff | undefined {
-    const failed = this.#failedKeys.peek(recordName(namespace, key))
+    const failed = this.#failedKeys.size === 0 ? undefined : this.#failedKeys.peek(recordName(namespace, key))
     const leftMs = failed === undefined ? 0 : failed.untilMs - this.#clock.monotonic()
     return failed === undefined || leftMs <= 0 ? undefined : { failures: failed.failures, leftMs, last: failed.last }
   }

@@ -134,9 +134,10 @@ export class LoadResults {
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
-    const expiry = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
-    const value = { kind: 'value', bytes, negative, isNews: false, backups } as const
-    const record = { namespace, key, partition, stamp, ...value, ...expiry }
+    const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
+    // The fields have the order of all other records. With two shapes, the store would be slower for both.
+    const [kind, isNews] = ['value', false] as const
+    const record = { namespace, key, partition, stamp, kind, bytes, expiresAtMs, negative, isNews, backups, lifetime }
     if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
       // An empty record that is over at once ends the old value at the backups too.
       const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }
@@ -208,7 +209,7 @@ export class LoadResults {
   /** The result has the rest of its TTL. */
   #localResultOf(namespace: string, key: string): LocalResult | undefined {
     const { clock, meshClock } = this.#deps
-    const known = this.#localResults.get(recordName(namespace, key))
+    const known = this.#localResults.size === 0 ? undefined : this.#localResults.get(recordName(namespace, key))
     if (known === undefined || !meshClock.knows(known.stamp)) return undefined
     const ageMs = clock.monotonic() - known.atMs
     const ttlMs = known.result.ttlMs - ageMs

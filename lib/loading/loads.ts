@@ -23,7 +23,7 @@ import type { Context } from '../topology/context.ts'
 import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
 import { type Loader, refused } from './run-loader.ts'
-import type { PendingLoad, Waiter } from './single-flight.ts'
+import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
@@ -155,8 +155,8 @@ export class Loads {
     })
   }
 
-  #wait(load: PendingLoad, terms: Omit<Waiter, 'withdraw'>): Waiter {
-    const waiter: Waiter = { ...terms, withdraw: () => this.#removeWaiter(load, waiter) }
+  #wait(load: PendingLoad, { peer, mode, freshness, sinceMs, respond }: Omit<Waiter, 'withdraw'>): Waiter {
+    const waiter: Waiter = { peer, mode, freshness, sinceMs, respond, withdraw: () => this.#removeWaiter(load, waiter) }
     load.waiters.add(waiter)
     return waiter
   }
@@ -224,7 +224,7 @@ export class Loads {
     let isOver = false
     const cancel = loadRules.askOutside(load, result => {
       isOver = true
-      load.stop = () => {}
+      load.stop = doNothing
       if (result !== undefined) this.#results.finish(load, result)
       else if (!topology.isPrimaryOf(load.partition)) this.#readAllAgain(load)
       // Also after a change of the key. Otherwise a key that changes all the time would never be loaded.
@@ -274,7 +274,7 @@ export class Loads {
     void running.done.then(result => {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
-      load.stop = () => {}
+      load.stop = doNothing
       this.#results.finish(load, result)
     })
   }
@@ -305,7 +305,7 @@ export class Loads {
 
   /** If the key was changed or has moved, the waiters may find a stored value. */
   #findNextWorker(load: PendingLoad): void {
-    load.stop = () => {}
+    load.stop = doNothing
     if (!load.isOpen) return this.#readAllAgain(load)
     this.#findWorker(load)
     // A new load has begun, so the calls of the waiters get more time.
@@ -321,7 +321,7 @@ export class Loads {
     waiters.delete(waiter)
     const { mode, freshness, respond, peer } = waiter
     if (!this.#deps.topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
-    else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? (() => {})
+    else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? doNothing
   }
 
   /** With its last waiter, a load that runs here ends too, and no new caller can join it. */
@@ -336,7 +336,7 @@ export class Loads {
     stats.loadsAbortedTotal++
     this.#note(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)
-    load.stop = () => {}
+    load.stop = doNothing
   }
 
   #note({ namespace, key }: PendingLoad, event: string): void {

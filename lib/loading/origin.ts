@@ -129,6 +129,31 @@ class KeyLoad {
   }
 }
 
+/**
+ * `signal` and `previous` are made only if the loader reads them. They are properties of the context itself, so that a
+ * spread keeps them. All contexts share these getters. V8 makes those of an object literal in the old generation, where they
+ * would keep their whole load in memory.
+ */
+const SIGNAL = lazy(({ aborter }) => aborter.signal)
+const PREVIOUS = lazy(({ deps, run }) => previousEntry(deps, run))
+const SOURCE = Symbol('source')
+
+interface ContextSource {
+  readonly deps: LoadDeps
+  readonly run: LoadRun
+  readonly aborter: AbortController
+}
+
+function lazy(make: (source: ContextSource) => unknown): PropertyDescriptor {
+  return {
+    enumerable: true,
+    configurable: true,
+    get(this: { readonly [SOURCE]: ContextSource }) {
+      return make(this[SOURCE])
+    }
+  }
+}
+
 /** One call of a loader, for one key or for many. */
 class LoaderCall {
   readonly #deps: OriginDeps
@@ -245,20 +270,15 @@ class LoaderCall {
 
   #contextOf(load: KeyLoad): LoadContext {
     const { run } = load
-    const [deps, aborter] = [this.#deps, this.#aborter]
-    return {
-      reason: run.reason,
-      // Both are made only if the loader reads them.
-      get signal() {
-        return aborter.signal
-      },
-      get previous() {
-        return previousEntry(deps, run)
-      },
-      store: choice => {
-        load.chosen = chosenOf(run.definition, choice, load.chosen)
-      }
+    const store: LoadContext['store'] = choice => {
+      load.chosen = chosenOf(run.definition, choice, load.chosen)
     }
+    const context = { reason: run.reason, store }
+    const source: ContextSource = { deps: this.#deps, run, aborter: this.#aborter }
+    Object.defineProperty(context, SOURCE, { value: source })
+    Object.defineProperty(context, 'signal', SIGNAL)
+    Object.defineProperty(context, 'previous', PREVIOUS)
+    return context as LoadContext
   }
 
   #fail(thrown: unknown): 'failed' {

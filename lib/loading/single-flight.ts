@@ -14,6 +14,7 @@
  *   1. lease v1 ─ the loader reads the old row ─ delete v2 ─ the result arrives: the load is closed, nothing is stored.
  *   2. lease v1 ─ delete v2 ─ a get arrives: no load is open, so it begins one with v3.
  */
+import { BusyMap } from '../base/busy-map.ts'
 import { recordName } from '../base/bytes.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { LoadReason, MessageOf, Reply } from '../rpc/messages.ts'
@@ -33,9 +34,14 @@ export interface Waiter {
 const NO_PARTITION = -1
 const STALE_TAGS_MAX = 1_024
 
+/** With `load.stop = () => {}`, V8 would make each function in the old generation, and keep its whole load there. */
+export function doNothing(): void {}
+
 export class PendingLoad {
   readonly namespace: string
   readonly key: string
+  /** See `recordName`. */
+  readonly name: string
   readonly partition: number
   readonly reason: LoadReason
   readonly waiters = new Set<Waiter>()
@@ -55,13 +61,14 @@ export class PendingLoad {
   /** The mode of the last waiter that has left. It says who loads, if another region answers only after that. */
   lastMode: Waiter['mode'] | undefined
   /** Stops the timer of the lease, the loader, or the wait for another load. */
-  stop: () => void = () => {}
+  stop: () => void = doNothing
   /** A caller waits for the load now, so it goes ahead of refreshes. */
-  promote: () => void = () => {}
+  promote: () => void = doNothing
 
   constructor(namespace: string, key: string, partition: number, reason: LoadReason, beganMs: number) {
     this.namespace = namespace
     this.key = key
+    this.name = recordName(namespace, key)
     this.partition = partition
     this.reason = reason
     this.beganMs = beganMs
@@ -79,10 +86,10 @@ export class PendingLoad {
 }
 
 export class SingleFlight {
-  readonly #open = new Map<string, PendingLoad>()
-  readonly #leasedLoads = new Map<number, PendingLoad>()
+  readonly #open = new BusyMap<string, PendingLoad>()
+  readonly #leasedLoads = new BusyMap<number, PendingLoad>()
   /** The open loads that run here without the primary. */
-  readonly #local = new Map<string, PendingLoad>()
+  readonly #local = new BusyMap<string, PendingLoad>()
 
   get size(): number {
     return this.#leasedLoads.size
@@ -107,7 +114,7 @@ export class SingleFlight {
 
   begin(namespace: string, key: string, partition: number, reason: LoadReason, nowMs: number): PendingLoad {
     const load = new PendingLoad(namespace, key, partition, reason, nowMs)
-    this.#open.set(recordName(namespace, key), load)
+    this.#open.set(load.name, load)
     return load
   }
 
@@ -115,7 +122,7 @@ export class SingleFlight {
   beginLocal(namespace: string, key: string, reason: LoadReason, nowMs: number): PendingLoad {
     this.#close(this.localLoad(namespace, key))
     const load = new PendingLoad(namespace, key, NO_PARTITION, reason, nowMs)
-    this.#local.set(recordName(namespace, key), load)
+    this.#local.set(load.name, load)
     return load
   }
 
@@ -123,7 +130,7 @@ export class SingleFlight {
     this.#leasedLoads.delete(load.stamp)
     load.stamp = stamp
     load.holder = holder
-    load.promote = () => {}
+    load.promote = doNothing
     this.#leasedLoads.set(stamp, load)
   }
 
@@ -158,7 +165,7 @@ export class SingleFlight {
   }
 
   heldBy(peer: PeerId): PendingLoad[] {
-    return [...this.#leasedLoads.values()].filter(load => load.holder === peer)
+    return this.#leasedLoads.values().filter(load => load.holder === peer)
   }
 
   #openLoads(): PendingLoad[] {
@@ -169,6 +176,6 @@ export class SingleFlight {
     if (!load?.isOpen) return
     load.isOpen = false
     const loads = load.isLocal ? this.#local : this.#open
-    loads.delete(recordName(load.namespace, load.key))
+    loads.delete(load.name)
   }
 }

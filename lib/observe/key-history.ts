@@ -2,7 +2,6 @@
  * The recent history of keys, for `explain`. A ring stores the last few thousand lines. Hits and writes are left out,
  * because there are too many. Each record has the time of its write.
  */
-import { recordName } from '../base/bytes.ts'
 
 const LINES_MAX = 4_096
 const LINE_UNITS_MAX = 300
@@ -14,7 +13,7 @@ export interface HistoryLine {
 
 export class KeyHistory {
   readonly #now: () => number
-  readonly #lines: (HistoryLine & { readonly name: string })[] = []
+  readonly #lines: (HistoryLine & { readonly namespace: string; readonly key: string })[] = []
   #next = 0
 
   constructor(now: () => number) {
@@ -23,14 +22,13 @@ export class KeyHistory {
 
   note(namespace: string, key: string, what: string): void {
     const short = what.length > LINE_UNITS_MAX ? `${what.slice(0, LINE_UNITS_MAX - 1)}…` : what
-    this.#lines[this.#next] = { name: recordName(namespace, key), atMs: this.#now(), what: short }
+    this.#lines[this.#next] = { namespace, key, atMs: this.#now(), what: short }
     this.#next = (this.#next + 1) % LINES_MAX
   }
 
   /** The last lines of a key, oldest first. */
   of(namespace: string, key: string, linesMax: number): HistoryLine[] {
-    const name = recordName(namespace, key)
     const oldestFirst = [...this.#lines.slice(this.#next), ...this.#lines.slice(0, this.#next)]
-    return oldestFirst.filter(line => line.name === name).slice(-linesMax)
+    return oldestFirst.filter(line => line.key === key && line.namespace === namespace).slice(-linesMax)
   }
 }

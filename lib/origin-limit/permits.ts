@@ -14,6 +14,8 @@
  * With a circuit breaker, each call needs one, because its end tells the coordinator how the origin is.
  */
 
+import { BusyMap } from '../base/busy-map.ts'
+import { RisingMap } from '../base/rising-map.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed, type Slowness } from '../rpc/client.ts'
@@ -137,6 +139,12 @@ export function permitAfter(last: number): number {
   return (last % (2 ** 32 - 1)) + 1
 }
 
+interface Question {
+  readonly peer: PeerId
+  readonly respond: Respond
+  readonly untilMs: number
+}
+
 interface HeldPermit {
   readonly peer: PeerId
   readonly cancelTimer: Cancel
@@ -147,9 +155,10 @@ interface HeldPermit {
 class Coordinator {
   readonly #deps: Pick<OriginPermitsDeps, 'clock' | 'stats' | 'topology'>
   readonly #breaker = new CircuitBreaker()
-  readonly #held = new Map<number, HeldPermit>()
+  readonly #held = new BusyMap<number, HeldPermit>()
   /** Each member asks for `loadConcurrency` permits at most. */
-  readonly #line = new Set<{ readonly peer: PeerId; readonly respond: Respond; readonly untilMs: number }>()
+  readonly #line = new RisingMap<Question>()
+  #arrivals = 0
   /** During a deploy the options may differ. The latest count. */
   #terms: PermitTerms = { loadConcurrency: 0, breakerFailures: 0, breakerOpenMs: 0, lifeMs: 0 }
   #lastPermit = 0
@@ -162,11 +171,11 @@ class Coordinator {
   ask(peer: PeerId, terms: PermitTerms, respond: Respond): Cancel {
     this.#terms = terms
     const loadTimeoutMs = terms.lifeMs / 2
-    const asking = { peer, respond, untilMs: this.#deps.clock.monotonic() + loadTimeoutMs }
-    this.#line.add(asking)
+    const number = ++this.#arrivals
+    this.#line.set(number, { peer, respond, untilMs: this.#deps.clock.monotonic() + loadTimeoutMs })
     this.#handOut()
-    if (this.#line.has(asking)) respond({ type: 'waiting' })
-    return () => this.#line.delete(asking)
+    if (this.#line.get(number) !== undefined) respond({ type: 'waiting' })
+    return () => this.#line.delete(number)
   }
 
   over(peer: PeerId, permit: number, outcome: CallOutcome): void {
@@ -180,7 +189,8 @@ class Coordinator {
   }
 
   holderLost(peer: PeerId): void {
-    for (const [permit, held] of [...this.#held]) if (held.peer === peer) this.over(peer, permit, 'aborted')
+    for (const permit of this.#held.keys())
+      if (this.#held.get(permit)?.peer === peer) this.over(peer, permit, 'aborted')
   }
 
   /** This member may give a permit back inside the loop. A nested loop for each one would overflow the stack. */
@@ -198,10 +208,11 @@ class Coordinator {
     const nowMs = this.#deps.clock.monotonic()
     const members = this.#deps.topology.members().length
     const permits = Math.max(1, this.#terms.loadConcurrency - members * freeCalls(this.#terms, members))
-    for (const asking of this.#line) {
+    for (let number = this.#line.first; number !== undefined; number = this.#line.first) {
       const retryAfterMs = this.#breaker.retryAfterMs(this.#terms, nowMs)
       if (retryAfterMs === 0 && this.#held.size >= permits) return
-      this.#line.delete(asking)
+      const asking = this.#line.get(number) as Question
+      this.#line.delete(number)
       let permit = 0
       // The call behind a question waits only for `loadTimeout`. With a longer line, a single call would never get a permit.
       if (retryAfterMs === 0 && nowMs <= asking.untilMs) {

@@ -9,6 +9,7 @@
  * After a stall, other members may have taken over the partitions of this one (PROTOCOL M6). A caller that counts as dead
  * comes from the other side of a split (PROTOCOL M5).
  */
+import { BusyMap } from '../base/busy-map.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Cancel } from '../ports/runtime.ts'
@@ -49,7 +50,7 @@ const OVERLOADED = { type: 'overloaded' } as const
 export class Server {
   readonly #deps: ServerDeps
   readonly #handlers = new Map<string, Handler<never>>()
-  readonly #open = new Map<PeerId, Map<number, Cancel>>()
+  readonly #open = new Map<PeerId, BusyMap<number, Cancel>>()
   /** Requests that wait until this member trusts its view. That takes 3 s at most (PROTOCOL M6). */
   readonly #held = new Set<() => void>()
   /** The trace of the next request of a peer. */
@@ -92,7 +93,7 @@ export class Server {
   request(peer: PeerId, call: number, request: Request): Reply | undefined {
     const open = this.#open.get(peer) ?? this.#firstOf(peer)
     // A peer that uses a call number twice must not leave the earlier request open for ever.
-    if (open.has(call)) this.cancel(peer, call)
+    if (open.get(call) !== undefined) this.cancel(peer, call)
     if (open.size >= REQUESTS_PER_PEER_MAX) return void this.#refuse(peer, call)
     this.#deps.stats.requestsServedTotal++
     let last: Reply | undefined
@@ -108,8 +109,8 @@ export class Server {
     return last
   }
 
-  #firstOf(peer: PeerId): Map<number, Cancel> {
-    const open = new Map<number, Cancel>()
+  #firstOf(peer: PeerId): BusyMap<number, Cancel> {
+    const open = new BusyMap<number, Cancel>()
     this.#open.set(peer, open)
     return open
   }
@@ -161,7 +162,8 @@ export class Server {
     this.#traceparents.delete(peer)
     const open = this.#open.get(peer)
     this.#open.delete(peer)
-    for (const withdraw of open?.values() ?? []) withdraw()
+    // The end of one request may answer a later one.
+    for (const call of open?.keys() ?? []) open?.get(call)?.()
   }
 
   #hold(peer: PeerId, request: Request, respond: Respond, hasWaited: boolean, until?: Promise<void>): Cancel {

@@ -308,6 +308,21 @@ it('refresh loads even if a value is stored, and only once for concurrent caller
   expect(origin.contexts[1]).toMatchObject({ previous: { value: 1, stale: false } })
 })
 
+it('a loader can wrap and copy its context', async () => {
+  const copies: LoadContext[] = []
+  const load = (_: string, context: LoadContext) => copies.push({ ...new Proxy(context, {}) })
+  const t = await withProducts(1, 926, { ttl: '10s', load })
+  const cache = mesh(t, 0).cache('products') as LoadingCache<unknown>
+  await t.until(cache.get('lamp'))
+  await t.until(cache.refresh('lamp'))
+  expect(copies[1]).toEqual({
+    reason: 'stale',
+    previous: expect.objectContaining({ value: 1 }),
+    signal: expect.any(AbortSignal),
+    store: expect.any(Function)
+  })
+})
+
 it('jitter spreads the expiry of 2,000 values over ten seconds or more', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 930, { ttl: '60s', jitter: 0.2, backups: 0, load: (key: string) => key })
   const cache = mesh(t, 0).cache<string>('products')

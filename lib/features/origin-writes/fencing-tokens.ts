@@ -25,6 +25,7 @@
  *
  * Not promised: the order in an origin that still runs an old `store` call. Its time may be over, or its writer dead.
  */
+import { BusyMap } from '../../base/busy-map.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
@@ -54,7 +55,7 @@ export interface FencingTokensDeps extends Pick<Context, 'self' | 'clock' | 'ran
 
 export class FencingTokens {
   readonly #deps: FencingTokensDeps
-  readonly #byKey = new Map<string, KeyTokens>()
+  readonly #byKey = new BusyMap<string, KeyTokens>()
   /** An issuer that has hung gets its keys back. Without these notices, its tokens would block them. */
   readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
   #size = 0
@@ -86,7 +87,7 @@ export class FencingTokens {
   /** Call it only if `isBusy` is false. Returns the number of the token. */
   open(write: OpenWrite & Pick<KeyTokens, 'kind'>, lifeMs: number): number {
     const name = rowName(write.namespace, write.key)
-    const tokens: KeyTokens = this.#byKey.get(name) ?? { ...write, open: new Map(), isContested: false }
+    const tokens: KeyTokens = this.#byKey.get(name) ?? { open: new Map(), isContested: false, ...write }
     this.#byKey.set(name, tokens)
     const number = 1 + this.#deps.random.integer(Number.MAX_SAFE_INTEGER - 1)
     const disarm = this.#deps.clock.after(Math.max(1, Math.min(lifeMs, LIFE_MS_MAX)), () =>

@@ -153,7 +153,7 @@ export class OriginChanges implements ChangeRules {
     const [partition, stamp] = [topology.partitionOf(namespace, key), meshClock.stamp()]
     const write = { namespace, key, partition, stamp, kind: exclusive ? 'exclusive' : 'shared' } as const
     const fencingToken = this.#tokens.open(write, lifeMs)
-    return { ...reply, state: 'open', fencingToken, stamp }
+    return { state: 'open', fencingToken, stamp, ...reply }
   }
 
   /**

@@ -195,9 +195,8 @@ function expectsNoRow(write: Write): boolean {
 
 function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {
   const { namespace, key } = write
-  const request = { type: 'issueToken', namespace, key, lifeMs } as const
-  if (write.type !== 'compareAndSet') return { ...request, exclusive: false, expectedStamp: 0 }
-  return { ...request, exclusive: true, expectedStamp: write.expectedStamp }
+  const exclusive = write.type === 'compareAndSet'
+  return { type: 'issueToken', namespace, key, exclusive, expectedStamp: exclusive ? write.expectedStamp : 0, lifeMs }
 }
 
 function keyIsBusy({ name }: CacheDefinition, key: string): MeshError {

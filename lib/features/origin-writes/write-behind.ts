@@ -291,7 +291,7 @@ export class WriteBehind {
         `values of cache '${definition.name}' were dropped, because others changed their keys while this member was away`
       )
     const call = isReplaced ? NO_CALL : this.#deps.detach(start)
-    queued.call = { ...call, stamp: write.stamp }
+    queued.call = { stamp: write.stamp, ...call }
     const failed = await call.failed
     queued.call = undefined
     queue.storing--

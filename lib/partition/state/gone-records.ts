@@ -31,7 +31,7 @@ export class GoneRecords {
   #listedFrom = 0
 
   /** The evictions behind this position, as far as they are listed. */
-  listedSince(position: number): readonly EvictedRecord[] {
+  listedSince(position: number): readonly Evicted[] {
     return this.#listed.length === 0 ? NONE : this.#listed.filter(evicted => evicted.position > position)
   }
 
@@ -42,7 +42,7 @@ export class GoneRecords {
 
   /** These losses happen at this position, even if another log has had them at an earlier one. */
   note({ caches, stamp }: Gone, position: number): void {
-    const moved = { position, caches: caches.map(loss => ({ ...loss, position })), stamp }
+    const moved = { position, caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })), stamp }
     this.last = joined(this.last, moved)
   }
 
@@ -50,9 +50,11 @@ export class GoneRecords {
   list({ namespace, key, stamp }: EvictedRecord, sent: readonly number[]): void {
     const { position } = this.last
     this.#listedFrom = Math.max(this.#listedFrom, Math.min(position, ...sent))
-    const listed = [...this.#listed, { namespace, key, stamp, position }]
-    if (listed.length > LISTED_MAX) this.#listedFrom = (listed[0] as Evicted).position
-    this.#listed = listed.filter(evicted => evicted.position > this.#listedFrom)
+    if (this.#listed.length === LISTED_MAX) this.#listedFrom = (this.#listed[0] as Evicted).position
+    const listed = this.listedSince(this.#listedFrom)
+    const last = { namespace, key, stamp, position }
+    if (position <= this.#listedFrom) this.#listed = listed
+    else this.#listed = listed.length === 0 ? [last] : [...listed, last]
   }
 
   /** Each follower that has not heard of the last loss gets the prints. */
@@ -122,7 +124,7 @@ function covers(gone: Gone, { caches, stamp }: Gone): boolean {
 
 /** The losses of both, at the later position. */
 export function joined(a: Gone, b: Gone): Gone {
-  const caches = [...a.caches]
+  const caches = a.caches.slice()
   for (const loss of b.caches) {
     const place = caches.findIndex(({ namespace }) => namespace === loss.namespace)
     const known = caches[place]
@@ -132,7 +134,8 @@ export function joined(a: Gone, b: Gone): Gone {
       caches[place] = { namespace: loss.namespace, stamp, position }
     }
   }
-  const [latestOther] = caches.length > CACHES_MAX ? caches.sort((x, y) => y.stamp - x.stamp).splice(CACHES_MAX) : NONE
+  const latestOther =
+    caches.length > CACHES_MAX ? caches.sort((x, y) => y.stamp - x.stamp).splice(CACHES_MAX)[0] : undefined
   const stamp = Math.max(a.stamp, b.stamp, latestOther?.stamp ?? 0)
   return { position: Math.max(a.position, b.position), caches, stamp }
 }
