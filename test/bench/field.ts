@@ -118,10 +118,12 @@ export class Field {
       const { slice } = await client.ask<{ slice: Slice }>({ ...order, do: 'run' }, order.ms + ORDER_MS_MAX)
       return { ...slice, serversUs: (processorUsOf(servers) - beforeUs) / slice.calls }
     }
+    // One call of `setMany` has more writes under way than all callers of `set`.
+    const warmUp = order.operation === 'setMany' ? { ms: WARM_UP.ms } : WARM_UP
     for (const name of names) {
       if (this.#warmedUp.has(`${name} ${order.operation}`)) continue
       this.#warmedUp.add(`${name} ${order.operation}`)
-      await (this.#clients.get(name) as Program<unknown>).ask({ ...order, ...WARM_UP, do: 'run' }, ORDER_MS_MAX)
+      await (this.#clients.get(name) as Program<unknown>).ask({ ...order, ...warmUp, do: 'run' }, ORDER_MS_MAX)
     }
     await interleaved(names, 1, run)
     const results = await interleaved(names, rounds, run)
