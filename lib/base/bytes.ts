@@ -126,7 +126,7 @@ export class ByteReader {
   version = Number.POSITIVE_INFINITY
   readonly #bytes: Uint8Array
   readonly #view: DataView
-  /** The place of the bytes. `subarray` takes twice as long as a view that is made of these two. */
+  /** Views are made from these two fields, because `subarray` takes nearly twice as long. */
   readonly #memory: ArrayBufferLike
   readonly #offset: number
   /** The same bytes, made for the first long text. Only a Buffer turns a part of itself into text without a copy. */

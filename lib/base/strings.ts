@@ -13,7 +13,7 @@ export function codeUnitAt(text: string, index: number): number {
 
 /** Up to this length, a loop is faster than a call into Node. */
 const SHORT_UNITS_MAX = 32
-/** A list for each length. */
+/** The arguments of `fromCharCode`: one list for each length, which all calls share. */
 const UNITS = Array.from({ length: SHORT_UNITS_MAX + 1 }, (_, length) => Array.from({ length }, () => 0))
 
 /** The text of a few ASCII bytes. Undefined for all other bytes, which need a decoder. */

@@ -135,7 +135,7 @@ export class LoadResults {
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
     const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
-    // The fields have the order of all other records. With two shapes, the store would be slower for both.
+    // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
     const [kind, isNews] = ['value', false] as const
     const record = { namespace, key, partition, stamp, kind, bytes, expiresAtMs, negative, isNews, backups, lifetime }
     if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {

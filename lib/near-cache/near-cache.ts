@@ -98,7 +98,7 @@ export class NearCache {
    * the request reports: itself, and those that the entry has answered. 0 if the answer is kept only if the key is hot.
    */
   takeReads(key: string): number {
-    const entry = this.#find(key)
+    const entry = this.#peek(key)
     if (entry === undefined) return this.isForHot ? 0 : 1
     this.#entries.delete(key)
     return 1 + entry.reads
@@ -106,7 +106,7 @@ export class NearCache {
 
   /** An entry that may answer a read. */
   entryOf(key: string): NearEntry | undefined {
-    const entry = this.#find(key)
+    const entry = this.#peek(key)
     return entry === undefined ? undefined : this.#usable(entry)
   }
 
@@ -117,7 +117,7 @@ export class NearCache {
   }
 
   /** Most caches have no hot key. Even an empty map would hash each new string. */
-  #find(key: string): NearEntry | undefined {
+  #peek(key: string): NearEntry | undefined {
     return this.#entries.size === 0 ? undefined : this.#entries.peek(key)
   }
 
@@ -132,7 +132,7 @@ export class NearCache {
   /** Keeps the answer to a read that began `ageMs` ago. */
   keep(encodedKey: string, key: Key, fetched: FetchedValue, ageMs: number): void {
     const { stamp, negative, expiresAtMs, primary } = fetched
-    if (this.#deps.isCovered(encodedKey, fetched) || (this.#find(encodedKey)?.stamp ?? 0) > stamp) return
+    if (this.#deps.isCovered(encodedKey, fetched) || (this.#peek(encodedKey)?.stamp ?? 0) > stamp) return
     const nowMs = this.#meshClock.now()
     // Only a read at the primary begins a refresh. So one must get there in the last part of the TTL, however short it is.
     const endMs = this.#deps.refreshesAhead ? (nowMs + expiresAtMs) / 2 : expiresAtMs
@@ -163,7 +163,7 @@ export class NearCache {
    * the next request tells them. Otherwise a key that is often written would seem to have few readers.
    */
   drop(key: string): boolean {
-    const entry = this.#find(key)
+    const entry = this.#peek(key)
     if (entry === undefined || entry.untilMs === DROPPED) return false
     if (entry.reads === 0) return this.#entries.delete(key)
     entry.untilMs = DROPPED
@@ -173,7 +173,7 @@ export class NearCache {
 
   /** The primary has changed the key. An entry with the new version stays. Returns true if an older one was dropped. */
   changed({ key, stamp, expiresAtMs }: Changed): boolean {
-    const entry = this.#find(key)
+    const entry = this.#peek(key)
     const isOld =
       entry !== undefined && (stamp > entry.stamp || (stamp === entry.stamp && expiresAtMs !== entry.expiresAtMs))
     return isOld && this.drop(key)

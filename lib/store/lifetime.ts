@@ -183,7 +183,7 @@ export function lifetimeBytes(lifetime: Lifetime | undefined): number {
   return lifetime === undefined ? 0 : LIFETIME_BYTES_MIN + lifetime.tags.length
 }
 
-/** Takes `lifetimeBytes` from `at` on. The value follows them. */
+/** Writes as many bytes as `lifetimeBytes` returns. The value belongs behind them. */
 export function writeLifetime(lifetime: Lifetime, to: Uint8Array, at: number): void {
   const { freshUntilMs, revalidateUntilMs, aheadFromMs, shadowUntilMs, tags } = lifetime
   to[at] = tags.length >>> 8
@@ -196,7 +196,7 @@ export function writeLifetime(lifetime: Lifetime, to: Uint8Array, at: number): v
   if (tags.length > 0) to.set(tags, at + LIFETIME_BYTES_MIN)
 }
 
-/** The result is valid until the next call. */
+/** The times in the order of `writeLifetime`. The next call of either function overwrites them. */
 function timesIn(joined: Uint8Array): readonly [number, number, number, number] {
   for (let i = 0; i < TIMES_BYTES.length; i++) TIMES_BYTES[i] = joined[TIMES_OFFSET + i] as number
   return TIMES as never
