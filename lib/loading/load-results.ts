@@ -38,7 +38,7 @@ export interface LoadResultsDeps
   readonly loadBackoffs: LoadBackoffs
   readonly keyHistory: KeyHistory
   readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess'>
-  readonly partitions: { isTaken(partition: number): boolean; isSyncing(partition: number): boolean }
+  readonly partitions: { isCaughtUp(partition: number): boolean; isSyncing(partition: number): boolean }
   /** Stores a loaded value. False if the store refuses it. */
   readonly keep: (record: StoredRecord) => boolean
   readonly loadRules: LoadRules
@@ -109,12 +109,12 @@ export class LoadResults {
   }
 
   /**
-   * Before its epoch has begun, this member may still get another log. So it stores nothing. While it is syncing, a key that
+   * Before it has caught up, this member may still get another log. So it stores nothing. While it is syncing, a key that
    * a read has missed may still arrive from another member. The loaded value must not replace it (PROTOCOL F4).
    */
   #mayStore({ partition, reason }: PendingLoad): boolean {
     const { partitions } = this.#deps
-    return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isTaken(partition)
+    return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isCaughtUp(partition)
   }
 
   #isInvalidated({ namespace, key, stamp, staleTags }: PendingLoad, { code, keep }: LoadResult): boolean {

@@ -2,8 +2,8 @@
 import type { Context } from '../topology/context.ts'
 import type { Partition } from './state/partition.ts'
 
-/** `taken`: the partition can be changed. `complete`: it has all records of other members too. */
-export type Readiness = 'taken' | 'complete'
+/** `caughtUp`: the partition can be read and changed. `complete`: it has all records of other members too. */
+export type Readiness = 'caughtUp' | 'complete'
 
 interface Wait {
   readonly until: Readiness
@@ -53,7 +53,7 @@ export class Syncing {
     // After a stall, another member may be primary, and this one has not heard of it yet.
     if (waits === undefined || !this.#deps.topology.isCertain()) return
     const isOver = !this.partitions.has(partition)
-    for (const { until, end } of waits) if (isOver || (until === 'taken' && partition.role === 'primary')) end(true)
+    for (const { until, end } of waits) if (isOver || (until === 'caughtUp' && partition.isCaughtUp)) end(true)
     if (waits.size === 0) this.#waits.delete(partition)
   }
 }

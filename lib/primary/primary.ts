@@ -32,7 +32,7 @@ export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'ran
   readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<
     Partitions,
-    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isTaken' | 'mayBeOld'
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld'
   >
   readonly near: Pick<NearCaches, 'changed'>
 }
@@ -117,7 +117,7 @@ export class Primary {
 
   /**
    * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). If
-   * a record is here, the read waits only until the epoch has begun. Then it begins again, and may wait once more.
+   * a record is here, the read waits only until this member has caught up. Then it begins again, and may wait once more.
    */
   #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { partitions, topology } = this.#deps
@@ -132,11 +132,11 @@ export class Primary {
     let withdraw: Cancel | undefined
     let isOver = false
     const waitMs = Math.max(READ_WAIT_MS_MAX, topology.movingMs(partition))
-    const until = here === undefined || partitions.isTaken(partition) ? 'complete' : 'taken'
+    const until = here === undefined || partitions.isCaughtUp(partition) ? 'complete' : 'caughtUp'
     const isWaiting = partitions.whenReady(partition, until, waitMs, isReady => {
       if (isOver) return
       if (!topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
-      else if (isReady && until === 'taken') withdraw = this.read(peer, request, respond)
+      else if (isReady && until === 'caughtUp') withdraw = this.read(peer, request, respond)
       else withdraw = this.#readNow(peer, request, respond)
     })
     if (!isWaiting) return undefined

@@ -82,10 +82,10 @@ describe('the checkers find', { tags: ['long'] }, () => {
       isRenewal = false
     })
     plant(Partitions.prototype, 'isSyncing', function (this: Partitions, partition) {
-      return isRenewal ? !this.isTaken(partition) : isSyncing.call(this, partition)
+      return isRenewal ? !this.isCaughtUp(partition) : isSyncing.call(this, partition)
     })
     plant(Partitions.prototype, 'whenReady', function (this: Partitions, partition, until, ...rest) {
-      return whenReady.call(this, partition, isRenewal ? 'taken' : until, ...rest)
+      return whenReady.call(this, partition, isRenewal ? 'caughtUp' : until, ...rest)
     })
     await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
   })

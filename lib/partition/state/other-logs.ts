@@ -29,6 +29,7 @@ import {
   type Epoch,
   forkOf,
   hasFollowed,
+  isAhead,
   isBefore,
   isSameEpoch,
   knownUpTo,
@@ -178,6 +179,7 @@ export class OtherLogs<P extends NewPrimary> {
     const hasMissedEpoch = isBefore(followed, this.#lastForeign)
     this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
     const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
+    for (const other of followers.all) other.wasAhead = other.state !== undefined && isAhead(other.state, own)
     const lacksBelow = this.#primary.begin(leftover.lacked)
     this.#mergeAll(leftover.entries, leftover.terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.

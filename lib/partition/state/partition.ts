@@ -67,6 +67,11 @@ export class Partition {
     return this.#otherLogs
   }
 
+  /** The epoch has begun, and the last changes of the previous primary are here, as far as a follower has told of them. */
+  get isCaughtUp(): boolean {
+    return this.role === 'primary' && !this.followers.all.some(other => other.wasAhead && other.isMissing)
+  }
+
   /** All members have told what they have, and it is here. */
   get isComplete(): boolean {
     return this.role === 'primary' && !this.followers.all.some(other => other.isMissing)

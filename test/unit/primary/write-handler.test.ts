@@ -53,7 +53,7 @@ beforeEach(() => {
         endWait = onEnd
         return true
       },
-      isTaken: () => true
+      isCaughtUp: () => true
     }),
     changeRules: []
   })
