@@ -1,4 +1,5 @@
 /** The request and the answer of a read. All files of this folder that answer reads share them. */
+import { isLarge } from '../base/memory.ts'
 import type { Key } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { Loader } from '../loading/run-loader.ts'
@@ -52,6 +53,11 @@ export interface Answer extends Stored {
   readonly from: 'local' | 'primary' | 'backup' | 'load'
   /** The primary, if it answered from its store. Otherwise undefined. */
   readonly primary: PeerId | undefined
+}
+
+/** A large value in a frame of the primary. Each caller of the read is one user of its memory (`base/memory.ts`). */
+export function isRetained(answer: Stored & { readonly from?: string }): boolean {
+  return isLarge(answer.bytes) && answer.from === 'primary'
 }
 
 /**

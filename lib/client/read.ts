@@ -18,8 +18,10 @@
  * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
  * longer and must not be made twice.
  */
+
 import { inThisContext, pause } from '../base/async.ts'
 import type { MeshError } from '../base/errors.ts'
+import { retain } from '../base/memory.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { LeasedLoads } from '../loading/leased-loads.ts'
@@ -50,6 +52,7 @@ import {
   type Answer,
   answerOf,
   type FailedLoad,
+  isRetained,
   mayAskBackups,
   type OpenRead,
   type ReadRequest,
@@ -382,6 +385,8 @@ export class Read implements OpenRead {
     if (isHot || nearReads > 0)
       this.#deps.near.answered({ namespace: definition.namespace, encodedKey, key }, answer, this.#beganMs, isHot)
     if (lease !== undefined) {
+      // The loader may ask for this value at any time.
+      retain(answer.bytes)
       const previous = answer.negative ? undefined : answer
       void this.#beginLeased(primary, { ...lease, previous }, 'refresh')
     }
@@ -461,6 +466,8 @@ export class Read implements OpenRead {
   answered(answer: Answer | FailedLoad | undefined): void {
     if (answer !== undefined && 'failed' in answer) return void this.#loadFailed(answer)
     this.#count(sourceOf(answer))
+    // `Links` has counted the first caller.
+    if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
     this.#end(caller => caller.resolve(answer))
   }
 

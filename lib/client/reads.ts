@@ -9,8 +9,10 @@
  * So B sends a request of its own. If a load still runs at the primary, B joins it there. All requests of one turn
  * leave together. So a thousand gets of one key in one turn are one request.
  */
+
 import { callerBegan, callersEnded, whenAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
+import { release } from '../base/memory.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { freeze, Undecodable } from '../codec/values.ts'
 import { warnUndecodable } from '../loading/run-loader.ts'
@@ -20,7 +22,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
-import type { Answer, ReadRequest, Stored } from './read-request.ts'
+import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
 const CALLERS_MAX = 262_144
@@ -210,11 +212,15 @@ export class CacheReads {
   }
 }
 
-/** Decodes an answer for one caller. Callers share a value only if it is frozen and comes from a near entry. */
+/**
+ * Decodes an answer for one caller, who must not use its bytes or tags after that. Callers share a value only if it is
+ * frozen and comes from a near entry.
+ */
 export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stored | NearEntry | undefined): unknown {
   if (answer === undefined) return undefined
   if ('isShared' in answer && answer.isShared) return answer.value
   const value = definition.codec.decode(answer.bytes, { cache: definition.name, key: String(key) })
+  if (isRetained(answer)) release(answer.bytes)
   if (!definition.isFrozen) return value
   const isFullyFrozen = freeze(value)
   if ('isShared' in answer && isFullyFrozen) {

@@ -17,9 +17,11 @@
  * Not promised: that forged bytes of a member with the secret give a sensible value. They only give types that a writer
  * may store.
  */
+
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
 import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
+import { allocate, release, retain } from '../base/memory.ts'
 import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
 import { checkPlain, fromPlain, kindOf, toPlain } from './rich-types.ts'
@@ -36,7 +38,7 @@ type EncodeContext = ValueLocation & { readonly allowUndefined?: boolean | undef
 export interface ValueCodec {
   /**
    * Throws ERR_MESH_VALUE with the path to a part that would not survive. Throws ERR_MESH_VALUE_TOO_LARGE if the value
-   * is over every possible limit even before it is encoded.
+   * is over every possible limit even before it is encoded. The caller may `release` the result once.
    */
   encode(value: unknown, at: EncodeContext): Uint8Array
   /** Throws ERR_MESH_VALUE. The message contains nothing of the data. */
@@ -203,23 +205,27 @@ function decoded(bytes: Uint8Array, at: ValueLocation | undefined, read: (body: 
  */
 const SHARED_BYTES = 64 * 1024
 const SMALL_BYTES_MAX = 4 * 1024
-let shared = new ArrayBuffer(SHARED_BYTES)
+let shared = allocate(SHARED_BYTES)
+let sharedMemory = shared.buffer
 let sharedTaken = 0
 
-function smallBytes(length: number): Uint8Array {
-  if (length > SMALL_BYTES_MAX) return new Uint8Array(length)
+/** The memory is not zeroed. */
+function memoryFor(length: number): Uint8Array {
+  if (length > SMALL_BYTES_MAX) return new Uint8Array(allocate(length).buffer)
   if (sharedTaken + length > SHARED_BYTES) {
-    shared = new ArrayBuffer(SHARED_BYTES)
+    release(shared)
+    shared = allocate(SHARED_BYTES)
+    sharedMemory = shared.buffer
     sharedTaken = 0
   }
-  const bytes = new Uint8Array(shared, sharedTaken, length)
+  const bytes = new Uint8Array(sharedMemory, sharedTaken, length)
   sharedTaken += length
-  return bytes
+  return retain(bytes)
 }
 
 /** Copies the body behind its format byte. The next value overwrites the buffer of the encoder. */
 function withFormat(format: number, body: Uint8Array): Uint8Array {
-  const bytes = smallBytes(1 + body.length)
+  const bytes = memoryFor(1 + body.length)
   bytes[0] = format
   bytes.set(body, 1)
   return bytes

@@ -11,10 +11,9 @@
  *    - After a full budget, `onDrain` follows once there is room again, unless the link ends first.
  *    - An empty lane takes one frame that is larger than its budget.
  *    - A frame over `FRAME_BYTES_MAX` is a bug of the caller, and `send` throws.
- * 4. A frame of up to `COPIED_FRAME_BYTES_MAX` is copied before `send` returns true, so the caller may use its memory
- *    again. A larger one belongs to the transport. A frame given to `onFrame` belongs to the receiver. It may be a view
- *    of a larger buffer, so the receiver copies the parts that it stores for long. After `release`, the transport may
- *    overwrite it.
+ * 4. A frame is copied before `send` returns true, so the caller may use its memory again. A frame given to `onFrame`
+ *    stays valid until the receiver calls `release` (`base/memory.ts`), which it need not do. It may be a view of a
+ *    larger buffer, so the receiver copies the parts that it stores for long.
  * 5. `connect` resolves once the link is up, with the id that the peer has proved.
  *    - An address of this member resolves with `self`, and no link is made.
  *    - A dial has a few steps of about one round trip. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
@@ -50,8 +49,6 @@ export interface Transport {
   connect(address: Address, how?: { readonly anew: boolean }): Promise<PeerId>
   connectThrough(relay: PeerId, peer: PeerId): Promise<void>
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean
-  /** Nothing refers to this received frame any more, or to a part of it. A receiver need not say so. */
-  release(frame: Uint8Array): void
   close(peer: PeerId, reason: string): void
 }
 
@@ -78,9 +75,6 @@ export type Lane = 'data' | 'bulk'
 
 /** The largest frame that may be sent, in bytes. */
 export const FRAME_BYTES_MAX = 16 * 1024 * 1024
-
-/** `send` copies frames of up to this size, in bytes. */
-export const COPIED_FRAME_BYTES_MAX = 384 * 1024
 
 /** Each end of a new link waits at most this long for the next answer of the other one (PROTOCOL M11). */
 export const DIAL_STEP_MS_MAX = 3_000
@@ -126,7 +120,6 @@ export function noTransport(self: PeerId): Transport {
       throw new Error(`this member has no transport and cannot reach ${peer}`)
     },
     send: () => false,
-    release: () => {},
     close: () => {}
   }
 }

@@ -9,7 +9,9 @@
  *                              │                                               └ another region ─▶ contact up
  *                              └ other mesh, release, placement or clock ─▶ closed and counted
  */
+
 import { Malformed } from '../base/bytes.ts'
+import { isLarge, release, retain } from '../base/memory.ts'
 import { Signal } from '../base/signal.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
@@ -114,7 +116,6 @@ export class Links implements LinkEvents {
     deps.client.heardAtMs = peer => this.heardAtMs(peer)
     this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers() })
     this.#inbox = new Inbox({
-      onSpent: bytes => deps.transport.release(bytes),
       clock,
       throttledLog,
       onMessage: (peer, call, message) => this.#dispatch(peer, call, message)
@@ -360,11 +361,14 @@ export class Links implements LinkEvents {
     return this.#close(peer, reason)
   }
 
-  /** Returns true if nothing refers to the bytes of the message any more. */
+  /** Returns true if the message no longer needs its frame, or has retained it. */
   #dispatch(peer: PeerId, call: number, message: Message): boolean {
     // A member of another region must not change who is here, or who has which partition.
     if (this.regionOf(peer) !== undefined && !REGION_MESSAGES.has(message.type)) return true
     const { server, client } = this.#deps
+    // The reader of a large value releases it (`decodeAnswer`).
+    const isRetained = message.type === 'hit' && isLarge(message.bytes)
+    if (isRetained) retain(message.bytes)
     const listener = this.#listeners.get(message.type)
     if (listener !== undefined) listener(peer, message as never)
     else if (message.type === 'cancel') server.cancel(peer, call)
@@ -372,7 +376,7 @@ export class Links implements LinkEvents {
     else if (server.handles(message.type)) return isStored(message, server.request(peer, call, message as Request))
     else if (message.type !== 'hello') client.reply(peer, call, message as Reply)
     // The values of `found` are decoded at once (`client/read-many.ts`).
-    return message.type === 'followed' || message.type === 'found'
+    return isRetained || message.type === 'followed' || message.type === 'found'
   }
 }
 
@@ -405,10 +409,8 @@ const WAITING_MAX = 1_024
 export interface InboxDeps {
   readonly clock: Clock
   readonly throttledLog: ThrottledLog
-  /** Returns true if nothing refers to the bytes of the message any more. */
+  /** Returns true if the message no longer needs its frame, or has retained it. */
   readonly onMessage: (peer: PeerId, call: number, message: Message) => boolean
-  /** That is so for all messages of this frame. */
-  readonly onSpent: (bytes: Uint8Array) => void
 }
 
 interface WaitingFrame {
@@ -433,7 +435,7 @@ export class Inbox {
   }
 
   add(peer: PeerId, messages: readonly FramedMessage[], bytes: Uint8Array): void {
-    if (messages.length === 0) return
+    if (messages.length === 0) return release(bytes)
     this.#frames.push({ peer, messages, bytes, unspent: messages.length })
     this.#waitingMessages += messages.length
     if (this.#waitingMessages > WAITING_MAX) this.finish()
@@ -461,7 +463,7 @@ export class Inbox {
       this.#frames.shift()
       this.#handledOfFirst = 0
     }
-    if (this.#deliver(peer, call, message) && --frame.unspent === 0) this.#deps.onSpent(frame.bytes)
+    if (this.#deliver(peer, call, message) && --frame.unspent === 0) release(frame.bytes)
   }
 
   #deliver(peer: PeerId, call: number, message: Message): boolean {

@@ -12,10 +12,10 @@
  * `post` returns a `Departure`, which tells whether the message has left. Until then, later callers of the same read
  * may join it (PROTOCOL Q5). If a call fails before that, the peer cannot have seen it.
  */
-import { SpareMemory } from '../base/spare-memory.ts'
+import { release, SpareMemory } from '../base/memory.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'
-import { COPIED_FRAME_BYTES_MAX, FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../ports/transport.ts'
+import { FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../ports/transport.ts'
 import type { MeshClock } from '../store/version.ts'
 import { FrameBuilder, roughBytes, WIRE_VERSION_MIN } from './frame.ts'
 import type { Message } from './messages.ts'
@@ -163,7 +163,7 @@ export class Outbox {
       this.#deps.stats.framesSentTotal++
       frame.departure.sent = true
       // The transport has copied the frame (guarantee 4).
-      if (bytes.length <= COPIED_FRAME_BYTES_MAX) this.#memory.release(bytes)
+      release(bytes)
     }
   }
 

@@ -14,13 +14,14 @@
  *
  * A link through a relay takes two hops. A cut of either hop holds it back, and so does a pause of the relay.
  */
+
 import { assert } from '../base/assert.ts'
+import { asBlock } from '../base/memory.ts'
 import type { PubSub } from '../ports/pubsub.ts'
 import { GOSSIP_BYTES_MAX } from '../ports/pubsub.ts'
 import type { Cancel, Random } from '../ports/runtime.ts'
 import {
   type Address,
-  COPIED_FRAME_BYTES_MAX,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
@@ -206,7 +207,7 @@ export class Network {
     }
     state.inFlightBytes += frame.length
     const to = link.otherEnd(from)
-    const copy = frame.length > COPIED_FRAME_BYTES_MAX ? frame : new Uint8Array(frame)
+    const copy = receivedCopy(frame)
     const parcel = { bytes: frame.length, deliver: () => to.receive(link, lane, copy) }
     if (this.#isCutVia(link.relay, from, to)) end.heldBack.push({ lane, parcel })
     else this.#transmit(from, link, lane, parcel, 0)
@@ -469,10 +470,6 @@ export class SimTransport implements Transport {
   }
 
   /** So each test notices a value that still lies in the frame. */
-  release(frame: Uint8Array): void {
-    frame.fill(0xdb)
-  }
-
   close(peer: PeerId, reason: string): void {
     const link = this.#links.get(peer)
     if (link !== undefined) this.#network.close(this, link, reason)
@@ -591,4 +588,9 @@ class LaneState {
 interface Parcel {
   readonly bytes: number
   readonly deliver: () => void
+}
+
+/** The last `release` overwrites the copy, however small it is. So tests notice bytes that are used after that. */
+function receivedCopy(frame: Uint8Array): Uint8Array {
+  return asBlock(new Uint8Array(frame), memory => new Uint8Array(memory).fill(0xdb))
 }

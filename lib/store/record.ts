@@ -30,8 +30,11 @@ export interface StoredRecord {
 /** A change that is replaced before other regions have heard of it stays under this prefix. No encoded key has it. */
 export const ASIDE = '~'
 
-/** Copies a small value for a reader, in place of the store. It gets the memory of the record itself. */
-export type Copy = (bytes: Uint8Array) => Uint8Array
+/**
+ * Copies a value for a reader, in place of the store. It gets the memory of the record itself. `isFinal`: this memory is
+ * never written again, so `retain` is enough (`base/memory.ts`).
+ */
+export type Copy = (bytes: Uint8Array, isFinal: boolean) => Uint8Array
 /** Makes no copy. The bytes are valid until the next change of the store. */
 export const IN_PLACE: Copy = bytes => bytes
 

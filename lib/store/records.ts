@@ -9,9 +9,12 @@
  * typed array with memory of its own costs ten times the copy.
  *
  * A value above 8 KB has memory of its own, and is returned without a copy. It is copied once, when it arrives. The
- * received bytes are a view of a frame, and would hold the whole frame. This memory is never written again either.
+ * received bytes are a view of a frame, and would hold the whole frame. This memory is never written again either. It is
+ * freed soon after its record, unless a reader has got it without `copy`. Then only the collector knows when it is unused.
  */
+
 import { NO_BYTES } from '../base/bytes.ts'
+import { allocate, release, retain } from '../base/memory.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
@@ -50,12 +53,16 @@ const FLAGS_OF_RECORD =
   FLAG.news
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
+/** If more large values are removed at once, the collector frees the rest. That keeps the turn short. */
+const DROPPED_MAX = 64
 
 export class Records implements CellDirectory {
   readonly rows = new RowTable()
   readonly #slab = new Slab(this)
   readonly #index = new KeyIndex(this.rows)
   readonly #largeValues = new Map<number, Uint8Array>()
+  /** A value that was read in place must outlast its record as long as a cell does. So only `compact` releases these. */
+  readonly #droppedValues: Uint8Array[] = []
   #largeBytes = 0
   #poolWords = new Int32Array(0)
   #poolUsed = POOL_WORDS
@@ -122,7 +129,7 @@ export class Records implements CellDirectory {
     this.rows.remove(id)
   }
 
-  /** With `copy`, the caller decides where a small value lies, and how long it is valid. */
+  /** With `copy`, the caller decides where the value lies, and how long it is valid. */
   read(id: number, namespace: string, key: string, copy?: Copy): StoredRecord {
     const { rows } = this
     const words = rows.wordsOf(id)
@@ -207,6 +214,7 @@ export class Records implements CellDirectory {
   }
 
   compact(writtenBytes: number): void {
+    while (this.#droppedValues.length > 0) release(this.#droppedValues.pop() as Uint8Array)
     this.#slab.compact(writtenBytes >>> 2)
   }
 
@@ -243,10 +251,13 @@ export class Records implements CellDirectory {
   }
 
   #readValue(id: number, flags: number, lengths: number, cell: number, copy: Copy | undefined): Uint8Array {
-    if ((flags & FLAG.largeValue) !== 0) return this.#largeValues.get(id) as Uint8Array
+    if ((flags & FLAG.largeValue) !== 0) {
+      const value = this.#largeValues.get(id) as Uint8Array
+      return copy === undefined ? retain(value) : copy(value, true)
+    }
     const valueLength = lengths & VALUE_MASK
     if (valueLength === 0) return NO_BYTES
-    if (copy !== undefined) return copy(this.#slab.viewOf(cell, valueLength))
+    if (copy !== undefined) return copy(this.#slab.viewOf(cell, valueLength), false)
     const at = (cell & OFFSET_MASK) + 1
     const words = (valueLength + 3) >>> 2
     if (words > POOLED_WORDS_MAX) return this.#slab.bytesOf(cell).slice(at << 2, (at << 2) + valueLength)
@@ -262,7 +273,9 @@ export class Records implements CellDirectory {
 
   #dropLargeValue(id: number): void {
     if (!this.rows.hasFlag(id, FLAG.largeValue)) return
-    this.#largeBytes -= (this.#largeValues.get(id) as Uint8Array).length
+    const value = this.#largeValues.get(id) as Uint8Array
+    if (this.#droppedValues.length < DROPPED_MAX) this.#droppedValues.push(value)
+    this.#largeBytes -= value.length
     this.#largeValues.delete(id)
   }
 }
@@ -279,8 +292,8 @@ function writeValue({ bytes, lifetime }: StoredRecord, to: Uint8Array, at: numbe
 
 function largeValueOf(record: StoredRecord): Uint8Array {
   const { bytes, lifetime } = record
-  if (lifetime === undefined) return memoryOf(bytes) === undefined ? new Uint8Array(bytes) : bytes
-  const value = new Uint8Array(valueLengthOf(record))
+  if (lifetime === undefined && memoryOf(bytes) !== undefined) return bytes
+  const value = new Uint8Array(allocate(valueLengthOf(record)).buffer)
   writeValue(record, value, 0)
   return value
 }

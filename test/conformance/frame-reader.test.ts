@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import { FrameReader, frameMemory } from '../../lib/adapters/libp2p/frame-stream.ts'
+import { FrameReader } from '../../lib/adapters/libp2p/frame-stream.ts'
+import { allocate, release } from '../../lib/base/memory.ts'
 import { AllocationMeter } from '../fuzz/allocation.ts'
 
 const header = (bytes: number) => {
@@ -27,18 +28,21 @@ test('the reader delivers whole large frames, wherever their bytes are divided',
   }
 })
 
-test('the reader needs no new memory for frames of changing sizes, if they are released', () => {
-  const blocks = new Set<ArrayBufferLike>()
-  const reader = new FrameReader(2 ** 24, frame => {
-    blocks.add(frame.buffer)
-    frameMemory.release(frame)
-  })
-  for (let i = 0; i < 500; i++) {
-    const bytes = 20_000 + ((i * 7_919) % 200_000)
-    const wire = Buffer.concat([header(bytes), Buffer.alloc(bytes)])
-    for (let at = 0; at < wire.byteLength; at += 16_384) reader.push(wire.subarray(at, at + 16_384))
+test('a frame outlasts the chunks that brought it, and is freed when its receiver releases it', () => {
+  const frames = [100, 5_000, 200_000].map(bytes => Buffer.alloc(bytes, 7))
+  const wire = Buffer.concat(frames.flatMap(frame => [header(frame.length), frame]))
+  const received: Uint8Array[] = []
+  const reader = new FrameReader(2 ** 24, frame => received.push(frame))
+  for (let at = 0; at < wire.length; at += 16_384) {
+    const chunk = allocate(16_384)
+    reader.push(chunk.subarray(0, wire.copy(chunk, 0, at)))
+    release(chunk)
   }
-  expect(blocks.size).toBeLessThan(50)
+  for (const [i, frame] of received.entries()) {
+    expect(Buffer.compare(frame, frames[i]!)).toBe(0)
+    release(frame)
+  }
+  expect(received.map(frame => frame.length)).toEqual([0, 0, 0])
 })
 
 test('the reader allocates memory for the received bytes, not for the announced length', { tags: ['long'] }, () => {

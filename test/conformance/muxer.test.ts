@@ -60,11 +60,12 @@ describe('the muxer', () => {
     const body = new Uint8Array(10 * WINDOW_BYTES).map((_, i) => i)
     slow.write(new Uint8Array(0), body)
     const received: Uint8Array[] = []
-    quickRemote.onBytes = bytes => received.push(bytes)
+    quickRemote.onBytes = bytes => received.push(Buffer.from(bytes))
     for (let i = 0; i < 50; i++) quick.write(Uint8Array.of(i), new Uint8Array(1_000))
     await settle(() => received.reduce((sum, { length }) => sum + length, 0) === 50 * 1_001, 'the quick stream arrives')
-    await settle(() => slowRemote.readBufferLength === WINDOW_BYTES, 'the window is full')
-    expect(slow.queuedBytes).toBe(9 * WINDOW_BYTES)
+    await settle(() => slowRemote.readBufferLength > WINDOW_BYTES - 1_024, 'the window has no room for a piece')
+    expect(slowRemote.readBufferLength).toBeLessThanOrEqual(WINDOW_BYTES)
+    expect(slow.queuedBytes).toBe(body.length - slowRemote.readBufferLength)
     const slowReceived: Uint8Array[] = []
     slowRemote.addEventListener('message', event => slowReceived.push(event.data.subarray()))
     slowRemote.resume()

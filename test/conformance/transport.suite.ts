@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { release } from '../../lib/base/memory.ts'
 import {
   type Address,
-  COPIED_FRAME_BYTES_MAX,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
@@ -80,8 +80,8 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
       const isKept = (_: Uint8Array, place: number): boolean => place % 5 === 0
       const kept = [...a.frames(b, 'data'), ...b.frames(a, 'data')].filter(isKept)
       const copies = kept.map(frame => Buffer.from(frame))
-      for (const frame of a.frames(b, 'data')) if (!kept.includes(frame)) a.transport.release(frame)
-      for (const frame of b.frames(a, 'data')) if (!kept.includes(frame)) b.transport.release(frame)
+      for (const frame of a.frames(b, 'data')) if (!kept.includes(frame)) release(frame)
+      for (const frame of b.frames(a, 'data')) if (!kept.includes(frame)) release(frame)
       await exchange(world, a, b, 24)
       expect(copies.map((copy, i) => copy.compare(kept[i]!))).toEqual(copies.map(() => 0))
     })
@@ -507,7 +507,7 @@ class Member implements LinkEvents {
   send(to: Member, lane: Lane, frame: Uint8Array): boolean {
     const memory = new Uint8Array(frame)
     const isTaken = this.calling(() => this.transport.send(to.id, lane, memory))
-    if (isTaken && frame.length <= COPIED_FRAME_BYTES_MAX) memory.fill(0xee)
+    if (isTaken) memory.fill(0xee)
     return isTaken
   }
 

@@ -77,7 +77,6 @@ export class Victim {
             throw new Error(`${peer} cannot be reached`)
           },
           send: (_peer, _lane, frame) => this.#frameSent(frame),
-          release: () => {},
           close: () => {
             this.#closed++
           }

@@ -11,11 +11,8 @@
  * Not promised: a limit for the pace of frames. They are delivered as they arrive, and the receiver limits its own
  * work.
  */
-import { SpareMemory } from '../../base/spare-memory.ts'
+import { allocate, release, retain } from '../../base/memory.ts'
 import type { MuxStream } from './muxer.ts'
-
-/** Memory for received frames. */
-export const frameMemory = new SpareMemory()
 
 export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
@@ -156,11 +153,11 @@ export class FrameReader {
   #begin(piece: Uint8Array, at: number, frameBytes: number): number {
     this.#headerBytes = 0
     if (piece.length - at >= frameBytes) {
-      this.#onFrame(piece.subarray(at, at + frameBytes))
+      this.#onFrame(retain(piece.subarray(at, at + frameBytes)))
       return frameBytes
     }
     this.#bodyBytes = 0
-    this.#body = frameMemory.take(this.#bodyBytesFor(piece.length - at))
+    this.#body = allocate(this.#bodyBytesFor(piece.length - at))
     return 0
   }
 
@@ -185,9 +182,9 @@ export class FrameReader {
 
   #enlarged(body: Buffer, bytes: number): Buffer {
     if (bytes <= body.length) return body
-    const larger = frameMemory.take(this.#bodyBytesFor(bytes))
+    const larger = allocate(this.#bodyBytesFor(bytes))
     larger.set(body.subarray(0, this.#bodyBytes))
-    frameMemory.release(body)
+    release(body)
     return larger
   }
 }

@@ -39,8 +39,9 @@ import type {
 import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type SendResult } from '@libp2p/utils'
 import type { Uint8ArrayList } from 'uint8arraylist'
 import { NO_BYTES } from '../../base/bytes.ts'
-import { COPIED_FRAME_BYTES_MAX, type Lane } from '../../ports/transport.ts'
-import { ByteQueue } from './byte-queue.ts'
+import { retain } from '../../base/memory.ts'
+import type { Lane } from '../../ports/transport.ts'
+import { PieceQueue } from './piece-queue.ts'
 import { pieceMemory, Wire } from './wire.ts'
 
 export const WINDOW_BYTES = 512 * 1024
@@ -114,11 +115,14 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
   }
 
   giveTurns(): void {
-    for (const stream of this.#waiting) {
-      if (this.wire.isFull) return
-      this.#waiting.delete(stream)
-      stream.takeTurn()
-    }
+    if (this.#waiting.size === 0) return
+    this.wire.atOnce(() => {
+      for (const stream of this.#waiting) {
+        if (this.wire.isFull) return
+        this.#waiting.delete(stream)
+        stream.takeTurn()
+      }
+    })
   }
 
   #newStream(number: number, direction: 'inbound' | 'outbound', options: CreateStreamOptions = {}): MuxStream {
@@ -192,11 +196,11 @@ const WRITE_BYTES_MAX = 4 * 1024 * 1024
 
 /** One stream. Frames use `write` and `onBytes`. libp2p's own protocols use the inherited `send` and events. */
 export class MuxStream extends AbstractStream {
-  /** Gets all later bytes without an event. Earlier bytes come as an event. */
+  /** Gets all later bytes without an event. It must `retain` those that it keeps. Earlier bytes come as an event. */
   onBytes: ((bytes: Uint8Array) => void) | undefined
   readonly number: number
   readonly muxer: MeshMuxer
-  readonly #queue = new ByteQueue()
+  readonly #queue = new PieceQueue(2 * HEAD_BYTES)
   #sendCredit = WINDOW_BYTES
   #receiveCredit = WINDOW_BYTES
 
@@ -217,34 +221,28 @@ export class MuxStream extends AbstractStream {
     if (this.writeStatus !== 'writable') throw new Error(`the stream is ${this.writeStatus}`)
     const bytes = head.length + body.length
     if (this.#maySendNow(bytes)) {
-      const piece = this.#newPiece(bytes)
+      const credit = this.#takeCredit(ATTACHED_CREDIT_MIN)
+      const piece = pieceMemory.take(headsBytes(credit) + bytes)
       piece.set(head, piece.length - bytes)
       piece.set(body, piece.length - body.length)
-      this.muxer.wire.writePiece(piece)
-      return
+      return this.#sendPiece(piece, credit)
     }
     this.#queue.push(head)
     this.#queue.push(body)
     this.muxer.wire.atOnce(() => {
-      while (this.#sendQueued());
+      while (this.#hasPieceToSend && !this.muxer.wire.isFull) this.#sendQueued()
     })
-    if (body.length <= COPIED_FRAME_BYTES_MAX) this.#queue.letGoOf(body)
-    if (this.#sendCredit > 0) this.muxer.requestTurn(this)
+    if (this.#hasPieceToSend) this.muxer.requestTurn(this)
   }
 
   /** The bytes that wait in this stream. */
   get queuedBytes(): number {
-    return this.#queue.byteLength
+    return this.#queue.bytes
   }
 
-  /** Sends one piece of the queue, if there are bytes, credit and room for it. */
-  #sendQueued(): boolean {
-    const bytes = Math.min(PIECE_BYTES, this.#queue.byteLength, this.#sendCredit)
-    if (bytes === 0 || this.muxer.wire.isFull) return false
-    const piece = this.#newPiece(bytes)
-    this.#queue.take(bytes, piece, piece.length - bytes)
-    this.muxer.wire.writePiece(piece)
-    return true
+  /** A piece waits until the credit covers all of it. A reader gives credit back long before the window is used up. */
+  get #hasPieceToSend(): boolean {
+    return this.queuedBytes > 0 && this.#queue.firstBytes <= this.#sendCredit
   }
 
   /** libp2p calls this for each `send`. All bytes are taken, so the queue of libp2p stays empty. */
@@ -256,8 +254,8 @@ export class MuxStream extends AbstractStream {
   }
 
   takeTurn(): void {
-    this.#sendQueued()
-    if (this.queuedBytes > 0 && this.#sendCredit > 0) this.muxer.requestTurn(this)
+    if (this.#hasPieceToSend) this.#sendQueued()
+    if (this.#hasPieceToSend) this.muxer.requestTurn(this)
     this.safeDispatchEvent('drain')
   }
 
@@ -267,10 +265,9 @@ export class MuxStream extends AbstractStream {
   }
 
   onCredit(bytes: number): boolean {
-    const hadNone = this.#sendCredit === 0
     this.#sendCredit += bytes
     if (this.#sendCredit > WINDOW_BYTES) return false
-    if (hadNone && this.queuedBytes > 0) this.muxer.requestTurn(this)
+    if (this.#hasPieceToSend) this.muxer.requestTurn(this)
     this.muxer.giveTurns()
     return true
   }
@@ -279,14 +276,18 @@ export class MuxStream extends AbstractStream {
     return bytes <= this.#sendCredit && bytes <= PIECE_BYTES_MAX && this.queuedBytes === 0 && !this.muxer.wire.isFull
   }
 
-  /** The bytes belong at its end. Credit for the peer goes with them, which saves a write and a wakeup of the peer. */
-  #newPiece(bytes: number): Buffer {
-    const credit = this.#takeCredit(WINDOW_BYTES / 8)
-    const piece = pieceMemory.take((credit > 0 ? 2 : 1) * HEAD_BYTES + bytes)
+  #sendQueued(): void {
+    const credit = this.#takeCredit(ATTACHED_CREDIT_MIN)
+    this.#sendPiece(this.#queue.shift(headsBytes(credit)), credit)
+  }
+
+  /** The piece begins with room for its heads. */
+  #sendPiece(piece: Buffer, credit: number): void {
+    const bytes = piece.length - headsBytes(credit)
     if (credit > 0) writeHead(piece, 'credit', this.number, credit)
-    writeHead(piece, 'data', this.number, bytes, piece.length - bytes - HEAD_BYTES)
+    writeHead(piece, 'data', this.number, bytes, headsBytes(credit) - HEAD_BYTES)
     this.#sendCredit -= bytes
-    return piece
+    this.muxer.wire.writePiece(piece)
   }
 
   // Receiving -------------------------------------------------------------------------------------------------------
@@ -300,7 +301,7 @@ export class MuxStream extends AbstractStream {
     if (this.onBytes !== undefined && this.readBuffer.byteLength === 0 && this.readStatus === 'readable') {
       this.onBytes(bytes)
       this.#returnCredit()
-    } else this.onData(bytes)
+    } else this.onData(retain(bytes))
   }
 
   protected override dispatchReadBuffer(): void {
@@ -357,8 +358,12 @@ export type MuxKind = (typeof KINDS)[number]
 /** The most bytes after one head. So frames of other streams find a gap. */
 export const PIECE_BYTES_MAX = 64 * 1024
 
-/** The size of a piece that a stream sends in one turn. With its heads it fills two TLS records, and begins no third. */
-const PIECE_BYTES = 32 * 1024 - 2 * HEAD_BYTES
+/** From this amount on, credit for the peer goes with the next piece. That saves a write and a wakeup of the peer. */
+const ATTACHED_CREDIT_MIN = WINDOW_BYTES / 8
+
+function headsBytes(credit: number): number {
+  return credit > 0 ? 2 * HEAD_BYTES : HEAD_BYTES
+}
 
 export function writeHead(to: Buffer, kind: MuxKind, stream: number, number: number, at = 0): void {
   to[at] = KINDS.indexOf(kind)

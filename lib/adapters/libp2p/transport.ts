@@ -38,7 +38,6 @@ import {
 } from '../../ports/transport.ts'
 import { announced, announcedHosts, parseListen, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { frameMemory } from './frame-stream.ts'
 import { Libp2pLinks } from './links.ts'
 import { type MeshNode, meshNode, relayOf } from './node.ts'
 import { OrderedEvents } from './ordered-events.ts'
@@ -155,10 +154,6 @@ class Libp2pTransport implements Transport {
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.byteLength <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
     return this.#state === 'started' && this.#events.withoutEvents(() => this.#links.send(peer, lane, frame))
-  }
-
-  release(frame: Uint8Array): void {
-    frameMemory.release(frame)
   }
 
   close(peer: PeerId, reason: string): void {

@@ -10,7 +10,7 @@ import type { Socket } from 'node:net'
 import { finished } from 'node:stream/promises'
 import type { AbortOptions } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, type AbstractMultiaddrConnectionInit, type SendResult } from '@libp2p/utils'
-import { SpareMemory } from '../../base/spare-memory.ts'
+import { adopt, release, SpareMemory } from '../../base/memory.ts'
 
 /** The most bytes that may wait in the socket. They keep it busy for a turn, and do not delay an urgent frame for long. */
 export const WIRE_BYTES_MAX = 128 * 1024
@@ -19,7 +19,7 @@ export const WIRE_BYTES_MAX = 128 * 1024
 const KEEP_ALIVE_MS = 30_000
 
 /** Memory for pieces on their way to a socket. */
-export const pieceMemory = new SpareMemory()
+export const pieceMemory = new SpareMemory(64)
 
 export class Wire extends AbstractMultiaddrConnection {
   readonly #socket: Socket
@@ -27,7 +27,7 @@ export class Wire extends AbstractMultiaddrConnection {
   readonly #pieces: Uint8Array[] = []
   readonly #pieceWritten = (error?: Error | null): void => {
     const piece = this.#pieces.shift()
-    if (piece !== undefined && !error) pieceMemory.release(piece)
+    if (piece !== undefined && !error) release(piece)
   }
 
   constructor(socket: Socket, init: Pick<AbstractMultiaddrConnectionInit, 'direction' | 'log' | 'remoteAddr'>) {
@@ -41,9 +41,16 @@ export class Wire extends AbstractMultiaddrConnection {
     this.addEventListener('close', () => socket.destroy())
   }
 
-  /** Received bytes wait in the socket until this call. `onWritable` reports that `isFull` has become false. */
+  /**
+   * Received bytes wait in the socket until this call. `onChunk` must `retain` a chunk that it keeps. `onWritable` reports
+   * that `isFull` has become false.
+   */
   open(onChunk: (chunk: Uint8Array) => void, onWritable: () => void): void {
-    this.#socket.on('data', onChunk).on('drain', onWritable)
+    this.#socket.on('drain', onWritable).on('data', (chunk: Buffer) => {
+      adopt(chunk)
+      onChunk(chunk)
+      release(chunk)
+    })
   }
 
   /** True if the socket should get no more bytes. An urgent frame would have to wait for all of them. */

@@ -18,8 +18,7 @@ function setup(onMessage?: (inbox: Inbox, call: number) => void, log: Logger = n
       heard.push(`${peer}${call}`)
       onMessage?.(inbox, call)
       return false
-    },
-    onSpent: () => {}
+    }
   })
   const messages = (from: number, count: number) =>
     Array.from({ length: count }, (_, i) => ({ call: from + i, message: { type: 'absent' } as const }))

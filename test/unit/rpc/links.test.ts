@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { asBlock } from '../../../lib/base/memory.ts'
 import { LINES_PER_TYPE_MAX, ThrottledLog } from '../../../lib/observe/log.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
@@ -259,11 +260,13 @@ describe('a received frame', () => {
     ['is kept if a feature may hold a value', 0, [write, writeBehind], done],
     ['is kept if it has a reply for a caller', 0, [{ type: 'absent' }, write], done]
   ])('%s', (_, released, messages, reply) => {
-    const { links, server, transport } = setup()
+    const { links, server } = setup()
     server.answer('change', () => reply)
     links.onUp('peer')
     links.onFrame('peer', 'bulk', frame(helloOf('peer')))
-    links.onFrame('peer', 'data', frame(...messages))
-    expect(transport.released).toHaveLength(released)
+    let releases = 0
+    const bytes = asBlock(new Uint8Array(frame(...messages)), () => releases++)
+    links.onFrame('peer', 'data', bytes)
+    expect(releases).toBe(released)
   })
 })

@@ -6,17 +6,12 @@ export class ManualTransport implements Transport {
   readonly self: PeerId = 'self'
   readonly taken: { peer: PeerId; lane: Lane; frame: Frame; bytes: number }[] = []
   readonly closed: { peer: PeerId; reason: string }[] = []
-  readonly released: Uint8Array[] = []
   readonly full = new Set<string>()
 
   send(peer: PeerId, lane: Lane, bytes: Uint8Array): boolean {
     if (this.full.has(`${peer}/${lane}`)) return false
     this.taken.push({ peer, lane, frame: readFrame(new Uint8Array(bytes)), bytes: bytes.length })
     return true
-  }
-
-  release(frame: Uint8Array): void {
-    this.released.push(frame)
   }
 
   close(peer: PeerId, reason: string): void {

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { Copies } from '../../../lib/base/memory.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withShadow } from '../../../lib/store/lifetime.ts'
@@ -148,5 +149,39 @@ describe('time', () => {
     expect(dropped).toBeLessThan(15_000)
     for (let i = 0; i < 100 && store.isBehind; i++) store.expire(1e11 + 3_600_000)
     expect([store.size, stats.expirationsTotal]).toEqual([0, 30_000])
+  })
+})
+
+describe('the memory of a large value', () => {
+  function storeWithLarge(): Store {
+    const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
+    store.put(record('s0', 20_000))
+    return store
+  }
+
+  it('is freed with the next write after its record', () => {
+    const store = storeWithLarge()
+    const { bytes } = store.valueInPlace('n', 's0', 0)!
+    store.drop('n', 's0')
+    expect(bytes.length).toBe(20_000)
+    store.put(record('s1'))
+    expect(bytes.length).toBe(0)
+  })
+
+  it('stays for a reader that may keep it', () => {
+    const store = storeWithLarge()
+    const { bytes } = store.value('n', 's0', 0)!
+    store.put(record('s0'))
+    expect(bytes.length).toBe(20_000)
+  })
+
+  it('stays until a batch for a follower is released', () => {
+    const [store, copies] = [storeWithLarge(), new Copies()]
+    const { changes } = store.changesIn({ partition: 0, rank: 0, after: 0, below: 0, from: 0, copy: copies.copy }, 1e6)
+    const { bytes } = changes[0]!.record
+    store.put(record('s0'))
+    expect(bytes.length).toBe(20_000)
+    copies.release()
+    expect(bytes.length).toBe(0)
   })
 })

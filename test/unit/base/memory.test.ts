@@ -1,12 +1,30 @@
 import { describe, expect, it } from 'vitest'
-import { Copies, SpareMemory } from '../../../lib/base/spare-memory.ts'
+import { adopt, allocate, Copies, release, retain, SpareMemory } from '../../../lib/base/memory.ts'
+
+describe('a block', () => {
+  it('is freed when its last user releases it', () => {
+    const block = allocate(50_000).fill(7)
+    const part = retain(block.subarray(10, 12))
+    release(block)
+    expect([...part]).toEqual([7, 7])
+    release(part)
+    expect(block.buffer.byteLength).toBe(0)
+  })
+
+  it('is made of adopted bytes only if they have their memory for themselves', () => {
+    const chunks = [Buffer.alloc(50_000), Buffer.alloc(50_001).subarray(1)]
+    chunks.forEach(adopt)
+    chunks.forEach(release)
+    expect(chunks.map(chunk => chunk.length)).toEqual([0, 50_000])
+  })
+})
 
 describe('spare memory', () => {
   it('gives a released block to one user, even if it was released twice', () => {
     const memory = new SpareMemory()
     const first = memory.take(50_000)
-    memory.release(first)
-    memory.release(first.subarray(10))
+    release(first)
+    release(first.subarray(10))
     const [second, third] = [memory.take(40_000), memory.take(40_000)]
     expect([second.buffer === first.buffer, third.buffer === first.buffer, second.length]).toEqual([
       true,
@@ -18,14 +36,14 @@ describe('spare memory', () => {
   it('does not use a block that is too small, or far too large', () => {
     const memory = new SpareMemory()
     const first = memory.take(50_000)
-    memory.release(first)
+    release(first)
     expect([60_000, 5_000].map(bytes => memory.take(bytes).buffer === first.buffer)).toEqual([false, false])
   })
 
   it('ignores memory from elsewhere, which may hold other frames too', () => {
     const memory = new SpareMemory()
     const foreign = new Uint8Array(8_192)
-    memory.release(foreign)
+    release(foreign)
     expect(memory.take(8_192).buffer).not.toBe(foreign.buffer)
   })
 
@@ -33,7 +51,7 @@ describe('spare memory', () => {
     const memory = new SpareMemory()
     const takeMany = () => Array.from({ length: 40 }, () => memory.take(8_192))
     const released = takeMany()
-    for (const bytes of released) memory.release(bytes)
+    for (const bytes of released) release(bytes)
     expect(takeMany().filter(({ buffer }) => released.some(bytes => bytes.buffer === buffer))).toHaveLength(16)
   })
 })

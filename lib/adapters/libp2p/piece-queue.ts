@@ -1,0 +1,57 @@
+/**
+ * Bytes that wait to be sent, already cut into the pieces that the socket gets. So each byte is copied once. A hundred
+ * thousand frames of a hundred bytes cost their bytes, and not an object each.
+ *
+ * The lists of libp2p move all remaining parts each time they return one. With 8 MiB of small frames this blocked the
+ * process for twenty seconds.
+ */
+import { pieceMemory } from './wire.ts'
+
+/** A piece fills two TLS records, and begins no third. */
+const PIECE_BYTES = 32 * 1024
+
+export class PieceQueue {
+  readonly #roomBytes: number
+  readonly #bytesPerPiece: number
+  /** All but the last one are full. */
+  #pieces: Buffer[] = []
+  #bytes = 0
+
+  /** Each piece begins with this much room for heads. */
+  constructor(roomBytes: number) {
+    this.#roomBytes = roomBytes
+    this.#bytesPerPiece = PIECE_BYTES - roomBytes
+  }
+
+  get bytes(): number {
+    return this.#bytes
+  }
+
+  /** The bytes in the first piece, without its room. */
+  get firstBytes(): number {
+    return Math.min(this.#bytes, this.#bytesPerPiece)
+  }
+
+  push(part: Uint8Array): void {
+    for (let done = 0; done < part.length; ) {
+      const used = this.#bytes % this.#bytesPerPiece
+      if (used === 0) this.#pieces.push(pieceMemory.take(PIECE_BYTES))
+      const count = Math.min(part.length - done, this.#bytesPerPiece - used)
+      ;(this.#pieces.at(-1) as Buffer).set(part.subarray(done, done + count), this.#roomBytes + used)
+      this.#bytes += count
+      done += count
+    }
+  }
+
+  /** Removes the first piece, and returns it with so much of its room. The queue must not be empty. */
+  shift(roomBytes: number): Buffer {
+    const { firstBytes } = this
+    this.#bytes -= firstBytes
+    return (this.#pieces.shift() as Buffer).subarray(this.#roomBytes - roomBytes, this.#roomBytes + firstBytes)
+  }
+
+  clear(): void {
+    this.#pieces = []
+    this.#bytes = 0
+  }
+}

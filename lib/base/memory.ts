@@ -1,0 +1,155 @@
+/**
+ * Memory that does not wait for the garbage collector, for bytes on their way through this process and for large values.
+ *
+ * V8 counts the memory of all buffers that it has not collected yet. After 8 MB it may collect the whole heap of the
+ * application. With new memory for each frame, a busy member reaches that ten times a second.
+ *
+ * So a *block* of memory counts its users. Its maker is the first one. After the last `release`, the block is freed, or
+ * used again if it belongs to a `SpareMemory`. Both functions take any view of a block, and ignore all other memory.
+ *
+ * - A missing `release` costs only time, because the collector still finds the block. So paths for errors need none.
+ * - A missing `retain` or a second `release` is a bug. All views of a freed block are empty.
+ */
+
+/** The collector takes less time for a smaller buffer than `free` does. */
+const SMALL_BYTES_MAX = 4 * 1024
+/** The memory of a rare large value is not kept. */
+const SPARE_BYTES_MAX = 512 * 1024
+/** A user need not release its block. So it gets a spare one only if it needs this share of it. */
+const FILLED_SHARE_MIN = 1 / 4
+
+/** Marks the memory of a block. A `WeakMap` would make each garbage collection visit the blocks that were never released. */
+const BLOCK = Symbol('block')
+
+type Memory = ArrayBufferLike & { [BLOCK]?: Block; transfer?(length: number): unknown }
+
+interface Block {
+  users: number
+  readonly onUnused: (memory: ArrayBufferLike) => void
+}
+
+/** The memory is not zeroed. */
+export function allocate(length: number): Buffer {
+  return length <= SMALL_BYTES_MAX ? Buffer.allocUnsafe(length) : asBlock(Buffer.allocUnsafeSlow(length))
+}
+
+/** These bytes are worth their own `retain` and `release`. */
+export function isLarge(bytes: Uint8Array): boolean {
+  return bytes.length > SMALL_BYTES_MAX
+}
+
+/** Takes over bytes that Node has allocated, unless they are few or share their memory with others. */
+export function adopt(bytes: Uint8Array): void {
+  if (isLarge(bytes) && bytes.length === bytes.buffer.byteLength) asBlock(bytes)
+}
+
+/** The caller must be the only user of all the memory. */
+export function asBlock<Bytes extends Uint8Array>(bytes: Bytes, onUnused: Block['onUnused'] = free): Bytes {
+  ;(bytes.buffer as Memory)[BLOCK] = { users: 1, onUnused }
+  return bytes
+}
+
+/** The bytes stay valid until one more `release`. */
+export function retain<Bytes extends Uint8Array>(bytes: Bytes): Bytes {
+  const block = (bytes.buffer as Memory)[BLOCK]
+  if (block !== undefined) block.users++
+  return bytes
+}
+
+export function release({ buffer }: Uint8Array): void {
+  const block = (buffer as Memory)[BLOCK]
+  if (block !== undefined && --block.users === 0) block.onUnused(buffer)
+}
+
+let closedPort: InstanceType<typeof MessageChannel>['port1'] | undefined
+
+/** Node 20 has no `transfer`. There a closed port takes the memory, and drops it with its message. */
+function free(memory: Memory): void {
+  if (memory.transfer !== undefined) return void memory.transfer(0)
+  // Some sandboxes of test runners have neither.
+  if (closedPort === undefined && typeof MessageChannel === 'function') {
+    closedPort = new MessageChannel().port1
+    closedPort.close()
+  }
+  closedPort?.postMessage(undefined, [memory as ArrayBuffer])
+}
+
+/** Blocks that are used again, which takes less time than `allocate` and `free`. A view of such a block never gets empty. */
+export class SpareMemory {
+  readonly #spare: Buffer[] = []
+  readonly #spareMax: number
+
+  constructor(spareMax = 16) {
+    this.#spareMax = spareMax
+  }
+
+  /** The memory is not zeroed. */
+  take(length: number): Buffer {
+    if (length <= SMALL_BYTES_MAX / 2 || length > SPARE_BYTES_MAX) return allocate(length)
+    const bytes = this.#takeSpare(length) ?? this.#newBlock(length)
+    return bytes.length === length ? bytes : bytes.subarray(0, length)
+  }
+
+  #takeSpare(length: number): Buffer | undefined {
+    for (let place = this.#spare.length - 1; place >= 0; place--) {
+      const bytes = this.#spare[place] as Buffer
+      if (bytes.length < length || bytes.length * FILLED_SHARE_MIN > length) continue
+      this.#spare[place] = this.#spare.at(-1) as Buffer
+      this.#spare.pop()
+      ;((bytes.buffer as Memory)[BLOCK] as Block).users = 1
+      return bytes
+    }
+    return undefined
+  }
+
+  #newBlock(length: number): Buffer {
+    const bytes = Buffer.allocUnsafeSlow(length)
+    return asBlock(bytes, () => {
+      if (this.#spare.push(bytes) > this.#spareMax) free((this.#spare.shift() as Buffer).buffer)
+    })
+  }
+}
+
+const COPIES_BLOCK_BYTES_MIN = 4 * 1024
+const COPIES_BLOCK_BYTES_MAX = 64 * 1024
+const forCopies = new SpareMemory()
+
+/** Values that are needed for a short time, and released together. */
+export class Copies {
+  #blocks: Uint8Array[] = []
+  #retained: Uint8Array[] = []
+  #usedBytes = 0
+
+  /** Bytes that are never written again need no copy. */
+  readonly copy = (bytes: Uint8Array, isFinal = false): Uint8Array => {
+    if (isFinal) {
+      this.#retained.push(retain(bytes))
+      return bytes
+    }
+    const block = this.#blockFor(bytes.length)
+    const at = this.#usedBytes
+    block.set(bytes, at)
+    this.#usedBytes += bytes.length
+    return block.subarray(at, this.#usedBytes)
+  }
+
+  release(): void {
+    for (const block of this.#blocks) release(block)
+    for (const bytes of this.#retained) release(bytes)
+    this.#blocks = []
+    this.#retained = []
+  }
+
+  /** The blocks grow, because a member may have hundreds of these objects with one copy each. */
+  #blockFor(bytes: number): Uint8Array {
+    const last = this.#blocks.at(-1)
+    if (last !== undefined && this.#usedBytes + bytes <= last.length) return last
+    const size = last === undefined ? COPIES_BLOCK_BYTES_MIN : Math.min(4 * last.length, COPIES_BLOCK_BYTES_MAX)
+    const { buffer, byteOffset, length } = forCopies.take(Math.max(size, bytes))
+    // The views of a Buffer take longer to make.
+    const block = new Uint8Array(buffer, byteOffset, length)
+    this.#blocks.push(block)
+    this.#usedBytes = 0
+    return block
+  }
+}

@@ -1,0 +1,57 @@
+/** The memory of a large value is freed after its last user, and not before (`lib/base/memory.ts`). */
+import { afterEach, expect, it, vi } from 'vitest'
+import { defaultCodec } from '../../lib/codec/values.ts'
+import type { LoadContext } from '../../lib/topology/cache-definition.ts'
+import { keyOf, products, times, withProducts } from './story.ts'
+
+const PAGE = 'page'.repeat(5_000)
+
+afterEach(() => vi.restoreAllMocks())
+
+it('all callers of one read get the value, and the last one releases the frame', async () => {
+  const t = await withProducts(2, 1)
+  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  await t.until(cache.set(key, PAGE, { tags: ['sale'] }))
+  const decode = vi.spyOn(defaultCodec, 'decode')
+  const entries = await t.until(Promise.all(times(3, () => cache.getEntry(key))))
+  expect(entries.map(entry => [entry?.value === PAGE, entry?.tags])).toEqual(times(3, () => [true, ['sale']]))
+  // The simulator overwrites a released frame.
+  expect(decode.mock.calls.map(([bytes]) => Buffer.from(bytes).includes('page'))).toEqual([false, false, false])
+})
+
+it('a refresh has the previous value after the caller has got it', async () => {
+  const t = await withProducts(2, 1, { ttl: '10s', staleWhileRevalidate: '1h' })
+  const [cache, key] = [products<string>(t, 0), keyOf(t, 1)]
+  await t.until(cache.set(key, PAGE))
+  await t.run('11s')
+  const load = async (context: LoadContext<string>): Promise<string> => {
+    await t.sleep('100ms')
+    return `${context.previous?.value.length}`
+  }
+  expect(await t.until(cache.getOrSet(key, load))).toBe(PAGE)
+  await t.run('1s')
+  expect(await t.until(cache.get(key))).toBe(`${PAGE.length}`)
+})
+
+it.each([0, 1])('a write to member %i frees its encoded value', async primary => {
+  const t = await withProducts(2, 1)
+  const [cache, key] = [products(t, 0), keyOf(t, primary)]
+  const encode = vi.spyOn(defaultCodec, 'encode')
+  await t.until(cache.set(key, PAGE))
+  await t.until(cache.setMany([[key, PAGE]]))
+  expect(encode.mock.results.map(({ value }) => value.length)).toEqual([0, 0])
+  await t.run('1s')
+  t.crash(primary)
+  expect(await t.until(products(t, 1 - primary).get(key))).toBe(PAGE)
+})
+
+it('write-behind has the value after its caller has gone on', async () => {
+  const stored: unknown[] = []
+  const t = await withProducts(1, 1, {
+    store: async (_: string, value: unknown) => void stored.push(value),
+    writeBehind: {}
+  })
+  await t.until(products(t, 0).set('key', PAGE))
+  await t.run('10s')
+  expect(stored).toEqual([PAGE])
+})
