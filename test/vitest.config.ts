@@ -12,7 +12,7 @@ const ALONE = [
   'test/unit/integrations/cli/join.test.ts',
   // The async context of its queries cannot be ended (`async-context.ts`).
   'test/unit/integrations/drizzle.test.ts',
-  'test/property/{codec-values-without-native,byte-queue}.test.ts',
+  'test/property/{codec-values-without-native,piece-queue}.test.ts',
   'test/conformance/backpressure.test.ts'
 ]
 

@@ -33,6 +33,11 @@ export function allocate(length: number): Buffer {
   return length <= SMALL_BYTES_MAX ? Buffer.allocUnsafe(length) : asBlock(Buffer.allocUnsafeSlow(length))
 }
 
+/** The same for any length, and no Buffer. Its `slice` makes a copy, as users of values expect. */
+export function allocateBytes(length: number): Uint8Array {
+  return asBlock(new Uint8Array(Buffer.allocUnsafeSlow(length).buffer))
+}
+
 /** These bytes are worth their own `retain` and `release`. */
 export function isLarge(bytes: Uint8Array): boolean {
   return bytes.length > SMALL_BYTES_MAX
@@ -74,7 +79,7 @@ function free(memory: Memory): void {
   closedPort?.postMessage(undefined, [memory as ArrayBuffer])
 }
 
-/** Blocks that are used again, which takes less time than `allocate` and `free`. A view of such a block never gets empty. */
+/** Blocks that are used again, which takes less time than `allocate` and `free`. */
 export class SpareMemory {
   readonly #spare: Buffer[] = []
   readonly #spareMax: number

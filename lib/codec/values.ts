@@ -21,7 +21,7 @@
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
 import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { allocate, release, retain } from '../base/memory.ts'
+import { allocateBytes, release, retain } from '../base/memory.ts'
 import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
 import { checkPlain, fromPlain, kindOf, toPlain } from './rich-types.ts'
@@ -205,16 +205,16 @@ function decoded(bytes: Uint8Array, at: ValueLocation | undefined, read: (body: 
  */
 const SHARED_BYTES = 64 * 1024
 const SMALL_BYTES_MAX = 4 * 1024
-let shared = allocate(SHARED_BYTES)
+let shared = allocateBytes(SHARED_BYTES)
 let sharedMemory = shared.buffer
 let sharedTaken = 0
 
 /** The memory is not zeroed. */
 function memoryFor(length: number): Uint8Array {
-  if (length > SMALL_BYTES_MAX) return new Uint8Array(allocate(length).buffer)
+  if (length > SMALL_BYTES_MAX) return allocateBytes(length)
   if (sharedTaken + length > SHARED_BYTES) {
     release(shared)
-    shared = allocate(SHARED_BYTES)
+    shared = allocateBytes(SHARED_BYTES)
     sharedMemory = shared.buffer
     sharedTaken = 0
   }

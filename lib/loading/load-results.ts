@@ -109,7 +109,7 @@ export class LoadResults {
   }
 
   /**
-   * Before it has caught up, this member may still get another log. So it stores nothing. While it is syncing, a key that
+   * Before it has caught up, this member may still get newer records. So it stores nothing. While it is syncing, a key that
    * a read has missed may still arrive from another member. The loaded value must not replace it (PROTOCOL F4).
    */
   #mayStore({ partition, reason }: PendingLoad): boolean {

@@ -469,7 +469,6 @@ export class SimTransport implements Transport {
     return this.#network.send(this, link, lane, frame)
   }
 
-  /** So each test notices a value that still lies in the frame. */
   close(peer: PeerId, reason: string): void {
     const link = this.#links.get(peer)
     if (link !== undefined) this.#network.close(this, link, reason)

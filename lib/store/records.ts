@@ -14,7 +14,7 @@
  */
 
 import { NO_BYTES } from '../base/bytes.ts'
-import { allocate, release, retain } from '../base/memory.ts'
+import { allocateBytes, release, retain } from '../base/memory.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
@@ -293,7 +293,7 @@ function writeValue({ bytes, lifetime }: StoredRecord, to: Uint8Array, at: numbe
 function largeValueOf(record: StoredRecord): Uint8Array {
   const { bytes, lifetime } = record
   if (lifetime === undefined && memoryOf(bytes) !== undefined) return bytes
-  const value = new Uint8Array(allocate(valueLengthOf(record)).buffer)
+  const value = allocateBytes(valueLengthOf(record))
   writeValue(record, value, 0)
   return value
 }

@@ -23,7 +23,7 @@ type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs' | 'versions'> {
   readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
-  readonly partitions: Pick<Partitions, 'isTaken' | 'confirm' | 'spreadTombstones'>
+  readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
@@ -91,7 +91,9 @@ export class Gateway {
 
   #change(region: string, parts: readonly Part[]): Promise<boolean[]> {
     const { partitions } = this.#deps
-    return Promise.all(parts.map(part => (partitions.isTaken(part.partition) ? this.#changePart(region, part) : false)))
+    return Promise.all(
+      parts.map(part => (partitions.isCaughtUp(part.partition) ? this.#changePart(region, part) : false))
+    )
   }
 
   #changePart(region: string, { partition, forgotten, changes }: Part): Promise<boolean> {

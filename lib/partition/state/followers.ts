@@ -71,7 +71,7 @@ export class Other {
   phase: Phase = 'asked'
   /** It may have newer records than the primary. */
   mayBeNewer: boolean
-  /** It has followed the previous primary further than the log with which this epoch began. */
+  /** Its log was ahead of the one with which this epoch began. */
   wasAhead = false
   state: LogState | undefined
   /** The last position that its log shares with this one, and that of its entries that are known here. */

@@ -67,9 +67,9 @@ export function hasFollowed({ history, upTo }: Course, epoch: Epoch): boolean {
   return last !== undefined && isSameEpoch(last, epoch) && last.from <= upTo
 }
 
-/** Both logs end in the same epoch, and the first one has come further. */
+/** The first log has all of the second one, and more. */
 export function isAhead(a: Course, b: Course): boolean {
-  return a.upTo > b.upTo && isSameEpoch(lastEpoch(a.history), lastEpoch(b.history))
+  return a.upTo > b.upTo && forkOf(a, b) === b.upTo
 }
 
 /** A member takes thousands of empty partitions with one epoch, so their logs share one history. */

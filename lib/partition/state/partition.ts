@@ -42,6 +42,8 @@ export class Partition {
   isLevel = false
   /** Others may have gone on without this member, and have not told it yet. */
   isDoubted = false
+  /** This member got its copy while it joined. No write has waited for it, so only the backups may have the last ones. */
+  wasUnawaited = false
   /** Until the partition is taken over, reads may get the records that are here. */
   mayAnswer = false
   /** The highest epoch that this member has heard of. It refuses all lower ones. */
@@ -67,7 +69,7 @@ export class Partition {
     return this.#otherLogs
   }
 
-  /** The epoch has begun, and the last changes of the previous primary are here, as far as a follower has told of them. */
+  /** The epoch has begun, and the logs that were ahead then are merged. They have the last changes of the previous primary. */
   get isCaughtUp(): boolean {
     return this.role === 'primary' && !this.followers.all.some(other => other.wasAhead && other.isMissing)
   }
@@ -125,13 +127,16 @@ export class Partition {
 
   /** False while the previous primary is among `others`, even if it leaves. Its last writes may still be on their way. */
   #mayAnswerAlone(others: readonly PeerId[]): boolean {
-    return (this.isLevel || this.role === 'primary') && !this.isDoubted && !others.includes(this.promised.member)
+    const hasAll = (this.isLevel && !this.wasUnawaited) || this.role === 'primary'
+    return hasAll && !this.isDoubted && !others.includes(this.promised.member)
   }
 
   /** This member decides from now on. `lacked` and the result are as in `OwnLog.lead`. */
   begin(lacked: number): number {
     this.role = 'primary'
     this.isDoubted = false
+    this.wasUnawaited = false
+    this.mayAnswer = false
     return this.log.lead(this.epoch, lacked)
   }
 
