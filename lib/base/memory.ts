@@ -66,17 +66,25 @@ export function release({ buffer }: Uint8Array): void {
   if (block !== undefined && --block.users === 0) block.onUnused(buffer)
 }
 
+function free(memory: Memory): void {
+  try {
+    if (memory.transfer !== undefined) memory.transfer(0)
+    else dropByPort(memory as ArrayBuffer)
+  } catch {
+    // A runtime may pin its buffers. Then the collector frees them, as it does after a missing `release`.
+  }
+}
+
 let closedPort: InstanceType<typeof MessageChannel>['port1'] | undefined
 
-/** Node 20 has no `transfer`. There a closed port takes the memory, and drops it with its message. */
-function free(memory: Memory): void {
-  if (memory.transfer !== undefined) return void memory.transfer(0)
-  // Some sandboxes of test runners have neither.
+/** Node 20 has no `transfer`. A closed port takes the memory, and drops it with its message. */
+function dropByPort(memory: ArrayBuffer): void {
+  // Some sandboxes of test runners have no ports.
   if (closedPort === undefined && typeof MessageChannel === 'function') {
     closedPort = new MessageChannel().port1
     closedPort.close()
   }
-  closedPort?.postMessage(undefined, [memory as ArrayBuffer])
+  closedPort?.postMessage(undefined, [memory])
 }
 
 /** Blocks that are used again, which takes less time than `allocate` and `free`. */

@@ -74,6 +74,20 @@ describe('the muxer', () => {
     expect(slow.queuedBytes).toBe(0)
   })
 
+  test('a large chunk of the socket is freed when its reader has seen it', async () => {
+    const { dialer, remote } = await pair()
+    const [stream, remoteStream] = await opened(dialer, remote)
+    const received: Uint8Array[] = []
+    let receivedBytes = 0
+    remoteStream.onBytes = bytes => {
+      received.push(bytes)
+      receivedBytes += bytes.length
+    }
+    stream.write(new Uint8Array(0), new Uint8Array(WINDOW_BYTES))
+    await settle(() => receivedBytes === WINDOW_BYTES, 'all bytes arrive')
+    expect(received.reduce((sum, { length }) => sum + length, 0)).toBeLessThan(WINDOW_BYTES / 2)
+  })
+
   test('the socket gets a limited number of bytes, and the streams send the rest in turns', async () => {
     const { dialer, remote, line } = await pair()
     const streams = []

@@ -11,6 +11,13 @@ describe('a block', () => {
     expect(block.buffer.byteLength).toBe(0)
   })
 
+  it('is left to the collector if the runtime refuses to free it', () => {
+    const pinned = new Uint8Array(new SharedArrayBuffer(65_536))
+    adopt(pinned)
+    release(pinned)
+    expect(pinned.length).toBe(65_536)
+  })
+
   it('is made of adopted bytes only if they have their memory for themselves', () => {
     const chunks = [Buffer.alloc(50_000), Buffer.alloc(50_001).subarray(1)]
     chunks.forEach(adopt)
