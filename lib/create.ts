@@ -4,6 +4,7 @@
  * A process has at most one mesh of each name. The registry is a property of the global object. Module state would not
  * do, because bundles and copies of this package have their own.
  */
+
 import { startThread } from './adapters/data-thread.ts'
 import { nodeTracing } from './adapters/diagnostics.ts'
 import { dns } from './adapters/discovery/dns.ts'
@@ -16,6 +17,7 @@ import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
 import { awaited } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
+import { prepareFreeing } from './base/memory.ts'
 import { seeds } from './discovery/sources.ts'
 import { FEATURES } from './features/features.ts'
 import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/thread/threaded-member.ts'
@@ -202,6 +204,7 @@ function directAddress(listen: string, member: LocalMember): string {
 }
 
 async function portsOf(settings: MeshSettings): Promise<Ports> {
+  prepareFreeing()
   const log = logOf(settings)
   const network = await nodeNetwork(settings, log)
   return {

@@ -66,6 +66,11 @@ export function release({ buffer }: Uint8Array): void {
   if (block !== undefined && --block.users === 0) block.onUnused(buffer)
 }
 
+/** The first freed block makes V8 compile all code again that uses typed arrays. At the start, there is little of it. */
+export function prepareFreeing(): void {
+  free(new ArrayBuffer(1))
+}
+
 function free(memory: Memory): void {
   try {
     if (memory.transfer !== undefined) memory.transfer(0)
