@@ -20,8 +20,8 @@
  * because each call removes only a bounded number of records. `expire` does the same, and `expiry-timer.ts` calls it
  * while nobody uses the store.
  *
- * Not promised: that a record stays. `cut` takes 300 ns for each record that it removes. Freed memory returns to the
- * system only with the next garbage collection.
+ * Not promised: that a record stays. `cut` takes 300 ns for each record that it removes. Most freed memory returns to
+ * the system only with the next garbage collection.
  */
 
 import { assert } from '../base/assert.ts'
