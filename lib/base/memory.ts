@@ -5,7 +5,7 @@
  * application. With new memory for each frame, a busy member reaches that ten times a second.
  *
  * So a *block* of memory counts its users. Its maker is the first one. After the last `release`, the block is freed, or
- * used again if it belongs to a `SpareMemory`. Both functions take any view of a block, and ignore all other memory.
+ * used again if it belongs to a `SpareMemory`. `retain` and `release` take any view of a block, and ignore other memory.
  *
  * - A missing `release` costs only time, because the collector still finds the block. So paths for errors need none.
  * - A missing `retain` or a second `release` is a bug. All views of a freed block are empty.

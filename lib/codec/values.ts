@@ -21,7 +21,7 @@
 import { Packr, RESET_BUFFER_MODE } from 'msgpackr'
 import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { allocateBytes, release, retain } from '../base/memory.ts'
+import { allocateBytes } from '../base/memory.ts'
 import { type EncodeRefusal, inspect } from './check-encodable.ts'
 import { type Edit, edit } from './edits.ts'
 import { checkPlain, fromPlain, kindOf, toPlain } from './rich-types.ts'
@@ -205,22 +205,19 @@ function decoded(bytes: Uint8Array, at: ValueLocation | undefined, read: (body: 
  */
 const SHARED_BYTES = 64 * 1024
 const SMALL_BYTES_MAX = 4 * 1024
-let shared = allocateBytes(SHARED_BYTES)
-let sharedMemory = shared.buffer
+let shared = new ArrayBuffer(SHARED_BYTES)
 let sharedTaken = 0
 
-/** The memory is not zeroed. */
+/** The memory may not be zeroed. */
 function memoryFor(length: number): Uint8Array {
   if (length > SMALL_BYTES_MAX) return allocateBytes(length)
   if (sharedTaken + length > SHARED_BYTES) {
-    release(shared)
-    shared = allocateBytes(SHARED_BYTES)
-    sharedMemory = shared.buffer
+    shared = new ArrayBuffer(SHARED_BYTES)
     sharedTaken = 0
   }
-  const bytes = new Uint8Array(sharedMemory, sharedTaken, length)
+  const bytes = new Uint8Array(shared, sharedTaken, length)
   sharedTaken += length
-  return retain(bytes)
+  return bytes
 }
 
 /** Copies the body behind its format byte. The next value overwrites the buffer of the encoder. */
