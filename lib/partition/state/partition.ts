@@ -153,6 +153,7 @@ export class Partition {
   /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
   handOver(next: PeerId | undefined): void {
     if (next !== undefined && this.isComplete && this.followers.isLevelAt(next)) this.#handedOver = this.promised
+    this.wasUnawaited = false
     this.resign()
   }
 
