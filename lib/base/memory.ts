@@ -33,7 +33,7 @@ export function allocate(length: number): Buffer {
   return length <= SMALL_BYTES_MAX ? Buffer.allocUnsafe(length) : asBlock(Buffer.allocUnsafeSlow(length))
 }
 
-/** The same for any length, and no Buffer. Its `slice` makes a copy, as users of values expect. */
+/** A block of any length that is not zeroed. It is no Buffer, so its `slice` makes a copy, as users of values expect. */
 export function allocateBytes(length: number): Uint8Array {
   return asBlock(new Uint8Array(Buffer.allocUnsafeSlow(length).buffer))
 }

@@ -208,7 +208,7 @@ const SMALL_BYTES_MAX = 4 * 1024
 let shared = new ArrayBuffer(SHARED_BYTES)
 let sharedTaken = 0
 
-/** The memory may not be zeroed. */
+/** The caller must write all bytes, because large memory is not zeroed. */
 function memoryFor(length: number): Uint8Array {
   if (length > SMALL_BYTES_MAX) return allocateBytes(length)
   if (sharedTaken + length > SHARED_BYTES) {

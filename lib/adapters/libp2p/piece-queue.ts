@@ -43,7 +43,7 @@ export class PieceQueue {
     }
   }
 
-  /** Removes the first piece, and returns it with so much of its room. The queue must not be empty. */
+  /** Removes the first piece, and returns it with `roomBytes` in front of its bytes. The queue must not be empty. */
   shift(roomBytes: number): Buffer {
     const { firstBytes } = this
     this.#bytes -= firstBytes
