@@ -3,14 +3,12 @@
  *
  *   const door = await memcachedDoor(mesh, { path: './memcached.sock' })
  */
-import type { Socket } from 'node:net'
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
-import { answer } from './memcached/commands.ts'
-import { Input } from './memcached/input.ts'
-import { type Client, type Door, isCutOff, openDoor } from './redis/listen.ts'
+import { Connection } from './door/connection.ts'
+import { type Door, openDoor } from './door/listen.ts'
+import { MemcachedConversation } from './memcached/conversation.ts'
 import { type Database, DOOR_CACHE, type StoredKey } from './redis/session.ts'
-import { Turns } from './redis/turns.ts'
 
 type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist'
 
@@ -36,35 +34,5 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
       "Expected the Memcached door to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...DOOR_CACHE, ...cacheOptions })
-  return openDoor({ path, port, host }, socket => clientOf(socket, cache))
-}
-
-function clientOf(socket: Socket, cache: Database): Client {
-  const input = new Input(socket)
-  const turns = new Turns()
-  const send = (reply: Buffer | string) => new Promise(resolve => socket.write(reply, resolve))
-  let isAnswering = false
-  let isDoorClosing = false
-  const serve = async (): Promise<void> => {
-    for (let line = await input.line(); line !== undefined && !isCutOff(socket); line = await input.line()) {
-      isAnswering = true
-      const reply = await answer(cache, line, input)
-      if (reply === undefined) break
-      if (reply.length > 0) await send(reply)
-      isAnswering = false
-      if (isDoorClosing) break
-      if (turns.isOver) await turns.next()
-    }
-  }
-  void serve()
-    // The client has gone, or has sent more than a line may have.
-    .catch((error: Error) => send(`CLIENT_ERROR ${error.message}\r\n`))
-    .then(() => socket.destroySoon())
-  return {
-    end: () => {
-      isDoorClosing = true
-      // A client with `noreply` does not read. It notices the end only when its next write fails.
-      if (!isAnswering) socket.destroy()
-    }
-  }
+  return openDoor({ path, port, host }, socket => new Connection(socket, new MemcachedConversation(cache)))
 }

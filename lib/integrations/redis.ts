@@ -12,9 +12,9 @@
 import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
+import { checkAddress, type Door, type DoorAddress, openDoor } from './door/listen.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
-import { Connection } from './redis/connection.ts'
-import { checkAddress, type Door, type DoorAddress, openDoor } from './redis/listen.ts'
+import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
 import { type Database, type Databases, DOOR_CACHE, type StoredKey } from './redis/session.ts'
 
@@ -47,7 +47,7 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
     scripts,
     channels: new Channels(mesh.topic<ChannelMessage>(name))
   }
-  const door = await openDoor(address, (socket, admit) => new Connection(socket, databases, admit))
+  const door = await openDoor(address, (socket, admit) => serve(socket, databases, admit))
   const close = async (): Promise<void> => {
     await door.close()
     await scripts.close()

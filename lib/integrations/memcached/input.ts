@@ -1,48 +1,56 @@
-/** Reads lines and blocks of bytes from the pieces of a stream. */
+/** Reads lines and blocks of bytes from the pieces of a stream. They are put together only when all of one is here. */
 const LINE_BYTES_MAX = 1024 ** 2
 const NEWLINE = 0x0a
 
+export class LineTooLong extends Error {}
+
 export class Input {
-  readonly #pieces: AsyncIterator<Buffer>
-  #rest: Buffer = Buffer.alloc(0)
+  #pieces: Buffer[] = []
+  #bytes = 0
+  /** So many of the first pieces hold no end of a line, and they have so many bytes. */
+  #lineless = { pieces: 0, bytes: 0 }
+  #skippedBytes = 0
 
-  constructor(pieces: AsyncIterable<Buffer>) {
-    this.#pieces = pieces[Symbol.asyncIterator]()
+  push(piece: Buffer): void {
+    const skipped = Math.min(piece.length, this.#skippedBytes)
+    this.#skippedBytes -= skipped
+    if (skipped < piece.length) this.#pieces.push(piece.subarray(skipped))
+    this.#bytes += piece.length - skipped
   }
 
-  /** The next line in Latin-1, or undefined at the end of the stream. */
-  async line(): Promise<string | undefined> {
-    let end = this.#rest.indexOf(NEWLINE)
-    while (end === -1) {
-      if (this.#rest.length > LINE_BYTES_MAX)
-        throw new RangeError(`a line has more than ${LINE_BYTES_MAX} bytes. Ask for fewer keys.`)
-      const { value, done } = await this.#pieces.next()
-      if (done === true) return undefined
-      end = value.indexOf(NEWLINE)
-      if (end !== -1) end += this.#rest.length
-      this.#rest = Buffer.concat([this.#rest, value])
+  /** The next line in Latin-1, or undefined if it is not complete. */
+  line(): string | undefined {
+    for (const seen = this.#lineless; seen.pieces < this.#pieces.length; seen.pieces++) {
+      const piece = this.#pieces[seen.pieces] as Buffer
+      const end = piece.indexOf(NEWLINE)
+      seen.bytes += end === -1 ? piece.length : end
+      if (seen.bytes > LINE_BYTES_MAX)
+        throw new LineTooLong(`a line has more than ${LINE_BYTES_MAX} bytes. Ask for fewer keys.`)
+      if (end === -1) continue
+      const line = this.block(seen.bytes + 1) as Buffer
+      return line.toString('latin1').replace(/\r?\n$/, '')
     }
-    return this.#take(end + 1)
-      .toString('latin1')
-      .replace(/\r?\n$/, '')
+    return undefined
   }
 
-  /** So many bytes. A long block is put together when all of it is here. */
-  async block(length: number): Promise<Buffer> {
-    const pieces = [this.#rest]
-    for (let missing = length - this.#rest.length; missing > 0; ) {
-      const { value, done } = await this.#pieces.next()
-      if (done === true) throw new RangeError('the stream has ended within a value')
-      pieces.push(value)
-      missing -= value.length
-    }
-    if (pieces.length > 1) this.#rest = Buffer.concat(pieces)
-    return this.#take(length)
+  /** The next bytes, or undefined if some are missing. */
+  block(length: number): Buffer | undefined {
+    if (length > this.#bytes) return undefined
+    const all = this.#pieces.length === 1 ? (this.#pieces[0] as Buffer) : Buffer.concat(this.#pieces)
+    this.#pieces = length < all.length ? [all.subarray(length)] : []
+    this.#bytes -= length
+    this.#lineless = { pieces: 0, bytes: 0 }
+    return all.subarray(0, length)
   }
 
-  #take(length: number): Buffer {
-    const taken = this.#rest.subarray(0, length)
-    this.#rest = this.#rest.subarray(length)
-    return taken
+  /** Drops the next bytes, also those that have not arrived yet. */
+  skip(length: number): void {
+    const here = Math.min(length, this.#bytes)
+    this.block(here)
+    this.#skippedBytes = length - here
+  }
+
+  get isSkipping(): boolean {
+    return this.#skippedBytes > 0
   }
 }

@@ -1,12 +1,19 @@
 /**
- * `MULTI`: the commands until `EXEC` run one after the other. Commands of other clients may run in between, because the
- * keys belong to several members.
+ * `MULTI`: the commands until `EXEC` run in order. Commands of other clients may run in between, because the keys belong
+ * to several members.
+ *
+ * Libraries send their "set many" as such a batch. So a row of commands with one name runs at once, like `MSET`. The next
+ * name waits for all of them, so that `LPUSH queue job` follows `HSET job`.
  */
+
+import { runAll } from '../door/pipeline.ts'
 import { keyOf } from './keys.ts'
 import { bytesIn, limited, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from './replies.ts'
 import { callOn } from './scripts/evaluate.ts'
-import type { Answer, Request, Session, Watched } from './session.ts'
-import { Turns } from './turns.ts'
+import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
+
+/** They belong to the row before them, because each write in it may have one. */
+const EXPIRES = /^P?EXPIRE(AT)?$/
 
 export function begin(session: Session): Reply {
   if (session.batch !== undefined) throw new Refusal('ERR MULTI calls can not be nested')
@@ -18,22 +25,44 @@ export async function finish(session: Session): Promise<Reply> {
   const { batch, isBatchBroken, watched } = endOf(session, 'EXEC')
   if (isBatchBroken) throw new Refusal('EXECABORT Transaction discarded because of previous errors.')
   if (watched !== undefined) return runIfSame(session, watched, batch)
-  return runEach(batch, request => session.execute(request))
+  return runEach(session, batch, request => session.execute(request))
 }
 
 /** A command whose reply finds no room has taken effect all the same. */
-async function runEach(batch: readonly Request[], run: (request: Request) => Answer): Promise<Reply> {
+async function runEach(session: Session, batch: readonly Request[], run: (request: Request) => Answer): Promise<Reply> {
+  const commands = inRows(batch)
   const replies: Reply[] = []
-  const turns = new Turns()
   let bytes = 0
-  for (const request of batch) {
-    const answer = run(request)
-    const reply = limited(answer instanceof Promise ? await answer.catch(refusalOf) : answer, bytes)
-    replies.push(reply)
-    bytes += bytesIn(reply)
-    if (turns.isOver) await turns.next()
-  }
+  await runAll<InRow, Reply>(
+    {
+      run: ({ request }) => run(request),
+      useOf: ({ request, row }) => session.useOf(request, row),
+      refusalOf,
+      bytesIn
+    },
+    () => commands.next().value,
+    whole => {
+      const reply = limited(whole, bytes)
+      replies.push(reply)
+      bytes += bytesIn(reply)
+    }
+  )
   return replies
+}
+
+interface InRow {
+  readonly request: Request
+  /** The name of the command with which its row begins. */
+  readonly row: string
+}
+
+function* inRows(batch: readonly Request[]): Generator<InRow, undefined> {
+  let row = ''
+  for (const request of batch) {
+    const name = wordOf(request[0])
+    if (!EXPIRES.test(name)) row = name
+    yield { request, row }
+  }
 }
 
 export function discard(session: Session): Reply {
@@ -65,8 +94,11 @@ export function unwatch(session: Session): Reply {
   return OK
 }
 
-function runIfSame({ cache }: Session, watched: Watched, batch: readonly Request[]): Promise<Reply> {
+function runIfSame(session: Session, watched: Watched, batch: readonly Request[]): Promise<Reply> {
+  const { cache } = session
   const { name, version } = watched
   if (cache !== watched.cache || !batch.every(([, key]) => key?.equals(name))) throw new Refusal(SEVERAL_KEYS)
-  return cache.transaction(keyOf(name), (run, now) => (now === version ? runEach(batch, callOn(name, run)) : NO_LIST))
+  return cache.transaction(keyOf(name), (run, now) =>
+    now === version ? runEach(session, batch, callOn(name, run)) : NO_LIST
+  )
 }

@@ -3,6 +3,7 @@
  * with `STORE` in their name then write the result to one more key, in one step.
  */
 import type { RunCommand } from '../../index.ts'
+import { Turns } from '../door/turns.ts'
 import { keyOf, VALUES_BYTES_MAX } from './keys.ts'
 import { Pairs, Refusal, type Reply, Score } from './replies.ts'
 import {
@@ -15,7 +16,6 @@ import {
   SYNTAX_ERROR,
   wordOf
 } from './session.ts'
-import { Turns } from './turns.ts'
 
 /** Each member in Latin-1, with its score. In a plain set, all scores are 1. */
 type Scores = ReadonlyMap<string, number>

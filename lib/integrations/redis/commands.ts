@@ -2,7 +2,8 @@
  * The table of all commands. The checks of arguments, the replies of `COMMAND`, the order of a pipeline and the page of
  * supported commands are made from it.
  */
-import { randomInt } from 'node:crypto'
+import { hashOf } from '../door/key-order.ts'
+import type { Use } from '../door/pipeline.ts'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
 import { describeChannels, publish, subscribe, unsubscribe } from './channels.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'
@@ -265,31 +266,24 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
   } satisfies Record<string, Command>)
 )
 
-/** The keys that a request uses, and whether it writes them. Undefined if it must run alone. */
-export interface KeyUse {
-  /** Their hashes. If two keys share one by chance, a command only waits longer than it has to. */
-  readonly keys: readonly number[]
-  readonly isWrite: boolean
-}
+/** The memory of an argument beside its bytes. */
+const ARGUMENT_OVERHEAD_BYTES = 64
 
-export function keyUseOf(name: string, request: Request): KeyUse | undefined {
-  const { keys: places, isWrite = false, isAlone } = COMMANDS.get(name) ?? {}
+/** Undefined if the request must run alone. */
+export function useOf(request: Request, group = ''): Use | undefined {
+  const { keys: places, isWrite = false, isAlone } = COMMANDS.get(commandNameOf(request[0] as Buffer)) ?? {}
   if (places === undefined || isAlone) return undefined
   const [first, last, step] = places
   const keys: number[] = []
   const end = last === -1 ? request.length - 1 : Math.min(last, request.length - 1)
   for (let i = first; i <= end; i += step) keys.push(hashOf(request[i] as Buffer))
-  return { keys, isWrite }
+  return { keys, isWrite, group, bytes: bytesOfRequest(request) }
 }
 
-/** Without it, a client could choose thousands of keys whose hashes share a bucket of a `Map`. */
-const SEED = randomInt(2 ** 30)
-
-/** 30 bits of FNV-1a. */
-function hashOf(key: Buffer): number {
-  let hash = SEED
-  for (let i = 0; i < key.length; i++) hash = Math.imul(hash ^ (key[i] as number), 0x01000193)
-  return (hash ^ (hash >>> 30)) & 0x3fffffff
+export function bytesOfRequest(request: Request): number {
+  let bytes = 0
+  for (const argument of request) bytes += argument.length + ARGUMENT_OVERHEAD_BYTES
+  return bytes
 }
 
 const SHORT_NAMES = new Map([...COMMANDS.keys()].map(name => [codeOf(Buffer.from(name)), name]))

@@ -1,7 +1,7 @@
 /** Runs the commands of one client, and turns errors into replies. */
-import { COMMANDS, type Command } from './commands.ts'
+import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
-import { type Answer, type Databases, type Request, type Session, wordOf } from './session.ts'
+import type { Answer, Databases, Request, Session } from './session.ts'
 
 /** They run before a client has given the password. */
 const BEFORE_PASSWORD: ReadonlySet<string> = new Set(['AUTH', 'HELLO', 'QUIT'])
@@ -43,6 +43,7 @@ export class ClientSession implements Session {
   readonly channels: Session['channels'] = new Set()
   readonly patterns: Session['patterns'] = new Map()
   readonly push: Session['push']
+  readonly useOf = useOf
   #batchBytes = 0
 
   constructor(databases: Databases, address: string, push: Session['push']) {
@@ -53,7 +54,8 @@ export class ClientSession implements Session {
     this.isAuthenticated = databases.isPassword === undefined
   }
 
-  execute(request: Request, name = wordOf(request[0])): Answer {
+  execute(request: Request): Answer {
+    const name = commandNameOf(request[0] as Buffer)
     try {
       const command = this.#checked(name, request)
       if (this.batch !== undefined && !AT_ONCE.has(name)) return this.#queue(this.batch, request)
@@ -83,7 +85,7 @@ export class ClientSession implements Session {
   /** The arguments are copied, because each of them would keep all bytes that came with it. */
   #queue(batch: Request[], request: Request): Reply {
     if (batch.length === 0) this.#batchBytes = 0
-    for (const argument of request) this.#batchBytes += argument.length + 64
+    this.#batchBytes += bytesOfRequest(request)
     if (this.#batchBytes > BATCH_BYTES_MAX) {
       this.isBatchBroken = true
       throw new Refusal(`ERR a batch may have ${BATCH_BYTES_MAX} bytes, and this one has more. Write several.`)

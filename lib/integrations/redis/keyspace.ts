@@ -1,9 +1,10 @@
 /** Commands about keys, whatever their values are. */
+
+import { chosenFrom, inPieces, Turns } from '../door/turns.ts'
 import { matcherOf } from './glob.ts'
 import { keyOf, nameOf } from './keys.ts'
 import { OK, Refusal, type Reply } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
-import { chosenFrom, inPieces, Turns } from './turns.ts'
 
 /** The keys in a reply to `KEYS`. */
 const NAMES_MAX = 2 ** 16

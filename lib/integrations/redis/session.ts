@@ -1,5 +1,6 @@
 /** One client, as commands see it, and the arguments of a command. */
 import type { Cache, Version } from '../../index.ts'
+import type { Use } from '../door/pipeline.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
 
@@ -71,6 +72,8 @@ export interface Session {
   push(message: Reply): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
   execute(request: Request): Answer
+  /** Undefined if the command must run alone. */
+  useOf(request: Request, group?: string): Use | undefined
 }
 
 export const SYNTAX_ERROR = 'ERR syntax error'

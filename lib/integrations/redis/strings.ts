@@ -1,9 +1,9 @@
 /** Commands that read and write values. */
 import type { CommandName } from '../../index.ts'
+import { inPieces } from '../door/turns.ts'
 import { bytesOf, isStructure, keyOf, valuesOf } from './keys.ts'
 import { OK, Pairs, Refusal, type Reply, Score, Status } from './replies.ts'
 import { type Answer, integerOf, type Request, type Session, wordOf } from './session.ts'
-import { inPieces } from './turns.ts'
 
 /** Nearly every command is a `GET`. A value that lies in this process is answered without a promise. */
 export function get({ cache }: Session, [, name]: Request): Answer {

@@ -1,11 +1,11 @@
 /** Commands on hashes, sets, sorted sets and lists that `apply` does not make. */
 import { type CommandName, isMeshError } from '../../index.ts'
+import { chosenFrom } from '../door/turns.ts'
 import { keyOf } from './keys.ts'
 import { cursorOf, scanOptionsOf } from './keyspace.ts'
 import { NO_LIST, plain, Refusal, type Reply } from './replies.ts'
 import { countAtLeast, type Database, keysBehind, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 import { change, replyFrom } from './strings.ts'
-import { chosenFrom } from './turns.ts'
 
 /** `LPOP` and `RPOP`. With a count, no value is no list. */
 export async function popItems(session: Session, request: Request, command: string): Promise<Reply> {

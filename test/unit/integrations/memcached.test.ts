@@ -6,9 +6,9 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
+import { Turns } from '../../../lib/integrations/door/turns.ts'
 import { Input } from '../../../lib/integrations/memcached/input.ts'
 import { memcachedDoor } from '../../../lib/integrations/memcached.ts'
-import { Turns } from '../../../lib/integrations/redis/turns.ts'
 import { redisDoor } from '../../../lib/integrations/redis.ts'
 import { Dice } from '../../fuzz/dice.ts'
 
@@ -184,22 +184,24 @@ it('a port sends each reply at once', async () => {
   expect(atOnce.mock.calls).toEqual([[]])
 })
 
-it('lines and blocks are the same, however the stream is divided', async () => {
+it('lines and blocks are the same, however the stream is divided', () => {
   const dice = new Dice('memcached input')
   const bytes = Buffer.from('set a 0 0 9\r\none\r\ntwo\n\r\nget a\r\n\r\n')
   for (let i = 0; i < 200; i++) {
-    async function* pieces(): AsyncGenerator<Buffer> {
-      let rest = bytes
-      while (rest.length > 0) {
-        const length = 1 + dice.below(8)
-        yield rest.subarray(0, length)
-        rest = rest.subarray(length)
-      }
+    const input = new Input()
+    let at = 0
+    const awaited = <T>(read: () => T | undefined): T | undefined => {
+      const found = read()
+      if (found !== undefined || at >= bytes.length) return found
+      const piece = bytes.subarray(at, at + 1 + dice.below(8))
+      at += piece.length
+      input.push(piece)
+      return awaited(read)
     }
-    const input = new Input(pieces())
-    expect(await input.line()).toBe('set a 0 0 9')
-    expect(String(await input.block(11))).toBe('one\r\ntwo\n\r\n')
-    expect([await input.line(), await input.line(), await input.line()]).toEqual(['get a', '', undefined])
+    const line = () => awaited(() => input.line())
+    expect([line(), String(awaited(() => input.block(11)))]).toEqual(['set a 0 0 9', 'one\r\ntwo\n\r\n'])
+    input.skip(4)
+    expect([line(), line(), line()]).toEqual(['a', '', undefined])
   }
 })
 

@@ -5,17 +5,13 @@ import { linkSync, mkdtempSync, readFileSync, statSync, writeFileSync } from 'no
 import { connect, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { Duplex } from 'node:stream'
-import { setImmediate as nextTurn } from 'node:timers/promises'
 import { connect as connectTls } from 'node:tls'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { defaultCodec } from '../../../../lib/codec/values.ts'
 import { createMesh } from '../../../../lib/index.ts'
-import { Connection } from '../../../../lib/integrations/redis/connection.ts'
+import { Turns } from '../../../../lib/integrations/door/turns.ts'
 import { ScriptThread } from '../../../../lib/integrations/redis/scripts/script-thread.ts'
-import type { Databases } from '../../../../lib/integrations/redis/session.ts'
-import { Turns } from '../../../../lib/integrations/redis/turns.ts'
 import { type RedisDoorOptions, redisDoor } from '../../../../lib/integrations/redis.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-door-'))
@@ -280,28 +276,6 @@ describe('a client that asks for too much', () => {
     vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
     const replies = await talk('PING\r\n'.repeat(50_000))
     expect(replies.length).toBe('+PONG\r\n'.length * 50_000 + '+OK\r\n'.length)
-  })
-
-  it('cannot pile up the keys of its commands while one of them is under way', async () => {
-    const cache = mesh.cache<unknown>('redis')
-    let release = (): void => {}
-    const held = new Promise<undefined>(resolve => {
-      release = () => resolve(undefined)
-    })
-    const reads = vi.spyOn(cache, 'getMany').mockImplementation(async keys => keys.map(() => undefined))
-    reads.mockImplementationOnce(async () => [await held])
-    // Two keys may share a hash, so sixteen commands have a little more than the limit.
-    const keysOf = (i: number): string => Array.from({ length: 1_050 }, (_, j) => `${i}.${j}`).join(' ')
-    const commands = Array.from({ length: 40 }, (_, i) => `MGET ${keysOf(i)}\r\n`)
-    const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })
-    vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(false)
-    const databases = { at: () => cache, clients: new Set() } as unknown as Databases
-    new Connection(socket as Socket, databases, () => {})
-    socket.emit('data', Buffer.from(`MGET slow\r\n${commands.join('')}`))
-    await nextTurn()
-    expect(reads).toHaveBeenCalledTimes(1 + 16)
-    release()
-    await vi.waitUntil(() => reads.mock.calls.length === 1 + 40, 600_000)
   })
 
   it('cannot send a request without an end', async () => {

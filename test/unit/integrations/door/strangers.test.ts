@@ -1,7 +1,7 @@
 import type { Socket } from 'node:net'
 import { PassThrough } from 'node:stream'
 import { afterEach, beforeEach, expect, it, vi } from 'vitest'
-import { Strangers } from '../../../../lib/integrations/redis/strangers.ts'
+import { Strangers } from '../../../../lib/integrations/door/strangers.ts'
 
 beforeEach(() => {
   vi.useFakeTimers()

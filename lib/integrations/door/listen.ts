@@ -115,11 +115,6 @@ export async function openDoor(
   return { address: addressOf(server), close, [Symbol.asyncDispose]: close }
 }
 
-/** True if the door has ended the connection. If the client has, the commands that were read still run. */
-export function isCutOff(socket: Socket): boolean {
-  return socket.destroyed && socket.errored === null
-}
-
 function createServerFor({ tls }: DoorAddress): Server {
   const server = tls === undefined ? createServer() : createTlsServer(tls)
   server.maxConnections = CLIENTS_MAX

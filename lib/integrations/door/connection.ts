@@ -1,0 +1,140 @@
+/**
+ * The socket of one client, whatever its protocol.
+ *
+ *   bytes ─▶ conversation ─▶ commands ─▶ pipeline ─▶ replies ─▶ conversation ─▶ bytes, once in each turn
+ *
+ * A client that sends and does not read is not read either.
+ */
+import type { Socket } from 'node:net'
+import type { Client } from './listen.ts'
+import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
+
+/** Bytes that the client has not read yet. */
+const UNREAD_BYTES_MAX = 1024 ** 2
+/** Bytes of messages from channels that the client has not read yet, and their number. */
+const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
+const UNHEARD_MAX = 2 ** 16
+/** So many bytes are worth a write of their own. */
+export const PIECE_BYTES = 64 * 1024
+
+/** The talk with one client, in the protocol of its door. */
+export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
+  /** The client has said goodbye. The connection ends behind the last reply. */
+  readonly isOver: boolean
+  /** False if clients may send without reading. They notice that a door has closed only when a write fails. */
+  readonly isAlwaysAnswered: boolean
+  receive(piece: Buffer): void
+  /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */
+  next(): Command | undefined
+  write(reply: Reply, output: Output): void
+}
+
+export interface Output {
+  /** A text has one character for each byte. */
+  write(part: string | Uint8Array): void
+}
+
+export class Connection<Command, Reply> implements Client, Output, Receiver<Reply> {
+  readonly #socket: Socket
+  readonly #conversation: Conversation<Command, Reply>
+  readonly #pipeline: Pipeline<Command, Reply>
+  #isServing = false
+  #isFlushing = false
+  #isUnreadable = false
+  #isDoorClosing = false
+  #unsent = ''
+
+  constructor(socket: Socket, conversation: Conversation<Command, Reply>) {
+    this.#socket = socket
+    this.#conversation = conversation
+    this.#pipeline = new Pipeline(conversation, this)
+    socket.on('data', piece => {
+      if (this.#isEnding) return
+      conversation.receive(piece)
+      // The next command waits for others. Then the rest stays in the socket.
+      if (this.#isServing) socket.pause()
+      else void this.#serve()
+    })
+    socket.on('drain', () => this.#pipeline.advance())
+    socket.on('end', () => this.#flushSoon())
+    socket.on('close', () => this.#pipeline.advance())
+  }
+
+  end(): void {
+    this.#isDoorClosing = true
+    this.#flushSoon()
+  }
+
+  /** No more commands are read. */
+  get #isEnding(): boolean {
+    return this.#isDoorClosing || this.#isUnreadable || this.#conversation.isOver
+  }
+
+  /**
+   * The client does not read as fast as it asks. If the door has cut it off, that lasts: it repeats its commands at the
+   * next door. If the client has ended the connection, the commands that were read still run.
+   */
+  get isBehind(): boolean {
+    const socket = this.#socket
+    return socket.destroyed ? socket.errored === null : socket.writableLength > UNREAD_BYTES_MAX
+  }
+
+  async #serve(): Promise<void> {
+    this.#isServing = true
+    try {
+      await this.#pipeline.take(() => (this.#isEnding ? undefined : this.#conversation.next()))
+    } catch (error) {
+      this.#isUnreadable = true
+      this.#pipeline.push(this.#conversation.refusalOf(error))
+    }
+    this.#isServing = false
+    this.#socket.resume()
+    this.#flushSoon()
+  }
+
+  /** Sends a message of a channel. A client that does not read them is cut off, because others go on publishing. */
+  push(message: Reply): void {
+    const bytes = this.#socket.writableLength + this.#pipeline.replyBytes
+    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.#socket.destroy()
+    this.#pipeline.push(message)
+  }
+
+  send(reply: Reply): void {
+    this.#conversation.write(reply, this)
+    this.#flushSoon()
+  }
+
+  write(part: string | Uint8Array): void {
+    const isText = typeof part === 'string'
+    if (isText) this.#unsent += part
+    if (!isText || this.#unsent.length >= PIECE_BYTES) this.#flush()
+    if (!isText && this.#socket.writable) this.#socket.write(part)
+  }
+
+  /**
+   * At the end of this turn, after the requests of all clients. The first reply wakes the process of the clients, which
+   * takes longer than anything else here. So all others should find it awake.
+   */
+  #flushSoon(): void {
+    if (this.#isFlushing) return
+    this.#isFlushing = true
+    setImmediate(() => {
+      this.#isFlushing = false
+      this.#flush()
+      this.#closeIfDone()
+    })
+  }
+
+  #flush(): void {
+    if (this.#unsent !== '' && this.#socket.writable) this.#socket.write(this.#unsent, 'latin1')
+    this.#unsent = ''
+  }
+
+  #closeIfDone(): void {
+    const isOver = this.#isEnding || this.#socket.readableEnded
+    if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
+    // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
+    if (this.#isDoorClosing && this.#conversation.isAlwaysAnswered) this.#socket.end()
+    else this.#socket.destroySoon()
+  }
+}

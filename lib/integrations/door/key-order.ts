@@ -1,0 +1,61 @@
+/**
+ * The order of the commands of one client: each one waits for the earlier ones that use its keys.
+ *
+ *   INCR a ─▶ EXPIRE a        Four commands take two round trips,
+ *   INCR b ─▶ EXPIRE b        and so do four hundred.
+ *
+ * A write runs alone with its key. Some reads of a key may run together.
+ */
+import { randomInt } from 'node:crypto'
+
+/** Each read gets a copy of the value, all in one turn. Its size is not known before. */
+const READS_OF_KEY_MAX = 8
+
+export interface KeyUse {
+  /** Their hashes. If two keys share one by chance, a command only waits longer than it has to. */
+  readonly keys: readonly number[]
+  readonly isWrite: boolean
+}
+
+export class KeyOrder<User extends { readonly isWrite: boolean }> {
+  /** For each key: its last write if there is one, and the reads behind it. */
+  readonly #users = new Map<number, User[]>()
+  /** The keys of all users since the last `clear`. */
+  size = 0
+
+  /** Returns the earlier users that must end before this one begins. Some may have ended already. */
+  add(user: User, keys: readonly number[]): User[] {
+    const earlier: User[] = []
+    this.size += keys.length
+    for (const key of keys) {
+      const users = this.#users.get(key)
+      if (users === undefined) this.#users.set(key, [user])
+      // A command may name a key twice.
+      else if (users.at(-1) !== user) earlier.push(...this.#follow(users, user))
+    }
+    return earlier
+  }
+
+  #follow(users: User[], user: User): readonly User[] {
+    // Each older user ends before one of the last ones begins.
+    if (user.isWrite) return users.splice(0, users.length, user).slice(-READS_OF_KEY_MAX)
+    const before = users.at(-READS_OF_KEY_MAX) ?? (users[0]?.isWrite ? users[0] : undefined)
+    users.push(user)
+    return before === undefined ? [] : [before]
+  }
+
+  clear(): void {
+    this.#users.clear()
+    this.size = 0
+  }
+}
+
+/** Without it, a client could choose thousands of keys whose hashes share a bucket of a `Map`. */
+const SEED = randomInt(2 ** 30)
+
+/** 30 bits of FNV-1a. */
+export function hashOf(key: Uint8Array): number {
+  let hash = SEED
+  for (let i = 0; i < key.length; i++) hash = Math.imul(hash ^ (key[i] as number), 0x01000193)
+  return (hash ^ (hash >>> 30)) & 0x3fffffff
+}

@@ -1,0 +1,254 @@
+/**
+ * Runs many commands of one client at the same time, so that each member is asked once for all of them. The replies leave
+ * in the order of the commands.
+ *
+ *   added ─▶ waits for its keys (`key-order.ts`) ─▶ due ─▶ running ─▶ done ─▶ sent, when all before it are
+ *                                                    ▲         │
+ *                                                    └─────────┘ the reply of a read finds no room
+ *
+ * A client that does not read holds up its own commands. Large replies wait as values, and few of them at a time.
+ */
+import { KeyOrder, type KeyUse } from './key-order.ts'
+import { Turns } from './turns.ts'
+
+/** At each of these limits, the next command waits until the pipeline is empty. A busy client may never get there by itself. */
+const COMMANDS_MAX = 1_024
+const KEYS_MAX = 16_384
+const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
+/** Commands that wait for each other. A door that closes has time for so many round trips. */
+const DEPTH_MAX = 32
+/** Bytes of replies that wait for one before them. */
+const REPLIES_BYTES_MAX = 16 * 1024 ** 2
+
+/** The things that a command uses while it is under way. */
+export interface Use extends KeyUse {
+  /** Only commands of one group run together. So `DEL lock` can wait for a `SET` of another key. */
+  readonly group: string
+  /** The bytes of its arguments. */
+  readonly bytes: number
+}
+
+export interface Runner<Command, Reply> {
+  /** It never throws, because an error is a reply too. Only the promise may fail. */
+  run(command: Command): Reply | Promise<Reply>
+  /** Undefined if the command must run alone. */
+  useOf(command: Command): Use | undefined
+  refusalOf(error: unknown): Reply
+  bytesIn(reply: Reply): number
+}
+
+export interface Receiver<Reply> {
+  /** While it is, no reply is sent and no waiting command begins. The receiver calls `advance` after that. */
+  readonly isBehind: boolean
+  send(reply: Reply): void
+}
+
+/** A command on its way through the pipeline, or a reply that needs none. */
+class Step<Command, Reply> {
+  readonly command: Command | undefined
+  readonly isWrite: boolean
+  state: 'waiting' | 'due' | 'running' | 'done' = 'waiting'
+  reply: Reply | undefined
+  replyBytes = 0
+  /** The number of steps that it still waits for, and the length of the longest chain of them. */
+  awaited = 0
+  depth = 0
+  /** The steps that wait for it. */
+  readonly later: Step<Command, Reply>[] = []
+
+  constructor(command: Command | undefined, isWrite = true) {
+    this.command = command
+    this.isWrite = isWrite
+  }
+}
+
+export class Pipeline<Command, Reply> {
+  readonly #runner: Runner<Command, Reply>
+  readonly #receiver: Receiver<Reply>
+  /** All steps whose reply is not sent, in order. */
+  readonly #steps: Step<Command, Reply>[] = []
+  /** The steps whose keys have become free. */
+  readonly #due: Step<Command, Reply>[] = []
+  readonly #order = new KeyOrder<Step<Command, Reply>>()
+  readonly #turns = new Turns()
+  /** The group whose commands may join those under way. Undefined if none may. */
+  #openGroup: string | undefined
+  #commandBytes = 0
+  #replyBytes = 0
+  #isResting = false
+  #onEmpty: (() => void) | undefined
+
+  constructor(runner: Runner<Command, Reply>, receiver: Receiver<Reply>) {
+    this.#runner = runner
+    this.#receiver = receiver
+  }
+
+  /** The replies that are not sent yet. */
+  get length(): number {
+    return this.#steps.length
+  }
+
+  get replyBytes(): number {
+    return this.#replyBytes
+  }
+
+  /** Takes commands until `next` has none. It resolves when the last one is taken, which may not have run yet. */
+  async take(next: () => Command | undefined): Promise<void> {
+    const turns = new Turns()
+    for (let command = next(); command !== undefined; command = next()) {
+      if (turns.isOver) await turns.next()
+      if (this.#join(command)) continue
+      while (!this.#isEmpty) await this.untilEmpty()
+      this.#runFirst(command)
+    }
+  }
+
+  /** Adds a message that no command has asked for. */
+  push(reply: Reply): void {
+    if (this.#steps.length === 0) return this.#receiver.send(reply)
+    const step = new Step<Command, Reply>(undefined)
+    this.#steps.push(step)
+    this.#end(step, reply)
+  }
+
+  /** Resolves when the receiver has all replies. Only one caller may wait. */
+  untilEmpty(): Promise<void> {
+    return new Promise(resolve => {
+      if (this.#isEmpty) resolve()
+      else this.#onEmpty = resolve
+    })
+  }
+
+  get #isEmpty(): boolean {
+    return this.#steps.length === 0 && !this.#receiver.isBehind
+  }
+
+  /** A command that is answered at once needs no step. */
+  #runFirst(command: Command): void {
+    const answer = this.#runner.run(command)
+    if (answer instanceof Promise) this.#await(this.#add(command, this.#runner.useOf(command)), answer)
+    else this.push(answer)
+  }
+
+  /** False if the command cannot run together with those under way. */
+  #join(command: Command): boolean {
+    if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasRoomFor(0)) return false
+    const use = this.#runner.useOf(command)
+    if (use?.group !== this.#openGroup) return false
+    const step = this.#add(command, use)
+    if (step.awaited === 0) this.#run(step)
+    return true
+  }
+
+  #add(command: Command, use: Use | undefined): Step<Command, Reply> {
+    const step = new Step<Command, Reply>(command, use?.isWrite)
+    this.#steps.push(step)
+    if (use === undefined) return step
+    for (const earlier of this.#order.add(step, use.keys)) {
+      if (earlier.state === 'done') continue
+      earlier.later.push(step)
+      step.awaited++
+      step.depth = Math.max(step.depth, earlier.depth + 1)
+    }
+    this.#commandBytes += use.bytes
+    const isLong = this.#steps.length >= COMMANDS_MAX || step.depth >= DEPTH_MAX
+    const isLarge = this.#order.size >= KEYS_MAX || this.#commandBytes >= COMMANDS_BYTES_MAX
+    this.#openGroup = isLong || isLarge ? undefined : use.group
+    return step
+  }
+
+  #run(step: Step<Command, Reply>): void {
+    const answer = this.#runner.run(step.command as Command)
+    if (answer instanceof Promise) this.#await(step, answer)
+    else this.#end(step, answer)
+  }
+
+  #await(step: Step<Command, Reply>, answer: Promise<Reply>): void {
+    step.state = 'running'
+    const onReply = (reply: Reply): void => {
+      this.#end(step, reply)
+      this.advance()
+    }
+    answer.then(onReply, error => onReply(this.#runner.refusalOf(error)))
+  }
+
+  /** A read whose reply finds no room runs again when it is the first step. */
+  #end(step: Step<Command, Reply>, reply: Reply): void {
+    const bytes = this.#runner.bytesIn(reply)
+    const isKept = step.isWrite || step === this.#steps[0] || this.#hasRoomFor(bytes)
+    step.state = isKept ? 'done' : 'due'
+    if (!isKept) return
+    step.reply = reply
+    step.replyBytes = bytes
+    this.#replyBytes += bytes
+    for (const later of step.later) {
+      if (--later.awaited > 0) continue
+      later.state = 'due'
+      this.#due.push(later)
+    }
+  }
+
+  #hasRoomFor(bytes: number): boolean {
+    return this.#replyBytes + bytes <= REPLIES_BYTES_MAX
+  }
+
+  /** Sends the replies that are ready, and begins the commands that are due. */
+  advance(): void {
+    this.#sendReady()
+    for (let step = this.#takeDue(); step !== undefined; step = this.#takeDue()) {
+      this.#run(step)
+      this.#sendReady()
+      if (this.#turns.isOver) void this.#rest()
+    }
+    if (this.#steps.length === 0) this.#emptied()
+  }
+
+  #sendReady(): void {
+    for (let first = this.#steps[0]; first?.state === 'done' && !this.#receiver.isBehind; first = this.#steps[0]) {
+      this.#steps.shift()
+      this.#replyBytes -= first.replyBytes
+      this.#receiver.send(first.reply as Reply)
+      // The order of its keys may keep the step for longer.
+      first.reply = undefined
+    }
+  }
+
+  /** The first step needs no room, because its reply waits for no other one. */
+  #takeDue(): Step<Command, Reply> | undefined {
+    if (this.#isResting || this.#receiver.isBehind) return undefined
+    while (this.#due.length > 0 && this.#hasRoomFor(0)) {
+      const step = this.#due.shift()
+      if (step?.state === 'due') return step
+    }
+    const first = this.#steps[0]
+    return first?.state === 'due' ? first : undefined
+  }
+
+  /** Commands on keys of this process would follow each other without an end of the turn. */
+  async #rest(): Promise<void> {
+    this.#isResting = true
+    await this.#turns.next()
+    this.#isResting = false
+    this.advance()
+  }
+
+  #emptied(): void {
+    this.#order.clear()
+    this.#openGroup = undefined
+    this.#commandBytes = 0
+    if (this.#receiver.isBehind) return
+    this.#onEmpty?.()
+    this.#onEmpty = undefined
+  }
+}
+
+/** Runs the commands that make up a larger one, and passes their replies on in order. */
+export async function runAll<Command, Reply>(
+  runner: Runner<Command, Reply>,
+  next: () => Command | undefined,
+  send: (reply: Reply) => void
+): Promise<void> {
+  const pipeline = new Pipeline(runner, { isBehind: false, send })
+  await pipeline.take(next)
+  await pipeline.untilEmpty()
+}

@@ -1,0 +1,74 @@
+/** The talk with one client in the protocol of Redis: its bytes become requests, and replies become bytes. */
+import type { Socket } from 'node:net'
+import { Connection, type Conversation, type Output, PIECE_BYTES } from '../door/connection.ts'
+import type { Client } from '../door/listen.ts'
+import type { Use } from '../door/pipeline.ts'
+import { ClientSession } from './execute.ts'
+import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
+import { type RequestLimits, RequestReader } from './requests.ts'
+import type { Answer, Databases, Request, Session } from './session.ts'
+
+/** A request with more would hold up the process, and so would its reply. */
+const KNOWN: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, beyond: 'invalid' }
+/** The client has not given the password yet. */
+const STRANGER: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
+
+/** Serves a new client. `admit` is called when it has given the password. */
+export function serve(socket: Socket, databases: Databases, admit: () => void): Client {
+  const address = `${socket.remoteAddress ?? 'unix'}:${socket.remotePort ?? 0}`
+  const session: Session = new ClientSession(databases, address, message => connection.push(message))
+  const connection = new Connection(socket, new RedisConversation(session, admit))
+  databases.clients.add(session)
+  socket.on('close', () => {
+    databases.clients.delete(session)
+    databases.channels.update(session, session.channels)
+  })
+  return connection
+}
+
+class RedisConversation implements Conversation<Request, Reply> {
+  readonly isAlwaysAnswered = true
+  readonly refusalOf = refusalOf
+  readonly bytesIn = bytesIn
+  readonly #session: Session
+  readonly #admit: () => void
+  readonly #requests: RequestReader
+
+  constructor(session: Session, admit: () => void) {
+    this.#session = session
+    this.#admit = admit
+    this.#requests = new RequestReader(session.isAuthenticated ? KNOWN : STRANGER)
+  }
+
+  get isOver(): boolean {
+    return this.#session.isLeaving
+  }
+
+  receive(piece: Buffer): void {
+    this.#requests.push(piece)
+  }
+
+  next(): Request | undefined {
+    return this.#requests.next()
+  }
+
+  useOf(request: Request): Use | undefined {
+    return this.#session.useOf(request)
+  }
+
+  run(request: Request): Answer {
+    const answer = this.#session.execute(request)
+    if (this.#requests.limits === STRANGER && this.#session.isAuthenticated) {
+      this.#requests.limits = KNOWN
+      this.#admit()
+    }
+    return answer
+  }
+
+  /** A large value goes out as it is. As text it would be copied twice more. */
+  write(reply: Reply, output: Output): void {
+    if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES)
+      for (const part of [`$${reply.length}\r\n`, reply, '\r\n']) output.write(part)
+    else output.write(wireOf(limited(reply), this.#session.protocol))
+  }
+}
