@@ -16,6 +16,10 @@ export interface CommandReplies {
   TTL: number
   /** The same in milliseconds. */
   PTTL: number
+  /** Returns when the value ends, in seconds since 1970. -1 and -2 mean the same as for `TTL`. */
+  EXPIRETIME: number
+  /** The same in milliseconds. */
+  PEXPIRETIME: number
   /** Adds 1 to a number, which is 0 if there is none. Returns the sum. */
   INCR: number
   /** Subtracts 1. */

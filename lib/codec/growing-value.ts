@@ -1,42 +1,32 @@
 /**
  * The bytes of a Map, a Set or an array, with room for edits behind them. So a small change of a large value neither
- * encodes nor copies all of it. The room does not count as memory of the cache.
+ * encodes nor copies all of it. Written bytes never change. The room does not count as memory of the cache.
  */
-import type { Edit } from './edits.ts'
-import { beginEdits, encodeEdits } from './values.ts'
 
-/** When the edits are half as long as the value, all of it is encoded again. */
-const EDITS_SHARE = 1 / 2
+interface Memory {
+  readonly number: number
+  writtenBytes: number
+}
 
-/** The memory of all growing values, with a number for each. */
-const memories = new WeakMap<ArrayBufferLike, number>()
+const memories = new WeakMap<ArrayBufferLike, Memory>()
 let lastNumber = 0
 
-export class GrowingValue {
-  readonly #memory: Uint8Array
-  #length: number
+/** A copy that can grow by so many bytes. */
+export function withRoom(bytes: Uint8Array, roomBytes: number): Uint8Array {
+  const memory = new Uint8Array(bytes.length + Math.ceil(roomBytes))
+  memory.set(bytes)
+  memories.set(memory.buffer, { number: ++lastNumber, writtenBytes: bytes.length })
+  return memory.subarray(0, bytes.length)
+}
 
-  constructor(encoded: Uint8Array) {
-    this.#length = encoded.length
-    this.#memory = new Uint8Array(Math.ceil(encoded.length * (1 + EDITS_SHARE)))
-    this.#memory.set(encoded)
-    beginEdits(this.#memory)
-    memories.set(this.#memory.buffer, ++lastNumber)
-  }
-
-  /** They are never written again. Further edits lie behind them. */
-  get bytes(): Uint8Array {
-    return this.#memory.subarray(0, this.#length)
-  }
-
-  /** False if there is no room. */
-  add(edits: readonly Edit[]): boolean {
-    const bytes = encodeEdits(edits)
-    if (this.#length + bytes.length > this.#memory.length) return false
-    this.#memory.set(bytes, this.#length)
-    this.#length += bytes.length
-    return true
-  }
+/** The same bytes with more behind them. Undefined if there is no room, or if other bytes have taken it. */
+export function grownBy({ buffer, length }: Uint8Array, more: Uint8Array): Uint8Array | undefined {
+  const memory = memories.get(buffer)
+  if (memory?.writtenBytes !== length || length + more.length > buffer.byteLength) return undefined
+  memory.writtenBytes += more.length
+  const grown = new Uint8Array(buffer, 0, memory.writtenBytes)
+  grown.set(more, length)
+  return grown
 }
 
 /**
@@ -44,5 +34,5 @@ export class GrowingValue {
  * this number begin with the same ones. Bytes of a message lie in memory that is used again.
  */
 export function memoryOf(bytes: Uint8Array): number | undefined {
-  return memories.get(bytes.buffer)
+  return memories.get(bytes.buffer)?.number
 }

@@ -142,7 +142,7 @@ export class NearCache {
       reads: 0,
       isShared: false,
       value: undefined,
-      // Copies, because views would keep the whole frame in memory.
+      // Copies, because the frame is freed or used again.
       tags: fetched.tags.slice(),
       bytes: fetched.bytes.slice(),
       key: encodedKey,

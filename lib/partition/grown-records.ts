@@ -6,13 +6,15 @@
  *   version 2 lies in the same memory, and is 40 bytes longer ──▶ has version 1: puts both parts together
  *                                                            └──▶ has not: `behind`, and gets all of the record
  */
-import { memoryOf } from '../codec/growing-value.ts'
+import { grownBy, memoryOf, withRoom } from '../codec/growing-value.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Entry, Part } from './state/entries.ts'
 
 /** Records that are remembered for one follower. */
 const RECORDS_MAX = 1_024
+/** A follower keeps this much room behind a record that grows. So it seldom copies all of it. */
+const ROOM_SHARE = 1 / 8
 
 /** The version that the follower has, and the length of its bytes. */
 interface Base {
@@ -81,8 +83,6 @@ function bytesFrom(base: Base, record: StoredRecord, store: Pick<Store, 'record'
   // The same part may come twice.
   if (own !== undefined && own.stamp === record.stamp) return own.bytes
   if (own === undefined || own.stamp !== base.stamp || own.bytes.length !== base.bytes) return undefined
-  const bytes = new Uint8Array(base.bytes + record.bytes.length)
-  bytes.set(own.bytes)
-  bytes.set(record.bytes, base.bytes)
-  return bytes
+  const end = record.bytes
+  return grownBy(own.bytes, end) ?? grownBy(withRoom(own.bytes, end.length + base.bytes * ROOM_SHARE), end)
 }

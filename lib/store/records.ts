@@ -8,9 +8,10 @@
  * `read` returns a copy in memory that is never written again. Small copies lie side by side in a pool of 16 KB. A
  * typed array with memory of its own costs ten times the copy.
  *
- * A value above 8 KB has memory of its own, and is returned without a copy. It is copied once, when it arrives. The
- * received bytes are a view of a frame, and would hold the whole frame. This memory is never written again either. It is
- * freed soon after its record, unless a reader has got it without `copy`. Then only the collector knows when it is unused.
+ * A value above 8 KB has memory of its own, and is returned without a copy. Its lifetime stays in the cell. The value is
+ * copied once, when it arrives. The received bytes are a view of a frame, and would hold the whole frame. This memory is
+ * never written again either. It is freed soon after its record, unless a reader has got it without `copy`. Then only the
+ * collector knows when it is unused.
  */
 
 import { NO_BYTES } from '../base/bytes.ts'
@@ -38,6 +39,7 @@ import {
 import { type CellDirectory, copyWords, Slab } from './slab.ts'
 
 const OFFSET_MASK = (1 << 18) - 1
+/** Enough for a small value, and for a lifetime with the most tags. */
 const VALUE_BITS = 14
 const VALUE_MASK = (1 << VALUE_BITS) - 1
 export const KEY_UNITS_MAX = 8 * 1024
@@ -135,7 +137,12 @@ export class Records implements CellDirectory {
     const words = rows.wordsOf(id)
     const start = rows.startOf(id)
     const flags = words[start + FLAGS] as number
-    let bytes = this.#readValue(id, flags, words[start + LENGTHS] as number, words[start + CELL] as number, copy)
+    const isLarge = (flags & FLAG.largeValue) !== 0
+    let bytes = this.#readCell(
+      words[start + LENGTHS] as number,
+      words[start + CELL] as number,
+      isLarge ? IN_PLACE : copy
+    )
     let lifetime: Lifetime | undefined
     if ((flags & FLAG.hasLifetime) !== 0) ({ lifetime, value: bytes } = splitLifetime(bytes))
     return {
@@ -144,7 +151,7 @@ export class Records implements CellDirectory {
       partition: flags & PARTITION_MASK,
       stamp: rows.getDouble(id, STAMP),
       kind: (flags & FLAG.tombstone) === 0 ? 'value' : 'tombstone',
-      bytes,
+      bytes: isLarge ? this.#readLargeValue(id, copy) : bytes,
       expiresAtMs: rows.getDouble(id, EXPIRES_AT),
       negative: (flags & FLAG.negative) !== 0,
       isNews: (flags & FLAG.news) !== 0,
@@ -178,24 +185,24 @@ export class Records implements CellDirectory {
 
   /** See `Lifetime.shadowUntilMs`. */
   shadowUntilMs(id: number): number {
-    const flags = this.rows.get(id, FLAGS)
-    if ((flags & FLAG.hasLifetime) === 0) return 0
-    return shadowIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), IN_PLACE))
+    return this.rows.hasFlag(id, FLAG.hasLifetime) ? shadowIn(this.#cellInPlace(id)) : 0
   }
 
   /** A view that the next change of the store may overwrite. */
   tagsOf(id: number): Uint8Array {
-    const flags = this.rows.get(id, FLAGS)
-    if ((flags & FLAG.hasLifetime) === 0) return NO_BYTES
-    return tagsIn(this.#readValue(id, flags, this.rows.get(id, LENGTHS), this.rows.get(id, CELL), IN_PLACE))
+    return this.rows.hasFlag(id, FLAG.hasLifetime) ? tagsIn(this.#cellInPlace(id)) : NO_BYTES
+  }
+
+  #cellInPlace(id: number): Uint8Array {
+    return this.#readCell(this.rows.get(id, LENGTHS), this.rows.get(id, CELL), IN_PLACE)
   }
 
   costOf(id: number): number {
     const flags = this.rows.get(id, FLAGS)
     const lengths = this.rows.get(id, LENGTHS)
     const bytesOfKey = keyBytes(lengths >>> VALUE_BITS, (flags & FLAG.wideKey) !== 0)
-    if ((flags & FLAG.largeValue) === 0) return recordCost(bytesOfKey, lengths & VALUE_MASK)
-    return recordCost(bytesOfKey, (this.#largeValues.get(id) as Uint8Array).length)
+    const largeBytes = (flags & FLAG.largeValue) === 0 ? 0 : (this.#largeValues.get(id) as Uint8Array).length
+    return recordCost(bytesOfKey, (lengths & VALUE_MASK) + largeBytes)
   }
 
   cellWordsOf(id: number): number {
@@ -220,7 +227,7 @@ export class Records implements CellDirectory {
 
   #writeRow(id: number, record: StoredRecord): void {
     const { key, partition, kind, negative, isNews, backups, lifetime } = record
-    const length = valueLengthOf(record)
+    const length = lifetimeBytes(lifetime) + record.bytes.length
     const isLarge = length > SLAB_VALUE_BYTES_MAX
     const flags =
       partition |
@@ -232,29 +239,32 @@ export class Records implements CellDirectory {
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |
       (backups << BACKUPS_SHIFT)
     this.rows.set(id, FLAGS, (this.rows.get(id, FLAGS) & ~FLAGS_OF_RECORD) | flags)
-    this.rows.set(id, LENGTHS, (key.length << VALUE_BITS) | (isLarge ? 0 : length))
+    this.rows.set(id, LENGTHS, (key.length << VALUE_BITS) | (isLarge ? lifetimeBytes(lifetime) : length))
     this.rows.setDouble(id, STAMP, record.stamp)
     this.rows.setDouble(id, EXPIRES_AT, record.expiresAtMs)
   }
 
-  #writeCell(id: number, record: StoredRecord): void {
+  #writeCell(id: number, { key, bytes, lifetime }: StoredRecord): void {
     const cell = this.rows.get(id, CELL)
     const memory = this.#slab.bytesOf(cell)
     const at = ((cell & OFFSET_MASK) + 1) << 2
+    if (lifetime !== undefined) writeLifetime(lifetime, memory, at)
     if (this.rows.hasFlag(id, FLAG.largeValue)) {
-      const value = largeValueOf(record)
+      const value = largeValueOf(bytes)
       this.#largeValues.set(id, value)
       this.#largeBytes += value.length
-    } else writeValue(record, memory, at)
+    } else copyBytes(bytes, memory, at + lifetimeBytes(lifetime))
     const keyAt = at + (this.rows.get(id, LENGTHS) & VALUE_MASK)
-    writeKey(record.key, this.rows.hasFlag(id, FLAG.wideKey), memory, keyAt)
+    writeKey(key, this.rows.hasFlag(id, FLAG.wideKey), memory, keyAt)
   }
 
-  #readValue(id: number, flags: number, lengths: number, cell: number, copy: Copy | undefined): Uint8Array {
-    if ((flags & FLAG.largeValue) !== 0) {
-      const value = this.#largeValues.get(id) as Uint8Array
-      return copy === undefined ? retain(value) : copy(value, true)
-    }
+  #readLargeValue(id: number, copy: Copy | undefined): Uint8Array {
+    const value = this.#largeValues.get(id) as Uint8Array
+    return copy === undefined ? retain(value) : copy(value, true)
+  }
+
+  /** The lifetime, and the value unless it is large. */
+  #readCell(lengths: number, cell: number, copy: Copy | undefined): Uint8Array {
     const valueLength = lengths & VALUE_MASK
     if (valueLength === 0) return NO_BYTES
     if (copy !== undefined) return copy(this.#slab.viewOf(cell, valueLength), false)
@@ -280,21 +290,10 @@ export class Records implements CellDirectory {
   }
 }
 
-function valueLengthOf({ bytes, lifetime }: StoredRecord): number {
-  return lifetimeBytes(lifetime) + bytes.length
-}
-
-/** Writes the lifetime, and the value behind it. */
-function writeValue({ bytes, lifetime }: StoredRecord, to: Uint8Array, at: number): void {
-  if (lifetime !== undefined) writeLifetime(lifetime, to, at)
-  copyBytes(bytes, to, at + lifetimeBytes(lifetime))
-}
-
-function largeValueOf(record: StoredRecord): Uint8Array {
-  const { bytes, lifetime } = record
-  if (lifetime === undefined && memoryOf(bytes) !== undefined) return bytes
-  const value = allocateBytes(valueLengthOf(record))
-  writeValue(record, value, 0)
+function largeValueOf(bytes: Uint8Array): Uint8Array {
+  if (memoryOf(bytes) !== undefined) return bytes
+  const value = allocateBytes(bytes.length)
+  value.set(bytes)
   return value
 }
 

@@ -121,7 +121,7 @@ export class WriteBehind {
   take(write: PendingWrite): void {
     const terms = this.#termsOf(write.namespace) as BehindTerms
     const queue = this.#queueOf(write.namespace)
-    // The bytes may be a view of a frame, and would keep all of it in memory.
+    // The memory of these bytes is freed or used again when the writer has its reply.
     const copy = { ...write, bytes: write.bytes?.slice() }
     const known = queue.byKey.get(write.key)
     if (known === undefined) {

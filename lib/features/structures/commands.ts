@@ -8,7 +8,7 @@
 import type { CommandName } from '../../api/commands.ts'
 import * as bits from './bits.ts'
 import * as hashes from './hashes.ts'
-import { expire, persist, timeLeft } from './lifetimes.ts'
+import { endTime, expire, persist, timeLeft } from './lifetimes.ts'
 import * as lists from './lists.ts'
 import { bufferOf, type Command, type Held, integerOf, type Outcome, Refusal, type Terms } from './outcome.ts'
 import { countNames, hasName, kindOf, randomParts, removeParts } from './parts.ts'
@@ -27,6 +27,8 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   DEL: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1, change: 'delete' })],
   TTL: [0, 0, timeLeft(1_000)],
   PTTL: [0, 0, timeLeft(1)],
+  EXPIRETIME: [0, 0, endTime(1_000)],
+  PEXPIRETIME: [0, 0, endTime(1)],
   INCR: [0, 0, strings.add(() => 1)],
   DECR: [0, 0, strings.add(() => -1)],
   INCRBY: [1, 1, strings.add(([by]) => integerOf(by))],

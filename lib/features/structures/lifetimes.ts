@@ -62,3 +62,11 @@ export function timeLeft(unitMs: number): Command {
     return { reply: leftMs === Number.POSITIVE_INFINITY ? -1 : Math.round(leftMs / unitMs) }
   }
 }
+
+/** When the value ends, in units of so many milliseconds since 1970. */
+export function endTime(unitMs: number): Command {
+  return (_, held) => {
+    if (held === undefined) return { reply: -2 }
+    return { reply: held.expiresAt === Number.POSITIVE_INFINITY ? -1 : Math.round(held.expiresAt / unitMs) }
+  }
+}

@@ -14,6 +14,7 @@ import { VALUE_TOO_LARGE } from './outcome.ts'
 /** A message carries no more, and names the length of each argument. */
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
 const ARGUMENT_OVERHEAD_BYTES = 16
+const READS_OF_TIME: ReadonlySet<CommandName> = new Set(['TTL', 'PTTL', 'EXPIRETIME', 'PEXPIRETIME'])
 
 /** The request for a command. Its arguments are bytes, as a client of the Redis door sends them. */
 export function applyOf(
@@ -31,8 +32,7 @@ export function applyOf(
       "Write cache.apply(key, 'INCR')."
     )
   // These commands write nothing, and only `TYPE` decodes the value.
-  const suitsCache =
-    command === 'TTL' || command === 'PTTL' || (command === 'TYPE' && definition.codec === defaultCodec)
+  const suitsCache = READS_OF_TIME.has(command) || (command === 'TYPE' && definition.codec === defaultCodec)
   if (!suitsCache) checkTakesCommands(definition)
   const bytes = given.map(each => bytesOfArgument(each, definition))
   const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)

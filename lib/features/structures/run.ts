@@ -8,8 +8,8 @@
 import { NO_BYTES } from '../../base/bytes.ts'
 import { isMeshError } from '../../base/errors.ts'
 import type { Edit } from '../../codec/edits.ts'
-import { GrowingValue } from '../../codec/growing-value.ts'
-import { defaultCodec, encodeEdited } from '../../codec/values.ts'
+import { grownBy, withRoom } from '../../codec/growing-value.ts'
+import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../codec/values.ts'
 import { outcomeOf } from './commands.ts'
 import {
   type Change,
@@ -28,8 +28,8 @@ import { reorder } from './sorted-sets.ts'
 /** A decoded value. Commands change it, so nobody else may hold it. */
 export interface LiveValue {
   readonly value: unknown
-  /** Undefined if this member has not encoded the value. */
-  readonly growing?: GrowingValue
+  /** Its bytes, with room for edits. Undefined if this member has not encoded the value. */
+  readonly growing?: Uint8Array
 }
 
 /** The value before a command. */
@@ -55,6 +55,8 @@ interface EncodedOutcome {
   readonly live?: LiveValue | undefined
 }
 
+/** When the edits are half as long as the value, all of it is encoded again. */
+const EDITS_SHARE = 1 / 2
 const AT = { cache: 'commands', key: '' }
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
@@ -85,10 +87,12 @@ export function run(
   terms: Terms
 ): EncodedOutcome {
   const before = held && new Before(held)
+  let mayBeEdited = false
   try {
     const { reply, change } = outcomeOf(name, given, before, terms)
     const bytes = defaultCodec.encode(reply, AT)
     if (bytes.length > REPLY_BYTES_MAX) throw new Refusal(REPLY_TOO_LONG)
+    mayBeEdited = true
     const after =
       typeof change === 'object' ? written(change, held, before?.live, terms) : { change, live: before?.live }
     // A member with a higher limit may have written the value. It must still be able to shrink.
@@ -99,7 +103,11 @@ export function run(
     // The bytes of a value may belong to the codec of an application, and a structure may be too large for any value.
     const isOfValue = isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')
     if (!(error instanceof Refusal) && !isOfValue) throw error
-    return { reply: NO_BYTES, refusal: error.message.slice(0, REFUSAL_LENGTH_MAX) }
+    return {
+      reply: NO_BYTES,
+      refusal: error.message.slice(0, REFUSAL_LENGTH_MAX),
+      live: mayBeEdited ? undefined : before?.live
+    }
   }
 }
 
@@ -116,14 +124,16 @@ function written(
   const { value: edited, growing } = live as LiveValue
   changeInPlace(edited, edits)
   if (isEmpty(edited)) return { change: 'delete' }
-  const fits = growing?.add(edits) === true && growing.bytes.length <= bytesMax
-  return fits ? { change: { bytes: growing.bytes, lifetime }, live } : whole(edited, encodeEdited(edited), lifetime)
+  const grown = growing && grownBy(growing, encodeEdits(edits))
+  if (grown === undefined || grown.length > bytesMax) return whole(edited, encodeEdited(edited), lifetime)
+  return { change: { bytes: grown, lifetime }, live: { value: edited, growing: grown } }
 }
 
 function whole(value: unknown, bytes: Uint8Array, lifetime: Lifetime): Pick<EncodedOutcome, 'change' | 'live'> {
   if (kindOf(value) === 'string') return { change: { bytes, lifetime } }
-  const growing = new GrowingValue(bytes)
-  return { change: { bytes: growing.bytes, lifetime }, live: { value, growing } }
+  const growing = withRoom(bytes, bytes.length * EDITS_SHARE)
+  beginEdits(growing)
+  return { change: { bytes: growing, lifetime }, live: { value, growing } }
 }
 
 function changeInPlace(value: unknown, edits: readonly Edit[]): void {

@@ -21,14 +21,6 @@ function countOf(results: readonly boolean[]): number {
   return results.filter(Boolean).length
 }
 
-/** `EXPIRETIME` and `PEXPIRETIME`. -1 means that the key has no end, and -2 that there is no key. */
-export async function expiryTime({ cache }: Session, [command, name]: Request): Promise<Reply> {
-  const entry = await cache.getEntry(keyOf(name as Buffer))
-  if (entry === undefined) return -2
-  if (entry.expiresAt === Number.POSITIVE_INFINITY) return -1
-  return wordOf(command).startsWith('P') ? entry.expiresAt : Math.round(entry.expiresAt / 1_000)
-}
-
 export async function listKeys({ cache }: Session, [, pattern]: Request): Promise<Reply> {
   const isWanted = matcherOf(pattern as Buffer)
   const names: Buffer[] = []

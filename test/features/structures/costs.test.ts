@@ -1,7 +1,9 @@
 /** A small command on a large value does little work. The tests count it, because times depend on the machine. */
 import { afterEach, expect, it, vi } from 'vitest'
+import { defaultCodec } from '../../../lib/codec/values.ts'
 import { step } from '../../../lib/features/structures/run.ts'
-import { products, times, withProducts } from '../../scenario/story.ts'
+import { keyOf, products, times, withProducts } from '../../scenario/story.ts'
+import { bytesSentBy } from '../../scenario/traffic.ts'
 
 const SIZE = 1_000
 const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
@@ -74,4 +76,31 @@ it('a refused command leaves the own value of a transaction as it was', () => {
   const push = () => step('RPUSH', [Buffer.of(2)], { value, expiresAt: 1, tags: [] }, TERMS, 0, true)
   expect(push).toThrow(/^ERR a value may have/)
   expect(value.length).toBe(2 ** 16)
+})
+
+it.each([
+  ['its time was cut short', {}],
+  ['it may be stale', { staleIfError: '1m' }]
+] as const)('the backup gets only the edits of a large hash if %s', async (_, options) => {
+  const t = await withProducts(2, 1422, { backupAcks: 1, ...options })
+  const [cache, key] = [products(t, 0), keyOf(t, 0)]
+  await t.until(cache.apply(key, 'HSET', ...times(SIZE, i => [i, 'x'.repeat(100)]).flat()))
+  const bytes = await bytesSentBy(t, async () => {
+    await cache.apply(key, 'EXPIRE', 30)
+    for (let i = 0; i < 5; i++) await cache.apply(key, 'HINCRBY', 'visits', 1)
+  })
+  expect(bytes).toBeLessThan(5_000)
+  t.crash(0)
+  expect(await t.until(products(t, 1).apply(key, 'HINCRBY', 'visits', 1))).toBe(6)
+  expect(await t.until(products(t, 1).apply(key, 'TTL'))).toBeLessThanOrEqual(30)
+})
+
+it('a hash is not decoded again after a refused command', async () => {
+  const t = await withProducts(1, 1423)
+  const cache = products(t, 0)
+  await t.until(cache.apply('ada', 'HSET', 'first', 1))
+  await expect(t.until(cache.apply('ada', 'SCARD'))).rejects.toThrow('WRONGTYPE')
+  const decode = vi.spyOn(defaultCodec, 'decode')
+  await t.until(cache.apply('ada', 'HLEN'))
+  expect(decode.mock.results.map(({ value }) => value)).toEqual([1])
 })

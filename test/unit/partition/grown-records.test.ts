@@ -1,12 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { GrowingValue } from '../../../lib/codec/growing-value.ts'
-import { defaultCodec } from '../../../lib/codec/values.ts'
+import { grownBy, withRoom } from '../../../lib/codec/growing-value.ts'
 import { completed, SentRecords } from '../../../lib/partition/grown-records.ts'
 import type { Part } from '../../../lib/partition/state/entries.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 
-const members = new Set(Array.from({ length: 100 }, (_, i) => `member ${i}`))
-const newValue = (): GrowingValue => new GrowingValue(defaultCodec.encode(members, { cache: '', key: '' }))
+const newValue = (): Uint8Array => withRoom(new Uint8Array(1_000).fill(1), 500)
 
 function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
   const fixed = {
@@ -31,9 +29,8 @@ const has = (record?: StoredRecord) => ({ record: () => record })
 
 describe('a record that has grown', () => {
   const value = newValue()
-  const first = recordOf(1, value.bytes)
-  value.add([['another member', true]])
-  const second = recordOf(2, value.bytes)
+  const first = recordOf(1, value)
+  const second = recordOf(2, grownBy(value, Uint8Array.of(2)) as Uint8Array)
   const sent = new SentRecords()
   sent.shortened(partOf(first))
   const part = sent.shortened(partOf(second))
@@ -43,6 +40,18 @@ describe('a record that has grown', () => {
     expect(completed(part, has(first))).toEqual(partOf(second))
     // The part comes again, because its answer was lost.
     expect(completed(part, has(second))).toEqual(partOf(second))
+  })
+
+  it('grows in the memory of the follower too', () => {
+    const held = completed(part, has(first))?.entries[0]?.record
+    const third = recordOf(3, grownBy(second.bytes, Uint8Array.of(3)) as Uint8Array)
+    const next = completed(sent.shortened(partOf(third)), has(held))?.entries[0]?.record
+    expect(next).toEqual(third)
+    expect(next?.bytes.buffer).toBe(held?.bytes.buffer)
+  })
+
+  it('is not overwritten when its old version grows in another way', () => {
+    expect([grownBy(first.bytes, Uint8Array.of(9)), second.bytes.at(-1)]).toEqual([undefined, 2])
   })
 
   it('is refused by a follower that has another version, or none', () => {
@@ -55,18 +64,18 @@ describe('all of a record is sent', () => {
   const value = newValue()
 
   it.each<[string, (sent: SentRecords) => Part]>([
-    ['if it was encoded again', () => partOf(recordOf(2, newValue().bytes))],
-    ['if the follower begins anew', () => partOf(recordOf(2, value.bytes), { fork: 0, depth: 0, history: [] })],
+    ['if it was encoded again', () => partOf(recordOf(2, newValue()))],
+    ['if the follower begins anew', () => partOf(recordOf(2, value), { fork: 0, depth: 0, history: [] })],
     [
       'after a doubt',
       sent => {
         sent.forget()
-        return partOf(recordOf(2, value.bytes))
+        return partOf(recordOf(2, value))
       }
     ]
   ])('%s', (_, next) => {
     const sent = new SentRecords()
-    sent.shortened(partOf(recordOf(1, value.bytes)))
+    sent.shortened(partOf(recordOf(1, value)))
     const part = next(sent)
     expect(completed(sent.shortened(part), has())).toEqual(part)
   })
