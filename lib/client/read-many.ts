@@ -85,6 +85,7 @@ export interface ManyRequest {
   readonly encodedKeys: readonly string[]
   /** Undefined if absent keys are not loaded. */
   readonly loader: Loader | undefined
+  readonly needsBytes: boolean
   /** The near entry of a key, by its index. */
   readonly near: (index: number) => NearEntry | undefined
   /** The single read of a key, by its index. */
@@ -203,7 +204,7 @@ export class ReadMany {
     // No other member has the values, so this request gets the time of all attempts of a single read.
     const leftMs = untilMs - clock.monotonic()
     const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
-    const { definition, encodedKeys, room } = request
+    const { definition, encodedKeys, room, needsBytes } = request
     const { namespace, counters } = definition
     let next = 0
     const takePart = ({ states, ends, bytes: all }: MessageOf<'found'>): void => {
@@ -229,7 +230,7 @@ export class ReadMany {
         resolve()
       }
       const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
-      const call = client.begin(primary, { type: 'readMany', namespace, keys }, terms, reply => {
+      const call = client.begin(primary, { type: 'readMany', namespace, keys, needsBytes }, terms, reply => {
         // The next request needs time for its answer too.
         if (isOverloaded(reply) && untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS)
           return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))

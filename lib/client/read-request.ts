@@ -22,6 +22,8 @@ export interface ReadRequest {
    * async context of the caller. With `stored`, there is none.
    */
   readonly loader: Loader | undefined
+  /** False if the caller only asks whether there is a value. */
+  readonly needsBytes?: false | undefined
   /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
   readonly isExact?: true
   /** The mesh is not asked. Either its value cannot be decoded here, or it has just given no answer. */
@@ -31,10 +33,12 @@ export interface ReadRequest {
 }
 
 /** The part of a request that does not depend on the key. */
-export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'loader'>
+export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'loader' | 'needsBytes'>
 
 /** Answers with the stored value and loads nothing. */
 export const STORED: ReadOptions = { mode: 'stored', freshness: 'usual', loader: undefined }
+/** The same for `has`. */
+export const PRESENCE: ReadOptions = { ...STORED, needsBytes: false }
 
 /** The part of an answer that is needed to decode the value. */
 export interface Stored {
@@ -104,9 +108,18 @@ export function requestOf({
   encodedKey: key,
   mode,
   freshness,
-  nearReads = 0
+  nearReads = 0,
+  needsBytes
 }: ReadRequest): MessageOf<'read'> {
-  return { type: 'read', namespace: definition.namespace, key, mode, freshness, nearReads }
+  return {
+    type: 'read',
+    namespace: definition.namespace,
+    key,
+    mode,
+    freshness,
+    nearReads,
+    needsBytes: needsBytes ?? true
+  }
 }
 
 /** Nearly every read ends with this. It names each field, because a spread would take as long as all the rest. */

@@ -142,12 +142,13 @@ export class Reads {
 
 function mayJoin(
   { isSent, request }: Read,
-  { definition, encodedKey, mode, freshness, isLocal, isExact }: ReadRequest
+  { definition, encodedKey, mode, freshness, isLocal, isExact, needsBytes }: ReadRequest
 ): boolean {
   // Local loads are shared by rules of their own (`loading/loads.ts`).
   if (isLocal === true || request.isLocal === true) return false
   // An exact read waits for a slow primary, and any other one must not.
   if (isExact !== request.isExact) return false
+  if (request.needsBytes === false && needsBytes !== false) return false
   const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
   return isSame && !isSent && request.definition.namespace === definition.namespace
 }

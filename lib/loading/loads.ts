@@ -28,7 +28,7 @@ import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
 /** A holder that does not return its lease loses it this long after its load must be over. */
 const LATE_MS_MAX = 3_000
 
-export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads'>
+export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads' | 'needsBytes'>
 /** The reason for a load, by the freshness that the read asks for. */
 const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
 

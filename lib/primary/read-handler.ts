@@ -2,6 +2,7 @@
  * Answers reads of other members. A member that is not the primary of the key only says so. The caller then makes both
  * views equal and asks again.
  */
+import { NO_BYTES } from '../base/bytes.ts'
 import { storedReply } from '../loading/load-results.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Stats } from '../observe/stats.ts'
@@ -54,7 +55,9 @@ export class ReadHandler {
       stats.hotKeyHintsTotal++
       near.readByOther(partition)
     }
-    respond(storedReply(found, false, isHot))
+    // A near entry answers `get` too.
+    const needsBytes = request.needsBytes || isHot || nearReads > 0
+    respond(storedReply(needsBytes ? found : withoutBytes(found), false, isHot))
     return undefined
   }
 
@@ -62,7 +65,7 @@ export class ReadHandler {
    * Answers in parts, and each part fills a frame. One part travels while the next is made, and a large value never
    * waits behind many small ones. `respond` writes a part out before it returns, so all parts share one buffer.
    */
-  #readMany({ namespace, keys }: MessageOf<'readMany'>, respond: Respond): undefined {
+  #readMany({ namespace, keys, needsBytes }: MessageOf<'readMany'>, respond: Respond): undefined {
     let states: FoundState[] = []
     let ends: number[] = []
     let used = 0
@@ -73,7 +76,7 @@ export class ReadHandler {
       used = 0
     }
     for (const key of keys) {
-      const found = this.#valueOrState(namespace, key)
+      const found = this.#valueOrState(namespace, key, needsBytes)
       if (typeof found === 'string') states.push(found)
       else {
         const { bytes, negative } = found
@@ -88,20 +91,24 @@ export class ReadHandler {
     return undefined
   }
 
-  #valueOrState(namespace: string, key: string): StoredRecord | FoundState {
+  #valueOrState(namespace: string, key: string, needsBytes: boolean): StoredRecord | FoundState {
     const { primary, topology } = this.#deps
     const found = primary.plainValue(namespace, key)
     if (!topology.isPrimaryOf(found?.partition ?? topology.partitionOf(namespace, key))) return 'elsewhere'
     if (found === undefined) return primary.isAbsent(namespace, key) ? 'absent' : 'alone'
-    if (found.bytes.length > PART_BYTES_MAX) return 'alone'
+    if (needsBytes && found.bytes.length > PART_BYTES_MAX) return 'alone'
     this.#countReads(found, 1)
-    return found
+    return needsBytes ? found : withoutBytes(found)
   }
 
   /** Returns whether the key is hot. */
   #countReads({ partition, namespace, key, bytes }: StoredRecord, reads: number): boolean {
     return this.#deps.near.hotKeys.asked(partition, namespace, key, bytes.length, reads)
   }
+}
+
+function withoutBytes(record: StoredRecord): StoredRecord {
+  return { ...record, bytes: NO_BYTES }
 }
 
 /** The reply of a member that is not the primary of the key in its own view. */

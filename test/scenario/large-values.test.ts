@@ -3,6 +3,7 @@ import { afterEach, expect, it, vi } from 'vitest'
 import { defaultCodec } from '../../lib/codec/values.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import { keyOf, products, times, withProducts } from './story.ts'
+import { bytesSentBy } from './traffic.ts'
 
 const PAGE = 'page'.repeat(5_000)
 
@@ -54,4 +55,23 @@ it('write-behind has the value after its caller has gone on', async () => {
   await t.until(products(t, 0).set('key', PAGE))
   await t.run('10s')
   expect(stored).toEqual([PAGE])
+})
+
+it('has and hasMany leave the value at its primary', async () => {
+  const t = await withProducts(2, 1, { backups: 0 })
+  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  await t.until(cache.set(key, PAGE.repeat(5)))
+  const ask = async () =>
+    expect([await cache.has(key), await cache.hasMany([key, 'none'])]).toEqual([true, [true, false]])
+  expect(await bytesSentBy(t, ask)).toBeLessThan(1_000)
+})
+
+it.each([{}, { near: {} }])('get has the value beside and after many calls of has, with %j', async options => {
+  const t = await withProducts(2, 1, options)
+  const [cache, key] = [products(t, 0), keyOf(t, 1)]
+  await t.until(cache.set(key, PAGE))
+  expect(await t.until(Promise.all([cache.has(key), cache.get(key)]))).toEqual([true, PAGE])
+  await t.until(cache.set(key, PAGE))
+  for (let i = 0; i < 5_000 && cache.stats().reads.near === 0; i++) await t.until(cache.has(key))
+  expect(await t.until(cache.getEntry(key))).toMatchObject({ value: PAGE, from: 'near' })
 })

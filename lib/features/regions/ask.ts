@@ -87,7 +87,7 @@ export function readFor(
 ): Cancel | undefined {
   const { self, client, server, topology } = deps
   const mode = mayLoad ? 'load' : 'stored'
-  const read = { type: 'read', namespace, key, mode, freshness: 'fresh', nearReads: 0 } as const
+  const read = { type: 'read', namespace, key, mode, freshness: 'fresh', nearReads: 0, needsBytes: true } as const
   const primary = topology.primaryOfKey(namespace, key)
   const onReply = (reply: Reply | CallFailed): void => {
     if (!(reply instanceof CallFailed) && reply.type === 'waiting') return

@@ -30,7 +30,7 @@ async function readThree(end: Reply | CallFailed) {
   const ask = {
     definition: cacheDefinition('c', { ttl: '1h', backups: 0 }),
     encodedKeys: ['sa', 'sb', 'sc'],
-    ...{ loader: undefined, near: () => undefined, room: new ValueRoom() },
+    ...{ loader: undefined, needsBytes: true, near: () => undefined, room: new ValueRoom() },
     decode: (_: number, { bytes }: Stored) => [...bytes],
     alone: (index: number) => {
       alone.push(index)

@@ -39,7 +39,15 @@ function store(key: string, over: Partial<StoredRecord> = {}): void {
 }
 
 describe('a read of a stored value', () => {
-  const read = { type: 'read', namespace: 'n', key: 'sk', mode: 'load', freshness: 'usual', nearReads: 0 } as const
+  const read = {
+    type: 'read',
+    namespace: 'n',
+    key: 'sk',
+    mode: 'load',
+    freshness: 'usual',
+    nearReads: 0,
+    needsBytes: true
+  } as const
 
   it('is refused by a member that is not the primary of the key', () => {
     store('xk')
@@ -51,7 +59,7 @@ describe('a read of a stored value', () => {
 describe('a read of many keys', () => {
   function findMany(keys: readonly string[]) {
     const parts: { last: boolean; items: string[] }[] = []
-    server.serve('peer', { type: 'readMany', namespace: 'n', keys }, reply => {
+    server.serve('peer', { type: 'readMany', needsBytes: true, namespace: 'n', keys }, reply => {
       if (reply.type !== 'found') throw new Error(`it answered ${reply.type}`)
       // The store may overwrite the bytes of a value at its next call, and the reply must not change.
       for (const { bytes } of Object.values(stored)) bytes.fill(0xff)

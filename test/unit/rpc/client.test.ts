@@ -7,7 +7,15 @@ import { Outbox } from '../../../lib/rpc/outbox.ts'
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 
-const READ = { type: 'read', namespace: 'n', key: 'sk', mode: 'load', freshness: 'usual', nearReads: 0 } as const
+const READ = {
+  type: 'read',
+  namespace: 'n',
+  key: 'sk',
+  mode: 'load',
+  freshness: 'usual',
+  nearReads: 0,
+  needsBytes: true
+} as const
 
 function setup() {
   const clock = new ManualClock()
@@ -212,7 +220,7 @@ describe('a call', () => {
     const parts: number[] = []
     const terms = { timeoutMs: 100, onPart: (part: MessageOf<'found'>) => parts.push(part.states.length) }
     const end = { type: 'found', last: true, states: [], ends: [], bytes: new Uint8Array(0) } as const
-    const call = client.ask('peer', { type: 'readMany', namespace: 'n', keys: ['sa', 'sb'] }, terms)
+    const call = client.ask('peer', { type: 'readMany', needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] }, terms)
     clock.endTurn()
     client.reply('peer', 1, { ...end, last: false, states: ['absent'], ends: [0] })
     client.reply('peer', 1, end)

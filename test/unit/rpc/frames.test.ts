@@ -44,17 +44,36 @@ describe('frames', () => {
   })
 
   it.each([
-    ['key', { type: 'read', namespace: 'n', key: 'x'.repeat(9_000), mode: 'load', freshness: 'usual', nearReads: 0 }],
+    [
+      'key',
+      {
+        type: 'read',
+        namespace: 'n',
+        key: 'x'.repeat(9_000),
+        mode: 'load',
+        freshness: 'usual',
+        nearReads: 0,
+        needsBytes: true
+      }
+    ],
     [
       'namespace',
-      { type: 'read', namespace: 'x'.repeat(3_000), key: 'k', mode: 'load', freshness: 'usual', nearReads: 0 }
+      {
+        type: 'read',
+        namespace: 'x'.repeat(3_000),
+        key: 'k',
+        mode: 'load',
+        freshness: 'usual',
+        nearReads: 0,
+        needsBytes: true
+      }
     ],
     [
       'failure',
       { type: 'loaded', code: 'ERR_MESH_LOAD', bytes: new Uint8Array(), failure: 'x'.repeat(20_000), ...KEPT }
     ],
     ['value', { type: 'loaded', code: 'value', bytes: new Uint8Array(15 * 1024 ** 2 + 1), failure: '', ...KEPT }],
-    ['keys', { type: 'readMany', namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }]
+    ['keys', { type: 'readMany', needsBytes: true, namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }]
   ] as const)('refuse a message that exceeds the limit for its %s', (name, message) => {
     expect(() => readFrame(frameOf([message]))).toThrow(new RegExp(`${name} of \\d+, at most`))
   })

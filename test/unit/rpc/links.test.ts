@@ -72,7 +72,15 @@ describe('a link', () => {
     const { links, said } = setup()
     links.onUp('peer')
     expect(links.has('peer')).toBe(false)
-    const read = { type: 'read', namespace: 'n', key: 'sk', mode: 'load', freshness: 'usual', nearReads: 0 } as const
+    const read = {
+      type: 'read',
+      namespace: 'n',
+      key: 'sk',
+      mode: 'load',
+      freshness: 'usual',
+      nearReads: 0,
+      needsBytes: true
+    } as const
     links.onFrame('peer', 'data', frame(helloOf('peer'), read))
     expect(links.has('peer')).toBe(true)
     expect(links.peers()).toEqual(['peer'])

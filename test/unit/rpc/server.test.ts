@@ -9,7 +9,15 @@ import { type Admission, type Handler, Server } from '../../../lib/rpc/server.ts
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 
-const READ: Request = { type: 'read', namespace: 'n', key: 'sk', mode: 'load', freshness: 'usual', nearReads: 0 }
+const READ: Request = {
+  type: 'read',
+  namespace: 'n',
+  key: 'sk',
+  mode: 'load',
+  freshness: 'usual',
+  nearReads: 0,
+  needsBytes: true
+}
 
 function setup(handler: Handler<'read'>, log: Logger = noLog) {
   const clock = new ManualClock()
