@@ -20,7 +20,7 @@ export interface KeyUse {
 export class KeyOrder<User extends { readonly isWrite: boolean }> {
   /** For each key: its last write if there is one, and the reads behind it. */
   readonly #users = new Map<number, User[]>()
-  /** The keys of all users since the last `clear`. */
+  /** The keys of all users. */
   size = 0
 
   /** Returns the earlier users that must end before this one begins. Some may have ended already. */
@@ -42,11 +42,6 @@ export class KeyOrder<User extends { readonly isWrite: boolean }> {
     const before = users.at(-READS_OF_KEY_MAX) ?? (users[0]?.isWrite ? users[0] : undefined)
     users.push(user)
     return before === undefined ? [] : [before]
-  }
-
-  clear(): void {
-    this.#users.clear()
-    this.size = 0
   }
 }
 

@@ -69,8 +69,9 @@ export class Pipeline<Command, Reply> {
   readonly #steps: Step<Command, Reply>[] = []
   /** The steps whose keys have become free. */
   readonly #due: Step<Command, Reply>[] = []
-  readonly #order = new KeyOrder<Step<Command, Reply>>()
-  readonly #turns = new Turns()
+  /** Made anew each time, because the old tables of a cleared `Map` keep their steps from the garbage collector. */
+  #order: KeyOrder<Step<Command, Reply>> | undefined
+  #turns = new Turns()
   /** The group whose commands may join those under way. Undefined if none may. */
   #openGroup: string | undefined
   #commandBytes = 0
@@ -94,9 +95,9 @@ export class Pipeline<Command, Reply> {
 
   /** Takes commands until `next` has none. It resolves when the last one is taken, which may not have run yet. */
   async take(next: () => Command | undefined): Promise<void> {
-    const turns = new Turns()
+    this.#turns = new Turns()
     for (let command = next(); command !== undefined; command = next()) {
-      if (turns.isOver) await turns.next()
+      if (this.#turns.isOver) await this.#turns.next()
       if (this.#join(command)) continue
       while (!this.#isEmpty) await this.untilEmpty()
       this.#runFirst(command)
@@ -144,6 +145,7 @@ export class Pipeline<Command, Reply> {
     const step = new Step<Command, Reply>(command, use?.isWrite)
     this.#steps.push(step)
     if (use === undefined) return step
+    this.#order ??= new KeyOrder()
     for (const earlier of this.#order.add(step, use.keys)) {
       if (earlier.state === 'done') continue
       earlier.later.push(step)
@@ -233,7 +235,7 @@ export class Pipeline<Command, Reply> {
   }
 
   #emptied(): void {
-    this.#order.clear()
+    this.#order = undefined
     this.#openGroup = undefined
     this.#commandBytes = 0
     if (this.#receiver.isBehind) return
