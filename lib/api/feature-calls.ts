@@ -10,6 +10,7 @@ import type { CallOptions, SetOptions } from './call-options.ts'
 import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
 import type { Exists } from './exists.ts'
 import type { Topic } from './topic.ts'
+import type { UpdateQueue } from './update.ts'
 
 export interface FeatureCalls {
   /** Makes a write of a cache with a `store`, in the origin and in the cache. */
@@ -26,6 +27,7 @@ export type StorableWrite = ChangeOf<'write' | 'remove' | 'compareAndSet'>
 
 /** Reads one key at its primary, and writes it if no other write came between. */
 export interface KeySteps {
+  readonly queue: UpdateQueue
   read(limits: CallOptions): Promise<Entry<unknown> | undefined>
   compareAndSet(expected: Version | null, next: unknown, options: SetOptions): Promise<Version | false>
 }

@@ -3,14 +3,16 @@
  *
  *   read v1 ─▶ fn ─▶ compareAndSet(v1) ─▶ done
  *      ▲                    │ another write came first
- *      └─ first at once, ◀──┘
+ *      └─ first in turn, ◀──┘
  *         then after a pause
  *
- * A failed comparison means that another write has succeeded. So of many callers that update one key, one succeeds in
- * each round. The pauses grow and are random, because otherwise the same callers would collide again. After 32 tries
- * the call fails, because a key with so many writers needs another design.
+ * Only one of many callers succeeds in each round. So after a conflict, the updates of a key in this process take turns,
+ * and new ones join them. Without a conflict there is no queue, because updates that write nothing can run together.
+ *
+ * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
+ * again. After 32 tries the call fails, because a key with so many writers needs another design.
  */
-import { awaited, pause } from '../base/async.ts'
+import { awaited, pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
@@ -19,12 +21,21 @@ import type { CallOptions } from './call-options.ts'
 
 const TRIES_MAX = 32
 const PAUSE_MS_MAX = 100
+/** The `fn` of an earlier update may hang. After this wait, or half of its timeout, an update tries out of turn. */
+const QUEUED_MS_MAX = 5_000
+
+/** The queue of one key. `lastEnds` has the end of the last update in each queue of its cache. */
+export interface UpdateQueue {
+  readonly lastEnds: Map<string, Promise<void>>
+  readonly encodedKey: string
+}
 
 export interface UpdateTerms {
   readonly cache: string
   readonly key: Key
   readonly fn: (now: unknown) => unknown
   readonly steps: {
+    readonly queue: UpdateQueue
     read(limits: CallOptions): Promise<{ value: unknown; version: Version; from?: string } | undefined>
     compareAndSet(expected: Version | null, next: unknown, limits: CallOptions): Promise<Version | false>
   }
@@ -33,14 +44,56 @@ export interface UpdateTerms {
   readonly signal: AbortSignal | undefined
 }
 
-export async function updateInTries(
-  { clock, random }: { clock: Clock; random: Random },
-  { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms
+interface UpdateDeps {
+  readonly clock: Clock
+  readonly random: Random
+}
+
+/** The place of one update in the queue of its key. */
+class Place {
+  readonly #queue: UpdateQueue
+  #end: Promise<void> | undefined
+  #onEnd = (): void => {}
+
+  constructor(queue: UpdateQueue) {
+    this.#queue = queue
+  }
+
+  /** Returns the end of the update before this one, if it must wait for that. */
+  take(hasLost: boolean): Promise<void> | undefined {
+    const { lastEnds, encodedKey } = this.#queue
+    const before = lastEnds.get(encodedKey)
+    if (this.#end !== undefined || (before === undefined && !hasLost)) return undefined
+    this.#end = new Promise(resolve => {
+      this.#onEnd = resolve
+    })
+    lastEnds.set(encodedKey, this.#end)
+    return before
+  }
+
+  leave(): void {
+    const { lastEnds, encodedKey } = this.#queue
+    if (lastEnds.get(encodedKey) === this.#end) lastEnds.delete(encodedKey)
+    this.#onEnd()
+  }
+}
+
+export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unknown> {
+  const place = new Place(terms.steps.queue)
+  return tryUntilWritten(deps, terms, place).finally(() => place.leave())
+}
+
+async function tryUntilWritten(
+  { clock, random }: UpdateDeps,
+  { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms,
+  place: Place
 ): Promise<unknown> {
   const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
   const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
+    const turn = place.take(tries > 0)
+    if (turn !== undefined) await awaited(within(clock, queuedMsMax(leftMsUntil(endMs, clock, cache)), turn))
     // The second try comes without a pause, because one conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
     const entry = await steps.read(limits())
@@ -55,6 +108,10 @@ export async function updateInTries(
     ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
     : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`
   throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
+}
+
+function queuedMsMax(leftMs = Number.POSITIVE_INFINITY): number {
+  return Math.min(QUEUED_MS_MAX, leftMs / 2)
 }
 
 function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): number | undefined {

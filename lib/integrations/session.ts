@@ -8,14 +8,11 @@
  */
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
-import { type Cache, type Duration, type Mesh, MeshError } from '../index.ts'
+import type { Cache, Duration, Mesh } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { exactTtl } from './exact-ttl.ts'
-import { inTurn } from './in-turn.ts'
 import { unlessWritten } from './unless-written.ts'
 
-/** A save waits this long for earlier saves of its session. Each of them may take the whole timeout of a write. */
-const TURN_MS_MAX = 10_000
 /** `express-session` computes `originalMaxAge` anew in each request, so it drifts. */
 const DRIFT_MS_MAX = 500
 
@@ -95,12 +92,7 @@ export function sessionStore<Base extends EventEmitter>(
           return isSame ? undefined : text
         }
         const options = lifetime === 0 ? { expiresAt: 0 } : { ttl: lifetime }
-        // Fastify saves in each request, and a page may send a hundred at once.
-        const untilMs = performance.now() + TURN_MS_MAX
-        await inTurn(`${name} ${id}`, async () => {
-          if (performance.now() > untilMs) throw tooManySaves(name)
-          await sessions.update(id, replace, options).catch(unlessWritten)
-        })
+        await sessions.update(id, replace, options).catch(unlessWritten)
         // A write would win over an earlier logout in another region, or behind a split. A later expiry does not.
         if (isSame) await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
@@ -173,11 +165,6 @@ function lifetimeOf(session: StoredSession, ttl: Duration): Duration | 'forever'
 
 function leftMsOf({ cookie }: StoredSession): number {
   return cookie?.expires ? new Date(cookie.expires).getTime() - Date.now() : Number.NaN
-}
-
-function tooManySaves(cache: string): MeshError {
-  const text = `A session was not saved, because its earlier saves took over ${TURN_MS_MAX} ms. Check the health of the mesh, and try again.`
-  return new MeshError('ERR_MESH_OVERLOADED', text, { cache })
 }
 
 /** The text of a session without the times that each request moves. */

@@ -191,6 +191,34 @@ describe('update', () => {
     expect(await t.until(products(t, 0).get('k'))).toBe(60)
   })
 
+  it('lets the callers of one process take turns after a conflict, so that none is passed over', async () => {
+    const t: Cluster = await withProducts(2, 1026)
+    const calls: number[] = []
+    const loop = async (caller: number): Promise<void> => {
+      const slow = (now: unknown) => t.sleep('5ms').then(() => calls.push(caller) && inc(now))
+      for (let i = 0; i < 10; i++) await products(t, 1).update('k', slow)
+    }
+    await t.until(Promise.all(times(10, loop)))
+    expect(await t.until(products(t, 0).get('k'))).toBe(100)
+    expect(calls.length).toBeLessThan(115)
+    expect(new Set(calls.slice(50, 60)).size).toBe(10)
+  })
+
+  it('waits for no other update without a conflict, and not for ever after one', async () => {
+    const t = await withProducts(1, 1027)
+    const cache = products(t, 0)
+    const hang = () => new Promise<never>(() => {})
+    void cache.update('k', hang)
+    const first = watch(t, cache.update('k', inc))
+    void cache.update('k', now => (now === undefined ? 'lost' : hang()))
+    await t.run('100ms')
+    const [patient, hurried] = [watch(t, cache.update('k', inc)), watch(t, cache.update('k', inc, { timeout: '1s' }))]
+    await t.run('1s')
+    expect([first.value, hurried.value, patient.state]).toEqual([1, 2, 'pending'])
+    await t.run('5s')
+    expect(patient.value).toBe(3)
+  })
+
   it('changes nothing if fn returns undefined, and returns the present value', async () => {
     const t = await withProducts(3, 1022)
     const version = await t.until(products(t, 1).set('k', 'kept'))

@@ -23,13 +23,14 @@ interface Transaction<R> {
 export async function transact<R>(
   deps: Pick<Context, 'clock' | 'random'>,
   transaction: Transaction<R>,
-  { read, compareAndSet }: KeySteps
+  { queue, read, compareAndSet }: KeySteps
 ): Promise<R> {
   const { definition, key } = transaction
   checkTakesCommands(definition)
   let done: { held: Copy | undefined; result: R } | undefined
   // The commands need the lifetime too, so the whole entry stands for the value.
   const steps = {
+    queue,
     read: async (limits: CallOptions) => {
       const entry = await read(limits)
       return entry && { value: entry, version: entry.version }

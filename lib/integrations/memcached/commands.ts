@@ -8,7 +8,6 @@ import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { hashOf } from '../door/key-order.ts'
 import { runAll, type Use } from '../door/pipeline.ts'
 import { inPieces } from '../door/turns.ts'
-import { inTurn } from '../in-turn.ts'
 import { bytesOf, isStructure, keyOf, tooLarge, VALUES_BYTES_MAX, valuesOf } from '../redis/keys.ts'
 import { refusalOf } from '../redis/replies.ts'
 import type { Database, StoredKey } from '../redis/session.ts'
@@ -147,7 +146,7 @@ async function count(cache: Database, [name, word, given]: Line): Promise<string
     reply = String(sum < 0n ? 0n : sum)
     return withFlags({ flags, data: Buffer.from(reply) })
   }
-  await inTurn(`${cache.name} ${word}`, () => cache.update(keyIn(word), change))
+  await cache.update(keyIn(word), change)
   return reply
 }
 

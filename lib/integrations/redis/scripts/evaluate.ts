@@ -1,6 +1,5 @@
 /** `EVAL` and its relatives. A script has one key, and its commands take effect together. */
 import type { CommandName, RunCommand } from '../../../index.ts'
-import { inTurn } from '../../in-turn.ts'
 import { time } from '../clients.ts'
 import { keyOf } from '../keys.ts'
 import { OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from '../replies.ts'
@@ -23,7 +22,7 @@ export async function evaluate(session: Session, [command, source, count, ...res
   if (key === undefined) return scripts.run(script, [], given, noCommands)
   const work = (run: RunCommand): Reply | Promise<Reply> =>
     script.known === undefined ? scripts.run(script, keys, given, callOn(key, run)) : script.known(run, given)
-  return inTurn(`${cache.name} ${key.toString('latin1')}`, () => cache.transaction(keyOf(key), work))
+  return cache.transaction(keyOf(key), work)
 }
 
 /** Runs commands in a transaction on this key. */
