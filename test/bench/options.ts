@@ -1,7 +1,19 @@
 /** The options of `npm run bench`. */
 import { commandLine, namesOption, numberOption } from '../command-line.ts'
 
-const SECTIONS = ['get', 'many', 'set', 'load', 'members', 'local', 'near', 'memory', 'start', 'redis'] as const
+const SECTIONS = [
+  'get',
+  'many',
+  'set',
+  'load',
+  'members',
+  'local',
+  'near',
+  'memory',
+  'start',
+  'redis',
+  'pipelines'
+] as const
 export type Section = (typeof SECTIONS)[number]
 
 export interface BenchOptions {

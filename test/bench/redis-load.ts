@@ -30,6 +30,22 @@ const WORK = {
 
 export const REDIS_WORK = Object.keys(WORK) as (keyof typeof WORK)[]
 
+const forKeys = (name: string, lines: (key: string) => string[][]): string[][] => namesOf(name, 100).flatMap(lines)
+const SETS = forKeys('key', key => [['SET', key, VALUE]])
+
+/** Each reply has one line. `EXEC` repeats those of its commands. */
+export const PIPELINES: Readonly<Record<string, readonly (readonly string[])[]>> = {
+  'SET of 100 keys': SETS,
+  'SET of 100 keys in MULTI': [['MULTI'], ...SETS, ['EXEC']],
+  'INCR and EXPIRE of 100 keys': forKeys('count', key => [
+    ['INCR', key],
+    ['EXPIRE', key, '60']
+  ]),
+  'ten HSET in each of ten hashes': namesOf('hash', 10).flatMap(key =>
+    namesOf('field', 10).map(field => ['HSET', key, field, VALUE])
+  )
+}
+
 export class RedisLoad {
   readonly #sockets: readonly Socket[]
 
@@ -70,6 +86,16 @@ export class RedisLoad {
     await Promise.all(this.#sockets.map(goOn))
     const tookMs = performance.now() - beganMs
     return { callsPerS: (calls / tookMs) * 1_000, serverUs: ((await this.#serverCpuUs()) - cpuBeforeUs) / calls }
+  }
+
+  /** The mean time that one client waits for all replies of a pipeline. */
+  async pipelineMs(commands: (typeof PIPELINES)[string], ms: number): Promise<number> {
+    const requests = commands.map(requestOf).join('')
+    const lines = commands[0]?.[0] === 'MULTI' ? 2 * commands.length - 2 : commands.length
+    const beganMs = performance.now()
+    let count = 0
+    for (; performance.now() - beganMs < ms; count++) await exchange(this.#sockets[0] as Socket, requests, lines)
+    return (performance.now() - beganMs) / count
   }
 
   close(): void {

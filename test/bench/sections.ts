@@ -6,7 +6,7 @@ import { Field } from './field.ts'
 import { NO_COPIES, ONE_BACKUP } from './mesh-options.ts'
 import type { BenchOptions, Section } from './options.ts'
 import type { Processes } from './processes.ts'
-import { REDIS_WORK, RedisLoad } from './redis-load.ts'
+import { PIPELINES, REDIS_WORK, RedisLoad } from './redis-load.ts'
 import type { Case, SectionReport } from './report.ts'
 import { interleaved } from './rounds.ts'
 import type { Listening } from './server.ts'
@@ -140,6 +140,10 @@ export const measures: Record<
     about:
       '50 clients of the door for Redis clients, in a mesh of one process, beside redis-server. Both by a Unix socket.',
     measure: serveRedisClients
+  },
+  pipelines: {
+    about: 'One client sends many commands at once to a door, in a mesh of three processes with the default backup.',
+    measure: servePipelines
   }
 }
 
@@ -238,11 +242,17 @@ async function startAll(options: BenchOptions, field: Field): Promise<Measured> 
   return { cases: [{ title: 'start', compared: 'ready ms', rows }] }
 }
 
+/** Clients of the door at this path, and of redis-server if it is installed. */
+async function loadsOf(path: string, field: Field): Promise<Map<string, RedisLoad>> {
+  const loads = new Map([['door of cachemesh', await RedisLoad.open(path)]])
+  if (field.redisPort !== undefined) loads.set('redis-server', await RedisLoad.open(field.redisSocket))
+  return loads
+}
+
 async function serveRedisClients(options: BenchOptions, field: Field): Promise<Measured> {
   const path = join(field.processes.directory, 'door.sock')
   await field.processes.program<Listening>('server', { kind: 'door', path })
-  const loads = new Map([['door of cachemesh', await RedisLoad.open(path)]])
-  if (field.redisPort !== undefined) loads.set('redis-server', await RedisLoad.open(field.redisSocket))
+  const loads = await loadsOf(path, field)
   const cases: Case[] = []
   for (const work of REDIS_WORK) {
     for (const atOnce of [1, 16]) {
@@ -259,6 +269,22 @@ async function serveRedisClients(options: BenchOptions, field: Field): Promise<M
       const title = atOnce === 1 ? work : `${work}, ${atOnce} at once by each client`
       cases.push({ title, compared: 'server CPU µs', rows })
     }
+  }
+  for (const load of loads.values()) load.close()
+  return { cases }
+}
+
+async function servePipelines(options: BenchOptions, field: Field): Promise<Measured> {
+  const paths = [1, 2, 3].map(number => join(field.processes.directory, `door-${number}.sock`))
+  for (const path of paths)
+    await field.processes.program<Listening>('server', { kind: 'door', path, mesh: `pipelines-${process.pid}` })
+  const loads = await loadsOf(paths[0] as string, field)
+  const cases: Case[] = []
+  for (const [title, commands] of Object.entries(PIPELINES)) {
+    const run = (name: string) => (loads.get(name) as RedisLoad).pipelineMs(commands, options.sliceMs)
+    await interleaved([...loads.keys()], 3, run)
+    const results = await interleaved([...loads.keys()], options.rounds, run)
+    cases.push({ title, compared: 'ms', rows: [...results].map(([contender, ms]) => ({ contender, figures: { ms } })) })
   }
   for (const load of loads.values()) load.close()
   return { cases }

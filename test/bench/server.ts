@@ -7,7 +7,7 @@ import './steady.ts'
 
 export type ServerPlan =
   | { readonly kind: 'echo'; readonly valueBytes: number; readonly isEncrypted: boolean }
-  | { readonly kind: 'door'; readonly path: string }
+  | { readonly kind: 'door'; readonly path: string; readonly mesh?: string }
   | {
       readonly kind: 'cachemesh'
       readonly name: string
@@ -25,7 +25,8 @@ async function listen(plan: ServerPlan): Promise<Listening> {
     return { addresses: [`127.0.0.1:${port}`] }
   }
   if (plan.kind === 'door') {
-    const mesh = await createMesh({ name: 'door', listen: false, memory: '512mb', log: false })
+    const where = plan.mesh === undefined ? ({ name: 'door', listen: false } as const) : { name: plan.mesh }
+    const mesh = await createMesh({ ...where, memory: '512mb', log: false })
     return { addresses: [(await redisDoor(mesh, { path: plan.path })).address] }
   }
   const { name, secret, runningMembers, bySocketFile } = plan
