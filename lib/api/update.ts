@@ -3,8 +3,7 @@
  *
  *   read v1 ─▶ fn ─▶ compareAndSet(v1) ─▶ done
  *      ▲                    │ another write came first
- *      └─ first in turn, ◀──┘
- *         then after a pause
+ *      └─ queue or pause ◀──┘
  *
  * Only one of many callers succeeds in each round. So after a conflict, the updates of a key in this process take turns,
  * and new ones join them. Without a conflict there is no queue, because updates that write nothing can run together.
@@ -21,8 +20,9 @@ import type { CallOptions } from './call-options.ts'
 
 const TRIES_MAX = 32
 const PAUSE_MS_MAX = 100
-/** The `fn` of an earlier update may hang. After this wait, or half of its timeout, an update tries out of turn. */
-const QUEUED_MS_MAX = 5_000
+/** `fn` may hang. After this time, the next update begins all the same. */
+const TURN_MS_MAX = 5_000
+const QUEUED_MS_MAX = 30_000
 
 /** The queue of one key. `lastEnds` has the end of the last update in each queue of its cache. */
 export interface UpdateQueue {
@@ -52,29 +52,31 @@ interface UpdateDeps {
 /** The place of one update in the queue of its key. */
 class Place {
   readonly #queue: UpdateQueue
-  #end: Promise<void> | undefined
-  #onEnd = (): void => {}
+  #onDone: (() => void) | undefined
 
   constructor(queue: UpdateQueue) {
     this.#queue = queue
   }
 
-  /** Returns the end of the update before this one, if it must wait for that. */
-  take(hasLost: boolean): Promise<void> | undefined {
+  /** Returns the end of the turn before this one, if the update must wait for that. */
+  take(clock: Clock, hasLost: boolean): Promise<void> | undefined {
     const { lastEnds, encodedKey } = this.#queue
     const before = lastEnds.get(encodedKey)
-    if (this.#end !== undefined || (before === undefined && !hasLost)) return undefined
-    this.#end = new Promise(resolve => {
-      this.#onEnd = resolve
+    if (this.#onDone !== undefined || (before === undefined && !hasLost)) return undefined
+    const done = new Promise<void>(resolve => {
+      this.#onDone = resolve
     })
-    lastEnds.set(encodedKey, this.#end)
+    // An update that gives up early keeps its place. Otherwise the next one would pass all before it.
+    const end = Promise.resolve(before).then(async () => {
+      await within(clock, TURN_MS_MAX, done)
+      if (lastEnds.get(encodedKey) === end) lastEnds.delete(encodedKey)
+    })
+    lastEnds.set(encodedKey, end)
     return before
   }
 
   leave(): void {
-    const { lastEnds, encodedKey } = this.#queue
-    if (lastEnds.get(encodedKey) === this.#end) lastEnds.delete(encodedKey)
-    this.#onEnd()
+    this.#onDone?.()
   }
 }
 
@@ -92,8 +94,8 @@ async function tryUntilWritten(
   const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
-    const turn = place.take(tries > 0)
-    if (turn !== undefined) await awaited(within(clock, queuedMsMax(leftMsUntil(endMs, clock, cache)), turn))
+    const turn = place.take(clock, tries > 0)
+    if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMsUntil(endMs, clock, cache)))
     // The second try comes without a pause, because one conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
     const entry = await steps.read(limits())
@@ -110,8 +112,14 @@ async function tryUntilWritten(
   throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
 }
 
-function queuedMsMax(leftMs = Number.POSITIVE_INFINITY): number {
-  return Math.min(QUEUED_MS_MAX, leftMs / 2)
+async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, waitMs = QUEUED_MS_MAX): Promise<void> {
+  const hasCome = turn.then(() => true)
+  if (await within(clock, waitMs, hasCome)) return
+  throw new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `An update of cache '${cache}' has waited ${Math.round(waitMs)} ms for earlier updates of its key, and nothing was changed. Make their functions faster, or use several keys.`,
+    { cache }
+  )
 }
 
 function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): number | undefined {

@@ -213,10 +213,23 @@ describe('update', () => {
     void cache.update('k', now => (now === undefined ? 'lost' : hang()))
     await t.run('100ms')
     const [patient, hurried] = [watch(t, cache.update('k', inc)), watch(t, cache.update('k', inc, { timeout: '1s' }))]
-    await t.run('1s')
-    expect([first.value, hurried.value, patient.state]).toEqual([1, 2, 'pending'])
+    await t.run('2s')
+    expect([first.value, hurried.error, patient.state]).toMatchObject([1, { code: 'ERR_MESH_TIMEOUT' }, 'pending'])
     await t.run('5s')
-    expect(patient.value).toBe(3)
+    expect(patient.value).toBe(2)
+  })
+
+  it('works off a long queue in turns, and refuses the updates that have waited for 30 s', async () => {
+    const t: Cluster = await withProducts(1, 1028)
+    const updates = times(40, () =>
+      watch(
+        t,
+        products(t, 0).update('k', now => t.sleep('990ms').then(() => inc(now)))
+      )
+    )
+    await t.run('35s')
+    const refused = times(8, () => ({ code: 'ERR_MESH_TIMEOUT', outcome: undefined }))
+    expect(updates.map(({ value, error }) => value ?? error)).toMatchObject([...times(32, i => i + 1), ...refused])
   })
 
   it('changes nothing if fn returns undefined, and returns the present value', async () => {
