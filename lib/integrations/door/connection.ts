@@ -21,8 +21,8 @@ export const PIECE_BYTES = 64 * 1024
 export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   /** The client has said goodbye. The connection ends behind the last reply. */
   readonly isOver: boolean
-  /** False if clients may send without reading. They notice that a door has closed only when a write fails. */
-  readonly isAlwaysAnswered: boolean
+  /** Clients may send without reading. They notice that a door has closed only when a write fails. */
+  readonly hasQuietCommands: boolean
   receive(piece: Buffer): void
   /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */
   next(): Command | undefined
@@ -39,6 +39,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   readonly #conversation: Conversation<Command, Reply>
   readonly #pipeline: Pipeline<Command, Reply>
   #isServing = false
+  #hasNewBytes = false
   #isFlushing = false
   #isUnreadable = false
   #isDoorClosing = false
@@ -51,6 +52,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     socket.on('data', piece => {
       if (this.#isEnding) return
       conversation.receive(piece)
+      this.#hasNewBytes = true
       // The next command waits for others. Then the rest stays in the socket.
       if (this.#isServing) socket.pause()
       else void this.#serve()
@@ -70,19 +72,24 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return this.#isDoorClosing || this.#isUnreadable || this.#conversation.isOver
   }
 
-  /**
-   * The client does not read as fast as it asks. If the door has cut it off, that lasts: it repeats its commands at the
-   * next door. If the client has ended the connection, the commands that were read still run.
-   */
+  /** The client does not read as fast as it asks. One that is cut off stays behind, because it repeats its commands elsewhere. */
   get isBehind(): boolean {
-    const socket = this.#socket
-    return socket.destroyed ? socket.errored === null : socket.writableLength > UNREAD_BYTES_MAX
+    return this.#socket.destroyed ? this.#isCutOff : this.#socket.writableLength > UNREAD_BYTES_MAX
+  }
+
+  /** The door has ended the connection. If the client has, the commands that were read still run. */
+  get #isCutOff(): boolean {
+    return this.#socket.destroyed && this.#socket.errored === null
   }
 
   async #serve(): Promise<void> {
     this.#isServing = true
     try {
-      await this.#pipeline.take(() => (this.#isEnding ? undefined : this.#conversation.next()))
+      // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
+      while (this.#hasNewBytes) {
+        this.#hasNewBytes = false
+        await this.#pipeline.take(() => (this.#isEnding ? undefined : this.#conversation.next()))
+      }
     } catch (error) {
       this.#isUnreadable = true
       this.#pipeline.push(this.#conversation.refusalOf(error))
@@ -134,7 +141,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     const isOver = this.#isEnding || this.#socket.readableEnded
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
-    if (this.#isDoorClosing && this.#conversation.isAlwaysAnswered) this.#socket.end()
+    if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()
   }
 }

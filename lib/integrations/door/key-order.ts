@@ -4,29 +4,32 @@
  *   INCR a ─▶ EXPIRE a        Four commands take two round trips,
  *   INCR b ─▶ EXPIRE b        and so do four hundred.
  *
- * A write runs alone with its key. Some reads of a key may run together.
+ * A write runs alone with its key. Reads of a key may run together.
  */
 import { randomInt } from 'node:crypto'
 
-/** Each read gets a copy of the value, all in one turn. Its size is not known before. */
-const READS_OF_KEY_MAX = 8
+/** Reads that fetch one value share a request. Each gets a copy, all in one turn. */
+const COPIES_MAX = 8
 
 export interface KeyUse {
   /** Their hashes. If two keys share one by chance, a command only waits longer than it has to. */
   readonly keys: readonly number[]
   readonly isWrite: boolean
+  /** The primary runs the command, so the value stays there. */
+  readonly isAtPrimary?: boolean
 }
 
-export class KeyOrder<User extends { readonly isWrite: boolean }> {
+export class KeyOrder<User extends { readonly use: KeyUse }> {
   /** For each key: its last write if there is one, and the reads behind it. */
   readonly #users = new Map<number, User[]>()
-  /** The keys of all users. */
+  /** The keys of all users. A command that lacks its key counts too. */
   size = 0
 
   /** Returns the earlier users that must end before this one begins. Some may have ended already. */
-  add(user: User, keys: readonly number[]): User[] {
+  add(user: User): User[] {
+    const { keys } = user.use
     const earlier: User[] = []
-    this.size += keys.length
+    this.size += Math.max(1, keys.length)
     for (const key of keys) {
       const users = this.#users.get(key)
       if (users === undefined) this.#users.set(key, [user])
@@ -37,9 +40,11 @@ export class KeyOrder<User extends { readonly isWrite: boolean }> {
   }
 
   #follow(users: User[], user: User): readonly User[] {
-    // Each older user ends before one of the last ones begins.
-    if (user.isWrite) return users.splice(0, users.length, user).slice(-READS_OF_KEY_MAX)
-    const before = users.at(-READS_OF_KEY_MAX) ?? (users[0]?.isWrite ? users[0] : undefined)
+    if (user.use.isWrite) return users.splice(0, users.length, user)
+    const write = users[0]?.use.isWrite ? users[0] : undefined
+    const copying = user.use.isAtPrimary ? [] : users.filter(({ use }) => !use.isAtPrimary)
+    // An earlier read has waited for the write already.
+    const before = copying.at(-COPIES_MAX) ?? write
     users.push(user)
     return before === undefined ? [] : [before]
   }

@@ -59,7 +59,7 @@ export interface Door extends AsyncDisposable {
   /** The path of the socket file, or host and port. */
   readonly address: string
   /**
-   * Answers the commands under way, begins no others, and ends all connections within 2 s. Call it before `mesh.leave()`,
+   * Answers the commands under way, reads no others, and ends all connections within 2 s. Call it before `mesh.leave()`,
    * so that clients look for another door.
    */
   close(): Promise<void>
@@ -67,7 +67,7 @@ export interface Door extends AsyncDisposable {
 
 export interface Client {
   /**
-   * Begins no more commands, and ends the connection after the last reply. Clients repeat an unanswered command at the
+   * Reads no more commands, and ends the connection after the last reply. Clients repeat an unanswered command at the
    * next door, so an `INCR` would count twice.
    */
   end(): void

@@ -11,12 +11,12 @@
 import { KeyOrder, type KeyUse } from './key-order.ts'
 import { Turns } from './turns.ts'
 
-/** At each of these limits, the next command waits until the pipeline is empty. A busy client may never get there by itself. */
-const COMMANDS_MAX = 1_024
-const KEYS_MAX = 16_384
+// At each of the next three limits, a command waits until the pipeline is empty.
+/** The size of a value is known only when it is here. More keys would hardly save time. */
+const KEYS_MAX = 256
 const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
-/** Commands that wait for each other. A door that closes has time for so many round trips. */
-const DEPTH_MAX = 32
+/** Commands that wait for each other. A door that closes needs time for so many round trips. */
+const DEPTH_MAX = 16
 /** Bytes of replies that wait for one before them. */
 const REPLIES_BYTES_MAX = 16 * 1024 ** 2
 
@@ -43,10 +43,13 @@ export interface Receiver<Reply> {
   send(reply: Reply): void
 }
 
+/** Such a step counts as a write, so it never runs again. */
+const NO_KEYS: KeyUse = { keys: [], isWrite: true }
+
 /** A command on its way through the pipeline, or a reply that needs none. */
 class Step<Command, Reply> {
   readonly command: Command | undefined
-  readonly isWrite: boolean
+  readonly use: KeyUse
   state: 'waiting' | 'due' | 'running' | 'done' = 'waiting'
   reply: Reply | undefined
   replyBytes = 0
@@ -56,9 +59,9 @@ class Step<Command, Reply> {
   /** The steps that wait for it. */
   readonly later: Step<Command, Reply>[] = []
 
-  constructor(command: Command | undefined, isWrite = true) {
+  constructor(command: Command | undefined, use = NO_KEYS) {
     this.command = command
-    this.isWrite = isWrite
+    this.use = use
   }
 }
 
@@ -142,20 +145,19 @@ export class Pipeline<Command, Reply> {
   }
 
   #add(command: Command, use: Use | undefined): Step<Command, Reply> {
-    const step = new Step<Command, Reply>(command, use?.isWrite)
+    const step = new Step<Command, Reply>(command, use)
     this.#steps.push(step)
     if (use === undefined) return step
     this.#order ??= new KeyOrder()
-    for (const earlier of this.#order.add(step, use.keys)) {
+    for (const earlier of this.#order.add(step)) {
       if (earlier.state === 'done') continue
       earlier.later.push(step)
       step.awaited++
       step.depth = Math.max(step.depth, earlier.depth + 1)
     }
     this.#commandBytes += use.bytes
-    const isLong = this.#steps.length >= COMMANDS_MAX || step.depth >= DEPTH_MAX
-    const isLarge = this.#order.size >= KEYS_MAX || this.#commandBytes >= COMMANDS_BYTES_MAX
-    this.#openGroup = isLong || isLarge ? undefined : use.group
+    const isFull = this.#order.size >= KEYS_MAX || this.#commandBytes >= COMMANDS_BYTES_MAX || step.depth >= DEPTH_MAX
+    this.#openGroup = isFull ? undefined : use.group
     return step
   }
 
@@ -177,7 +179,7 @@ export class Pipeline<Command, Reply> {
   /** A read whose reply finds no room runs again when it is the first step. */
   #end(step: Step<Command, Reply>, reply: Reply): void {
     const bytes = this.#runner.bytesIn(reply)
-    const isKept = step.isWrite || step === this.#steps[0] || this.#hasRoomFor(bytes)
+    const isKept = step.use.isWrite || step === this.#steps[0] || this.#hasRoomFor(bytes)
     step.state = isKept ? 'done' : 'due'
     if (!isKept) return
     step.reply = reply

@@ -6,7 +6,8 @@ import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 
 const PIECE_MS_MAX = 10
-const PIECE_ITEMS_MAX = 4_096
+/** All clients share the room for calls under way with the application. */
+const PIECE_ITEMS_MAX = 512
 
 /** The items that are wanted. Each of them may take a while to look at. */
 export async function chosenFrom<T>(
@@ -22,7 +23,7 @@ export async function chosenFrom<T>(
   return chosen
 }
 
-/** Does the work for some thousand items at a time. */
+/** Does the work for some hundred items at a time. */
 export async function inPieces<T, R>(
   items: readonly T[],
   work: (piece: readonly T[]) => Promise<readonly R[]>

@@ -6,9 +6,9 @@
  */
 import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { hashOf } from '../door/key-order.ts'
-import { runAll, type Use } from '../door/pipeline.ts'
+import type { Use } from '../door/pipeline.ts'
 import { inPieces } from '../door/turns.ts'
-import { bytesOf, isStructure, keyOf, tooLarge, VALUES_BYTES_MAX, valuesOf } from '../redis/keys.ts'
+import { bytesOf, isStructure, keyOf, valuesOf } from '../redis/keys.ts'
 import { refusalOf } from '../redis/replies.ts'
 import type { Database, StoredKey } from '../redis/session.ts'
 
@@ -59,8 +59,8 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
 )
 
 /**
- * Only commands with one name run together. Many clients send `noreply` by default, and their `delete lock` must follow
- * the `set` before it.
+ * Only commands with one name run together, and their keys change in any order. Many clients send `noreply` by default,
+ * and their `delete lock` must follow the `set` before it.
  */
 export function useOf([name = '', ...words]: Line, data?: Buffer): Use | undefined {
   const { kind } = COMMANDS.get(name) as Command
@@ -85,27 +85,11 @@ async function read(cache: Database, [, ...names]: Line): Promise<string> {
   return `${names.map((name, i) => textOf(name, { value: values[i] })).join('')}END`
 }
 
-/** `getMany` tells no versions. So each key gets a read of its own, until the values are too large together. */
+/** Only `getMany` can refuse values that are too large together, and only `getEntry` tells a version. */
 async function readWithTokens(cache: Database, [, ...names]: Line): Promise<string> {
-  const rest = names.values()
-  let text = ''
-  let failure: Error | undefined
-  await runAll<string, string | Error>(
-    {
-      run: async name => textOf(name, await cache.getEntry(keyIn(name))),
-      useOf: name => useOf(['gets', name]),
-      refusalOf,
-      bytesIn: found => (typeof found === 'string' ? found.length : 0)
-    },
-    () => (failure === undefined ? rest.next().value : undefined),
-    found => {
-      if (typeof found !== 'string') failure ??= found
-      else if (text.length + found.length > VALUES_BYTES_MAX) failure ??= tooLarge()
-      else text += found
-    }
-  )
-  if (failure !== undefined) throw failure
-  return `${text}END`
+  if (names.length > 1) await valuesOf(cache, names.map(bytesIn))
+  const textFor = async (name: string) => textOf(name, await cache.getEntry(keyIn(name)))
+  return `${(await inPieces(names, piece => Promise.all(piece.map(textFor)))).join('')}END`
 }
 
 /** The part of a reply for one key. */

@@ -23,7 +23,7 @@ interface Request {
 
 /** A reply has one character for each byte. It is empty if the client wants none. */
 export class MemcachedConversation implements Conversation<Request, string> {
-  readonly isAlwaysAnswered = false
+  readonly hasQuietCommands = true
   isOver = false
   readonly #cache: Database
   readonly #input = new Input()

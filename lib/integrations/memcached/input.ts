@@ -9,11 +9,11 @@ export class Input {
   #bytes = 0
   /** So many of the first pieces hold no end of a line, and they have so many bytes. */
   #lineless = { pieces: 0, bytes: 0 }
-  #skippedBytes = 0
+  #bytesToSkip = 0
 
   push(piece: Buffer): void {
-    const skipped = Math.min(piece.length, this.#skippedBytes)
-    this.#skippedBytes -= skipped
+    const skipped = Math.min(piece.length, this.#bytesToSkip)
+    this.#bytesToSkip -= skipped
     if (skipped < piece.length) this.#pieces.push(piece.subarray(skipped))
     this.#bytes += piece.length - skipped
   }
@@ -47,10 +47,10 @@ export class Input {
   skip(length: number): void {
     const here = Math.min(length, this.#bytes)
     this.block(here)
-    this.#skippedBytes = length - here
+    this.#bytesToSkip = length - here
   }
 
   get isSkipping(): boolean {
-    return this.#skippedBytes > 0
+    return this.#bytesToSkip > 0
   }
 }

@@ -1,9 +1,9 @@
 /**
- * `MULTI`: the commands until `EXEC` run in order. Commands of other clients may run in between, because the keys belong
+ * `MULTI`: the commands until `EXEC` run row by row. Commands of other clients may run in between, because the keys belong
  * to several members.
  *
- * Libraries send their "set many" as such a batch. So a row of commands with one name runs at once, like `MSET`. The next
- * name waits for all of them, so that `LPUSH queue job` follows `HSET job`.
+ * A row is made of commands with one name, and runs at once, like `MSET`. Libraries send their "set many" in this way. The
+ * next row waits for all of it, so that `LPUSH queue job` follows `HSET job`.
  */
 
 import { runAll } from '../door/pipeline.ts'
@@ -12,7 +12,7 @@ import { bytesIn, limited, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_
 import { callOn } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
-/** They belong to the row before them, because each write in it may have one. */
+/** Such a command stays in the row if it has the key of the command before it. */
 const EXPIRES = /^P?EXPIRE(AT)?$/
 
 export function begin(session: Session): Reply {
@@ -58,9 +58,10 @@ interface InRow {
 
 function* inRows(batch: readonly Request[]): Generator<InRow, undefined> {
   let row = ''
-  for (const request of batch) {
+  for (const [place, request] of batch.entries()) {
     const name = wordOf(request[0])
-    if (!EXPIRES.test(name)) row = name
+    const isInRow = EXPIRES.test(name) && batch[place - 1]?.[1]?.equals(request[1] as Buffer)
+    if (!isInRow) row = name
     yield { request, row }
   }
 }

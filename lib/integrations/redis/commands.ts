@@ -271,13 +271,13 @@ const ARGUMENT_OVERHEAD_BYTES = 64
 
 /** Undefined if the request must run alone. */
 export function useOf(request: Request, group = ''): Use | undefined {
-  const { keys: places, isWrite = false, isAlone } = COMMANDS.get(commandNameOf(request[0] as Buffer)) ?? {}
+  const { keys: places, isWrite = false, isAlone, run } = COMMANDS.get(commandNameOf(request[0] as Buffer)) ?? {}
   if (places === undefined || isAlone) return undefined
   const [first, last, step] = places
   const keys: number[] = []
   const end = last === -1 ? request.length - 1 : Math.min(last, request.length - 1)
   for (let i = first; i <= end; i += step) keys.push(hashOf(request[i] as Buffer))
-  return { keys, isWrite, group, bytes: bytesOfRequest(request) }
+  return { keys, isWrite, isAtPrimary: run === strings.change, group, bytes: bytesOfRequest(request) }
 }
 
 export function bytesOfRequest(request: Request): number {

@@ -27,7 +27,7 @@ export function serve(socket: Socket, databases: Databases, admit: () => void): 
 }
 
 class RedisConversation implements Conversation<Request, Reply> {
-  readonly isAlwaysAnswered = true
+  readonly hasQuietCommands = false
   readonly refusalOf = refusalOf
   readonly bytesIn = bytesIn
   readonly #session: Session

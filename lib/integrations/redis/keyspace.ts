@@ -1,13 +1,15 @@
 /** Commands about keys, whatever their values are. */
 
+import { runAll } from '../door/pipeline.ts'
 import { chosenFrom, inPieces, Turns } from '../door/turns.ts'
 import { matcherOf } from './glob.ts'
 import { keyOf, nameOf } from './keys.ts'
-import { OK, Refusal, type Reply } from './replies.ts'
+import { bytesIn, OK, Refusal, type Reply, refusalOf } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
 /** The keys in a reply to `KEYS`. */
 const NAMES_MAX = 2 ** 16
+const TYPE = Buffer.from('TYPE')
 
 export async function deleteKeys({ cache }: Session, [, ...names]: Request): Promise<Reply> {
   return countOf(await inPieces(names, piece => cache.deleteMany(piece.map(keyOf))))
@@ -35,17 +37,30 @@ export async function listKeys({ cache }: Session, [, pattern]: Request): Promis
 }
 
 /** `COUNT` is only a hint, and the cache chooses the size of a page itself. */
-export async function scan({ cache }: Session, [, cursor, ...options]: Request): Promise<Reply> {
+export async function scan(session: Session, [, cursor, ...options]: Request): Promise<Reply> {
   const from = cursorOf(cursor as Buffer)
   const { isWanted, type } = scanOptionsOf(options, { MATCH: 1, COUNT: 1, TYPE: 1 })
-  const page = await cache.scan(from)
+  const page = await session.cache.scan(from)
   const names = await chosenFrom(
     page.keys.map(nameOf).filter(name => name !== undefined),
     isWanted
   )
   if (type === undefined) return [String(page.cursor), names]
-  const types = await Promise.all(names.map(name => cache.apply(keyOf(name), 'TYPE')))
+  const types = await typesOf(session, names)
   return [String(page.cursor), names.filter((_, i) => types[i] === `${type}`.toLowerCase())]
+}
+
+/** Each value may have to be decoded, so they go through a pipeline like the commands of a client. */
+async function typesOf({ cache, useOf }: Session, names: readonly Buffer[]): Promise<readonly Reply[]> {
+  const rest = names.values()
+  const types: Reply[] = []
+  await runAll<Buffer, Reply>(
+    { run: name => cache.apply(keyOf(name), 'TYPE'), useOf: name => useOf([TYPE, name]), refusalOf, bytesIn },
+    () => rest.next().value,
+    type => types.push(type)
+  )
+  for (const type of types) if (type instanceof Refusal) throw type
+  return types
 }
 
 export function cursorOf(cursor: Buffer): number {

@@ -52,13 +52,14 @@ function piped(commands: readonly Command[], onRun?: (command: Command, running:
 it.each([
   ['two writes of each key', times(100, key => [write(key), write(key)]), [100, 100]],
   ['reads of one key', [write(1), ...times(20, () => read(1)), write(1)], [1, 8, 8, 4, 1]],
+  ['reads at the primary', [write(1), ...times(20, () => ({ ...read(1), isAtPrimary: true })), write(1)], [1, 20, 1]],
   ['a key that is named twice', [write(1, 1), read(1, 1)], [1, 1]],
   ['a command that runs alone', [read(1), read(2), { ...read(), isAlone: true }, read(3)], [2, 1, 1]],
   ['two groups', [write(1), write(2), { ...write(3), group: 'other' }], [2, 1]],
-  ['too many commands', times(1_500, key => read(key)), [1_024, 476]],
-  ['too many keys', times(5, key => read(...Array(4_096).fill(key))), [4, 1]],
+  ['too many commands', times(300, () => read()), [256, 44]],
+  ['too many keys', times(5, key => read(...Array(64).fill(key))), [4, 1]],
   ['too many bytes', times(5, key => ({ ...write(key), bytes: 4 * MB })), [4, 1]],
-  ['a chain that is too long', [...times(33, () => write(1)), write(2)], Array(34).fill(1)]
+  ['a chain that is too long', [...times(17, () => write(1)), write(2)], Array(18).fill(1)]
 ])('runs so many commands in each round trip: %s', async (_, commands, expected) => {
   const { running, sent, end } = piped(commands)
   const rounds: number[] = []
@@ -105,6 +106,7 @@ it('keeps the order of replies and of conflicting commands, however they end', a
       ...(dice.chance(writeShare) ? write : read)(dice.below(3), ...(dice.chance(0.2) ? [dice.below(3)] : [])),
       group: dice.chance(0.01) ? 'other' : '',
       isAlone: dice.chance(0.01),
+      isAtPrimary: dice.chance(0.3),
       isAtOnce: dice.chance(0.3),
       replyBytes: dice.chance(0.2) ? 9 * MB : 0
     }))

@@ -1,12 +1,16 @@
 /** How many calls of the cache a door makes at once. In a mesh of several processes, each such round is a round trip. */
 import { mkdtempSync } from 'node:fs'
-import { connect } from 'node:net'
+import { connect, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { Duplex } from 'node:stream'
 import { afterAll, afterEach, expect, it, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
+import { Connection } from '../../../../lib/integrations/door/connection.ts'
 import { Turns } from '../../../../lib/integrations/door/turns.ts'
+import { MemcachedConversation } from '../../../../lib/integrations/memcached/conversation.ts'
 import { memcachedDoor } from '../../../../lib/integrations/memcached.ts'
+import type { StoredKey } from '../../../../lib/integrations/redis/session.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-rounds-'))
@@ -48,12 +52,23 @@ it.each([
   ['a pipeline with two commands for each key', redis, each('INCR a#;EXPIRE a# 99;'), [20, 20]],
   ['a batch of one name', redis, `MULTI;${each('SETEX b# 99 x;')}EXEC;`, [20]],
   ['a batch that gives each key a time', redis, `MULTI;${each('HSET c# f x;EXPIRE c# 99;')}EXEC;`, [20, 20]],
-  ['a batch of several names', redis, 'MULTI;HSET job f x;LPUSH queue job;DEL lock;EXEC;', [1, 1, 1]],
+  ['a batch of several names', redis, 'MULTI;HSET job f x;LPUSH queue job;PEXPIRE lock 0;EXEC;', [1, 1, 1]],
   ['writes, and a delete behind them', memcached, `${each('set d# 0 0 1 noreply;x;')}delete lock;`, [20, 1]],
-  ['reads with tokens and a new time', memcached, `gats 99${each(' d#')};`, [20, 20]]
+  ['reads with tokens and a new time', memcached, `gats 99${each(' d#')};`, [20, 1, 20]]
 ])('%s', async (_, door, text, expected) => {
   const rounds = countRounds()
   const replies = await connect(door.address).end(text.replaceAll(';', '\r\n')).toArray()
   expect(replies.join('')).not.toMatch(/ERR/)
   expect(rounds).toEqual(expected)
+})
+
+it('runs the commands of all pieces that a socket emits in one turn', async () => {
+  const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })
+  const closed = new Promise(destroySoon => Object.assign(socket, { destroySoon }))
+  const cache = mesh.cache<unknown, StoredKey>('redis')
+  new Connection(socket as Socket, new MemcachedConversation(cache))
+  for (const key of ['first', 'last']) socket.emit('data', Buffer.from(`set ${key} 0 0 1\r\nx\r\n`))
+  socket.push(null)
+  await closed
+  expect(await cache.hasMany(['first', 'last'])).toEqual([true, true])
 })
