@@ -7,8 +7,9 @@ import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { Loads } from '../loading/loads.ts'
 import type { Partitions } from '../partition/partitions.ts'
+import type { PeerId } from '../ports/transport.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
-import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf } from '../rpc/messages.ts'
+import type { Change, ChangeAnswer, ChangeOf, ChangeResult, MessageOf, SignedChange } from '../rpc/messages.ts'
 import {
   ELAPSED_MS,
   type Expiry,
@@ -72,6 +73,16 @@ export interface ChangeRules {
   repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
   /** The key is being deleted, or made stale. */
   removing?(request: ChangeOf<'remove'>): void
+  /** The change can never write, so it may run again. The write log does not keep its reply. */
+  isRepeatable?(change: Change, reply: ChangeResult): boolean
+  readonly queue?: ChangeQueue
+}
+
+/** Puts changes of other members off until a later turn. */
+export interface ChangeQueue {
+  mustWait(peer: PeerId, change: Change): boolean
+  /** False if there is no room. */
+  add(peer: PeerId, signed: SignedChange, make: () => void): boolean
 }
 
 export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {

@@ -101,7 +101,7 @@ export class Outbox {
     const size = roughBytes(message)
     if (size > FRAME_BYTES_MAX) return undefined
     const queue = size > BULK_FROM_BYTES ? lanes.bulk : lanes.data
-    const needed = message.type === 'overloaded' || message.type === 'internalError' ? size - REFUSALS_BYTES_MAX : size
+    const needed = size - reservedBytesFor(message)
     if (queue.queuedBytes + needed > QUEUED_BYTES_MAX || this.#queuedBytes + needed > QUEUED_BYTES_TOTAL_MAX)
       return undefined
     const frame = this.#openFrame(queue, size)
@@ -111,6 +111,12 @@ export class Outbox {
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
     return frame.departure
+  }
+
+  /** True if the lanes of this peer have room for a message of any size. */
+  hasRoom(peer: PeerId): boolean {
+    const lanes = this.#lanes.get(peer)
+    return lanes === undefined || lanes.data.queuedBytes + lanes.bulk.queuedBytes + FRAME_BYTES_MAX <= QUEUED_BYTES_MAX
   }
 
   /** Sends a frame without messages, as a sign of life. It is not needed if another frame waits already. */
@@ -189,6 +195,12 @@ export class Outbox {
     queue.queuedBytes += bytes
     this.#queuedBytes += bytes
   }
+}
+
+/** A read is repeated if its reply finds no room. A change was made, so its reply may take a part of the reserve. */
+function reservedBytesFor({ type }: Message): number {
+  if (type === 'overloaded' || type === 'internalError') return REFUSALS_BYTES_MAX
+  return type === 'changed' || type === 'waiting' ? REFUSALS_BYTES_MAX / 2 : 0
 }
 
 /** The frame of a posted message. */

@@ -189,12 +189,15 @@ export class Server {
     try {
       return this.serve(peer, request, respond, hasWaited)
     } catch (error) {
-      const { type } = request
-      const complaint = { err: error, peer, type }
-      this.#deps.throttledLog.error(complaint, 'a request of another member failed inside cachemesh')
-      respond({ type: 'internalError', reason: `${(error as Error).name} while serving ${type}` })
+      respond(this.failure(peer, request.type, error))
       return undefined
     }
+  }
+
+  /** Logs the error of a handler, and returns the reply for its caller. */
+  failure(peer: PeerId, type: Request['type'], error: unknown): Reply {
+    this.#deps.throttledLog.error({ err: error, peer, type }, 'a request of another member failed inside cachemesh')
+    return { type: 'internalError', reason: `${(error as Error).name} while serving ${type}` }
   }
 
   /** If even this message finds no room, the caller waits until its deadline. */

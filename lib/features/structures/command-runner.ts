@@ -1,14 +1,16 @@
 /** Runs a command at the primary of its key: it reads the record, runs the pure function, and writes the result. */
 import { type Changes, type Made, only } from '../../primary/changes.ts'
-import type { ChangeOf, MessageOf } from '../../rpc/messages.ts'
+import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../rpc/messages.ts'
 import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import type { Context } from '../../topology/context.ts'
+import { type CommandQueue, SMALL_BYTES_MAX } from './command-queue.ts'
 import { LiveValues } from './live-values.ts'
 import { run, type Written } from './run.ts'
 
 export interface CommandRunnerDeps extends Pick<Context, 'meshClock' | 'random'> {
   readonly changes: Changes
+  readonly queue: Pick<CommandQueue, 'worked'>
 }
 
 export class CommandRunner {
@@ -21,14 +23,15 @@ export class CommandRunner {
 
   apply(request: ChangeOf<'apply'>): Made {
     const { namespace, key, command, arguments: given, bytesMax } = request
-    const { meshClock, random, changes } = this.#deps
+    const { meshClock, random, changes, queue } = this.#deps
     const found = changes.valueAt(request)
     // Clients compare times, and know only whole milliseconds.
     const wallOf = (ms: number): number => Math.round(meshClock.wallOf(ms))
     const live = found && this.#liveValues.take(found)
     const held = found && { bytes: found.bytes, expiresAt: wallOf(freshUntil(found)), live }
     const terms = { now: wallOf(meshClock.now()), bytesMax, random }
-    const { reply, refusal, change, live: after } = run(command, given, held, terms)
+    const { reply, refusal, change, live: after, workedBytes } = run(command, given, held, terms)
+    queue.worked(workedBytes)
     const replyFor = (effect: MessageOf<'applied'>['effect'], stamp: number) =>
       ({ type: 'applied', effect, stamp, reply, refusal }) as const
     if (change === undefined) {
@@ -59,4 +62,13 @@ export class CommandRunner {
     const newTtlMs = typeof lifetime === 'number' ? lifetime - meshClock.wallOf(nowMs) : ttlMs
     return bytes === found?.bytes ? expiryWithTtl(found, nowMs, newTtlMs, keep) : expiryFrom(nowMs, newTtlMs, keep)
   }
+}
+
+/**
+ * For a command that has changed nothing. The write log would keep the large reply of each read under way. Two commands
+ * return a value, and may write when they run again.
+ */
+export function isLargeRead(change: Change, result: ChangeResult): boolean {
+  if (change.type !== 'apply' || result.type !== 'applied') return false
+  return result.reply.length > SMALL_BYTES_MAX && change.command !== 'SET' && change.command !== 'GETEX'
 }

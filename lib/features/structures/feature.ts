@@ -11,12 +11,15 @@ import type { FeatureCalls } from '../../api/feature-calls.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
-import { CommandRunner } from './command-runner.ts'
+import { CommandQueue } from './command-queue.ts'
+import { CommandRunner, isLargeRead } from './command-runner.ts'
 import { applyOf, lostReply, refusedCommand } from './requests.ts'
 import { transact } from './transaction.ts'
 
-export function structures({ clock, meshClock, random, timeoutMs, primary, writeClient }: Modules): Feature {
-  const runner = new CommandRunner({ meshClock, random: random.fork('commands'), changes: primary.changes })
+export function structures(modules: Modules): Feature {
+  const { clock, meshClock, random, timeoutMs, primary, writeClient } = modules
+  const queue = new CommandQueue(modules)
+  const runner = new CommandRunner({ meshClock, random: random.fork('commands'), changes: primary.changes, queue })
   const caller = { clock, random: random.fork('transactions') }
   const apply: FeatureCalls['apply'] = async (definition, key, command, args) => {
     const request = applyOf(definition, key, command, args)
@@ -30,6 +33,10 @@ export function structures({ clock, meshClock, random, timeoutMs, primary, write
   }
   return {
     calls: { apply, transaction: (definition, key, work, steps) => transact(caller, { definition, key, work }, steps) },
-    changes: { make: change => (change.type === 'apply' ? runner.apply(change) : undefined) }
+    changes: {
+      make: change => (change.type === 'apply' ? runner.apply(change) : undefined),
+      isRepeatable: isLargeRead,
+      queue
+    }
   }
 }

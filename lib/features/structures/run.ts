@@ -8,7 +8,7 @@
 import { NO_BYTES } from '../../base/bytes.ts'
 import { isMeshError } from '../../base/errors.ts'
 import type { Edit } from '../../codec/edits.ts'
-import { grownBy, withRoom } from '../../codec/growing-value.ts'
+import { grownBy, memoryOf, withRoom } from '../../codec/growing-value.ts'
 import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../codec/values.ts'
 import { outcomeOf } from './commands.ts'
 import {
@@ -53,6 +53,8 @@ interface EncodedOutcome {
   readonly change?: undefined | 'delete' | Written
   /** The value for the next command. */
   readonly live?: LiveValue | undefined
+  /** The bytes that were decoded and encoded. */
+  readonly workedBytes: number
 }
 
 /** When the edits are half as long as the value, all of it is encoded again. */
@@ -66,6 +68,7 @@ class Before implements Held {
   readonly expiresAt: number
   readonly #bytes: Uint8Array
   live: LiveValue | undefined
+  decodedBytes = 0
 
   constructor({ bytes, expiresAt, live }: HeldBytes) {
     this.expiresAt = expiresAt
@@ -74,6 +77,7 @@ class Before implements Held {
   }
 
   get value(): unknown {
+    if (this.live === undefined) this.decodedBytes = this.#bytes.length
     this.live ??= { value: defaultCodec.decode(this.#bytes) }
     return this.live.value
   }
@@ -98,17 +102,23 @@ export function run(
     // A member with a higher limit may have written the value. It must still be able to shrink.
     const bytesMax = Math.max(terms.bytesMax, held?.bytes.length ?? 0)
     if (typeof after.change === 'object' && after.change.bytes.length > bytesMax) throw new Refusal(VALUE_TOO_LARGE)
-    return { reply: bytes, refusal: '', ...after }
+    const workedBytes = (before?.decodedBytes ?? 0) + bytes.length + newBytesIn(after.change, held)
+    return { reply: bytes, refusal: '', change: after.change, live: after.live, workedBytes }
   } catch (error) {
     // The bytes of a value may belong to the codec of an application, and a structure may be too large for any value.
     const isOfValue = isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')
     if (!(error instanceof Refusal) && !isOfValue) throw error
-    return {
-      reply: NO_BYTES,
-      refusal: error.message.slice(0, REFUSAL_LENGTH_MAX),
-      live: mayBeEdited ? undefined : before?.live
-    }
+    const refusal = error.message.slice(0, REFUSAL_LENGTH_MAX)
+    const live = mayBeEdited ? undefined : before?.live
+    return { reply: NO_BYTES, refusal, live, workedBytes: held?.bytes.length ?? 0 }
   }
+}
+
+/** A value that has grown in place is not copied. */
+function newBytesIn(change: EncodedOutcome['change'], held: HeldBytes | undefined): number {
+  if (typeof change !== 'object') return 0
+  const memory = memoryOf(change.bytes)
+  return memory !== undefined && held !== undefined && memory === memoryOf(held.bytes) ? 0 : change.bytes.length
 }
 
 /** The bytes after a command. */

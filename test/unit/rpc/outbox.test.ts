@@ -112,10 +112,13 @@ describe('an outbox', () => {
     expect(outbox.post('peer', 101, value(1024 ** 2))).toBeDefined()
   })
 
-  it('has room for refusals in a lane that is full', () => {
+  it('has room for replies to changes, and then for refusals, in a lane that is full', () => {
     const { transport, outbox } = setup()
     transport.full.add('peer/data')
     for (const message of [value(50_000), { type: 'absent' } as const]) while (outbox.post('peer', 1, message));
+    const changed = () => outbox.post('peer', 1, { type: 'changed', last: true, replies: [] })
+    expect(changed()).toBeDefined()
+    while (changed());
     expect(outbox.post('peer', 1, { type: 'overloaded' })).toBeDefined()
   })
 

@@ -1,0 +1,137 @@
+/**
+ * Commands of other members that wait at their primary (PROTOCOL Q10).
+ *
+ * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop this
+ * process for seconds, and their replies would not fit into the link.
+ *
+ *   command ─┬─ this turn has done enough work ────────────────┬─▶ queue of its sender ─▶ a later turn
+ *            ├─ its value is large, and the link has no room ──┤
+ *            ├─ a change of its key waits ─────────────────────┘
+ *            └─ otherwise ─▶ at once
+ *
+ * Work counts in bytes and not in time. So small commands wait only behind large ones, however slow the machine is.
+ */
+import { recordName } from '../../base/bytes.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { ChangeQueue } from '../../primary/changes.ts'
+import { changeBytes } from '../../rpc/frame.ts'
+import type { Change, SignedChange } from '../../rpc/messages.ts'
+import type { Store } from '../../store/store.ts'
+import type { Context } from '../../topology/context.ts'
+
+/** Decoding a sorted set of this size takes about 20 ms. */
+const TURN_BYTES_MAX = 512 * 1024
+/** Work on fewer bytes does not count. */
+export const SMALL_BYTES_MAX = 2 * 1024
+/** The changes of one peer that may wait. */
+const QUEUED_BYTES_MAX = 32 * 1024 ** 2
+const AGAIN_MS = 5
+
+export interface CommandQueueDeps extends Pick<Context, 'clock' | 'meshClock' | 'outbox' | 'topology'> {
+  readonly store: Pick<Store, 'valueInPlace'>
+}
+
+interface Waiting {
+  readonly name: string
+  readonly bytes: number
+  readonly make: () => void
+}
+
+class PeerQueue {
+  readonly #waiting: Waiting[] = []
+  readonly #lastOfKey = new Map<string, Waiting>()
+  #bytes = 0
+
+  get isEmpty(): boolean {
+    return this.#waiting.length === 0
+  }
+
+  has({ namespace, key }: Change): boolean {
+    return this.#lastOfKey.has(recordName(namespace, key))
+  }
+
+  add(signed: SignedChange, make: () => void): boolean {
+    if (this.#bytes >= QUEUED_BYTES_MAX) return false
+    const waiting = { name: recordName(signed.change.namespace, signed.change.key), bytes: changeBytes(signed), make }
+    this.#waiting.push(waiting)
+    this.#lastOfKey.set(waiting.name, waiting)
+    this.#bytes += waiting.bytes
+    return true
+  }
+
+  /** Returns the bytes of the change. */
+  makeFirst(): number {
+    const first = this.#waiting.shift() as Waiting
+    if (this.#lastOfKey.get(first.name) === first) this.#lastOfKey.delete(first.name)
+    this.#bytes -= first.bytes
+    first.make()
+    return first.bytes
+  }
+}
+
+export class CommandQueue implements ChangeQueue {
+  readonly #deps: CommandQueueDeps
+  readonly #queues = new Map<PeerId, PeerQueue>()
+  #workedBytes = 0
+  #isScheduled = false
+
+  constructor(deps: CommandQueueDeps) {
+    this.#deps = deps
+  }
+
+  /** A command has decoded, encoded or returned so many bytes. */
+  worked(bytes: number): void {
+    if (bytes <= SMALL_BYTES_MAX) return
+    this.#workedBytes += bytes
+    if (this.#isTurnOver) this.#schedule()
+  }
+
+  get #isTurnOver(): boolean {
+    return this.#workedBytes >= TURN_BYTES_MAX
+  }
+
+  mustWait(peer: PeerId, change: Change): boolean {
+    if (this.#queues.size > 0 && this.#queues.get(peer)?.has(change)) return true
+    if (change.type !== 'apply') return false
+    return this.#isTurnOver || (!this.#deps.outbox.hasRoom(peer) && this.#isLarge(change))
+  }
+
+  #isLarge({ namespace, key }: Change): boolean {
+    const { store, meshClock } = this.#deps
+    return (store.valueInPlace(namespace, key, meshClock.now())?.bytes.length ?? 0) > SMALL_BYTES_MAX
+  }
+
+  add(peer: PeerId, signed: SignedChange, make: () => void): boolean {
+    const queue = this.#queues.get(peer) ?? new PeerQueue()
+    this.#queues.set(peer, queue)
+    this.#schedule()
+    return queue.add(signed, make)
+  }
+
+  #schedule(isBlocked = false): void {
+    if (this.#isScheduled) return
+    this.#isScheduled = true
+    if (isBlocked) this.#deps.clock.after(AGAIN_MS, () => this.#nextTurn())
+    else this.#deps.clock.defer(() => this.#nextTurn())
+  }
+
+  #nextTurn(): void {
+    const { outbox, topology } = this.#deps
+    this.#workedBytes = 0
+    // A peer goes to the end of the map after each change, so the loop comes to it again.
+    for (const [peer, queue] of this.#queues) {
+      // After a stall, another member may be primary (PROTOCOL M6).
+      if (this.#isTurnOver || !topology.isCertain()) break
+      if (!outbox.hasRoom(peer)) continue
+      this.#queues.delete(peer)
+      const bytes = queue.makeFirst()
+      this.#workedBytes += bytes
+      if (!queue.isEmpty) this.#queues.set(peer, queue)
+    }
+    const isBlocked = !this.#isTurnOver
+    // New requests get a share of their own. So their small commands pass the queue.
+    this.#workedBytes = 0
+    this.#isScheduled = false
+    if (this.#queues.size > 0) this.#schedule(isBlocked)
+  }
+}

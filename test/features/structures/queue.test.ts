@@ -1,0 +1,74 @@
+/** Many commands on large values of another member (PROTOCOL Q10). */
+import { afterEach, expect, it, vi } from 'vitest'
+import { CommandRunner } from '../../../lib/features/structures/command-runner.ts'
+import { WriteLog } from '../../../lib/partition/write-log.ts'
+import { keysOf, products, times, watch, withProducts } from '../../scenario/story.ts'
+
+const LARGE = Buffer.alloc(600_000, 'x')
+
+afterEach(() => vi.restoreAllMocks())
+
+/** Member 0 asks, and member 1 has a large value. */
+async function start() {
+  const t = await withProducts(2, 1, { backups: 0 })
+  const [large, small] = keysOf(t, 1, 2) as [string, string]
+  const cache = products(t, 0)
+  await t.until(cache.set(large, LARGE))
+  const readOften = () =>
+    times(80, () =>
+      watch(
+        t,
+        cache.apply(large, 'GET').then(value => value?.length)
+      )
+    )
+  return { t, cache, large, small, readOften }
+}
+
+it('the primary ends its turn after a large command, and keeps the order of a key', async () => {
+  const { t, cache, large, small } = await start()
+  const { apply } = CommandRunner.prototype
+  const events: string[] = []
+  vi.spyOn(CommandRunner.prototype, 'apply').mockImplementation(function (this: CommandRunner, request) {
+    events.push(request.command)
+    queueMicrotask(() => events.at(-1) === '|' || events.push('|'))
+    return apply.call(this, request)
+  })
+  const counts = times(2, () => cache.apply(small, 'INCR'))
+  const appends = times(3, () => cache.apply(large, 'APPEND', 'y'))
+  await t.until(Promise.all([...counts, ...appends, cache.set(large, 'last')]))
+  expect(events.join(' ')).toBe('INCR INCR APPEND | APPEND | APPEND |')
+  expect(await t.until(cache.get(large))).toBe('last')
+})
+
+it('large replies wait for room in the link, and a small command passes them', async () => {
+  const { t, cache, small, readOften } = await start()
+  t.network.faults.bytesPerSecond = 30e6
+  const reads = readOften()
+  await t.run('100ms')
+  const count = watch(t, cache.apply(small, 'INCR'))
+  await t.run('100ms')
+  expect([count.value, reads.at(-1)?.state]).toEqual([1, 'pending'])
+  await t.run('5s')
+  expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(80, () => LARGE.length))
+})
+
+it('a command that waits when its link is lost is made once', async () => {
+  const { t, cache, large, readOften } = await start()
+  t.network.faults.bytesPerSecond = 30e6
+  readOften()
+  const append = watch(t, cache.apply(large, 'APPEND', 'y'))
+  await t.run('100ms')
+  t.disconnect(0, 1)
+  await t.run('5s')
+  expect(append.value).toBe(LARGE.length + 1)
+  expect(await t.until(cache.apply(large, 'APPEND', ''))).toBe(LARGE.length + 1)
+})
+
+it('the write log keeps a large reply only if its command might write when it runs again', async () => {
+  const { t, cache, large } = await start()
+  const remember = vi.spyOn(WriteLog.prototype, 'remember')
+  await t.until(cache.apply(large, 'GET'))
+  expect(remember.mock.calls.length).toBe(0)
+  await t.until(cache.apply(large, 'SET', 'new', 'NX', 'GET'))
+  expect(remember.mock.calls.length).toBe(1)
+})
