@@ -6,12 +6,12 @@
  *      └─ queue or pause ◀──┘
  *
  * Only one of many callers succeeds in each round. So after a conflict, the updates of a key in this process take turns,
- * and new ones join them. Without a conflict there is no queue, because updates that write nothing can run together.
+ * and new ones join them. Updates that write nothing can run together, so the first of them closes the queue to new ones.
  *
  * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
  * again. After 32 tries the call fails, because a key with so many writers needs another design.
  */
-import { awaited, pause, within } from '../base/async.ts'
+import { awaited, orAborted, pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
@@ -59,7 +59,7 @@ class Place {
   }
 
   /** Returns the end of the turn before this one, if the update must wait for that. */
-  take(clock: Clock, hasLost: boolean): Promise<void> | undefined {
+  take(clock: Clock, hasLost: boolean, endMs = Number.POSITIVE_INFINITY): Promise<void> | undefined {
     const { lastEnds, encodedKey } = this.#queue
     const before = lastEnds.get(encodedKey)
     if (this.#onDone !== undefined || (before === undefined && !hasLost)) return undefined
@@ -68,11 +68,16 @@ class Place {
     })
     // An update that gives up early keeps its place. Otherwise the next one would pass all before it.
     const end = Promise.resolve(before).then(async () => {
-      await within(clock, TURN_MS_MAX, done)
+      await within(clock, Math.max(0, Math.min(TURN_MS_MAX, endMs - clock.monotonic())), done)
       if (lastEnds.get(encodedKey) === end) lastEnds.delete(encodedKey)
     })
     lastEnds.set(encodedKey, end)
     return before
+  }
+
+  /** New updates no longer join the queue. Those in it keep their order. */
+  closeQueue(): void {
+    if (this.#onDone !== undefined) this.#queue.lastEnds.delete(this.#queue.encodedKey)
   }
 
   leave(): void {
@@ -82,7 +87,7 @@ class Place {
 
 export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unknown> {
   const place = new Place(terms.steps.queue)
-  return tryUntilWritten(deps, terms, place).finally(() => place.leave())
+  return orAborted(terms.signal, () => tryUntilWritten(deps, terms, place)).finally(() => place.leave())
 }
 
 async function tryUntilWritten(
@@ -94,7 +99,8 @@ async function tryUntilWritten(
   const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
-    const turn = place.take(clock, tries > 0)
+    signal?.throwIfAborted()
+    const turn = place.take(clock, tries > 0, endMs)
     if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMsUntil(endMs, clock, cache)))
     // The second try comes without a pause, because one conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
@@ -102,7 +108,10 @@ async function tryUntilWritten(
     isAlwaysLoaded &&= entry?.from === 'load'
     const next = await fn(entry?.value)
     signal?.throwIfAborted()
-    if (next === undefined) return entry?.value
+    if (next === undefined) {
+      place.closeQueue()
+      return entry?.value
+    }
     const version = await steps.compareAndSet(entry?.version ?? null, next, limits())
     if (version !== false) return next
   }

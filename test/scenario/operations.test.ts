@@ -219,6 +219,22 @@ describe('update', () => {
     expect(patient.value).toBe(2)
   })
 
+  it('ends the queue when updates write nothing any more', async () => {
+    const t: Cluster = await withProducts(1, 1029)
+    const update = (next?: number) =>
+      watch(
+        t,
+        products(t, 0).update('k', () => t.sleep('20ms').then(() => next))
+      )
+    const updates = [update(1), update(2)]
+    for (let i = 0; i < 100; i++) {
+      await t.run('10ms')
+      updates.push(update())
+    }
+    await t.run('30ms')
+    expect(updates.filter(({ state }) => state !== 'fulfilled')).toEqual([])
+  })
+
   it('works off a long queue in turns, and refuses the updates that have waited for 30 s', async () => {
     const t: Cluster = await withProducts(1, 1028)
     const updates = times(40, () =>
