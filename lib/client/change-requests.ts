@@ -44,7 +44,7 @@ export class ChangeRequests {
 
   constructor(deps: ChangeRequestsDeps) {
     this.#deps = deps
-    // A read after a write must not overtake it, even if nobody has waited for the write.
+    // A read after a write must not leave before it, even if nobody has waited for the write.
     deps.client.beforeRequest = peer => {
       const open = this.#open.get(peer)
       if (open !== undefined) this.#send(open)

@@ -33,8 +33,12 @@ const BULK_FROM_BYTES = 56 * 1024
 const QUEUED_BYTES_MAX = 32 * 1024 * 1024
 /** Bytes that may wait for all peers together. Without this limit many slow readers could take 32 MiB each. */
 const QUEUED_BYTES_TOTAL_MAX = 128 * 1024 * 1024
-/** Beyond both limits, there is this much room for refusals. Without a reply, a transfer would wait for minutes. */
-const REFUSALS_BYTES_MAX = 1024 * 1024
+/** With so many bytes of answers to changes on their way to a peer, the next large one should wait. */
+const ANSWERS_BYTES_MAX = 4 * 1024 * 1024
+/** Beyond both limits, there is this much room for these answers. A read is repeated, but a change was made. */
+const ANSWERS_RESERVE_BYTES = ANSWERS_BYTES_MAX + FRAME_BYTES_MAX
+/** Beyond that, there is room for refusals. Without a reply, a transfer would wait for minutes. */
+const REFUSALS_RESERVE_BYTES = ANSWERS_RESERVE_BYTES + 1024 * 1024
 /** For the header of a frame and its first message. */
 const HEADER_ROOM_BYTES = 64
 /** Most frames fit into memory of this size. */
@@ -52,6 +56,8 @@ export interface OutboxDeps {
 export class Outbox {
   /** The hash of this member's view. Each frame carries it, and a difference starts a view sync (PROTOCOL M3). */
   viewHash = 0
+  /** The bytes of answers that are posted when the backups have their changes. */
+  heldAnswerBytes = 0
   readonly #deps: OutboxDeps
   readonly #lanes = new Map<PeerId, PeerLanes>()
   /** Each member has its own. Simulated members write at the same moment, and would use up a common one. */
@@ -108,15 +114,20 @@ export class Outbox {
     const before = frame.builder.bytes
     frame.builder.add(call, message)
     this.#countQueued(queue, frame.builder.bytes - before)
+    if (message.type === 'changed') {
+      frame.answerBytes += size
+      queue.answerBytes += size
+    }
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
     return frame.departure
   }
 
-  /** True if the lanes of this peer have room for a message of any size. */
-  hasRoom(peer: PeerId): boolean {
+  /** True if an answer of any size would find room. Other messages cannot take that. */
+  hasRoomForAnswer(peer: PeerId): boolean {
     const lanes = this.#lanes.get(peer)
-    return lanes === undefined || lanes.data.queuedBytes + lanes.bulk.queuedBytes + FRAME_BYTES_MAX <= QUEUED_BYTES_MAX
+    const bytes = this.heldAnswerBytes + (lanes === undefined ? 0 : lanes.data.answerBytes + lanes.bulk.answerBytes)
+    return bytes < ANSWERS_BYTES_MAX && this.#queuedBytes <= QUEUED_BYTES_TOTAL_MAX
   }
 
   /** Sends a frame without messages, as a sign of life. It is not needed if another frame waits already. */
@@ -165,6 +176,7 @@ export class Outbox {
         return
       }
       queue.frames.shift()
+      queue.answerBytes -= frame.answerBytes
       this.#countQueued(queue, -bytes.length)
       this.#deps.stats.framesSentTotal++
       frame.departure.sent = true
@@ -179,7 +191,11 @@ export class Outbox {
     // The first frame of a blocked lane was offered to the transport and not taken, so it may still grow.
     const hasRoom = last !== undefined && last.builder.bytes + size <= SHARED_FRAME_BYTES_MAX
     if (hasRoom && last.builder.version === queue.version) return last
-    const frame = { builder: new FrameBuilder(this.#memoryFor(size), queue.version), departure: { sent: false } }
+    const frame = {
+      builder: new FrameBuilder(this.#memoryFor(size), queue.version),
+      departure: { sent: false },
+      answerBytes: 0
+    }
     queue.frames.push(frame)
     this.#countQueued(queue, frame.builder.bytes)
     return frame
@@ -197,10 +213,9 @@ export class Outbox {
   }
 }
 
-/** A read is repeated if its reply finds no room. A change was made, so its reply may take a part of the reserve. */
 function reservedBytesFor({ type }: Message): number {
-  if (type === 'overloaded' || type === 'internalError') return REFUSALS_BYTES_MAX
-  return type === 'changed' || type === 'waiting' ? REFUSALS_BYTES_MAX / 2 : 0
+  if (type === 'overloaded' || type === 'internalError') return REFUSALS_RESERVE_BYTES
+  return type === 'changed' || type === 'waiting' ? ANSWERS_RESERVE_BYTES : 0
 }
 
 /** The frame of a posted message. */
@@ -213,6 +228,7 @@ interface OutgoingFrame {
   readonly builder: FrameBuilder
   /** A call may refer to this for as long as a load takes. So it must not hold the memory of the frame. */
   readonly departure: { sent: boolean }
+  answerBytes: number
 }
 
 /** The frames that wait in one lane of a peer. */
@@ -220,6 +236,7 @@ class LaneQueue {
   readonly frames: OutgoingFrame[] = []
   version = WIRE_VERSION_MIN
   queuedBytes = 0
+  answerBytes = 0
   /** The transport took no more, until `drained`. */
   isBlocked = false
 }

@@ -101,7 +101,7 @@ export class Server {
       if (last !== undefined) return
       if (reply.type !== 'waiting' && !('last' in reply && !reply.last)) last = reply
       if (last !== undefined) open.delete(call)
-      if (!this.#deps.outbox.post(peer, call, reply)) this.#refuse(peer, call, reply.type === 'changed')
+      if (!this.#deps.outbox.post(peer, call, reply)) this.#refuse(peer, call, request.type === 'change')
     }
     const isTraced = this.#traceparents.size > 0
     const withdraw = isTraced ? this.#inTrace(peer, call, request, respond) : this.#guarded(peer, request, respond)
@@ -201,10 +201,10 @@ export class Server {
   }
 
   /** If even this message finds no room, the caller waits until its deadline. */
-  #refuse(peer: PeerId, call: number, hasChanged = false): void {
+  #refuse(peer: PeerId, call: number, mayHaveChanged = false): void {
     this.#deps.stats.requestsOverloadedTotal++
     // After `overloaded`, the caller would take its changes for not made.
-    const reply = hasChanged ? ({ type: 'internalError', reason: 'no room for the answer' } as const) : OVERLOADED
+    const reply = mayHaveChanged ? ({ type: 'internalError', reason: 'no room for the answer' } as const) : OVERLOADED
     this.#deps.outbox.post(peer, call, reply)
   }
 }

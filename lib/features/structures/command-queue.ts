@@ -4,18 +4,18 @@
  * A request may bring hundreds of commands, and each may decode or return a large value. In one turn they would stop this
  * process for seconds, and their replies would not fit into the link.
  *
- *   command ─┬─ this turn has done enough work ────────────────┬─▶ queue of its sender ─▶ a later turn
- *            ├─ its value is large, and the link has no room ──┤
- *            ├─ a change of its key waits ─────────────────────┘
+ *   command ─┬─ it is heavy, and this turn has done enough work ─┬─▶ queue of its sender ─▶ a later turn
+ *            ├─ it is heavy, and earlier replies have not left ──┤
+ *            ├─ a change of its key waits ───────────────────────┘
  *            └─ otherwise ─▶ at once
  *
- * Work counts in bytes and not in time. So small commands wait only behind large ones, however slow the machine is.
+ * Work counts in bytes and not in time. So commands wait only in a burst, however slow the machine is.
  */
 import { recordName } from '../../base/bytes.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { ChangeQueue } from '../../primary/changes.ts'
 import { changeBytes } from '../../rpc/frame.ts'
-import type { Change, SignedChange } from '../../rpc/messages.ts'
+import type { Change, ChangeOf, SignedChange } from '../../rpc/messages.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 
@@ -26,6 +26,8 @@ export const SMALL_BYTES_MAX = 2 * 1024
 /** The changes of one peer that may wait. */
 const QUEUED_BYTES_MAX = 32 * 1024 ** 2
 const AGAIN_MS = 5
+/** These commands can make a large value or reply of a small value. */
+const ENLARGES = /^SET(BIT|RANGE)$|RAND/
 
 export interface CommandQueueDeps extends Pick<Context, 'clock' | 'meshClock' | 'outbox' | 'topology'> {
   readonly store: Pick<Store, 'valueInPlace'>
@@ -83,7 +85,7 @@ export class CommandQueue implements ChangeQueue {
   worked(bytes: number): void {
     if (bytes <= SMALL_BYTES_MAX) return
     this.#workedBytes += bytes
-    if (this.#isTurnOver) this.#schedule()
+    this.#schedule()
   }
 
   get #isTurnOver(): boolean {
@@ -93,10 +95,11 @@ export class CommandQueue implements ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean {
     if (this.#queues.size > 0 && this.#queues.get(peer)?.has(change)) return true
     if (change.type !== 'apply') return false
-    return this.#isTurnOver || (!this.#deps.outbox.hasRoom(peer) && this.#isLarge(change))
+    return (this.#isTurnOver || !this.#deps.outbox.hasRoomForAnswer(peer)) && this.#isHeavy(change)
   }
 
-  #isLarge({ namespace, key }: Change): boolean {
+  #isHeavy({ namespace, key, command }: ChangeOf<'apply'>): boolean {
+    if (ENLARGES.test(command)) return true
     const { store, meshClock } = this.#deps
     return (store.valueInPlace(namespace, key, meshClock.now())?.bytes.length ?? 0) > SMALL_BYTES_MAX
   }
@@ -122,14 +125,14 @@ export class CommandQueue implements ChangeQueue {
     for (const [peer, queue] of this.#queues) {
       // After a stall, another member may be primary (PROTOCOL M6).
       if (this.#isTurnOver || !topology.isCertain()) break
-      if (!outbox.hasRoom(peer)) continue
+      if (!outbox.hasRoomForAnswer(peer)) continue
       this.#queues.delete(peer)
       const bytes = queue.makeFirst()
       this.#workedBytes += bytes
       if (!queue.isEmpty) this.#queues.set(peer, queue)
     }
     const isBlocked = !this.#isTurnOver
-    // New requests get a share of their own. So their small commands pass the queue.
+    // New requests get a share of their own. So a single command need not wait for a long queue.
     this.#workedBytes = 0
     this.#isScheduled = false
     if (this.#queues.size > 0) this.#schedule(isBlocked)

@@ -15,7 +15,7 @@ async function start() {
   const cache = products(t, 0)
   await t.until(cache.set(large, LARGE))
   const readOften = () =>
-    times(80, () =>
+    times(100, () =>
       watch(
         t,
         cache.apply(large, 'GET').then(value => value?.length)
@@ -44,12 +44,11 @@ it('large replies wait for room in the link, and a small command passes them', a
   const { t, cache, small, readOften } = await start()
   t.network.faults.bytesPerSecond = 30e6
   const reads = readOften()
-  await t.run('100ms')
   const count = watch(t, cache.apply(small, 'INCR'))
   await t.run('100ms')
   expect([count.value, reads.at(-1)?.state]).toEqual([1, 'pending'])
   await t.run('5s')
-  expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(80, () => LARGE.length))
+  expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(100, () => LARGE.length))
 })
 
 it('a command that waits when its link is lost is made once', async () => {
@@ -71,4 +70,26 @@ it('the write log keeps a large reply only if its command might write when it ru
   expect(remember.mock.calls.length).toBe(0)
   await t.until(cache.apply(large, 'SET', 'new', 'NX', 'GET'))
   expect(remember.mock.calls.length).toBe(1)
+})
+
+it('replies that wait for the backup find room too', async () => {
+  const t = await withProducts(3, 1, {}, { options: index => ({ weight: Math.min(index, 1), memory: '400mb' }) })
+  const [cache, keys] = [products(t, 0), keysOf(t, 1, 100)]
+  await t.until(cache.setMany(keys.map(key => [key, LARGE])))
+  await t.run('1s')
+  t.network.faults.bytesPerSecond = 30e6
+  const taken = await t.until(Promise.all(keys.map(key => cache.apply(key, 'GETDEL').then(value => value?.length))))
+  expect(taken).toEqual(keys.map(() => LARGE.length))
+})
+
+it('a command does not wait for the large replies to reads', async () => {
+  const { t, cache, large } = await start()
+  t.network.faults.bytesPerSecond = 10e6
+  for (let i = 0; i < 60; i++) {
+    watch(t, cache.get(large))
+    await t.run('1ms')
+  }
+  const append = watch(t, cache.apply(large, 'APPEND', 'y'))
+  await t.run('100ms')
+  expect(append.value).toBe(LARGE.length + 1)
 })
