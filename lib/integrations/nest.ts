@@ -151,9 +151,7 @@ export class MeshCacheManager implements Cache {
     this.#write('set', { key, value }, value, () => this.#put(key, value, ttl))
 
   mset = <T>(list: { key: string; value: T; ttl?: number }[]): Promise<{ key: string; value: T; ttl?: number }[]> =>
-    this.#write('mset', { list }, list, () =>
-      Promise.all(list.map(({ key, value, ttl }) => this.#put(key, value, ttl)))
-    )
+    this.#write('mset', { list }, list, () => this.#putAll(list))
 
   del = (key: string): Promise<boolean> => this.#write('del', { key }, true, () => this.#cache.delete(shortKey(key)))
 
@@ -251,6 +249,16 @@ export class MeshCacheManager implements Cache {
   #put(key: string, value: unknown, ttl: number | undefined): Promise<unknown> {
     if (value === undefined) return this.#cache.delete(shortKey(key))
     return this.#cache.set(shortKey(key), value, { ttl: this.#ttlOf(ttl, value) })
+  }
+
+  /** The last entry of a key counts. */
+  #putAll(list: readonly { key: string; value: unknown; ttl?: number }[]): Promise<unknown> {
+    const entries = [...new Map(list.map(entry => [shortKey(entry.key), entry]))]
+    const written = entries.filter(([, { value }]) => value !== undefined)
+    return Promise.all([
+      this.#cache.setMany(written.map(([key, { value, ttl }]) => [key, value, { ttl: this.#ttlOf(ttl, value) }])),
+      this.#cache.deleteMany(entries.filter(([, { value }]) => value === undefined).map(([key]) => key))
+    ])
   }
 
   #ttlOf(ttl: Ttl, value: unknown): Duration | 'forever' {

@@ -73,6 +73,10 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     },
     setItem,
     setItemRaw: setItem,
+    setItems: async given => {
+      await (await open()).items.setMany(given.map(item => [shortKey(item.key), item.value, lifetimeOf(item.options)]))
+      for (const { key } of given) await tell('update', key)
+    },
     removeItem: async key => {
       await (await open()).items.delete(shortKey(key))
       await tell('remove', key)
