@@ -21,12 +21,13 @@ import { prefixWithLength } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
 import type { Stats } from '../observe/stats.ts'
 
-export const TOMBSTONES_MAX = { prefix: 1_024, tag: 32_768 } as const
-/** All tombstones must fit into one message. The limits are reached only with very long prefixes or names. */
+/** For prefixes, and as many for tags. */
+export const TOMBSTONES_MAX = 32_768
+/** All tombstones must fit into one message. With long prefixes or names, these limits come first. */
 const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
 /** The bytes of a tombstone in a message, besides its texts. */
 const OVERHEAD_BYTES = 32
-type Scope = keyof typeof TOMBSTONES_MAX
+type Scope = keyof typeof BYTES_MAX
 type Measure = 'size' | 'bytes'
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_MAX = 1_024
@@ -156,7 +157,7 @@ export class RangeTombstones {
     const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
     const added = this.#store(scope, tombstone)
     while (this.#sumOf(scope, 'bytes') > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
-    while (this.#sumOf(scope, 'size') > TOMBSTONES_MAX[scope]) added.push(...this.#widenOldest(scope, 'size'))
+    while (this.#sumOf(scope, 'size') > TOMBSTONES_MAX) added.push(...this.#widenOldest(scope, 'size'))
     this.#addedTotal += added.length
     this.#latest.push(...added)
     if (this.#latest.length > 2 * LATEST_MAX) this.#latest = this.#latest.slice(-LATEST_MAX)

@@ -19,7 +19,7 @@ function record(key: string, stamp: number, namespace = 'n'): StoredRecord {
 }
 
 /** More tombstones than this are not remembered one by one. */
-const PREFIXES_MAX = 1_024
+const PREFIXES_MAX = 32_768
 
 const tombstone = (text: string, stamp: number, over: { namespace?: string; atMs?: number } = {}) => ({
   kind: 'prefix' as const,
@@ -96,7 +96,7 @@ describe('a range tombstone', () => {
     for (let i = 0; i < PREFIXES_MAX; i++) store.addRangeTombstone(tombstone(`s${i}`, 10 + i))
     const { tombstones } = store.rangeTombstonesSince()
     expect([tombstones.length, stats.rangeTombstonesFoldedTotal, store.size]).toEqual([PREFIXES_MAX, 0, 1])
-    store.addRangeTombstone(tombstone('s9999', 5_000))
+    store.addRangeTombstone(tombstone('s99999', 50_000))
     expect(store.rangeTombstonesSince().tombstones.length).toBe(PREFIXES_MAX)
     expect(stats.rangeTombstonesFoldedTotal).toBe(2)
     expect(store.rangeTombstonesSince().tombstones).toContainEqual(tombstone('', 11))
@@ -105,9 +105,11 @@ describe('a range tombstone', () => {
   })
 
   it('is dropped if there are too many for whole caches, the oldest first, and this is counted', () => {
-    for (let i = 0; i <= PREFIXES_MAX; i++) store.addRangeTombstone(tombstone('', 10 + i, { namespace: `n${i}` }))
+    // With such a name, a tombstone has 2 KB.
+    const nameOf = (i: number): string => `n${i}`.padEnd(2_016)
+    for (let i = 0; i <= 1_024; i++) store.addRangeTombstone(tombstone('', 10 + i, { namespace: nameOf(i) }))
     const { tombstones } = store.rangeTombstonesSince()
-    expect([tombstones.length, stats.rangeTombstonesFoldedTotal]).toEqual([PREFIXES_MAX, 1])
-    expect(tombstones.some(({ namespace }) => namespace === 'n0')).toBe(false)
+    expect([tombstones.length, stats.rangeTombstonesFoldedTotal]).toEqual([1_024, 1])
+    expect(tombstones.some(({ namespace }) => namespace === nameOf(0))).toBe(false)
   })
 })
