@@ -55,11 +55,15 @@ export class ValueRoom {
 
   take(bytes: Uint8Array): boolean {
     this.#bytes += bytes.length
-    return this.#bytes <= this.#bytesMax
+    return !this.isOver
+  }
+
+  get isOver(): boolean {
+    return this.#bytes > this.#bytesMax
   }
 
   check(cache: string): void {
-    if (this.#bytes <= this.#bytesMax) return
+    if (!this.isOver) return
     throw new MeshError(
       'ERR_MESH_VALUE_TOO_LARGE',
       `The values of one getMany of cache '${cache}' have more than ${this.#bytesMax} bytes together. Ask for fewer keys, or raise maxBytes.`,
@@ -232,10 +236,13 @@ export class ReadMany {
       const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys, needsBytes }, terms, reply => {
         // The next request needs time for its answer too.
-        if (isOverloaded(reply) && untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS)
-          return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
-        if (!(reply instanceof CallFailed) && reply.type === 'found') takePart(reply)
-        else {
+        const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
+        if (isOverloaded(reply) && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
+        if (!(reply instanceof CallFailed) && reply.type === 'found') {
+          takePart(reply)
+          // Keys without an answer get single reads if the time is over.
+          if (next > 0 && next < indexes.length && hasTime && !room.isOver) return resolve(askForRest())
+        } else {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
           const failed = error === undefined ? [] : indexes.slice(next)
           for (const index of failed) found[index] = { error }

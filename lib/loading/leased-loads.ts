@@ -5,7 +5,7 @@
  * The member sends the result to the primary. Its own callers wait for that only in `refresh` and `warm`.
  * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
-import { within } from '../base/async.ts'
+import { pause, within } from '../base/async.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
@@ -15,10 +15,12 @@ import type { Loads } from './loads.ts'
 import type { Origin, OriginRun } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
 
-/** `refresh` and `warm` wait this long for the primary to take the result. */
+/** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
 const RESULT_MS_MAX = 3_000
+const AGAIN_MS = 50
 
-export interface LeasedLoadsDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'outbox' | 'cacheEvents'> {
+export interface LeasedLoadsDeps
+  extends Pick<Context, 'self' | 'clock' | 'client' | 'links' | 'outbox' | 'cacheEvents'> {
   readonly loads: Loads
   readonly origin: Origin
 }
@@ -62,11 +64,23 @@ export class LeasedLoads {
   /** Returns whether the primary has stored the result. */
   async #sendResult(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<boolean> {
     if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
-    // A timeout would cancel a late result, or the release would overtake it (PROTOCOL Q9).
-    const reply = await new Promise<Reply | CallFailed>(resolve => this.#deps.client.transfer(primary, result, resolve))
+    const reply = await this.#transfer(primary, result)
     if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
     // The primary is overloaded. So another caller may load.
     this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false
+  }
+
+  /** The results of one `loadMany` come in one turn, and may be more than the link takes at once. */
+  async #transfer(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<Reply | CallFailed> {
+    const { clock, client, links } = this.#deps
+    const untilMs = clock.monotonic() + RESULT_MS_MAX
+    for (;;) {
+      // A timeout would cancel a late result, or the release would overtake it (PROTOCOL Q9).
+      const reply = await new Promise<Reply | CallFailed>(resolve => client.transfer(primary, result, resolve))
+      const isFull = reply instanceof CallFailed && reply.end === 'overloaded' && links.has(primary)
+      if (!isFull || clock.monotonic() >= untilMs) return reply
+      await pause(clock, AGAIN_MS)
+    }
   }
 }

@@ -18,6 +18,8 @@ type FoundState = MessageOf<'found'>['states'][number]
 
 /** The bytes of all values in one part of a reply to `readMany`. A larger value needs a `read` of its own. */
 const PART_BYTES_MAX = 52 * 1024
+/** After so many parts, the reader must ask for the other keys again. Otherwise they would fill the lane of all small replies. */
+const PARTS_MAX = 32
 
 export interface ReadHandlerDeps extends Pick<Context, 'server' | 'stats' | 'topology'> {
   readonly primary: Primary
@@ -69,6 +71,7 @@ export class ReadHandler {
     let states: FoundState[] = []
     let ends: number[] = []
     let used = 0
+    let parts = 1
     const answer = (last: boolean): void => {
       respond({ type: 'found', last, states, ends, bytes: this.#part.subarray(0, used) })
       states = []
@@ -80,7 +83,10 @@ export class ReadHandler {
       if (typeof found === 'string') states.push(found)
       else {
         const { bytes, negative } = found
-        if (used + bytes.length > PART_BYTES_MAX) answer(false)
+        if (used + bytes.length > PART_BYTES_MAX) {
+          if (parts++ === PARTS_MAX) break
+          answer(false)
+        }
         this.#part.set(bytes, used)
         used += bytes.length
         states.push(negative ? 'negative' : 'value')

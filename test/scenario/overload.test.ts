@@ -180,7 +180,15 @@ async function burstOf(
 
 it('a getMany gets all values, although they do not fit into the link at once', async () => {
   const outcome = await burstOf(1_200, new Uint8Array(45_000), (cache, keys) => cache.getMany(keys))
-  expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: true })
+  expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: false })
+})
+
+it('all results of a getOrSetMany are stored, although they do not fit into the link at once', async () => {
+  const t = await withProducts(2, 8491, { backups: 0 }, { options: index => ({ memory: '400mb', weight: index }) })
+  const value = new Uint8Array(500_000)
+  await t.until(products(t, 0).getOrSetMany(KEYS, missing => missing.map(() => value)))
+  await t.run('3s')
+  expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
 
 it('single reads wait for their turn if the values of earlier ones fill the link', async () => {

@@ -55,6 +55,7 @@ beforeEach(() => {
       },
       isCaughtUp: () => true
     }),
+    outbox: fake({ heldAnswerBytes: 0 }),
     changeRules: []
   })
 })

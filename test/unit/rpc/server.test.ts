@@ -1,4 +1,4 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { ThrottledLog } from '../../../lib/observe/log.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { type Logger, noLog } from '../../../lib/ports/runtime.ts'
@@ -56,6 +56,14 @@ describe('a server', () => {
     })
     server.request('peer', 5, READ)
     expect(replies()).toEqual(['5 waiting', '5 absent'])
+  })
+
+  it('does not call a change refused if its reply finds no room, because it may still be made', () => {
+    const { server, outbox, replies } = setup(() => undefined)
+    server.answer('change', () => ({ type: 'waiting' }))
+    vi.spyOn(outbox, 'post').mockReturnValueOnce(undefined)
+    server.request('peer', 5, { type: 'change', changes: [] })
+    expect(replies()).toEqual(['5 internalError'])
   })
 
   it('turns a handler that throws into an answer', () => {
