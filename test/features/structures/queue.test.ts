@@ -15,7 +15,7 @@ async function start() {
   const cache = products(t, 0)
   await t.until(cache.set(large, LARGE))
   const readOften = () =>
-    times(100, () =>
+    times(160, () =>
       watch(
         t,
         cache.apply(large, 'GET').then(value => value?.length)
@@ -48,7 +48,7 @@ it('large replies wait for room in the link, and a small command passes them', a
   await t.run('100ms')
   expect([count.value, reads.at(-1)?.state]).toEqual([1, 'pending'])
   await t.run('5s')
-  expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(100, () => LARGE.length))
+  expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(160, () => LARGE.length))
 })
 
 it('a command that waits when its link is lost is made once', async () => {
@@ -72,12 +72,14 @@ it('the write log keeps a large reply only if its command might write when it ru
   expect(remember.mock.calls.length).toBe(1)
 })
 
-it('replies that wait for the backup find room too', async () => {
+it('replies that wait for a slow backup find room too', async () => {
   const t = await withProducts(3, 1, {}, { options: index => ({ weight: Math.min(index, 1), memory: '400mb' }) })
-  const [cache, keys] = [products(t, 0), keysOf(t, 1, 100)]
+  const [cache, keys] = [products(t, 0), keysOf(t, 1, 160)]
   await t.until(cache.setMany(keys.map(key => [key, LARGE])))
   await t.run('1s')
   t.network.faults.bytesPerSecond = 30e6
+  t.pause(2)
+  void t.sleep('200ms').then(() => t.resume(2))
   const taken = await t.until(Promise.all(keys.map(key => cache.apply(key, 'GETDEL').then(value => value?.length))))
   expect(taken).toEqual(keys.map(() => LARGE.length))
 })
