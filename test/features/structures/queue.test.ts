@@ -73,15 +73,22 @@ it('the write log keeps a large reply only if its command might write when it ru
 })
 
 it('replies that wait for a slow backup find room too', async () => {
-  const t = await withProducts(3, 1, {}, { options: index => ({ weight: Math.min(index, 1), memory: '400mb' }) })
-  const [cache, keys] = [products(t, 0), keysOf(t, 1, 160)]
-  await t.until(cache.setMany(keys.map(key => [key, LARGE])))
+  const t = await withProducts(
+    3,
+    1,
+    { maxValueBytes: '2mb' },
+    { options: index => ({ weight: Math.min(index, 1), memory: '400mb' }) }
+  )
+  const [cache, keys] = [products(t, 0), keysOf(t, 1, 80)]
+  // A smaller reply would travel to the backup with its record, and so be confirmed alone.
+  const huge = Buffer.concat([LARGE, LARGE])
+  await t.until(cache.setMany(keys.map(key => [key, huge])))
   await t.run('1s')
   t.network.faults.bytesPerSecond = 30e6
   t.pause(2)
   void t.sleep('200ms').then(() => t.resume(2))
   const taken = await t.until(Promise.all(keys.map(key => cache.apply(key, 'GETDEL').then(value => value?.length))))
-  expect(taken).toEqual(keys.map(() => LARGE.length))
+  expect(taken).toEqual(keys.map(() => huge.length))
 })
 
 it('a command does not wait for the large replies to reads', async () => {
