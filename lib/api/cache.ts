@@ -125,8 +125,8 @@ export interface Cache<V, K extends Key = string> {
    * Changes the value with one of the commands of Redis, and returns its reply. The primary of the key makes the change in
    * one step. So many callers can change one key at once, and no change is lost or made twice.
    *
-   * A new value gets the TTL of the cache. A cache with a `store` or `tags` takes only `TTL`, `PTTL` and `TYPE`, and one with
-   * a `codec` only the first two. Use `update` there.
+   * A new value gets the TTL of the cache. A cache with a `codec` takes only `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
+   * One with a `store` or `tags` takes `TYPE` too. Use `update` there.
    *
    * @example await stock.apply('lamp', 'DECRBY', 2)
    */
