@@ -3,6 +3,7 @@ import { Stats } from '../../../lib/observe/stats.ts'
 import { ReadHandler } from '../../../lib/primary/read-handler.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import { FakeServer, fake, fakeTopology } from '../fake-context.ts'
+import { READ } from '../rpc/read-request.ts'
 
 let stats: Stats
 let server: FakeServer
@@ -39,19 +40,9 @@ function store(key: string, over: Partial<StoredRecord> = {}): void {
 }
 
 describe('a read of a stored value', () => {
-  const read = {
-    type: 'read',
-    namespace: 'n',
-    key: 'sk',
-    mode: 'load',
-    freshness: 'usual',
-    nearReads: 0,
-    needsBytes: true
-  } as const
-
   it('is refused by a member that is not the primary of the key', () => {
     store('xk')
-    expect(server.ask({ ...read, key: 'xk' })).toEqual([{ type: 'notPrimary' }])
+    expect(server.ask({ ...READ, key: 'xk' })).toEqual([{ type: 'notPrimary' }])
     expect(stats.requestsMisroutedTotal).toBe(1)
   })
 })

@@ -6,16 +6,7 @@ import type { MessageOf, Reply } from '../../../lib/rpc/messages.ts'
 import { Outbox } from '../../../lib/rpc/outbox.ts'
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
-
-const READ = {
-  type: 'read',
-  namespace: 'n',
-  key: 'sk',
-  mode: 'load',
-  freshness: 'usual',
-  nearReads: 0,
-  needsBytes: true
-} as const
+import { READ } from './read-request.ts'
 
 function setup() {
   const clock = new ManualClock()

@@ -4,6 +4,7 @@ import { object, since, text } from '../../../lib/rpc/fields.ts'
 import { FrameBuilder, readFrame } from '../../../lib/rpc/frame.ts'
 import { KEYS_MAX, MESSAGE_TYPES, type MemberFields, type Message } from '../../../lib/rpc/messages.ts'
 import { record } from '../../member-record.ts'
+import { READ } from './read-request.ts'
 
 /** Frames that a member must refuse. `test/fuzz` sends random frames, and each message with random fields. */
 const KEPT = { negative: false, stamp: 1, expiresAtMs: 1, tags: new Uint8Array() }
@@ -44,30 +45,8 @@ describe('frames', () => {
   })
 
   it.each([
-    [
-      'key',
-      {
-        type: 'read',
-        namespace: 'n',
-        key: 'x'.repeat(9_000),
-        mode: 'load',
-        freshness: 'usual',
-        nearReads: 0,
-        needsBytes: true
-      }
-    ],
-    [
-      'namespace',
-      {
-        type: 'read',
-        namespace: 'x'.repeat(3_000),
-        key: 'k',
-        mode: 'load',
-        freshness: 'usual',
-        nearReads: 0,
-        needsBytes: true
-      }
-    ],
+    ['key', { ...READ, key: 'x'.repeat(9_000) }],
+    ['namespace', { ...READ, namespace: 'x'.repeat(3_000) }],
     [
       'failure',
       { type: 'loaded', code: 'ERR_MESH_LOAD', bytes: new Uint8Array(), failure: 'x'.repeat(20_000), ...KEPT }

@@ -15,6 +15,7 @@ import { MeshClock } from '../../../lib/store/version.ts'
 import { record } from '../../member-record.ts'
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
+import { READ } from './read-request.ts'
 
 function helloOf(id: PeerId, over: Partial<MessageOf<'hello'>> = {}): MessageOf<'hello'> {
   return {
@@ -72,16 +73,7 @@ describe('a link', () => {
     const { links, said } = setup()
     links.onUp('peer')
     expect(links.has('peer')).toBe(false)
-    const read = {
-      type: 'read',
-      namespace: 'n',
-      key: 'sk',
-      mode: 'load',
-      freshness: 'usual',
-      nearReads: 0,
-      needsBytes: true
-    } as const
-    links.onFrame('peer', 'data', frame(helloOf('peer'), read))
+    links.onFrame('peer', 'data', frame(helloOf('peer'), READ))
     expect(links.has('peer')).toBe(true)
     expect(links.peers()).toEqual(['peer'])
     expect(said).toEqual(['up peer', 'view 3 of peer', 'request of peer'])

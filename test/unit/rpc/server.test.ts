@@ -3,21 +3,12 @@ import { ThrottledLog } from '../../../lib/observe/log.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { type Logger, noLog } from '../../../lib/ports/runtime.ts'
 import { noTracing } from '../../../lib/ports/tracing.ts'
-import type { Reply, Request } from '../../../lib/rpc/messages.ts'
+import type { Reply } from '../../../lib/rpc/messages.ts'
 import { Outbox } from '../../../lib/rpc/outbox.ts'
 import { type Admission, type Handler, Server } from '../../../lib/rpc/server.ts'
 import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
-
-const READ: Request = {
-  type: 'read',
-  namespace: 'n',
-  key: 'sk',
-  mode: 'load',
-  freshness: 'usual',
-  nearReads: 0,
-  needsBytes: true
-}
+import { READ } from './read-request.ts'
 
 function setup(handler: Handler<'read'>, log: Logger = noLog) {
   const clock = new ManualClock()
