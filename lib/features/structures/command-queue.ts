@@ -26,7 +26,7 @@ export const SMALL_BYTES_MAX = 2 * 1024
 /** The changes of one peer that may wait. */
 const QUEUED_BYTES_MAX = 32 * 1024 ** 2
 const AGAIN_MS = 5
-/** These commands can make a large value or reply of a small value. */
+/** These commands can turn a small value into a large value or a large reply. */
 const ENLARGES = /^SET(BIT|RANGE)$|RAND/
 
 export interface CommandQueueDeps extends Pick<Context, 'clock' | 'meshClock' | 'outbox' | 'topology'> {

@@ -65,8 +65,8 @@ export class CommandRunner {
 }
 
 /**
- * For a command that has changed nothing. The write log would keep the large reply of each read under way. Two commands
- * return a value, and may write when they run again.
+ * True for the large reply of a command that only reads. The caller has checked that it has changed nothing. `SET … NX GET`
+ * and `GETEX` return a value too, but might write in a second run.
  */
 export function isLargeRead(change: Change, result: ChangeResult): boolean {
   if (change.type !== 'apply' || result.type !== 'applied') return false

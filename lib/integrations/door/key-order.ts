@@ -2,7 +2,7 @@
  * The order of the commands of one client: each one waits for the earlier ones that use its keys.
  *
  *   INCR a ─▶ EXPIRE a        Four commands take two round trips,
- *   INCR b ─▶ EXPIRE b        and so do four hundred.
+ *   INCR b ─▶ EXPIRE b        and so do two hundred.
  *
  * A write runs alone with its key. Reads of a key may run together.
  */

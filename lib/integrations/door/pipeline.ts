@@ -38,7 +38,7 @@ export interface Runner<Command, Reply> {
 }
 
 export interface Receiver<Reply> {
-  /** While it is, no reply is sent and no waiting command begins. The receiver calls `advance` after that. */
+  /** While this is true, no reply is sent and no waiting command begins. The receiver calls `advance` when it has room again. */
   readonly isBehind: boolean
   send(reply: Reply): void
 }
@@ -46,7 +46,7 @@ export interface Receiver<Reply> {
 /** Such a step counts as a write, so it never runs again. */
 const NO_KEYS: KeyUse = { keys: [], isWrite: true }
 
-/** A command on its way through the pipeline, or a reply that needs none. */
+/** A command on its way through the pipeline, or a message of a channel. */
 class Step<Command, Reply> {
   readonly command: Command | undefined
   readonly use: KeyUse
@@ -212,7 +212,7 @@ export class Pipeline<Command, Reply> {
       this.#steps.shift()
       this.#replyBytes -= first.replyBytes
       this.#receiver.send(first.reply as Reply)
-      // The order of its keys may keep the step for longer.
+      // `KeyOrder` keeps the step until the pipeline is empty, and must not keep a large reply.
       first.reply = undefined
     }
   }
@@ -249,10 +249,11 @@ export class Pipeline<Command, Reply> {
 /** Runs the commands that make up a larger one, and passes their replies on in order. */
 export async function runAll<Command, Reply>(
   runner: Runner<Command, Reply>,
-  next: () => Command | undefined,
+  commands: Iterable<Command>,
   send: (reply: Reply) => void
 ): Promise<void> {
   const pipeline = new Pipeline(runner, { isBehind: false, send })
-  await pipeline.take(next)
+  const rest = commands[Symbol.iterator]()
+  await pipeline.take(() => rest.next().value)
   await pipeline.untilEmpty()
 }

@@ -1,9 +1,9 @@
 /**
- * `MULTI`: the commands until `EXEC` run row by row. Commands of other clients may run in between, because the keys belong
+ * `MULTI`: the commands until `EXEC` run group by group. Commands of other clients may run in between, because the keys belong
  * to several members.
  *
- * A row is made of commands with one name, and runs at once, like `MSET`. Libraries send their "set many" in this way. The
- * next row waits for all of it, so that `LPUSH queue job` follows `HSET job`.
+ * A group has adjacent commands with one name, and runs at once, like `MSET`. Libraries send their "set many" in this way. The
+ * next group waits for all of it, so that `LPUSH queue job` follows `HSET job`.
  */
 
 import { runAll } from '../door/pipeline.ts'
@@ -12,7 +12,7 @@ import { bytesIn, limited, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_
 import { callOn } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
-/** Such a command stays in the row if it has the key of the command before it. */
+/** Such a command stays in the group if it has the key of the command before it. */
 const EXPIRES = /^P?EXPIRE(AT)?$/
 
 export function begin(session: Session): Reply {
@@ -30,17 +30,16 @@ export async function finish(session: Session): Promise<Reply> {
 
 /** A command whose reply finds no room has taken effect all the same. */
 async function runEach(session: Session, batch: readonly Request[], run: (request: Request) => Answer): Promise<Reply> {
-  const commands = inRows(batch)
   const replies: Reply[] = []
   let bytes = 0
-  await runAll<InRow, Reply>(
+  await runAll<InGroup, Reply>(
     {
       run: ({ request }) => run(request),
-      useOf: ({ request, row }) => session.useOf(request, row),
+      useOf: ({ request, group }) => session.useOf(request, group),
       refusalOf,
       bytesIn
     },
-    () => commands.next().value,
+    inGroups(batch),
     whole => {
       const reply = limited(whole, bytes)
       replies.push(reply)
@@ -50,19 +49,19 @@ async function runEach(session: Session, batch: readonly Request[], run: (reques
   return replies
 }
 
-interface InRow {
+interface InGroup {
   readonly request: Request
-  /** The name of the command with which its row begins. */
-  readonly row: string
+  /** The name of the command with which its group begins. */
+  readonly group: string
 }
 
-function* inRows(batch: readonly Request[]): Generator<InRow, undefined> {
-  let row = ''
+function* inGroups(batch: readonly Request[]): Iterable<InGroup> {
+  let group = ''
   for (const [place, request] of batch.entries()) {
     const name = wordOf(request[0])
-    const isInRow = EXPIRES.test(name) && batch[place - 1]?.[1]?.equals(request[1] as Buffer)
-    if (!isInRow) row = name
-    yield { request, row }
+    const isInGroup = EXPIRES.test(name) && batch[place - 1]?.[1]?.equals(request[1] as Buffer)
+    if (!isInGroup) group = name
+    yield { request, group }
   }
 }
 

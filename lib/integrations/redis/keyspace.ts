@@ -52,11 +52,10 @@ export async function scan(session: Session, [, cursor, ...options]: Request): P
 
 /** Each value may have to be decoded, so they go through a pipeline like the commands of a client. */
 async function typesOf({ cache, useOf }: Session, names: readonly Buffer[]): Promise<readonly Reply[]> {
-  const rest = names.values()
   const types: Reply[] = []
   await runAll<Buffer, Reply>(
     { run: name => cache.apply(keyOf(name), 'TYPE'), useOf: name => useOf([TYPE, name]), refusalOf, bytesIn },
-    () => rest.next().value,
+    names,
     type => types.push(type)
   )
   for (const type of types) if (type instanceof Refusal) throw type
