@@ -23,10 +23,18 @@ const PAUSE_MS_MAX = 100
 /** `fn` may hang. After this time, the next update begins all the same. */
 const TURN_MS_MAX = 5_000
 const QUEUED_MS_MAX = 30_000
+const QUEUED_MAX = 16_384
 
-/** The queue of one key. `lastEnds` has the end of the last update in each queue of its cache. */
+/** The updates of one key that take turns. */
+export interface WaitingUpdates {
+  count: number
+  /** The end of the last turn. */
+  end: Promise<void> | undefined
+}
+
+/** Where an update finds the queue of its key. */
 export interface UpdateQueue {
-  readonly lastEnds: Map<string, Promise<void>>
+  readonly byKey: Map<string, WaitingUpdates>
   readonly encodedKey: string
 }
 
@@ -52,32 +60,37 @@ interface UpdateDeps {
 /** The place of one update in the queue of its key. */
 class Place {
   readonly #queue: UpdateQueue
+  readonly #cache: string
   #onDone: (() => void) | undefined
 
-  constructor(queue: UpdateQueue) {
+  constructor(queue: UpdateQueue, cache: string) {
+    this.#cache = cache
     this.#queue = queue
   }
 
   /** Returns the end of the turn before this one, if the update must wait for that. */
   take(clock: Clock, hasLost: boolean, endMs = Number.POSITIVE_INFINITY): Promise<void> | undefined {
-    const { lastEnds, encodedKey } = this.#queue
-    const before = lastEnds.get(encodedKey)
-    if (this.#onDone !== undefined || (before === undefined && !hasLost)) return undefined
+    const { byKey, encodedKey } = this.#queue
+    if (this.#onDone !== undefined || !(hasLost || byKey.has(encodedKey))) return undefined
+    const waiting = byKey.get(encodedKey) ?? { count: 0, end: undefined }
+    if (waiting.count >= QUEUED_MAX) throw tooManyUpdates(this.#cache)
+    byKey.set(encodedKey, waiting)
+    waiting.count++
+    const before = waiting.end
     const done = new Promise<void>(resolve => {
       this.#onDone = resolve
     })
     // An update that gives up early keeps its place. Otherwise the next one would pass all before it.
-    const end = Promise.resolve(before).then(async () => {
+    waiting.end = Promise.resolve(before).then(async () => {
       await within(clock, Math.max(0, Math.min(TURN_MS_MAX, endMs - clock.monotonic())), done)
-      if (lastEnds.get(encodedKey) === end) lastEnds.delete(encodedKey)
+      if (--waiting.count === 0 && byKey.get(encodedKey) === waiting) byKey.delete(encodedKey)
     })
-    lastEnds.set(encodedKey, end)
     return before
   }
 
   /** New updates no longer join the queue. Those in it keep their order. */
   closeQueue(): void {
-    if (this.#onDone !== undefined) this.#queue.lastEnds.delete(this.#queue.encodedKey)
+    if (this.#onDone !== undefined) this.#queue.byKey.delete(this.#queue.encodedKey)
   }
 
   leave(): void {
@@ -86,7 +99,7 @@ class Place {
 }
 
 export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unknown> {
-  const place = new Place(terms.steps.queue)
+  const place = new Place(terms.steps.queue, terms.cache)
   return orAborted(terms.signal, () => tryUntilWritten(deps, terms, place)).finally(() => place.leave())
 }
 
@@ -129,6 +142,11 @@ async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, waitM
     `An update of cache '${cache}' has waited ${Math.round(waitMs)} ms for earlier updates of its key, and nothing was changed. Make their functions faster, or use several keys.`,
     { cache }
   )
+}
+
+function tooManyUpdates(cache: string): MeshError {
+  const text = `${QUEUED_MAX} updates of one key of cache '${cache}' wait already, and nothing was changed. Send fewer at a time, or use a counter.`
+  return new MeshError('ERR_MESH_OVERLOADED', text, { cache })
 }
 
 function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): number | undefined {

@@ -235,6 +235,17 @@ describe('update', () => {
     expect(updates.filter(({ state }) => state !== 'fulfilled')).toEqual([])
   })
 
+  it('refuses an update if too many of its key wait', async () => {
+    const t = await withProducts(1, 1019)
+    const cache = products(t, 0)
+    void cache.update('k', inc)
+    void cache.update('k', now => (now === undefined ? 'lost' : new Promise(() => {})))
+    await t.run('10ms')
+    const updates = times(16_384, () => watch(t, cache.update('k', inc)))
+    await t.run('10ms')
+    expect(updates.slice(-2)).toMatchObject([{ state: 'pending' }, { error: { code: 'ERR_MESH_OVERLOADED' } }])
+  })
+
   it('works off a long queue in turns, and refuses the updates that have waited for 30 s', async () => {
     const t: Cluster = await withProducts(1, 1028)
     const updates = times(40, () =>
