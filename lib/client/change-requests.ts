@@ -8,15 +8,13 @@
  */
 import type { PeerId } from '../ports/transport.ts'
 import { CHANGES_MAX } from '../rpc/change-messages.ts'
-import { CallFailed } from '../rpc/client.ts'
+import type { CallFailed } from '../rpc/client.ts'
 import { changeBytes } from '../rpc/frame.ts'
 import type { ChangeAnswer, MessageOf, SignedChange } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
 
 /** Such a request still shares the data lane (`rpc/outbox.ts`). Smaller ones would make both sides wake up more often. */
 const REQUEST_BYTES_MAX = 52 * 1024
-/** Changes under way to one member. Its write log knows as many (`partition/write-log.ts`). */
-const OPEN_CHANGES_MAX = 16_384
 /** Deadlines so close together count as one. */
 const SAME_DEADLINE_MS = 5
 
@@ -40,7 +38,6 @@ export class ChangeRequests {
   readonly #deps: ChangeRequestsDeps
   /** The requests of this turn. */
   readonly #open = new Map<PeerId, OpenRequest>()
-  readonly #underWay = new Map<PeerId, number>()
 
   constructor(deps: ChangeRequestsDeps) {
     this.#deps = deps
@@ -53,9 +50,6 @@ export class ChangeRequests {
 
   /** `endMs`: the monotonic time at which the caller gives up. `onEnd` is called once. */
   send(peer: PeerId, change: SignedChange, endMs: number, onEnd: OnEnd): void {
-    const underWay = this.#underWay.get(peer) ?? 0
-    if (underWay >= OPEN_CHANGES_MAX) return onEnd(new CallFailed('overloaded', false))
-    this.#underWay.set(peer, underWay + 1)
     const bytes = changeBytes(change)
     const request = this.#requestFor(peer, bytes, endMs)
     request.changes.push(change)
@@ -98,14 +92,11 @@ export class ChangeRequests {
   }
 
   #end(request: OpenRequest, place: number, result: ChangeEnd): void {
-    const { peer, onEnds } = request
+    const { onEnds } = request
     const onEnd = onEnds[place]
     if (onEnd === undefined) return
     onEnds[place] = undefined
     request.left--
-    const underWay = (this.#underWay.get(peer) as number) - 1
-    if (underWay === 0) this.#underWay.delete(peer)
-    else this.#underWay.set(peer, underWay)
     onEnd(result)
   }
 }

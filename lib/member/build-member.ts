@@ -111,8 +111,8 @@ function buildApi(serving: Serving) {
 
   // Writes of this process.
   const flushTracker = new FlushTracker(serving)
-  const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker })
   const longCalls = new LongCalls()
+  const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker, longCalls })
 
   const caches = new CacheRegistry({
     ...{ ...serving, reads, readMany, writeClient, flushTracker, longCalls },

@@ -25,6 +25,8 @@ import type { Departure, Outbox } from './outbox.ts'
 
 /** Open calls to one peer. Beyond that, new ones are refused at once. */
 const CALLS_PER_PEER_MAX = 16_384
+/** A refused read asks again, but a refused write fails. So a burst of reads leaves room for other calls. */
+const READS_PER_PEER_MAX = CALLS_PER_PEER_MAX - 1_024
 const CALL_ID_MAX = 2 ** 32 - 1
 /** So many `waiting` replies extend the deadline of a call. Later ones do not, however often the load is handed on. */
 const EXTENSIONS_MAX = 16
@@ -140,7 +142,8 @@ export class Client {
     // The peer gets it just before the request.
     if (trace?.traceparent !== undefined)
       outbox.post(peer, call.id, { type: 'traceparent', text: trace.traceparent.slice(0, TRACEPARENT_MAX) })
-    const departure = latency.openCalls < CALLS_PER_PEER_MAX ? outbox.post(peer, call.id, request) : undefined
+    const callsMax = request.type === 'read' ? READS_PER_PEER_MAX : CALLS_PER_PEER_MAX
+    const departure = latency.openCalls < callsMax ? outbox.post(peer, call.id, request) : undefined
     if (departure === undefined) {
       this.#deps.stats.requestsOverloadedTotal++
       call.onEnd(new CallFailed('overloaded', false))

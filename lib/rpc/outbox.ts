@@ -28,7 +28,7 @@ const SHARED_FRAME_BYTES_MAX = 60 * 1024
  */
 const FULL_BYTES = 14 * 1024
 /** Larger messages take the bulk lane. */
-const BULK_FROM_BYTES = 56 * 1024
+export const BULK_FROM_BYTES = 56 * 1024
 /** Bytes that may wait for one peer in one lane. Beyond that, new messages are refused. */
 const QUEUED_BYTES_MAX = 32 * 1024 * 1024
 /** Bytes that may wait for all peers together. Without this limit many slow readers could take 32 MiB each. */

@@ -80,13 +80,4 @@ describe('changes that begin in one turn', () => {
     sent[0]?.end(lost)
     expect([first, second]).toMatchObject([[{ stamp: 1 }], [lost]])
   })
-
-  it('are refused when too many are under way, until some have ended', async () => {
-    for (let i = 0; i < 16_384; i++) send('k', { valueBytes: 0 })
-    expect(send('k')).toMatchObject([{ end: 'overloaded', sent: false }])
-    expect(send('k', { peer: 'b' })).toEqual([])
-    await turn()
-    sent[0]?.end({ type: 'overloaded' })
-    expect(send('k')).toEqual([])
-  })
 })

@@ -170,14 +170,22 @@ describe('a call', () => {
 
   it('is refused beyond the limit for one peer, until another call has ended', async () => {
     const { client, stats, ask } = setup()
-    const calls = Array.from({ length: 16_384 }, () => ask())
+    const calls = Array.from({ length: 15_360 }, () => ask())
     expect(await end(ask())).toBe('overloaded')
     expect(stats.requestsOverloadedTotal).toBe(1)
     client.reply('peer', 1, { type: 'absent' })
     await calls[0]
     const next = ask()
-    client.reply('peer', 16_386, { type: 'absent' })
+    client.reply('peer', 15_362, { type: 'absent' })
     expect(await end(next)).toBe('absent')
+  })
+
+  it('finds room beside the most reads if it is no read, up to a limit', () => {
+    const { client, stats, ask } = setup()
+    for (let i = 0; i < 16_384; i++) void ask()
+    stats.requestsOverloadedTotal = 0
+    for (let i = 0; i < 1_025; i++) void client.ask('peer', { type: 'change', changes: [] }, { timeoutMs: 100 })
+    expect(stats.requestsOverloadedTotal).toBe(1)
   })
 
   it('fails at once if the peer has no link', async () => {

@@ -1,0 +1,47 @@
+/** More writes at once than a link or a primary takes. They wait for room in order (PROTOCOL Q11). */
+import { expect, it } from 'vitest'
+import { errorOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
+
+const MEGABYTE = new Uint8Array(1_000_000)
+
+/** Member 0 holds no keys, and writes 40 MB to member 1. */
+async function burst(seed: number, { isFrozen = false } = {}) {
+  const options = (index: number) => ({ memory: '400mb', weight: Math.min(index, 1) }) as const
+  const t = await withProducts(3, seed, { backups: 0 }, { options })
+  const [spare, ...keys] = keysOf(t, 1, 41) as [string, ...string[]]
+  if (isFrozen) t.pause(1)
+  return { t, spare, writes: Promise.all(keys.map(key => products(t, 0).set(key, MEGABYTE))) }
+}
+
+it('20,000 changes of one key are made once each, in the order of their calls', async () => {
+  const t = await withProducts(2, 9300, {}, { options: index => ({ weight: index }) })
+  const visits = mesh(t, 0).counter('visits', { ttl: '1h' })
+  const counts = await t.until(Promise.all(times(20_000, () => visits.add('home', 1))))
+  expect(counts).toEqual(times(20_000, i => i + 1))
+})
+
+it('a member that leaves sends its waiting writes first', async () => {
+  const { t, writes } = await burst(9301)
+  await t.until(Promise.all([writes, mesh(t, 0).leave()]))
+  expect(await t.until(products(t, 2).size())).toBe(40)
+})
+
+it('waiting writes go to the next primary after a crash', async () => {
+  const { t, writes } = await burst(9302, { isFrozen: true })
+  await t.run('100ms')
+  t.crash(1)
+  await t.until(writes)
+  expect(await t.until(products(t, 2).size())).toBe(40)
+})
+
+it('a write that finds no room in time is never made, and other primaries get theirs', async () => {
+  const { t, spare, writes } = await burst(9303, { isFrozen: true })
+  const other = watch(t, products(t, 0).set(keysOf(t, 2, 1)[0] as string, MEGABYTE))
+  const beganMs = t.now
+  const error = await errorOf(t, products(t, 0).set(spare, MEGABYTE, { timeout: '400ms' }))
+  expect([error.code, Math.round(t.now - beganMs)]).toEqual(['ERR_MESH_OVERLOADED', 300])
+  expect(other.value).toBeDefined()
+  t.resume(1)
+  await t.until(writes)
+  expect(await t.until(products(t, 2).has(spare))).toBe(false)
+})
