@@ -15,7 +15,8 @@ import { notPrimary } from './read-handler.ts'
 /** With so many keys or characters, no other partition follows. */
 export const KEYS_PER_PAGE = 1_024
 const CHARACTERS_PER_PAGE = 16 * 1024
-const PARTITIONS_PER_PAGE_MAX = 1_024
+/** A page also ends after it has looked at so many records. Few of them may be wanted, and reads wait for the page. */
+const RECORDS_PER_PAGE = 32_768
 
 /** The records of a member that does not answer are left out after this time. */
 export const SYNCING_MS_MAX = 1_500
@@ -58,12 +59,13 @@ export class KeyPages {
     const nowMs = meshClock.now()
     const keys: string[] = []
     let characters = 0
-    let partitionsSeen = 0
+    let recordsSeen = 0
     for (let partition = request.partition; partition < PARTITIONS; partition++) {
       if (!topology.isPrimaryOf(partition)) continue
       const isFull = keys.length >= KEYS_PER_PAGE || characters >= CHARACTERS_PER_PAGE
       const mustWait = partition !== anyway && partitions.isSyncing(partition)
-      if (isFull || ++partitionsSeen > PARTITIONS_PER_PAGE_MAX || mustWait) return { type: 'page', keys, partition }
+      if (isFull || recordsSeen >= RECORDS_PER_PAGE || mustWait) return { type: 'page', keys, partition }
+      recordsSeen += store.countOf(partition, 0)
       for (const key of store.keysIn(namespace, partition, commonPrefix, nowMs)) {
         if (!isInRange(key, range)) continue
         keys.push(key)

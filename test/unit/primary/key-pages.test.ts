@@ -90,11 +90,17 @@ describe('a page', () => {
     expect(walk().keys).toEqual(long)
   })
 
-  it('skips the partitions of other primaries, and scans a limited number of them in one turn', () => {
+  it('skips the partitions of other primaries', () => {
     put('smine', 4_000)
     put('sother', 4_001)
     isPrimaryOf = partition => partition % 2 === 0
-    expect(page()).toMatchObject({ keys: [], partition: 2_048 })
+    expect(walk()).toEqual({ keys: ['smine'], pages: 1 })
+  })
+
+  it('looks at a limited number of records, even if none of them is wanted', () => {
+    for (let i = 0; i < 40_000; i++) put(`s${i}`, i % 40, 'other')
+    put('smine', 50)
+    expect(page()).toMatchObject({ keys: [], partition: 33 })
     expect(walk()).toEqual({ keys: ['smine'], pages: 2 })
   })
 })
