@@ -17,7 +17,7 @@ it('20,000 changes of one key are made once each, in the order of their calls', 
   const t = await withProducts(2, 9300, {}, { options: index => ({ weight: index }) })
   const visits = mesh(t, 0).counter('visits', { ttl: '1h' })
   const counts = await t.until(Promise.all(times(20_000, () => visits.add('home', 1))))
-  expect(counts).toEqual(times(20_000, i => i + 1))
+  expect(counts.findIndex(({ value }, i) => value !== i + 1)).toBe(-1)
 })
 
 it('a member that leaves sends its waiting writes first', async () => {
