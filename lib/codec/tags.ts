@@ -4,6 +4,7 @@
  */
 import { disregard } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
+import { shortAscii } from '../base/strings.ts'
 
 /** Tags are few and short, because they are stored with each value. */
 export const TAGS_MAX = 64
@@ -47,8 +48,10 @@ export function encodeTags(tags: unknown, name: string): Uint8Array {
 /** Decodes the bytes of `encodeTags`. Other bytes give the tags that can be read from them. */
 export function decodeTags(bytes: Uint8Array): readonly string[] {
   const tags: string[] = []
-  for (let at = 0; at < bytes.length; at += (bytes[at] as number) + 1)
-    tags.push(decoder.decode(bytes.subarray(at + 1, at + 1 + (bytes[at] as number))))
+  for (let at = 0; at < bytes.length; at += (bytes[at] as number) + 1) {
+    const length = Math.min(bytes[at] as number, bytes.length - at - 1)
+    tags.push(shortAscii(bytes, at + 1, length) ?? decoder.decode(bytes.subarray(at + 1, at + 1 + length)))
+  }
   return tags
 }
 

@@ -2,18 +2,12 @@
  * Clears a cache, a part of it, or some tags at this member (PROTOCOL T4). A clear has a stamp, so it may arrive twice.
  *
  *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it ends (PROTOCOL F3)
- *   soft clear ─▶ tell running loads ─▶ a soft delete for each key, in slices ─▶ reply after the last one
+ *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clears.ts`) ─▶ reply after the last one
  *
  * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
  *
- * A range tombstone cannot make values stale, because each one needs a version and an expiry of its own (PROTOCOL T6).
- * So this member goes through its records in slices, and serves other requests in between. Values that are written or
- * loaded meanwhile may become stale too.
- *
  * A soft clear waits for partitions that are syncing. Its reply names the view in which it has reached all own partitions.
  * If the view has changed meanwhile, or records have not come, it names no view, and the caller asks again.
- *
- * Not promised for a soft clear: that the backups know of the change when the reply is sent. They hear of it shortly after.
  */
 import { Signal } from '../base/signal.ts'
 import { isInRange, rangeOf } from '../codec/keys.ts'
@@ -21,7 +15,6 @@ import { hasOneOf } from '../codec/tags.ts'
 import type { LoadBackoffs } from '../loading/back-off.ts'
 import { NOBODY } from '../membership/view.ts'
 import type { Partitions } from '../partition/partitions.ts'
-import { PARTITIONS } from '../placement/hash.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
@@ -32,15 +25,9 @@ import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 import { SYNCING_MS_MAX } from './key-pages.ts'
 import type { Primary } from './primary.ts'
+import { SoftClears } from './soft-clears.ts'
 
-/** Soft clears that run at the same time. */
-const WALKS_MAX = 16
-const RECORDS_PER_SLICE = 4_096
-/** Changing one record takes as long as reading so many. */
-const RECORDS_PER_CHANGE = 16
-const SLICE_PAUSE_MS = 1
-
-export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'topology'> {
+export interface ClearsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server' | 'stats' | 'topology'> {
   readonly primary: Pick<Primary, 'removeInVersion' | 'loads' | 'derived'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'whenReady' | 'confirm'>
   readonly loadBackoffs: Pick<LoadBackoffs, 'cleared'>
@@ -56,26 +43,15 @@ interface Selection {
   readonly tags: readonly string[] | undefined
 }
 
-/** A soft clear on its way through the partitions. */
-interface Walk {
-  readonly selection: Selection
-  readonly viewHash: number
-  /** All waits for syncing partitions end then. */
-  readonly waitsUntilMs: number
-  readonly onDone: () => void
-  partition: number
-  /** False if a partition was left out, because its records had not come, or this member stood still. */
-  isWhole: boolean
-}
-
 export class Clears {
   /** A soft clear begins. The store does not get this tombstone, but it tells which values are old. */
   readonly softened = new Signal<RangeTombstone>()
   readonly #deps: ClearsDeps
-  #walks = 0
+  readonly #softClears: SoftClears
 
   constructor(deps: ClearsDeps) {
     this.#deps = deps
+    this.#softClears = new SoftClears(deps, record => this.#remove(record, true))
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp === 0) this.#firstRound(clear, respond)
       else if (clear.soft) this.#soften(clear, respond)
@@ -135,22 +111,18 @@ export class Clears {
   }
 
   #soften(clear: Clear, respond: Respond): void {
-    if (this.#walks >= WALKS_MAX) return respond({ type: 'overloaded' })
-    this.#walks++
+    const { primary, topology } = this.#deps
+    if (this.#softClears.isFull) return respond({ type: 'overloaded' })
     respond({ type: 'waiting' })
-    for (const tombstone of tombstonesOf(clear, this.#deps)) this.softened.emit(tombstone)
-    const selection = this.#selectionOf(clear)
-    this.#deps.primary.loads.softCleared(selection.hasKey, selection.tags)
-    const { clock, topology } = this.#deps
-    const onDone = (): void => {
-      this.#walks--
+    const ranges = tombstonesOf(clear, this.#deps)
+    for (const range of ranges) this.softened.emit(range)
+    const { hasKey, tags } = this.#selectionOf(clear)
+    primary.loads.softCleared(hasKey, tags)
+    const viewHash = topology.viewHash()
+    this.#softClears.add(ranges, isWhole => {
       this.#endBackoffs(clear)
-      const hasReachedAll = walk.isWhole && walk.viewHash === topology.viewHash()
-      respond({ type: 'cleared', viewHash: hasReachedAll ? walk.viewHash : NOBODY.hash })
-    }
-    const waitsUntilMs = clock.monotonic() + SYNCING_MS_MAX
-    const walk: Walk = { selection, viewHash: topology.viewHash(), waitsUntilMs, onDone, partition: 0, isWhole: true }
-    this.#walk(walk)
+      respond({ type: 'cleared', viewHash: isWhole && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
+    })
   }
 
   #selectionOf({ kind, namespace, texts }: Clear): Selection {
@@ -160,43 +132,6 @@ export class Clears {
       hasKey: name => (namespace === ALL_CACHES || versions.includes(name.namespace)) && isInRange(name.key, range),
       tags: kind === 'tag' ? texts : undefined
     }
-  }
-
-  #walk(walk: Walk): void {
-    const { clock, topology, partitions } = this.#deps
-    // After a stall, others may have changed these keys. The caller asks again if it still waits.
-    if (!topology.isCertain()) {
-      walk.isWhole = false
-      return walk.onDone()
-    }
-    for (let recordsSeen = 0; recordsSeen < RECORDS_PER_SLICE; walk.partition++) {
-      const { partition } = walk
-      if (partition === PARTITIONS) return walk.onDone()
-      if (!topology.isPrimaryOf(partition)) continue
-      // A record that is here may be outdated. A soft delete would give it a version above that of the newer one.
-      if (!partitions.isSyncing(partition)) recordsSeen += this.#softenIn(partition, walk.selection)
-      else if (walk.isWhole) return this.#walkOnWhenSynced(walk)
-    }
-    clock.after(SLICE_PAUSE_MS, () => this.#walk(walk))
-  }
-
-  #walkOnWhenSynced(walk: Walk): void {
-    const { clock, partitions } = this.#deps
-    const leftMs = Math.max(0, walk.waitsUntilMs - clock.monotonic())
-    partitions.whenReady(walk.partition, 'complete', leftMs, isReady => {
-      walk.isWhole = isReady
-      clock.defer(() => this.#walk(walk))
-    })
-  }
-
-  /** Returns the work that it has done. Reading one record counts as 1. */
-  #softenIn(partition: number, { hasKey, tags }: Selection): number {
-    const { store } = this.#deps
-    const count = store.countOf(partition, 0)
-    if (count === 0) return 0
-    const selected = store.namesIn(partition, 0, tags).filter(hasKey)
-    for (const { namespace, key } of selected) this.#remove(store.record(namespace, key), true)
-    return count + selected.length * RECORDS_PER_CHANGE
   }
 
   #remove(record: StoredRecord | undefined, soft: boolean): void {

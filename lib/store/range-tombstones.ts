@@ -101,7 +101,7 @@ export class RangeTombstones {
   constructor(
     ttlMs: number,
     stats: Pick<Stats, 'rangeTombstonesFoldedTotal'>,
-    onAdded: (tombstone: RangeTombstone) => void
+    onAdded: (tombstone: RangeTombstone) => void = () => {}
   ) {
     this.#ttlMs = ttlMs
     this.#stats = stats

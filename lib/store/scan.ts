@@ -3,7 +3,7 @@
  *
  * Not promised: a snapshot. A record that changes between two pages of changes is in the later one.
  */
-import { hasOneOf } from '../codec/tags.ts'
+import type { TombstoneTarget } from './range-tombstones.ts'
 import { type Copy, entryBytes, type StoredRecord } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
@@ -75,13 +75,18 @@ export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: num
   return { changes, isComplete: true }
 }
 
-/** With `tags`, a record needs one of them. */
-export function namesIn(index: RecordIndex, partition: number, rank: number, tags?: readonly string[]): RecordKey[] {
+export type RecordFilter = (record: TombstoneTarget) => boolean
+
+export function namesIn(index: RecordIndex, partition: number, rank: number, isWanted?: RecordFilter): RecordKey[] {
   const { records } = index
-  const isWanted = (id: number): boolean =>
-    records.backupsOf(id) >= rank && (tags === undefined || hasOneOf(records.tagsOf(id), tags)) && !index.isCovered(id)
-  const ids = index.idsIn(partition).filter(isWanted)
-  return ids.map(id => ({ namespace: index.usageOf(id).name, key: records.key(id) }))
+  const names: RecordKey[] = []
+  for (const id of index.idsIn(partition)) {
+    if (records.backupsOf(id) < rank) continue
+    const [namespace, key] = [index.usageOf(id).name, records.key(id)]
+    if (isWanted?.({ namespace, key, lifetime: { tags: records.tagsOf(id) } }) === false) continue
+    if (!index.isCovered(id)) names.push({ namespace, key })
+  }
+  return names
 }
 
 /** The keys that begin with `keyPrefix` and have a value, in no order. */

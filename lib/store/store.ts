@@ -44,6 +44,7 @@ import {
   keysIn,
   namesIn,
   type PositionedRecord,
+  type RecordFilter,
   type RecordKey
 } from './scan.ts'
 import { Sweep } from './sweep.ts'
@@ -314,9 +315,9 @@ export class Store {
     this.#index.lowerPosition(partition, position)
   }
 
-  /** The names of all records of a partition, or of those with one of the `tags`. */
-  namesIn(partition: number, rank: number, tags?: readonly string[]): RecordKey[] {
-    return namesIn(this.#index, partition, rank, tags)
+  /** The names of all records of a partition, or of those that are wanted. */
+  namesIn(partition: number, rank: number, isWanted?: RecordFilter): RecordKey[] {
+    return namesIn(this.#index, partition, rank, isWanted)
   }
 
   /** The shadow of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */

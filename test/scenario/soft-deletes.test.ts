@@ -6,9 +6,11 @@ import { describe, expect, it } from 'vitest'
 import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Key } from '../../lib/codec/keys.ts'
+import { Store } from '../../lib/store/store.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
+import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
-import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, times, watch } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, products, times, watch } from './story.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
 
@@ -190,6 +192,11 @@ it('a soft delete with a store does not call the store, and a running write leav
   expect(await get(key)).toBe(1)
 })
 
+async function staleKeys(t: Cluster, keys: readonly string[]): Promise<string[]> {
+  const entries = await t.until(Promise.all(keys.map(key => products(t, 0).getEntry(key, { load: false }))))
+  return keys.filter((_, i) => entries[i]?.stale)
+}
+
 describe('a soft clear', () => {
   const KEYS = times(300, i => (i % 2 === 0 ? `even:${i}` : `odd:${i}`))
 
@@ -310,11 +317,35 @@ describe('a soft clear', () => {
     expect(t.meshes.map(member => member.stats().tombstonesEvictedTotal)).toEqual([0, 0, 0])
   })
 
-  it('succeeds although a member makes only 16 of them at once', async () => {
+  it('shares one walk with the others that run at the same time', async () => {
     const { t, cache } = await startMesh(1126, { staleWhileRevalidate: '30s' })
-    await t.until(cache(1).getMany(KEYS))
-    await t.until(Promise.all(times(40, i => cache(i % 3).clear({ soft: true, prefix: `even:${i}` }))))
-    expect((await t.until(cache(0).getEntry('even:38', { load: false })))?.stale).toBe(true)
+    await t.until(cache(1).setMany(KEYS.map(key => [key, 1, { tags: [key] }])))
+    const { namesIn } = Store.prototype
+    let visits = 0
+    plant(Store.prototype, 'namesIn', function (this: Store, ...query) {
+      visits++
+      return namesIn.apply(this, query)
+    })
+    const tags = KEYS.slice(0, 200)
+    const clears = tags.map(tag => cache(1).invalidateTag(tag, { soft: true }))
+    await t.until(Promise.all([...clears, cache(1).clear({ soft: true, prefix: 'odd:' })]))
+    // A walk for each clear would make 200 visits for each key.
+    expect(visits).toBeLessThan(20 * KEYS.length)
+    expect(await staleKeys(t, KEYS)).toEqual(KEYS.filter(key => tags.includes(key) || key.startsWith('odd:')))
+  })
+
+  it('reaches all values if it joins a walk half way, and no value after its end', async () => {
+    const { t, cache } = await startMesh(1127, { staleWhileRevalidate: '30s' })
+    const keys = times(6_000, i => `k${i}`).filter(key => primaryOfKey(t, key) === 0)
+    const [first, second] = [keys.slice(0, 1_000), keys.slice(1_000)]
+    const fill = (some: string[], tag: string) => cache(0).setMany(some.map(key => [key, 1, { tags: [tag] }]))
+    await t.until(Promise.all([fill(first, 'first'), fill(second, 'second')]))
+    const refilled = cache(0)
+      .invalidateTag('first', { soft: true })
+      .then(() => fill(first, 'first'))
+    while (first.every(key => cache(0).peek(key) === 1)) await t.run(0.2)
+    await t.until(Promise.all([refilled, cache(0).invalidateTag('second', { soft: true })]))
+    expect(await staleKeys(t, keys)).toEqual(second)
   })
 
   it('does not block other calls', { tags: ['long'] }, async () => {
