@@ -18,6 +18,7 @@ import { changeBytes } from '../../rpc/frame.ts'
 import type { Change, ChangeOf, SignedChange } from '../../rpc/messages.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
+import { traitOf } from './commands.ts'
 
 /** Decoding a sorted set of this size takes about 20 ms. */
 const TURN_BYTES_MAX = 512 * 1024
@@ -26,8 +27,6 @@ export const SMALL_BYTES_MAX = 2 * 1024
 /** The changes of one peer that may wait. */
 const QUEUED_BYTES_MAX = 32 * 1024 ** 2
 const AGAIN_MS = 5
-/** These commands can turn a small value into a large value or a large reply. */
-const ENLARGES = /^SET(BIT|RANGE)$|RAND/
 
 export interface CommandQueueDeps extends Pick<Context, 'clock' | 'meshClock' | 'outbox' | 'topology'> {
   readonly store: Pick<Store, 'valueInPlace'>
@@ -99,7 +98,7 @@ export class CommandQueue implements ChangeQueue {
   }
 
   #isHeavy({ namespace, key, command }: ChangeOf<'apply'>): boolean {
-    if (ENLARGES.test(command)) return true
+    if (traitOf(command) === 'enlarges') return true
     const { store, meshClock } = this.#deps
     return (store.valueInPlace(namespace, key, meshClock.now())?.bytes.length ?? 0) > SMALL_BYTES_MAX
   }

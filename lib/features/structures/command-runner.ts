@@ -5,6 +5,7 @@ import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } fr
 import type { StoredRecord } from '../../store/record.ts'
 import type { Context } from '../../topology/context.ts'
 import { type CommandQueue, SMALL_BYTES_MAX } from './command-queue.ts'
+import { traitOf } from './commands.ts'
 import { LiveValues } from './live-values.ts'
 import { run, type Written } from './run.ts'
 
@@ -64,11 +65,8 @@ export class CommandRunner {
   }
 }
 
-/**
- * True for the large reply of a command that only reads. The caller has checked that it has changed nothing. `SET … NX GET`
- * and `GETEX` return a value too, but might write in a second run.
- */
+/** True for the large reply of a command that only reads. The caller has checked that it has changed nothing. */
 export function isLargeRead(change: Change, result: ChangeResult): boolean {
   if (change.type !== 'apply' || result.type !== 'applied') return false
-  return result.reply.length > SMALL_BYTES_MAX && change.command !== 'SET' && change.command !== 'GETEX'
+  return result.reply.length > SMALL_BYTES_MAX && traitOf(change.command) !== 'readsOrWrites'
 }

@@ -16,8 +16,14 @@ import * as sets from './sets.ts'
 import * as sortedSets from './sorted-sets.ts'
 import * as strings from './strings.ts'
 
-/** The least and the greatest number of arguments, and the function. */
-type Row = readonly [least: number, most: number, command: Command]
+/**
+ * - `enlarges`: the command can turn a small value into a large value or a large reply (PROTOCOL Q10).
+ * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (Q10).
+ * - `readsTime`, `readsType`: it suits a cache with `store` or `tags`. The time needs no decoding, so any `codec` suits.
+ */
+type Trait = 'enlarges' | 'readsOrWrites' | 'readsTime' | 'readsType'
+/** A row begins with the least and the greatest number of arguments. */
+type Row = readonly [least: number, most: number, command: Command, trait?: Trait]
 const MANY = Number.POSITIVE_INFINITY
 
 const COMMANDS: Readonly<Record<CommandName, Row>> = {
@@ -25,35 +31,35 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   EXISTS: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1 })],
   // A running load, another version or another region may have a value that is missing here (PROTOCOL T1).
   DEL: [0, 0, (_, held) => ({ reply: held === undefined ? 0 : 1, change: 'delete' })],
-  TTL: [0, 0, timeLeft(1_000)],
-  PTTL: [0, 0, timeLeft(1)],
-  EXPIRETIME: [0, 0, endTime(1_000)],
-  PEXPIRETIME: [0, 0, endTime(1)],
+  TTL: [0, 0, timeLeft(1_000), 'readsTime'],
+  PTTL: [0, 0, timeLeft(1), 'readsTime'],
+  EXPIRETIME: [0, 0, endTime(1_000), 'readsTime'],
+  PEXPIRETIME: [0, 0, endTime(1), 'readsTime'],
   INCR: [0, 0, strings.add(() => 1)],
   DECR: [0, 0, strings.add(() => -1)],
   INCRBY: [1, 1, strings.add(([by]) => integerOf(by))],
   DECRBY: [1, 1, strings.add(([by]) => -integerOf(by))],
   INCRBYFLOAT: [1, 1, strings.addDecimal],
   APPEND: [1, 1, strings.append],
-  SETRANGE: [2, 2, strings.setRange],
-  SETBIT: [2, 2, bits.setBit],
+  SETRANGE: [2, 2, strings.setRange, 'enlarges'],
+  SETBIT: [2, 2, bits.setBit, 'enlarges'],
   GETBIT: [1, 1, bits.getBit],
   BITCOUNT: [0, MANY, bits.countBits],
   BITPOS: [1, MANY, bits.findBit],
-  SET: [1, 9, strings.set],
+  SET: [1, 9, strings.set, 'readsOrWrites'],
   SETNX: [1, 1, strings.setNew],
   SETEX: [2, 2, strings.setWithTime('setex', 'EX')],
   PSETEX: [2, 2, strings.setWithTime('psetex', 'PX')],
   GETSET: [1, 1, strings.getAndSet],
   GETDEL: [0, 0, strings.getAndDelete],
-  GETEX: [0, 9, strings.getAndExpire],
+  GETEX: [0, 9, strings.getAndExpire, 'readsOrWrites'],
   DELIFEQ: [1, 1, strings.deleteIfEqual],
   EXPIRE: [1, 9, expire('expire', 'EX')],
   PEXPIRE: [1, 9, expire('pexpire', 'PX')],
   EXPIREAT: [1, 9, expire('expireat', 'EXAT')],
   PEXPIREAT: [1, 9, expire('pexpireat', 'PXAT')],
   PERSIST: [0, 0, persist],
-  TYPE: [0, 0, (_, held) => ({ reply: held === undefined ? 'none' : kindOf(held.value) })],
+  TYPE: [0, 0, (_, held) => ({ reply: held === undefined ? 'none' : kindOf(held.value) }), 'readsType'],
 
   HSET: [2, MANY, hashes.setFields('hset', added => added)],
   HMSET: [2, MANY, hashes.setFields('hmset', () => 'OK')],
@@ -69,7 +75,7 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   HDEL: [1, MANY, removeParts('hash')],
   HINCRBY: [2, 2, hashes.addToField],
   HINCRBYFLOAT: [2, 2, hashes.addDecimalToField],
-  HRANDFIELD: [0, MANY, randomParts('hash', 'WITHVALUES')],
+  HRANDFIELD: [0, MANY, randomParts('hash', 'WITHVALUES'), 'enlarges'],
 
   SADD: [1, MANY, sets.addMembers],
   SREM: [1, MANY, removeParts('set')],
@@ -78,7 +84,7 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   SMEMBERS: [0, 0, sets.listMembers],
   SCARD: [0, 0, countNames('set')],
   SPOP: [0, 1, sets.popMembers],
-  SRANDMEMBER: [0, MANY, randomParts('set')],
+  SRANDMEMBER: [0, MANY, randomParts('set'), 'enlarges'],
 
   ZADD: [2, MANY, sortedSets.addScores],
   ZINCRBY: [2, 2, sortedSets.addToScore],
@@ -101,7 +107,7 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   ZREMRANGEBYLEX: [2, 2, sortedSets.removeRange('name')],
   ZPOPMIN: [0, MANY, sortedSets.popMembers(false)],
   ZPOPMAX: [0, MANY, sortedSets.popMembers(true)],
-  ZRANDMEMBER: [0, MANY, randomParts('zset', 'WITHSCORES')],
+  ZRANDMEMBER: [0, MANY, randomParts('zset', 'WITHSCORES'), 'enlarges'],
 
   LPUSH: [1, MANY, lists.push('left')],
   RPUSH: [1, MANY, lists.push('right')],
@@ -119,6 +125,10 @@ const COMMANDS: Readonly<Record<CommandName, Row>> = {
   LPOS: [1, MANY, lists.findItem]
 }
 export const COMMAND_NAMES: ReadonlySet<string> = new Set(Object.keys(COMMANDS))
+
+export function traitOf(name: string): Trait | undefined {
+  return COMMANDS[name as CommandName]?.[3]
+}
 
 /** Runs a command on a decoded value. */
 export function outcomeOf(name: string, given: readonly Uint8Array[], held: Held | undefined, terms: Terms): Outcome {

@@ -8,13 +8,12 @@ import { NO_TAGS } from '../../codec/tags.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { ChangeOf } from '../../rpc/messages.ts'
 import { type CacheDefinition, keepTermsOf } from '../../topology/cache-definition.ts'
-import { COMMAND_NAMES } from './commands.ts'
+import { COMMAND_NAMES, traitOf } from './commands.ts'
 import { VALUE_TOO_LARGE } from './outcome.ts'
 
 /** A message carries no more, and names the length of each argument. */
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
 const ARGUMENT_OVERHEAD_BYTES = 16
-const READS_OF_TIME: ReadonlySet<CommandName> = new Set(['TTL', 'PTTL', 'EXPIRETIME', 'PEXPIRETIME'])
 
 /** The request for a command. Its arguments are bytes, as a client of the Redis door sends them. */
 export function applyOf(
@@ -31,8 +30,8 @@ export function applyOf(
       command,
       "Write cache.apply(key, 'INCR')."
     )
-  // These commands write nothing, and only `TYPE` decodes the value.
-  const suitsCache = READS_OF_TIME.has(command) || (command === 'TYPE' && definition.codec === defaultCodec)
+  const trait = traitOf(command)
+  const suitsCache = trait === 'readsTime' || (trait === 'readsType' && definition.codec === defaultCodec)
   if (!suitsCache) checkTakesCommands(definition)
   const bytes = given.map(each => bytesOfArgument(each, definition))
   const total = bytes.reduce((sum, each) => sum + each.length + ARGUMENT_OVERHEAD_BYTES, 0)

@@ -24,8 +24,8 @@ async function start() {
   return { t, cache, large, small, readOften }
 }
 
-it('the primary ends its turn after a large command, and keeps the order of a key', async () => {
-  const { t, cache, large, small } = await start()
+/** The result gets the name of each command that runs, and a bar for the end of a turn. */
+function watchTurns(): string[] {
   const { apply } = CommandRunner.prototype
   const events: string[] = []
   vi.spyOn(CommandRunner.prototype, 'apply').mockImplementation(function (this: CommandRunner, request) {
@@ -33,6 +33,20 @@ it('the primary ends its turn after a large command, and keeps the order of a ke
     queueMicrotask(() => events.at(-1) === '|' || events.push('|'))
     return apply.call(this, request)
   })
+  return events
+}
+
+it('commands that make a large value from nothing take turns', async () => {
+  const { t, cache } = await start()
+  const events = watchTurns()
+  const keys = keysOf(t, 1, 3).slice(1)
+  await t.until(Promise.all(keys.map(key => cache.apply(key, 'SETRANGE', LARGE.length, 'y'))))
+  expect(events.join(' ')).toBe('SETRANGE | SETRANGE |')
+})
+
+it('the primary ends its turn after a large command, and keeps the order of a key', async () => {
+  const { t, cache, large, small } = await start()
+  const events = watchTurns()
   const counts = times(2, () => cache.apply(small, 'INCR'))
   const appends = times(3, () => cache.apply(large, 'APPEND', 'y'))
   await t.until(Promise.all([...counts, ...appends, cache.set(large, 'last')]))
