@@ -1,15 +1,19 @@
 /** The talk with one client in the text protocol of Memcached: a line, and a value behind it if the line is a write. */
 import type { Conversation, Output } from '../door/connection.ts'
+import { Input } from '../door/input.ts'
 import type { Use } from '../door/pipeline.ts'
 import type { Database } from '../redis/session.ts'
 import { COMMANDS, type Line, refused, TOO_LARGE, useOf, WRONG_FORMAT, withoutOldValue } from './commands.ts'
-import { Input, LineTooLong } from './input.ts'
 
 const NOTHING = Buffer.alloc(0)
 const KEY_LENGTH_MAX = 250
+const LINE_BYTES_MAX = 1024 ** 2
 const VALUE_BYTES_MAX = 14 * 1024 ** 2
 /** These commands are refused, and a value follows them. Each has the length of its value in this word. */
 const LENGTH_PLACES: ReadonlyMap<string, number> = new Map(Object.entries({ append: 4, prepend: 4, ms: 2 }))
+
+class LineTooLong extends Error {}
+const LONG_LINE = () => new LineTooLong(`a line has more than ${LINE_BYTES_MAX} bytes. Ask for fewer keys.`)
 
 interface Request {
   readonly line: Line
@@ -46,8 +50,9 @@ export class MemcachedConversation implements Conversation<Request, string> {
   }
 
   #readLine(): Request | undefined {
-    const text = this.#input.line()
-    if (text === undefined) return undefined
+    const end = this.#input.lineEnd(LINE_BYTES_MAX, LONG_LINE)
+    if (end === undefined) return undefined
+    const text = this.#input.line(end)
     const words = text.split(' ').filter(Boolean)
     this.isOver = isLast(text, words)
     if (this.isOver) return undefined

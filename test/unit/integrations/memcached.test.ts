@@ -6,8 +6,8 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
+import { Input } from '../../../lib/integrations/door/input.ts'
 import { Turns } from '../../../lib/integrations/door/turns.ts'
-import { Input } from '../../../lib/integrations/memcached/input.ts'
 import { memcachedDoor } from '../../../lib/integrations/memcached.ts'
 import { redisDoor } from '../../../lib/integrations/redis.ts'
 import { Dice } from '../../fuzz/dice.ts'
@@ -198,11 +198,20 @@ it('lines and blocks are the same, however the stream is divided', () => {
       input.push(piece)
       return awaited(read)
     }
-    const line = () => awaited(() => input.line())
+    const line = () => {
+      const end = awaited(() => input.lineEnd(100, Error))
+      return end === undefined ? undefined : input.line(end)
+    }
     expect([line(), String(awaited(() => input.block(11)))]).toEqual(['set a 0 0 9', 'one\r\ntwo\n\r\n'])
     input.skip(4)
     expect([line(), line(), line()]).toEqual(['a', '', undefined])
   }
+})
+
+it('an idle client does not keep its last value in memory', () => {
+  const input = new Input()
+  input.push(Buffer.alloc(100_000))
+  expect([input.block(100_000)?.length, input.bytes.buffer.byteLength]).toEqual([100_000, 0])
 })
 
 it('a set that is too large removes the old value, and a replace does not', async () => {

@@ -1,0 +1,80 @@
+/** Reads lines and blocks of bytes from the pieces of a stream. They are put together only when all of one is here. */
+const NOTHING = Buffer.alloc(0)
+const [RETURN, NEWLINE] = [0x0d, 0x0a]
+
+export class Input {
+  /** The unread bytes begin at `at`. A caller may read them in place after `has` or `lineEnd`. */
+  bytes: Buffer = NOTHING
+  at = 0
+  /** The pieces behind `bytes`. */
+  #later: Buffer[] = []
+  #laterBytes = 0
+  #hasLaterLine = false
+  #bytesToSkip = 0
+
+  push(piece: Buffer): void {
+    const skipped = Math.min(piece.length, this.#bytesToSkip)
+    this.#bytesToSkip -= skipped
+    if (skipped === piece.length) return
+    const rest = skipped === 0 ? piece : piece.subarray(skipped)
+    if (this.#length === 0) return this.#beginWith(rest)
+    this.#later.push(rest)
+    this.#laterBytes += rest.length
+    this.#hasLaterLine ||= rest.includes(NEWLINE)
+  }
+
+  #beginWith(bytes: Buffer): void {
+    this.bytes = bytes
+    this.at = 0
+  }
+
+  get #length(): number {
+    return this.bytes.length - this.at + this.#laterBytes
+  }
+
+  /** True if so many bytes are here. They are then in `bytes`. */
+  has(count: number): boolean {
+    if (this.bytes.length - this.at >= count) return true
+    if (this.#length < count) return false
+    this.#beginWith(Buffer.concat([this.bytes.subarray(this.at), ...this.#later]))
+    this.#later = []
+    this.#laterBytes = 0
+    this.#hasLaterLine = false
+    return true
+  }
+
+  /** The place in `bytes` at which the next line ends, or undefined if it is not complete. */
+  lineEnd(bytesMax: number, tooLong: () => Error): number | undefined {
+    let end = this.bytes.indexOf(NEWLINE, this.at)
+    if (end === -1 && this.#hasLaterLine && this.has(this.#length)) end = this.bytes.indexOf(NEWLINE)
+    if ((end === -1 ? this.#length : end - this.at) > bytesMax) throw tooLong()
+    return end === -1 ? undefined : end
+  }
+
+  /** Takes the line that `lineEnd` has found, in Latin-1. */
+  line(end: number): string {
+    const text = this.bytes.toString('latin1', this.at, this.bytes[end - 1] === RETURN ? end - 1 : end)
+    this.at = end + 1
+    return text
+  }
+
+  /** Takes the next bytes, and drops `behind` more. Undefined if some are missing. */
+  block(length: number, behind = 0): Buffer | undefined {
+    if (!this.has(length + behind)) return undefined
+    const block = this.bytes.subarray(this.at, this.at + length)
+    this.at += length + behind
+    // An idle client would keep its last value in memory.
+    if (this.at === this.bytes.length) this.#beginWith(NOTHING)
+    return block
+  }
+
+  /** Drops the next bytes, also those that have not arrived yet. */
+  skip(length: number): void {
+    this.#bytesToSkip = Math.max(0, length - this.#length)
+    this.block(length - this.#bytesToSkip)
+  }
+
+  get isSkipping(): boolean {
+    return this.#bytesToSkip > 0
+  }
+}
