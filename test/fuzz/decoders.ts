@@ -16,6 +16,7 @@ import { decodeFailure, encodeFailure, FAILURE_BYTES_MAX } from '../../lib/codec
 import { decodeKey, encodeKey } from '../../lib/codec/keys.ts'
 import { customCodec, defaultCodec } from '../../lib/codec/values.ts'
 import { expandRange } from '../../lib/discovery/sources.ts'
+import { MemcachedConversation } from '../../lib/integrations/memcached/conversation.ts'
 import { Refusal } from '../../lib/integrations/redis/replies.ts'
 import { RequestReader } from '../../lib/integrations/redis/requests.ts'
 import { readWhole } from '../../lib/rpc/fields.ts'
@@ -107,21 +108,8 @@ export const DECODERS: readonly Decoder[] = [
     isRefusal: neverRefuses,
     judge: judgeStream
   },
-  {
-    name: 'redis',
-    share: 6,
-    // The stream may come in pieces of one byte, each in a `Buffer` of its own. Measured: 402, and 21 for one piece.
-    bytesPerByte: 512,
-    make: hostileRequests,
-    read: readRequests,
-    isRefusal: neverRefuses,
-    judge: (outcome, input) => {
-      // The first byte divides the stream. Without it, the whole stream comes at once.
-      const whole = readRequests(concat(Uint8Array.of(255), input.subarray(1)))
-      if (JSON.stringify(outcome) !== JSON.stringify(whole)) throw new Error('another division gives other requests')
-      return (outcome as RequestsResult).refusal === undefined ? 'accepted' : 'refused'
-    }
-  },
+  doorDecoder('redis', hostileRequests, readRequests),
+  doorDecoder('memcached', hostileLines, readLines),
   {
     name: 'value',
     share: 14,
@@ -347,6 +335,63 @@ interface RequestsResult {
   readonly refusal: string | undefined
 }
 
+/** A door must read the same requests, wherever the stream is divided. */
+function doorDecoder(name: string, make: Decoder['make'], read: (pieces: Buffer[]) => RequestsResult): Decoder {
+  return {
+    name,
+    share: 6,
+    // The stream may come in pieces of one byte, each in a `Buffer` of its own. Measured: 402, and 21 for one piece.
+    bytesPerByte: 512,
+    make,
+    read: input => read(piecesOf(input)),
+    isRefusal: neverRefuses,
+    judge: (outcome, input) => {
+      const whole = read([Buffer.from(input.subarray(1))])
+      if (JSON.stringify(outcome) !== JSON.stringify(whole)) throw new Error('another division gives other requests')
+      return whole.refusal === undefined ? 'accepted' : 'refused'
+    }
+  }
+}
+
+/** The first byte divides the stream that follows it. */
+function piecesOf(input: Uint8Array): Buffer[] {
+  const size = input[0] === 255 ? input.length : 1 + ((input[0] ?? 0) % 97)
+  const pieces: Buffer[] = []
+  for (let at = 1; at < input.length; at += size) pieces.push(Buffer.from(input.subarray(at, at + size)))
+  return pieces
+}
+
+/** Commands as clients of the Memcached door send them. The door skips the value of `append` and of a long key. */
+function hostileLines(dice: Dice): Uint8Array {
+  const requests = Array.from({ length: 1 + dice.size(8) }, () => {
+    const key = 'k'.repeat(dice.chance(0.95) ? 1 + dice.below(20) : 251)
+    const end = dice.pick(['\r\n', '\n', ' noreply\r\n'])
+    if (dice.chance(0.4))
+      return Buffer.from(dice.pick([`get ${key} b`, `gat 9 ${key}`, `incr ${key} 1`, 'quit', '']) + end)
+    const value = dice.chance(0.3) ? Buffer.from('\r\nflush_all\r\n') : dice.bytes(dice.size(200))
+    const claimed = dice.chance(0.95) ? value.length : dice.length()
+    const line = `${dice.pick(['set', 'add', 'append'])} ${key} 0 0 ${claimed}${end}`
+    return concat(Buffer.from(line), value, Buffer.from('\r\n'))
+  })
+  return concat(dice.bytes(1), maybeMutated(dice, { bytes: concat(...requests), spots: [] }))
+}
+
+function readLines(pieces: Buffer[]): RequestsResult {
+  // No command runs, so no cache is needed.
+  const conversation = new MemcachedConversation(undefined as never)
+  const requests: string[][] = []
+  let refusal: string | undefined
+  for (const piece of pieces) {
+    if (conversation.isOver) break
+    conversation.receive(piece)
+    for (let next = conversation.next(); next !== undefined; next = conversation.next()) {
+      requests.push([...next.line, next.data.toString('latin1'), `${next.isQuiet} ${next.refusal}`])
+      refusal ??= next.refusal
+    }
+  }
+  return { requests, refusal }
+}
+
 /** Commands as clients of the Redis door send them, some of them as lines. */
 function hostileRequests(dice: Dice): Uint8Array {
   const requests = Array.from({ length: 1 + dice.size(8) }, () => {
@@ -359,13 +404,12 @@ function hostileRequests(dice: Dice): Uint8Array {
   return concat(dice.bytes(1), maybeMutated(dice, { bytes: concat(...requests), spots: [] }))
 }
 
-function readRequests(input: Uint8Array): RequestsResult {
+function readRequests(pieces: Buffer[]): RequestsResult {
   const reader = new RequestReader({ argumentsMax: 1_000, bytesMax: 100_000, beyond: 'invalid' })
-  const size = input[0] === 255 ? input.length : 1 + ((input[0] ?? 0) % 97)
   const requests: string[][] = []
   try {
-    for (let at = 1; at < input.length; at += size) {
-      reader.push(Buffer.from(input.subarray(at, at + size)))
+    for (const piece of pieces) {
+      reader.push(piece)
       for (let next = reader.next(); next !== undefined; next = reader.next())
         requests.push(next.map(argument => argument.toString('latin1')))
     }

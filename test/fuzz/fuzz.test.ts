@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { FrameReader } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { ByteReader } from '../../lib/base/bytes.ts'
+import { Input } from '../../lib/integrations/door/input.ts'
 import { Client } from '../../lib/rpc/client.ts'
 import { FrameBuilder, readFrame } from '../../lib/rpc/frame.ts'
 import { Links } from '../../lib/rpc/links.ts'
@@ -144,6 +145,11 @@ describe('the fuzzer finds', () => {
       return push.call(this, piece.length > 58 ? piece.subarray(1) : piece, wanted)
     })
     expect(await messageOfFailure(decoderOf('stream'))).not.toBe('nothing')
+  })
+
+  it('a Memcached door that skips a refused value only if all of it is here', async () => {
+    vi.spyOn(Input.prototype, 'skip').mockImplementation(Input.prototype.block)
+    expect(await messageOfFailure(decoderOf('memcached'))).toMatch(/another division/)
   })
 
   it('a value decoder that throws an undocumented error', async () => {
