@@ -3,7 +3,7 @@
  *
  *   bytes ─▶ conversation ─▶ commands ─▶ pipeline ─▶ replies ─▶ conversation ─▶ bytes, once in each turn
  *
- * A client that sends and does not read is not read either.
+ * Many clients write a whole pipeline before they read. So the door reads ahead while their replies wait, up to a limit.
  */
 import type { Socket } from 'node:net'
 import type { Client } from './listen.ts'
@@ -11,6 +11,9 @@ import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
+const AHEAD_BYTES_MAX = 16 * 1024 ** 2
+/** Commands wait this long for a client that moves no byte. Beyond the limit above, both sides would wait for ever. */
+const STUCK_MS_MAX = 60_000
 /** Bytes of messages from channels that the client has not read yet, and their number. */
 const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
 const UNHEARD_MAX = 2 ** 16
@@ -23,6 +26,8 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly isOver: boolean
   /** Clients may send without reading. They notice that a door has closed only when a write fails. */
   readonly hasQuietCommands: boolean
+  /** The client has not given the password yet. */
+  readonly isStranger?: boolean
   receive(piece: Buffer): void
   /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */
   next(): Command | undefined
@@ -44,6 +49,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #isUnreadable = false
   #isDoorClosing = false
   #unsent = ''
+  /** Bytes that have come since `serve` began. */
+  #aheadBytes = 0
 
   constructor(socket: Socket, conversation: Conversation<Command, Reply>) {
     this.#socket = socket
@@ -53,9 +60,13 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       if (this.#isEnding) return
       conversation.receive(piece)
       this.#hasNewBytes = true
+      if (!this.#isServing) return void this.#serve()
+      this.#aheadBytes += piece.length
       // The next command waits for others. Then the rest stays in the socket.
-      if (this.#isServing) socket.pause()
-      else void this.#serve()
+      if (!this.#readsAhead) socket.pause()
+    })
+    socket.setTimeout(STUCK_MS_MAX).on('timeout', () => {
+      if (socket.writableLength > 0 && this.#hasCommands) socket.destroy()
     })
     socket.on('drain', () => this.#pipeline.advance())
     socket.on('end', () => this.#flushSoon())
@@ -82,7 +93,16 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return this.#socket.destroyed && this.#socket.errored === null
   }
 
+  get #readsAhead(): boolean {
+    return this.#socket.writableNeedDrain && this.#aheadBytes < AHEAD_BYTES_MAX && !this.#conversation.isStranger
+  }
+
+  get #hasCommands(): boolean {
+    return this.#isServing || this.#pipeline.length > 0
+  }
+
   async #serve(): Promise<void> {
+    this.#aheadBytes = 0
     this.#isServing = true
     try {
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
@@ -128,6 +148,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     setImmediate(() => {
       this.#isFlushing = false
       this.#flush()
+      if (this.#readsAhead) this.#socket.resume()
       this.#closeIfDone()
     })
   }
@@ -139,7 +160,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   #closeIfDone(): void {
     const isOver = this.#isEnding || this.#socket.readableEnded
-    if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
+    if (!isOver || this.#hasCommands) return
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()

@@ -44,6 +44,10 @@ class RedisConversation implements Conversation<Request, Reply> {
     return this.#session.isLeaving
   }
 
+  get isStranger(): boolean {
+    return !this.#session.isAuthenticated
+  }
+
   receive(piece: Buffer): void {
     this.#requests.push(piece)
   }

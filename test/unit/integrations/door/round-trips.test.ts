@@ -64,7 +64,7 @@ it.each([
 
 it('runs the commands of all pieces that a socket emits in one turn', async () => {
   const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })
-  const closed = new Promise(destroySoon => Object.assign(socket, { destroySoon }))
+  const closed = new Promise(destroySoon => Object.assign(socket, { destroySoon, setTimeout: () => socket }))
   const cache = mesh.cache<unknown, StoredKey>('redis')
   new Connection(socket as Socket, new MemcachedConversation(cache))
   for (const key of ['first', 'last']) socket.emit('data', Buffer.from(`set ${key} 0 0 1\r\nx\r\n`))

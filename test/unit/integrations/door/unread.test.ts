@@ -1,0 +1,73 @@
+/** Clients that write and do not read. */
+import { once } from 'node:events'
+import { mkdtempSync } from 'node:fs'
+import { connect, Socket } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setImmediate as nextTurn } from 'node:timers/promises'
+import { afterAll, afterEach, expect, it, onTestFinished, vi } from 'vitest'
+import { createMesh } from '../../../../lib/index.ts'
+import type { Door } from '../../../../lib/integrations/door/listen.ts'
+import { memcachedDoor } from '../../../../lib/integrations/memcached.ts'
+import { redisDoor } from '../../../../lib/integrations/redis.ts'
+
+const MB = 1024 ** 2
+const KEY = 'k'.repeat(200)
+const folder = mkdtempSync(join(tmpdir(), 'cachemesh-unread-'))
+const mesh = await createMesh({ name: 'unread', listen: false, log: false })
+const redis = await redisDoor(mesh, { path: join(folder, 'redis.sock') })
+const locked = await redisDoor(mesh, { path: join(folder, 'locked.sock'), password: 'a password for tests only' })
+const memcached = await memcachedDoor(mesh, { path: join(folder, 'memcached.sock'), name: 'redis' })
+await mesh.cache('redis').setMany([
+  [KEY, `${'x'.repeat(500)}!`],
+  ['large', 'x'.repeat(2 * MB)]
+])
+
+afterEach(() => vi.restoreAllMocks())
+afterAll(async () => {
+  await Promise.all([redis.close(), locked.close(), memcached.close()])
+  await mesh.leave()
+})
+
+/** Sends the text and reads nothing. Returns the socket of the door when its replies have piled up. */
+async function stuck(door: Door, text: string): Promise<Socket> {
+  const accepted = vi.spyOn(Socket.prototype, 'setKeepAlive')
+  const client = connect(door.address).on('error', () => {})
+  onTestFinished(() => void client.destroy())
+  client.write(text)
+  const socket = await vi.waitUntil(
+    () => (accepted.mock.contexts as Socket[]).find(each => each.writableLength > MB),
+    600_000
+  )
+  // The door would run the remaining commands of a client that goes by itself.
+  onTestFinished(() => void socket.destroy())
+  for (let turn = 0; turn < 1_000; turn++) await nextTurn()
+  return socket
+}
+
+it.each([
+  ['Redis', redis],
+  ['Memcached', memcached]
+])('a client of %s may write a long pipeline before it reads', async (_, door) => {
+  const client = connect(door.address).end(`get ${KEY}\r\n`.repeat(10_000))
+  await once(client, 'finish')
+  expect((await client.toArray()).join('').match(/!/g)).toHaveLength(10_000)
+})
+
+it.each([
+  ['a client', 17, redis],
+  ['a stranger', 1, locked]
+])('the door takes from %s less than %i MB while its replies wait', async (_, megabytes, door) => {
+  const socket = await stuck(door, 'GET large\r\n'.repeat(2 * MB))
+  expect(socket.bytesRead).toBeLessThan(megabytes * MB)
+})
+
+it.each([
+  ['is cut off if its commands wait for it', 'GET large\r\nPING\r\n', true],
+  ['stays if no command waits', 'GET large\r\n', false]
+])('a client that reads nothing for a minute %s', async (_, text, isCutOff) => {
+  const socket = await stuck(redis, text)
+  expect(socket.timeout).toBe(60_000)
+  await once(socket.setTimeout(1), 'timeout')
+  expect(socket.destroyed).toBe(isCutOff)
+})
