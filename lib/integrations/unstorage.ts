@@ -12,6 +12,7 @@ import type { Driver, WatchEvent } from 'unstorage'
 import {
   type Cache,
   type CacheOptions,
+  isMeshError,
   type Mesh,
   type MeshOptions,
   type PrefixOptions,
@@ -74,7 +75,14 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
     setItem,
     setItemRaw: setItem,
     setItems: async given => {
-      await (await open()).items.setMany(given.map(item => [shortKey(item.key), item.value, lifetimeOf(item.options)]))
+      const { items } = await open()
+      try {
+        await items.setMany(given.map(item => [shortKey(item.key), item.value, lifetimeOf(item.options)]))
+      } catch (error) {
+        if (isMeshError(error, 'ERR_MESH_PARTIAL'))
+          for (const [i, { key }] of given.entries()) if (!error.errors.has(i)) await tell('update', key)
+        throw error
+      }
       for (const { key } of given) await tell('update', key)
     },
     removeItem: async key => {

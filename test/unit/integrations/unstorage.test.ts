@@ -109,6 +109,35 @@ it('shares items between members, and tells watchers in all of them about change
   expect(heard.length).toBe(5)
 })
 
+it('tells watchers about the written items of a list that fails in part', async () => {
+  const t = cluster(1, { seed: 44 })
+  await t.run('5s')
+  const driver = meshDriver({ mesh: t.meshes[0] as Mesh, name: 'pages', watch: true, maxBytes: '8kb' })
+  const storage = createStorage({ driver })
+  const heard: string[] = []
+  await storage.watch((_, key) => heard.push(key))
+  const write = (length: number) =>
+    t.until(
+      storage.setItems(['a', 'large', 'b'].map(key => ({ key, value: 'x'.repeat(key === 'large' ? length : 1) })))
+    )
+  await expect(write(2_000_000)).rejects.toMatchObject({ code: 'ERR_MESH_VALUE_TOO_LARGE' })
+  await expect(write(9_000)).rejects.toMatchObject({ code: 'ERR_MESH_PARTIAL' })
+  await t.run('1s')
+  expect([heard, await sorted(t.until(storage.getKeys()))]).toEqual([
+    ['a', 'b'],
+    ['a', 'b']
+  ])
+})
+
+it('writes a list with more items than calls may be under way', async () => {
+  const t = cluster(2, { seed: 45 })
+  await t.run('5s')
+  const [storage] = t.meshes.map(mesh => createStorage({ driver: meshDriver({ mesh, name: 'pages' }) })) as [Storage]
+  const items = Array.from({ length: 40_000 }, (_, value) => ({ key: `page:${value}`, value }))
+  await t.until(storage.setItems(items))
+  expect(await t.until(storage.getItems(items.map(({ key }) => key)))).toEqual(items)
+})
+
 it('takes a key that is too long for a message to watchers', async () => {
   const storage = createStorage({ driver: meshDriver({ mesh, name: 'watched', watch: true }) })
   const key = 'x'.repeat(70_000)
