@@ -400,3 +400,14 @@ describe('MeshModule', () => {
     expect(() => MeshModule.forRootAsync({} as never)).toThrow(/Expected useFactory .* got undefined. Write/)
   })
 })
+
+it('mset writes and deletes more keys than calls may be under way', async () => {
+  const t = cluster(2, { seed: 45 })
+  await t.run('5s')
+  const [cache] = t.meshes.map(each => new MeshCacheManager(each)) as [MeshCacheManager]
+  const keys = Array.from({ length: 40_000 }, (_, i) => `page ${i}`)
+  for (const values of [keys, keys.map(() => undefined)]) {
+    await t.until(cache.mset(keys.map((key, i) => ({ key, value: values[i] }))))
+    expect(await t.until(cache.mget(keys))).toEqual(values)
+  }
+})
