@@ -112,21 +112,19 @@ export class RangeTombstones {
    * The tombstone that covers a record with this stamp. Among prefixes or tags, it is the one with the highest stamp. Without `nowMs`,
    * each tombstone counts until it is removed, so that the sweep can end its work.
    */
-  tombstoneOver(
-    { namespace, key, lifetime }: TombstoneTarget,
-    stamp: number,
-    nowMs = Number.NEGATIVE_INFINITY
-  ): RangeTombstone | undefined {
+  tombstoneOver(record: TombstoneTarget, stamp: number, nowMs = Number.NEGATIVE_INFINITY): RangeTombstone | undefined {
+    if (stamp >= this.highestStamp) return undefined
     const sinceMs = nowMs - this.#ttlMs
-    return (
-      this.#prefixOver(namespace, key, stamp, sinceMs) ??
-      (lifetime && this.#tagOver(namespace, lifetime.tags, stamp, sinceMs))
-    )
+    const ofPrefix = this.#prefixOver(record, stamp, sinceMs)
+    if (ofPrefix !== undefined) return ofPrefix
+    const ofCache = this.#tagOver(record.namespace, record, stamp, sinceMs)
+    return this.#tagOver(ALL_CACHES, record, ofCache?.stamp ?? stamp, sinceMs) ?? ofCache
   }
 
-  #prefixOver(namespace: string, key: string, stamp: number, sinceMs: number): RangeTombstone | undefined {
-    const group = this.#groups.prefix.get(namespace)
+  #prefixOver(record: TombstoneTarget, stamp: number, sinceMs: number): RangeTombstone | undefined {
+    const group = this.#groups.prefix.get(record.namespace)
     if (group === undefined || stamp >= group.highestStamp) return undefined
+    const { key } = record
     let highest: RangeTombstone | undefined
     for (const length of group.lengths) {
       const text = prefixWithLength(key, length)
@@ -137,16 +135,16 @@ export class RangeTombstones {
     return highest
   }
 
-  #tagOver(namespace: string, tags: Uint8Array, stamp: number, sinceMs: number): RangeTombstone | undefined {
-    if (tags.length === 0 || stamp >= this.highestStamp) return undefined
+  #tagOver(namespace: string, record: TombstoneTarget, stamp: number, sinceMs: number): RangeTombstone | undefined {
+    const group = this.#groups.tag.get(namespace)
+    if (group === undefined || stamp >= group.highestStamp) return undefined
+    const tags = record.lifetime?.tags
+    if (tags === undefined || tags.length === 0) return undefined
     let highest: RangeTombstone | undefined
-    for (const group of [this.#groups.tag.get(namespace), this.#groups.tag.get(ALL_CACHES)]) {
-      if (group === undefined || stamp >= group.highestStamp) continue
-      for (const text of [ALL, ...decodeTags(tags)]) {
-        const tombstone = group.byText.get(text)
-        if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
-        if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone
-      }
+    for (const text of [ALL, ...decodeTags(tags)]) {
+      const tombstone = group.byText.get(text)
+      if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
+      if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone
     }
     return highest
   }

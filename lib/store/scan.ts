@@ -75,18 +75,35 @@ export function changesIn(index: RecordIndex, query: ChangesQuery, bytesMax: num
   return { changes, isComplete: true }
 }
 
+/** A row as range tombstones see it. Most of them concern other caches, so its key and tags are read only on demand. */
+export class RowTarget implements TombstoneTarget {
+  readonly namespace: string
+  readonly #records: RecordIndex['records']
+  readonly #id: number
+
+  constructor(index: RecordIndex, id: number) {
+    this.namespace = index.usageOf(id).name
+    this.#records = index.records
+    this.#id = id
+  }
+
+  get key(): string {
+    return this.#records.key(this.#id)
+  }
+
+  get lifetime(): { readonly tags: Uint8Array } {
+    return { tags: this.#records.tagsOf(this.#id) }
+  }
+}
+
 export type RecordFilter = (record: TombstoneTarget) => boolean
 
 export function namesIn(index: RecordIndex, partition: number, rank: number, isWanted?: RecordFilter): RecordKey[] {
   const { records } = index
-  const names: RecordKey[] = []
-  for (const id of index.idsIn(partition)) {
-    if (records.backupsOf(id) < rank) continue
-    const [namespace, key] = [index.usageOf(id).name, records.key(id)]
-    if (isWanted?.({ namespace, key, lifetime: { tags: records.tagsOf(id) } }) === false) continue
-    if (!index.isCovered(id)) names.push({ namespace, key })
-  }
-  return names
+  const isListed = (id: number): boolean =>
+    records.backupsOf(id) >= rank && isWanted?.(new RowTarget(index, id)) !== false && !index.isCovered(id)
+  const ids = index.idsIn(partition).filter(isListed)
+  return ids.map(id => ({ namespace: index.usageOf(id).name, key: records.key(id) }))
 }
 
 /** The keys that begin with `keyPrefix` and have a value, in no order. */

@@ -9,12 +9,19 @@
  * After another tombstone, the sweep looks once at all rows for records that are covered. From then on there are none,
  * because the store refuses new ones.
  *
+ * The sweep hurries while it finds many records, and for one lap after a first tombstone. Further tombstones do not renew
+ * that. Otherwise one invalidation in each second would keep a large store busy for ever.
+ *
  * A member that lags behind may have an older value of the key, without the tag. So each removal is reported (`cleared`).
  */
 import type { Evictor } from './memory-limit.ts'
 import type { RangeTombstones } from './range-tombstones.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD, STAMP } from './rows.ts'
+import { RowTarget } from './scan.ts'
+
+/** With fewer dead records among the rows, their memory is not worth a hurry. */
+const DEAD_SHARE_MIN = 0.01
 
 export class Sweep {
   readonly #index: RecordIndex
@@ -24,6 +31,7 @@ export class Sweep {
   #row = 0
   /** A tombstone may cover records until the sweep has come to the last row so many times. */
   #lapsLeft = 0
+  #hurriedRowsLeft = 0
   #isFinding = false
   #lapBeganMs = 0
   #fullLapBeganMs = 0
@@ -36,6 +44,7 @@ export class Sweep {
 
   /** There is another tombstone. The lap that has begun does not count. */
   seekCovered(): void {
+    if (this.#lapsLeft === 0) this.#hurriedRowsLeft = this.#index.records.rows.end
     this.#lapsLeft = 2
   }
 
@@ -46,18 +55,15 @@ export class Sweep {
 
   /** Whether there is probably more to find. */
   get isBehind(): boolean {
-    return this.#lapsLeft > 0 || this.#isFinding
+    return this.#hurriedRowsLeft > 0 || this.#isFinding
   }
 
   /** With `nowMs`, a tombstone that has ended by then does not count. */
   isCovered(id: number, nowMs?: number): boolean {
     if (this.#lapsLeft === 0 || id === NO_RECORD) return false
-    const { records } = this.#index
-    const stamp = records.rows.getDouble(id, STAMP)
+    const stamp = this.#index.records.rows.getDouble(id, STAMP)
     if (stamp >= this.#tombstones.highestStamp) return false
-    const namespace = this.#index.usageOf(id).name
-    const target = { namespace, key: records.key(id), lifetime: { tags: records.tagsOf(id) } }
-    return this.#tombstones.tombstoneOver(target, stamp, nowMs) !== undefined
+    return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs) !== undefined
   }
 
   /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */
@@ -83,7 +89,8 @@ export class Sweep {
     const { rows } = records
     if (rows.end === 0) this.#lapsLeft = 0
     let [expired, covered, reordered] = [0, 0, 0]
-    for (let left = Math.min(countMax, rows.end); left > 0; left--) {
+    const count = Math.min(countMax, rows.end)
+    for (let left = count; left > 0; left--) {
       if (++this.#row >= rows.end) {
         this.#row = 0
         this.#fullLapBeganMs = this.#lapBeganMs
@@ -97,7 +104,8 @@ export class Sweep {
       } else if (this.dropIfCovered(this.#row) === NO_RECORD) covered++
       else if (this.#index.reorder(this.#row)) reordered++
     }
-    this.#isFinding = expired + covered + reordered > 0
+    this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)
+    this.#isFinding = expired + covered > count * DEAD_SHARE_MIN || reordered > 0
     return expired
   }
 }

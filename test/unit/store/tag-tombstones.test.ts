@@ -161,3 +161,15 @@ describe('a tag tombstone', () => {
     expect([isThere('plain'), isThere('tagged'), isThere('later')]).toEqual([true, false, true])
   })
 })
+
+it('a steady stream of tombstones that cover few records does not keep the sweep in a hurry', () => {
+  for (let i = 0; i < 30_000; i++) store.put(record(`k${i}`, 5, [`tag ${i % 1_000}`]))
+  const hurries = Array.from({ length: 10 }, (_, i) => {
+    store.addRangeTombstone(tombstone(`tag ${i}`, 9))
+    store.expire(NOW_MS)
+    return store.isBehind
+  })
+  expect(hurries.lastIndexOf(true)).toBe(2)
+  for (let i = 0; i < 3; i++) store.expire(NOW_MS)
+  expect(store.size).toBe(30_000 - 300)
+})
