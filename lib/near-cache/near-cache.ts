@@ -5,14 +5,14 @@
  * An entry answers reads for 2 s after its own read began (PROTOCOL N2). So it is never further behind, even if all
  * gossip is lost. Then the next read asks the primary again, and renews it. Gossip of a change ends it at once.
  *
- * An invalidated tag is noticed only when an entry is read or stored. To search for its entries would cost more than
+ * A range or tag tombstone is noticed only by the next read of an entry. To search for its entries would cost more than
  * the reads.
  *
  * Not promised: that two members see a change at the same moment. `from: 'primary'` reads past the near cache.
  */
 
 import { LRUCache } from 'lru-cache'
-import { isInRange, type Key, rangeOf } from '../codec/keys.ts'
+import type { Key } from '../codec/keys.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Changed } from '../rpc/gossip-messages.ts'
@@ -45,6 +45,8 @@ export interface NearEntry extends FetchedValue {
   readonly text: string | undefined
   readonly from: 'near'
   untilMs: number
+  /** None of the first so many tombstones covers it. */
+  tombstonesChecked: number
   /** The value is decoded, and all callers share it. Otherwise each caller decodes its own. */
   isShared: boolean
   value: unknown
@@ -56,6 +58,8 @@ export interface NearCacheDeps {
   readonly meshClock: MeshClock
   readonly counters: CacheCounters
   readonly refreshesAhead: boolean
+  /** Counts the range and tag tombstones of this member. */
+  readonly tombstones: { readonly added: number }
   /** A range or tag tombstone covers this value. */
   readonly isCovered: (key: string, value: FetchedValue) => boolean
 }
@@ -64,6 +68,7 @@ export class NearCache {
   readonly #deps: NearCacheDeps
   readonly #meshClock: MeshClock
   readonly #counts: CacheCounters['reads']
+  readonly #tombstones: NearCacheDeps['tombstones']
   /** Only hot keys are kept. */
   readonly isForHot: boolean
   readonly #entries: LRUCache<string, NearEntry>
@@ -76,6 +81,7 @@ export class NearCache {
     this.#deps = deps
     this.#meshClock = deps.meshClock
     this.#counts = deps.counters.reads
+    this.#tombstones = deps.tombstones
     this.isForHot = terms.isForHot
     this.#entries = new LRUCache({
       max: terms.maxEntries,
@@ -123,7 +129,8 @@ export class NearCache {
 
   /** It is so short that V8 inlines it. Otherwise a near read takes half as long again. */
   #usable(entry: NearEntry): NearEntry | undefined {
-    if (this.#meshClock.turnMs() >= entry.untilMs || this.#isInvalidated(entry)) return undefined
+    if (this.#meshClock.turnMs() >= entry.untilMs) return undefined
+    if (entry.tombstonesChecked !== this.#tombstones.added && this.#dropIfCovered(entry)) return undefined
     entry.reads++
     this.#counts.near++
     return entry
@@ -139,6 +146,7 @@ export class NearCache {
     const entry: NearEntry = {
       // Each read uses the first fields, so they are next to each other in memory.
       untilMs: Math.min(endMs, nowMs + LAG_MS_MAX - ageMs),
+      tombstonesChecked: this.#tombstones.added,
       reads: 0,
       isShared: false,
       value: undefined,
@@ -179,13 +187,6 @@ export class NearCache {
     return isOld && this.drop(key)
   }
 
-  /** All records with this prefix and a lower stamp were deleted. */
-  cleared(prefix: string, stamp: number): void {
-    const range = rangeOf(prefix)
-    for (const [key, entry] of this.#entries.entries())
-      if (entry.stamp < stamp && isInRange(key, range)) this.#entries.delete(key)
-  }
-
   /** Ends the entries whose key has another primary now. */
   dropMoved(primaryOf: (key: string) => PeerId | undefined): void {
     for (const [key, entry] of this.#entries.entries()) if (entry.primary !== primaryOf(key)) this.drop(key)
@@ -195,9 +196,9 @@ export class NearCache {
     this.#entries.clear()
   }
 
-  /** One of its tags was invalidated. Range tombstones need no check, because `cleared` drops their entries. */
-  #isInvalidated(entry: NearEntry): boolean {
-    return entry.tags.length > 0 && this.#deps.isCovered(entry.key, entry)
+  #dropIfCovered(entry: NearEntry): boolean {
+    entry.tombstonesChecked = this.#tombstones.added
+    return this.#deps.isCovered(entry.key, entry) && this.drop(entry.key)
   }
 
   #removed(entry: NearEntry): void {

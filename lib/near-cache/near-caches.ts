@@ -44,6 +44,7 @@ export class NearCaches {
   readonly #caches = new Map<string, NearCache>()
   readonly #gossip: Gossip<readonly Changed[]>
   readonly hotKeys: HotKeys
+  readonly #tombstones = { added: 0 }
   #unsubscribe: Cancel | undefined
   /** When this member last made or heard of a change in each partition. */
   readonly #changedAtMs = new Float64Array(PARTITIONS)
@@ -71,7 +72,7 @@ export class NearCaches {
     if (near === undefined || this.#caches.has(namespace)) return
     const { store } = this.#deps
     const cache = new NearCache(near, {
-      ...{ ...this.#deps, counters, refreshesAhead: refreshAhead > 0 },
+      ...{ ...this.#deps, counters, refreshesAhead: refreshAhead > 0, tombstones: this.#tombstones },
       isCovered: (key, { tags, stamp }) =>
         store.tombstoneOver({ namespace, key, lifetime: { tags } }, stamp) !== undefined
     })
@@ -144,7 +145,7 @@ export class NearCaches {
   cleared({ kind, namespace, text, stamp }: RangeTombstone): void {
     const hasReaders = this.#deps.clock.monotonic() < this.#lastReaderUntilMs
     if (hasReaders) this.#tell({ kind, namespace, key: text, stamp, expiresAtMs: DELETED })
-    if (kind === 'prefix') this.#caches.get(namespace)?.cleared(text, stamp)
+    this.#tombstones.added++
     this.#noteChange(namespace)
     const { cacheEvents } = this.#deps
     if (cacheEvents.isHeard.invalidate)

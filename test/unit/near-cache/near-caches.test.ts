@@ -1,5 +1,5 @@
 /** Which answers are kept near. `scenario/near.test.ts` tells how entries end. */
-import { beforeEach, describe, expect, it } from 'vitest'
+import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { Signal } from '../../../lib/base/signal.ts'
 import type { FetchedValue } from '../../../lib/near-cache/near-cache.ts'
 import { NearCaches } from '../../../lib/near-cache/near-caches.ts'
@@ -14,16 +14,18 @@ import { ManualClock } from '../rpc/manual-clock.ts'
 let clock: ManualClock
 let caches: NearCaches
 let primary: string
+const tombstoneOver = vi.fn()
 
 beforeEach(() => {
   clock = new ManualClock()
   primary = 'a'
+  tombstoneOver.mockReset()
   caches = new NearCaches({
     ...{ self: 'me', mesh: 'm', clock, meshClock: new MeshClock(clock), pubsub: noPubSub, stats: new Stats() },
     ...{ throttledLog: fake(), cacheEvents: fake({ isHeard: { invalidate: false } as never }) },
     topology: fakeTopology({ self: 'me', partitionOf: (_, key) => key.length, primaryOf: () => primary }),
     catalog: fake({ declared: new Signal() as never }),
-    store: fake({ tombstoneAdded: new Signal(), tombstoneOver: () => undefined })
+    store: fake({ tombstoneAdded: new Signal(), tombstoneOver })
   })
   for (const isForHot of [true, false]) {
     const near = { maxEntries: 100, maxBytes: 1e6, isForHot }
@@ -69,12 +71,28 @@ describe('the answer to a read', () => {
     expect(await kept({}, change('sl'))).toBe(false)
     expect(await kept({}, change('another partition'))).toBe(true)
     const all = { kind: 'prefix', namespace: 'all', text: '', stamp: 20, atMs: 0 } as const
+    caches.of('all')?.takeReads('sk')
     expect(await kept({}, () => caches.cleared(all))).toBe(false)
     expect(await kept()).toBe(true)
   })
 })
 
 describe('a near entry', () => {
+  it.each(['prefix', 'tag'] as const)(
+    'is compared once with each new tombstone of a %s, and ends if it is covered',
+    async kind => {
+      await kept({ tags: Uint8Array.of(1, 97) })
+      const tombstone = { kind, namespace: 'all', text: 'x', stamp: 20, atMs: 0 }
+      tombstoneOver.mockClear()
+      caches.cleared(tombstone)
+      expect([find(), find()]).not.toContain(undefined)
+      expect(tombstoneOver).toHaveBeenCalledOnce()
+      tombstoneOver.mockReturnValue(tombstone)
+      caches.cleared(tombstone)
+      expect([find(), find()]).toEqual([undefined, undefined])
+    }
+  )
+
   it('answers until 2 s after its read began, and is renewed by the next read', async () => {
     await kept()
     clock.pass(1_996)
