@@ -45,6 +45,8 @@ interface LogEntry {
   readonly reply: ChangeResult
   readonly id: WriteId
   readonly record: WrittenRecord
+  /** Neither this entry nor an earlier one has a higher position. So a search for the latest writes ends early. */
+  readonly positionMax: number
   /** The entries of a partition are a list. */
   earlier: LogEntry | undefined
   later: LogEntry | undefined
@@ -88,7 +90,8 @@ export class WriteLog {
     else if (this.#size >= TOTAL_MAX) this.#dropOldest(this.#largestWriter())
     this.#drop(writer, number)
     const earlier = this.#latest[record.partition]
-    const entry = { reply, id, record, earlier, later: undefined }
+    const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)
+    const entry = { reply, id, record, positionMax, earlier, later: undefined }
     if (earlier !== undefined) earlier.later = entry
     this.#latest[record.partition] = entry
     writer.replies.set(number, entry)
@@ -124,7 +127,7 @@ export class WriteLog {
   ): LoggedWrite[] {
     const found: LoggedWrite[] = []
     let bytes = 0
-    for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier) {
+    for (let entry = this.#latest[partition]; entry !== undefined && entry.positionMax > after; entry = entry.earlier) {
       const { id, reply, record } = entry
       if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
       if (!hasChangedKey(reply)) continue

@@ -29,3 +29,22 @@ it('keeps the open writes when it drops many others after their deadlines', () =
   expect(open.filter(id => log.replyTo(id, 10_000) !== reply)).toEqual([])
   expect(log.size).toBe(101)
 })
+
+it('finds the latest writes of a record in any order, and does not look at the older ones', () => {
+  const log = new WriteLog()
+  const name = { partition: 0, namespace: 'n', key: 'k' }
+  const seen = new Set<number>()
+  for (const number of [1, 2, 3, 9, 4, 8]) {
+    const record = {
+      ...name,
+      get position() {
+        seen.add(number)
+        return number
+      }
+    }
+    log.remember({ instanceId: 1, number, openFrom: 1, untilMs: 1_000 }, { type: 'written', stamp: 1 }, 0, record)
+  }
+  seen.clear()
+  expect(log.writesOf(name, 5).map(({ id }) => id.number)).toEqual([9, 8])
+  expect([...seen]).toEqual([8, 4, 9])
+})
