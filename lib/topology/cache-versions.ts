@@ -57,8 +57,10 @@ export class CacheVersions {
     links.down.on(peer => this.#suspended.delete(peer))
     links.listen(['declared'], (peer, { caches }) => this.#heard(peer, caches))
     catalog.declared.on(definition => {
-      this.#heard(self, [declaredOf(definition)])
-      this.#tell(links.peers(), [definition])
+      const [told, cache] = [this.#declared.get(definition.namespace)?.members.get(self), declaredOf(definition)]
+      this.#heard(self, [cache])
+      // An application may declare its cache anew for each request.
+      if (JSON.stringify(told) !== JSON.stringify(cache)) this.#tell(links.peers(), [definition])
     })
   }
 

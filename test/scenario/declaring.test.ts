@@ -1,5 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { MeshError } from '../../lib/base/errors.ts'
+import { Outbox } from '../../lib/rpc/outbox.ts'
+import { plant } from '../plant.ts'
 import { errorOf, formed, keyOf, mesh, products, times, weighing, withProducts } from './story.ts'
 
 function refusal(call: () => unknown): MeshError {
@@ -12,6 +14,19 @@ function refusal(call: () => unknown): MeshError {
 }
 
 describe('a cache', () => {
+  it('that is declared again is told to others only if something is new', async () => {
+    const t = await formed(2, { seed: 739 })
+    const { post } = Outbox.prototype
+    const hasLoader: unknown[] = []
+    plant(Outbox.prototype, 'post', function (this: Outbox, peer, call, message) {
+      if (message.type === 'declared') hasLoader.push(message.caches[0]?.hasLoader)
+      return post.call(this, peer, call, message)
+    })
+    times(3, () => mesh(t, 0).cache('pages', { ttl: '1h' }))
+    times(3, () => mesh(t, 0).cache('pages', { ttl: '1h', load: () => 1 }))
+    expect(hasLoader).toEqual([false, true])
+  })
+
   it('is refused beyond the limit of a process, and works beside as many caches of others', async () => {
     const t = await formed(2, { seed: 732 })
     const declare = (index: number, name: string) => mesh(t, index).cache(name, { ttl: '1h', version: index })
