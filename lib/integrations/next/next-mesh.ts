@@ -2,14 +2,13 @@
  * The mesh as the handlers of Next use it. No page fails or waits long because of it: after a failure or a second, Next
  * renders the page without the cache.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { type Cache, isMeshError, type Mesh, type SetOptions } from '../../index.ts'
 import { Revalidations } from './revalidations.ts'
 
 const WAIT_MS_MAX = 1_000
 
 /** The options of both caches. Each entry gets a TTL of its own. */
-export const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
+const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
 
 /** If the cache refuses the value, the old one must go. Otherwise Next would show it after each new rendering. */
 export async function replace<T>(cache: Cache<T>, key: string, value: T, options: SetOptions): Promise<void> {
@@ -22,8 +21,18 @@ export async function replace<T>(cache: Cache<T>, key: string, value: T, options
 }
 
 export interface Joined {
-  readonly mesh: Mesh
   readonly revalidations: Revalidations
+  /** Declares the cache at its first use. */
+  cacheOf<T>(name: string): Cache<T>
+}
+
+function joinedOf(mesh: Mesh): Joined {
+  const caches: Record<string, unknown> = {}
+  const cacheOf = <T>(name: string): Cache<T> => {
+    caches[name] ??= mesh.cache<T>(name, STORED)
+    return caches[name] as Cache<T>
+  }
+  return { revalidations: new Revalidations(mesh), cacheOf }
 }
 
 export class NextMesh {
@@ -37,19 +46,18 @@ export class NextMesh {
 
   /** The process joins with the first call. After a failure it stays out, because the options are wrong. */
   joined(): Promise<Joined> {
-    this.#joined ??= this.#join().then(mesh => ({ mesh, revalidations: new Revalidations(mesh) }))
+    this.#joined ??= this.#join().then(joinedOf)
     return this.#joined
   }
 
   /** Returns undefined, like a miss, if the work fails or takes too long. */
-  async read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
-    const done = new AbortController()
-    const end = sleep(WAIT_MS_MAX, undefined, { ref: false, signal: done.signal })
-    try {
-      return await Promise.race([this.write(work), end])
-    } finally {
-      done.abort()
-    }
+  read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
+    return new Promise(resolve => {
+      const timer = setTimeout(resolve, WAIT_MS_MAX).unref()
+      void this.write(work)
+        .then(resolve)
+        .finally(() => clearTimeout(timer))
+    })
   }
 
   /** Waits for the work to end. A failure costs only the cached value. */

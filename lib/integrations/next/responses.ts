@@ -12,7 +12,7 @@ import {
   type ResponseValue,
   type StoredResponse
 } from './build.ts'
-import { type Joined, type NextMesh, replace, STORED } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
@@ -136,6 +136,6 @@ function buildOf(context: BuildContext): Build {
   return build
 }
 
-function responsesOf({ mesh }: Joined) {
-  return mesh.cache<StoredResponse>('next-responses', STORED)
+function responsesOf(joined: Joined) {
+  return joined.cacheOf<StoredResponse>('next-responses')
 }

@@ -3,7 +3,7 @@
  * process has rendered is there for all of them.
  */
 import { shortKey } from '../short-key.ts'
-import { type Joined, type NextMesh, replace, STORED } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
@@ -88,6 +88,6 @@ async function complete(pendingEntry: Promise<UseCacheEntry>): Promise<StoredEnt
   }
 }
 
-function entriesOf({ mesh }: Joined) {
-  return mesh.cache<StoredEntry>('next-use-cache', STORED)
+function entriesOf(joined: Joined) {
+  return joined.cacheOf<StoredEntry>('next-use-cache')
 }
