@@ -25,9 +25,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
 
-/** The writes of one writer. It cannot have more calls under way. */
-const PER_WRITER_MAX = 16_384
-/** The writes of all writers. */
+/** The writes of all writers, with those that this member has as a backup. */
 const TOTAL_MAX = 131_072
 const SWEEP_EVERY_MS = 10_000
 
@@ -86,8 +84,7 @@ export class WriteLog {
     if (nowMs - this.#sweptMs >= SWEEP_EVERY_MS) this.#sweep(nowMs)
     const writer = this.#writerOf(instanceId)
     this.#dropBelow(writer, openFrom)
-    if (writer.replies.size >= PER_WRITER_MAX) this.#dropOldest(writer)
-    else if (this.#size >= TOTAL_MAX) this.#dropOldest(this.#largestWriter())
+    if (this.#size >= TOTAL_MAX) this.#dropOldest(this.#largestWriter())
     this.#drop(writer, number)
     const earlier = this.#latest[record.partition]
     const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)

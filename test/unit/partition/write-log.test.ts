@@ -48,3 +48,11 @@ it('finds the latest writes of a record in any order, and does not look at the o
   expect(log.writesOf(name, 5).map(({ id }) => id.number)).toEqual([9, 8])
   expect([...seen]).toEqual([8, 4, 9])
 })
+
+it('keeps the writes that one writer has under way to several primaries, up to its limit', () => {
+  const log = new WriteLog()
+  const idOf = (number: number) => ({ instanceId: 1, number, openFrom: 1, untilMs: 1_000 })
+  for (let position = 1; position <= 131_073; position++)
+    log.remember(idOf(position), { type: 'written', stamp: 1 }, 0, { partition: 0, namespace: 'n', key: 'k', position })
+  expect([1, 2].map(number => log.replyTo(idOf(number), 0)?.type)).toEqual(['writeExpired', 'written'])
+})
