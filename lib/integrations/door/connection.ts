@@ -12,7 +12,7 @@ import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
 const AHEAD_BYTES_MAX = 16 * 1024 ** 2
-/** Commands wait this long for a client that moves no byte. Beyond the limit above, both sides would wait for ever. */
+/** Beyond that limit, both sides may wait for each other. Below it, no client is cut off, because TLS hides a slow reader. */
 const STUCK_MS_MAX = 60_000
 /** Bytes of messages from channels that the client has not read yet, and their number. */
 const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
@@ -66,7 +66,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       if (!this.#readsAhead) socket.pause()
     })
     socket.setTimeout(STUCK_MS_MAX).on('timeout', () => {
-      if (socket.writableLength > 0 && this.#hasCommands) socket.destroy()
+      if (socket.writableLength > 0 && this.#isServing && this.#aheadBytes >= AHEAD_BYTES_MAX) socket.destroy()
     })
     socket.on('drain', () => this.#pipeline.advance())
     socket.on('end', () => this.#flushSoon())
@@ -95,10 +95,6 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   get #readsAhead(): boolean {
     return this.#socket.writableNeedDrain && this.#aheadBytes < AHEAD_BYTES_MAX && !this.#conversation.isStranger
-  }
-
-  get #hasCommands(): boolean {
-    return this.#isServing || this.#pipeline.length > 0
   }
 
   async #serve(): Promise<void> {
@@ -160,7 +156,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   #closeIfDone(): void {
     const isOver = this.#isEnding || this.#socket.readableEnded
-    if (!isOver || this.#hasCommands) return
+    if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()

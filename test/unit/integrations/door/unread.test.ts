@@ -63,8 +63,8 @@ it.each([
 })
 
 it.each([
-  ['is cut off if its commands wait for it', 'GET large\r\nPING\r\n', true],
-  ['stays if no command waits', 'GET large\r\n', false]
+  ['is cut off if it cannot write either', 'GET large\r\n'.repeat(2 * MB), true],
+  ['stays if the door still reads', 'GET large\r\nPING\r\n', false]
 ])('a client that reads nothing for a minute %s', async (_, text, isCutOff) => {
   const socket = await stuck(redis, text)
   expect(socket.timeout).toBe(60_000)
