@@ -51,7 +51,7 @@ export class Clears {
 
   constructor(deps: ClearsDeps) {
     this.#deps = deps
-    this.#softClears = new SoftClears(deps, record => this.#remove(record, true))
+    this.#softClears = new SoftClears({ ...deps, soften: record => this.#remove(record, true) })
     deps.server.handle('clear', (_, clear, respond) => {
       if (clear.stamp === 0) this.#firstRound(clear, respond)
       else if (clear.soft) this.#soften(clear, respond)
@@ -112,17 +112,17 @@ export class Clears {
 
   #soften(clear: Clear, respond: Respond): void {
     const { primary, topology } = this.#deps
-    if (this.#softClears.isFull) return respond({ type: 'overloaded' })
-    respond({ type: 'waiting' })
     const ranges = tombstonesOf(clear, this.#deps)
-    for (const range of ranges) this.softened.emit(range)
-    const { hasKey, tags } = this.#selectionOf(clear)
-    primary.loads.softCleared(hasKey, tags)
     const viewHash = topology.viewHash()
-    this.#softClears.add(ranges, isWhole => {
+    const hasRoom = this.#softClears.add(clear.namespace, ranges, isWhole => {
       this.#endBackoffs(clear)
       respond({ type: 'cleared', viewHash: isWhole && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
     })
+    if (!hasRoom) return respond({ type: 'overloaded' })
+    respond({ type: 'waiting' })
+    for (const range of ranges) this.softened.emit(range)
+    const { hasKey, tags } = this.#selectionOf(clear)
+    primary.loads.softCleared(hasKey, tags)
   }
 
   #selectionOf({ kind, namespace, texts }: Clear): Selection {

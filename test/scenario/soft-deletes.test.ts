@@ -10,7 +10,7 @@ import { Store } from '../../lib/store/store.ts'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
-import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, products, times, watch } from './story.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, primaryOfKey, products, times, watch, withProducts } from './story.ts'
 
 type Options = Partial<CacheOptions<unknown, string>>
 
@@ -346,6 +346,32 @@ describe('a soft clear', () => {
     while (first.every(key => cache(0).peek(key) === 1)) await t.run(0.2)
     await t.until(Promise.all([refilled, cache(0).invalidateTag('second', { soft: true })]))
     expect(await staleKeys(t, keys)).toEqual(second)
+  })
+
+  it('does not wait for the changes in another cache, and succeeds beside those of many caches', async () => {
+    const { t, cache } = await startMesh(1128, { staleWhileRevalidate: '30s' })
+    await t.until(cache(0).setMany(times(9_000, i => [`k${i}`, 1])))
+    const clear = (name: string) => mesh(t, 0).cache(name, { ttl: '1h', staleIfError: '1m' }).clear({ soft: true })
+    const large = cache(0).clear({ soft: true })
+    expect(
+      await t.until(
+        Promise.race([
+          large,
+          clear('empty')
+            .then(() => t.sleep(4))
+            .then(() => 'empty')
+        ])
+      )
+    ).toBe('empty')
+    await t.until(Promise.all([large, ...times(40, i => clear(`other ${i}`))]))
+  })
+
+  it('spares other values, however many tags are invalidated at once', async () => {
+    const t = await withProducts(1, 1129, { staleWhileRevalidate: '30s' })
+    await t.until(products(t, 0).set('lamp', 1, { tags: ['kept'] }))
+    const lists = times(600, i => times(64, j => `${i} ${j}`))
+    await t.until(Promise.all(lists.map(tags => products(t, 0).invalidateTag(tags, { soft: true }))))
+    expect(await staleKeys(t, ['lamp'])).toEqual([])
   })
 
   it('does not block other calls', { tags: ['long'] }, async () => {
