@@ -12,6 +12,7 @@ import type { CallFailed } from '../rpc/client.ts'
 import { changeBytes } from '../rpc/frame.ts'
 import type { ChangeAnswer, MessageOf, SignedChange } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
+import type { Claim, WriteWindows } from './write-windows.ts'
 
 /** Such a request still shares the data lane (`rpc/outbox.ts`). Smaller ones would make both sides wake up more often. */
 const REQUEST_BYTES_MAX = 52 * 1024
@@ -23,10 +24,18 @@ type OnEnd = (result: ChangeEnd) => void
 
 export type ChangeRequestsDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' | 'tracing'>
 
+export interface SendTerms {
+  /** The monotonic time at which the caller gives up. */
+  readonly endMs: number
+  /** Undefined if the write needs no room in a window. */
+  readonly claim: Claim | undefined
+}
+
 interface OpenRequest {
   readonly peer: PeerId
   readonly endMs: number
   readonly changes: SignedChange[]
+  readonly claims: Claim[]
   /** By the place of the change. Undefined once it has its answer. */
   readonly onEnds: (OnEnd | undefined)[]
   /** Changes without an answer. */
@@ -36,11 +45,13 @@ interface OpenRequest {
 
 export class ChangeRequests {
   readonly #deps: ChangeRequestsDeps
+  readonly #windows: WriteWindows
   /** The requests of this turn. */
   readonly #open = new Map<PeerId, OpenRequest>()
 
-  constructor(deps: ChangeRequestsDeps) {
+  constructor(deps: ChangeRequestsDeps, windows: WriteWindows) {
     this.#deps = deps
+    this.#windows = windows
     // A read after a write must not leave before it, even if nobody has waited for the write.
     deps.client.beforeRequest = peer => {
       const open = this.#open.get(peer)
@@ -48,12 +59,13 @@ export class ChangeRequests {
     }
   }
 
-  /** `endMs`: the monotonic time at which the caller gives up. `onEnd` is called once. */
-  send(peer: PeerId, change: SignedChange, endMs: number, onEnd: OnEnd): void {
+  /** `onEnd` is called once. */
+  send(peer: PeerId, change: SignedChange, { endMs, claim }: SendTerms, onEnd: OnEnd): void {
     const bytes = changeBytes(change)
     const request = this.#requestFor(peer, bytes, endMs)
     request.changes.push(change)
     request.onEnds.push(onEnd)
+    if (claim !== undefined) request.claims.push(claim)
     request.left++
     request.bytes += bytes
     // A listener for traces finds the caller only in this turn.
@@ -66,7 +78,7 @@ export class ChangeRequests {
     const hasRoom = open !== undefined && open.bytes + bytes <= REQUEST_BYTES_MAX
     if (hasRoom && Math.abs(endMs - open.endMs) <= SAME_DEADLINE_MS) return open
     if (open !== undefined) this.#send(open)
-    const request: OpenRequest = { peer, endMs, changes: [], onEnds: [], left: 0, bytes: 0 }
+    const request: OpenRequest = { peer, endMs, changes: [], claims: [], onEnds: [], left: 0, bytes: 0 }
     this.#open.set(peer, request)
     // By then, all callers have begun that the replies of the last turn have woken.
     void Promise.resolve().then(() => this.#send(request))
@@ -84,8 +96,11 @@ export class ChangeRequests {
       for (const { place, reply } of replies) this.#end(request, place, reply)
       return request.left === 0
     }
+    const onWaiting = (): void => {
+      for (const claim of request.claims) this.#windows.arrived(claim)
+    }
     // A member that says `waiting` has received the changes. It gets all the time that is left.
-    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, untilMs: endMs, onPart }
+    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, untilMs: endMs, onPart, onWaiting }
     client.begin(peer, { type: 'change', changes }, terms, result => {
       for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)
     })

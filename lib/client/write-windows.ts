@@ -5,35 +5,42 @@
  *   write ─▶ its window has room, and no write waits ─▶ under way ─▶ it ends, and the oldest waiting write begins
  *         └▶ otherwise it waits ─▶ too many wait, or its time is up: it is refused
  *
- * Large writes have a window of their own, as they have a lane of their own. So a small write never waits for them.
+ * Large writes have a window of their own, as they have a lane of their own. But a write follows a waiting write of its
+ * key into any window. Otherwise a deleted value would come back:
+ *
+ *   1. A `set` waits for A ─ A crashes ─ a `delete` finds the window of B empty, and is made ─ the `set` begins.
  */
 import { inThisContext } from '../base/async.ts'
+import { recordName } from '../base/bytes.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { Deadlines, Wait } from '../rpc/deadlines.ts'
 import { BULK_FROM_BYTES } from '../rpc/outbox.ts'
+import type { RecordKey } from '../store/scan.ts'
 
-/** The write log of the primary knows as many (`partition/write-log.ts`). */
 const OPEN_MAX = 16_384
-/** Half of a lane (`rpc/outbox.ts`). Replies and copies need the rest. */
+/** Half of a lane, and half of all lanes together (`rpc/outbox.ts`). Replies and copies need the rest. */
 const OPEN_BYTES_MAX = 16 * 1024 ** 2
+const OPEN_BYTES_TOTAL_MAX = 64 * 1024 ** 2
 /** These two limits hold for all windows together. */
 const WAITING_MAX = 131_072
 const WAITING_BYTES_MAX = 256 * 1024 ** 2
 
 /** The room that a write needs. */
 export interface Claim {
-  readonly primary: PeerId
-  readonly bytes: number
+  readonly window: Window
+  /** 0 once the primary has them. */
+  bytes: number
 }
 
 interface Window {
+  readonly primary: PeerId
+  readonly waiting: RisingMap<WaitingWrite>
+  /** The number of waiting writes, and of those whose wait has ended in this turn. A new write must not pass them. */
+  late: number
   open: number
   openBytes: number
-  /** Writes that have waited, and begin later in this turn. A new write must not pass them. */
-  beginning: number
-  readonly waiting: RisingMap<WaitingWrite>
 }
 
 interface WaitingWrite extends Wait {
@@ -46,7 +53,10 @@ export class WriteWindows {
   /** A window exists while it has open writes. */
   readonly #small = new Map<PeerId, Window>()
   readonly #large = new Map<PeerId, Window>()
+  /** The keys of the late writes, by their record names. */
+  readonly #lateKeys = new Map<string, { readonly window: Window; count: number }>()
   readonly #deadlines: Deadlines<WaitingWrite>
+  #openBytes = 0
   #waitingBytes = 0
   #lastNumber = 0
 
@@ -54,18 +64,30 @@ export class WriteWindows {
     this.#deadlines = new Deadlines(clock, write => this.#endWait(write, false))
   }
 
+  /** The window in which a write of this key waits. */
+  waitingIn({ namespace, key }: RecordKey): Window | undefined {
+    return this.#lateKeys.size === 0 ? undefined : this.#lateKeys.get(recordName(namespace, key))?.window
+  }
+
+  /** `primary` is undefined if it is no other member. Such a write mostly needs no room. */
+  claim(name: RecordKey, primary: PeerId | undefined, bytes: number): Claim | undefined {
+    const window = this.waitingIn(name) ?? (primary === undefined ? undefined : this.#windowOf(primary, bytes))
+    return window && { window, bytes }
+  }
+
   /** False if the write must wait. */
   take(claim: Claim): boolean {
-    const window = this.#windowOf(claim)
-    return window.beginning === 0 && takeRoom(window, claim)
+    return claim.window.late === 0 && this.#takeRoom(claim)
   }
 
   /** Waits after `take` has failed. With room, `onEnd` must begin the write at once. It runs in the caller's async context. */
-  wait(claim: Claim, waitMs: number, onEnd: (hasRoom: boolean) => void): void {
+  wait({ namespace, key }: RecordKey, claim: Claim, waitMs: number, onEnd: (hasRoom: boolean) => void): void {
     if (this.#deadlines.size >= WAITING_MAX || this.#waitingBytes >= WAITING_BYTES_MAX) return onEnd(false)
-    const window = this.#windowOf(claim)
+    const { window } = claim
+    const name = recordName(namespace, key)
+    this.#countLate(name, window, 1)
     const later = inThisContext((hasRoom: boolean) => {
-      if (hasRoom) window.beginning--
+      this.#countLate(name, window, -1)
       onEnd(hasRoom)
     })
     const write = Object.assign(new Wait(), { number: ++this.#lastNumber, claim, onEnd: later })
@@ -75,52 +97,64 @@ export class WriteWindows {
     this.#beginWaiting(window)
   }
 
-  /** The write has ended. */
-  release(claim: Claim): void {
-    const window = this.#windowOf(claim)
-    window.open--
-    window.openBytes -= claim.bytes
-    this.#beginWaiting(window)
-    if (window.open === 0) this.#windowsFor(claim).delete(claim.primary)
+  /** The primary has the write. It may wait there for a backup that hangs, but its bytes have left the link. */
+  arrived(claim: Claim): void {
+    claim.window.openBytes -= claim.bytes
+    this.#openBytes -= claim.bytes
+    claim.bytes = 0
+    this.#beginWaiting(claim.window)
   }
 
-  #beginWaiting(window: Window): void {
-    const { waiting } = window
+  ended(claim: Claim): void {
+    const { window } = claim
+    window.open--
+    this.arrived(claim)
+    if (window.open > 0) return
+    for (const windows of [this.#small, this.#large])
+      if (windows.get(window.primary) === window) windows.delete(window.primary)
+  }
+
+  /** Beyond the total, each window keeps room for one request. So it never waits for the primaries of other windows. */
+  #takeRoom({ window, bytes }: Claim): boolean {
+    const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? OPEN_BYTES_MAX : BULK_FROM_BYTES
+    if (window.open >= OPEN_MAX || window.openBytes >= bytesMax) return false
+    window.open++
+    window.openBytes += bytes
+    this.#openBytes += bytes
+    return true
+  }
+
+  #beginWaiting({ waiting }: Window): void {
     while (waiting.size > 0) {
       const write = waiting.get(waiting.first as number) as WaitingWrite
-      if (!takeRoom(window, write.claim)) return
-      window.beginning++
+      if (!this.#takeRoom(write.claim)) return
       this.#endWait(write, true)
     }
   }
 
   #endWait(write: WaitingWrite, hasRoom: boolean): void {
-    this.#windowOf(write.claim).waiting.delete(write.number)
+    write.claim.window.waiting.delete(write.number)
     this.#waitingBytes -= write.claim.bytes
     this.#deadlines.clear(write)
     if (this.#deadlines.size === 0) this.#deadlines.removeIdle()
     write.onEnd(hasRoom)
   }
 
-  #windowOf(claim: Claim): Window {
-    const windows = this.#windowsFor(claim)
-    let window = windows.get(claim.primary)
+  #countLate(name: string, window: Window, by: 1 | -1): void {
+    const ofKey = this.#lateKeys.get(name) ?? { window, count: 0 }
+    ofKey.count += by
+    window.late += by
+    if (ofKey.count > 0) this.#lateKeys.set(name, ofKey)
+    else this.#lateKeys.delete(name)
+  }
+
+  #windowOf(primary: PeerId, bytes: number): Window {
+    const windows = bytes > BULK_FROM_BYTES ? this.#large : this.#small
+    let window = windows.get(primary)
     if (window === undefined) {
-      window = { open: 0, openBytes: 0, beginning: 0, waiting: new RisingMap() }
-      windows.set(claim.primary, window)
+      window = { primary, waiting: new RisingMap(), late: 0, open: 0, openBytes: 0 }
+      windows.set(primary, window)
     }
     return window
   }
-
-  #windowsFor({ bytes }: Claim): Map<PeerId, Window> {
-    return bytes > BULK_FROM_BYTES ? this.#large : this.#small
-  }
-}
-
-/** The last write may go beyond the limit of bytes. So a window that is full for one write is full for all. */
-function takeRoom(window: Window, { bytes }: Claim): boolean {
-  if (window.open >= OPEN_MAX || window.openBytes >= OPEN_BYTES_MAX) return false
-  window.open++
-  window.openBytes += bytes
-  return true
 }

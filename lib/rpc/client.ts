@@ -74,6 +74,7 @@ export interface CallTerms {
    * more. A large part may arrive after a later one.
    */
   onPart?(part: Part): unknown
+  onWaiting?(): void
   /**
    * For requests that a healthy peer answers at once, if only with `waiting`. It is called while the peer answers
    * nothing, up to four times for each silence. After a `waiting` reply it is not called any more. The call goes on in
@@ -224,6 +225,7 @@ export class Client {
       return
     }
     if (reply.type === 'waiting') {
+      call.terms.onWaiting?.()
       call.measuredFromMs = 0
       if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, call.terms.timeoutMs + (call.terms.loadMs ?? 0))
       return

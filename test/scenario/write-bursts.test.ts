@@ -1,12 +1,14 @@
 /** More writes at once than a link or a primary takes. They wait for room in order (PROTOCOL Q11). */
 import { expect, it } from 'vitest'
-import { errorOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { errorOf, keysOf, mesh, primaryOfKey, products, times, watch, withProducts } from './story.ts'
 
 const MEGABYTE = new Uint8Array(1_000_000)
+/** Member 0 holds no keys. */
+const options = (index: number) => ({ memory: '400mb', weight: Math.min(index, 1) }) as const
 
-/** Member 0 holds no keys, and writes 40 MB to member 1. */
+/** Member 0 writes 40 MB to member 1. */
 async function burst(seed: number, { isFrozen = false } = {}) {
-  const options = (index: number) => ({ memory: '400mb', weight: Math.min(index, 1) }) as const
   const t = await withProducts(3, seed, { backups: 0 }, { options })
   const [spare, ...keys] = keysOf(t, 1, 41) as [string, ...string[]]
   if (isFrozen) t.pause(1)
@@ -14,7 +16,7 @@ async function burst(seed: number, { isFrozen = false } = {}) {
 }
 
 it('20,000 changes of one key are made once each, in the order of their calls', async () => {
-  const t = await withProducts(2, 9300, {}, { options: index => ({ weight: index }) })
+  const t = await withProducts(2, 9300, {}, { options })
   const visits = mesh(t, 0).counter('visits', { ttl: '1h' })
   const counts = await t.until(Promise.all(times(20_000, () => visits.add('home', 1))))
   expect(counts.findIndex(({ value }, i) => value !== i + 1)).toBe(-1)
@@ -44,4 +46,44 @@ it('a write that finds no room in time is never made, and other primaries get th
   t.resume(1)
   await t.until(writes)
   expect(await t.until(products(t, 2).has(spare))).toBe(false)
+})
+
+it('writes that wait for a frozen backup leave their room to others', async () => {
+  const t = await withProducts(3, 9304, {}, { options })
+  const [spare, ...keys] = keysOf(t, 1, 21) as [string, ...string[]]
+  t.pause(2)
+  for (const key of keys) watch(t, products(t, 0).set(key, MEGABYTE, { backupAcks: 1 }))
+  expect(await t.until(products(t, 0).set(spare, MEGABYTE, { timeout: '500ms' }))).toBeDefined()
+})
+
+it('a write that the origin has already passes the waiting ones', async () => {
+  let ended = 0
+  const store = (): void => {
+    const others = mesh(t, 0).cache('others', { ttl: '1h' })
+    for (let i = 0; i < 60; i++) void others.set(`k${i}`, MEGABYTE).then(() => ended++)
+  }
+  const t: Cluster = await withProducts(2, 9305, { store }, { options })
+  expect(
+    await t.until(
+      products(t, 0)
+        .set('lamp', MEGABYTE)
+        .then(() => ended)
+    )
+  ).toBeLessThan(30)
+  await t.run('1s')
+  expect(ended).toBe(60)
+})
+
+it('a write does not pass a waiting one of its key if this member has become the primary', async () => {
+  const t = await withProducts(3, 9306, { backups: 0 }, { options: () => ({ memory: '400mb' }) })
+  const keys = keysOf(t, 1, 60)
+  t.pause(1)
+  const writes = keys.map(key => products(t, 0).set(key, MEGABYTE))
+  t.slow(2, 40)
+  t.crash(1)
+  await t.until(Promise.race(writes))
+  const last = keys.findLast(key => primaryOfKey(t, key) === 0) as string
+  await t.until(products(t, 0).has(last))
+  await t.until(Promise.all([...writes, products(t, 0).set(last, 'later')]))
+  expect((await t.until(products(t, 0).get(last))) === 'later').toBe(true)
 })

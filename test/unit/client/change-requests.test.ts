@@ -1,6 +1,7 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../lib/adapters/node-runtime.ts'
 import { type ChangeEnd, ChangeRequests, type ChangeRequestsDeps } from '../../../lib/client/change-requests.ts'
+import { WriteWindows } from '../../../lib/client/write-windows.ts'
 import { noTracing } from '../../../lib/ports/tracing.ts'
 import { CallFailed } from '../../../lib/rpc/client.ts'
 import type { MessageOf, SignedChange } from '../../../lib/rpc/messages.ts'
@@ -26,14 +27,14 @@ beforeEach(() => {
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
   const deps = { clock, client: { begin }, timeoutMs: 2_000, tracing: noTracing }
-  requests = new ChangeRequests(deps as unknown as ChangeRequestsDeps)
+  requests = new ChangeRequests(deps as unknown as ChangeRequestsDeps, new WriteWindows(clock))
 })
 
 /** Returns the results until now; a later one is added. */
 function send(key: string, { peer = 'a', valueBytes = 10, endMs = 6_000 } = {}): ChangeEnd[] {
   const results: ChangeEnd[] = []
   const change = { change: { type: 'write', key, bytes: new Uint8Array(valueBytes) } } as unknown as SignedChange
-  requests.send(peer, change, endMs, result => results.push(result))
+  requests.send(peer, change, { endMs, claim: undefined }, result => results.push(result))
   return results
 }
 
