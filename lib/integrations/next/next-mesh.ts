@@ -53,7 +53,7 @@ export class NextMesh {
   /** Returns undefined, like a miss, if the work fails or takes too long. */
   read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
     return new Promise(resolve => {
-      const timer = setTimeout(resolve, WAIT_MS_MAX).unref()
+      const timer = setTimeout(() => resolve(undefined), WAIT_MS_MAX).unref()
       void this.write(work)
         .then(resolve)
         .finally(() => clearTimeout(timer))
