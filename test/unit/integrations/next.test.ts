@@ -124,6 +124,17 @@ it('shows the entries and revalidations of one process to all, also to one that 
   expect(await t.until(handlerOf(t.meshes[2] as Mesh).get('menu', []))).toBeUndefined()
 })
 
+it('asks no other process for tags that it has just read', async () => {
+  const t = cluster(2, { seed: 17 })
+  const [reader] = t.meshes.map(member => new Revalidations(member)) as [Revalidations]
+  await t.run('8s')
+  const read = () => t.until(reader.stateOf([...'abcdefgh'], 1))
+  for (let i = 0; i < 2; i++) await read().then(() => t.run('20ms'))
+  t.pause(1)
+  const beganMs = t.now
+  expect([await read(), t.now]).toEqual(['fresh', beganMs])
+})
+
 it('shows the entries and revalidations of one region to the other one', async () => {
   const t = cluster(2, { seed: 16, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
   const [eu, us] = t.meshes.map(handlerOf) as [UseCacheHandler, UseCacheHandler]
