@@ -32,11 +32,12 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
   const { path, port, host, password, tls, insecure, name = 'redis', ...cacheOptions } = options ?? {}
   const address = { path, port, host, password, tls, insecure }
   checkAddress(address)
-  const at = (number: number): Database =>
-    mesh.cache<unknown, StoredKey>(number === 0 ? name : `${name}:${number}`, {
-      ...DOOR_CACHE,
-      ...cacheOptions
-    })
+  const caches: Database[] = []
+  const at = (number: number): Database => {
+    const cacheName = number === 0 ? name : `${name}:${number}`
+    caches[number] ??= mesh.cache<unknown, StoredKey>(cacheName, { ...DOOR_CACHE, ...cacheOptions })
+    return caches[number]
+  }
   at(0)
   const scripts = new Scripts()
   const databases: Databases = {
