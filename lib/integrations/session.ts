@@ -151,9 +151,11 @@ function parse(json: Json): StoredSession {
   return JSON.parse(String(json))
 }
 
+const runWithCallback = callbackify((work: () => Promise<unknown>) => work())
+
 /** An error that the callback throws is thrown outside of the promise, as the frameworks expect. */
 function answer(callback: Answer | Done | undefined, work: () => Promise<unknown>): void {
-  callbackify(work)((callback ?? (() => {})) as (error: unknown, answer: unknown) => void)
+  runWithCallback(work, (callback ?? (() => {})) as (error: unknown, answer: unknown) => void)
 }
 
 /** A cookie whose time is no date counts as one without a time. The framework reports it when it writes the cookie. */
