@@ -20,6 +20,7 @@ import type { NearCache, NearEntry } from '../near-cache/near-cache.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
+import type { StoredRecord } from '../store/record.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
@@ -49,7 +50,7 @@ export class Reads {
   }
 
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
-  readHere({ namespace, counters }: CacheDefinition, encodedKey: string): Stored | undefined {
+  readHere({ namespace, counters }: CacheDefinition, encodedKey: string): StoredRecord | undefined {
     const { primary, topology, sessionVersions } = this.#deps
     const { self } = topology
     if (topology.primaryOfKey(namespace, encodedKey) !== self || !topology.isReachable(self)) return undefined
@@ -194,6 +195,13 @@ export class CacheReads {
     // The entry may be older than the answer.
     near.drop(encodedKey)
     return undefined
+  }
+
+  /** Like `Reads.readHere`. With the option `near`, callers share the frozen values of this member's keys too. */
+  readHere(definition: CacheDefinition, key: Key, encodedKey: string): Stored | NearEntry | undefined {
+    const record = this.#reads.readHere(definition, encodedKey)
+    if (record === undefined || !definition.isFrozen || definition.near?.isForHot !== false) return record
+    return this.#nearCaches.of(definition.namespace)?.entryFor(key, record) ?? record
   }
 
   read(request: ReadRequest, limits: WaitLimits, from: From): Promise<Answer | NearEntry | undefined> {

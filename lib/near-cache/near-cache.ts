@@ -13,9 +13,11 @@
 
 import { LRUCache } from 'lru-cache'
 import type { Key } from '../codec/keys.ts'
+import { NO_TAGS } from '../codec/tags.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Changed } from '../rpc/gossip-messages.ts'
+import type { StoredRecord } from '../store/record.ts'
 import type { MeshClock } from '../store/version.ts'
 import type { NearTerms } from '../topology/cache-definition.ts'
 
@@ -151,8 +153,8 @@ export class NearCache {
       isShared: false,
       value: undefined,
       // Copies, because the frame is freed or used again.
-      tags: fetched.tags.slice(),
-      bytes: fetched.bytes.slice(),
+      tags: new Uint8Array(fetched.tags),
+      bytes: new Uint8Array(fetched.bytes),
       key: encodedKey,
       text: typeof key === 'string' ? key : undefined,
       negative,
@@ -164,6 +166,20 @@ export class NearCache {
     }
     this.#entries.set(encodedKey, entry)
     if (entry.text !== undefined && this.#entries.has(encodedKey)) this.#byText.set(entry.text, entry)
+  }
+
+  /**
+   * An entry for a record of this member's store, so that callers share its decoded value. The entry is too old to answer
+   * a read by itself. So the store still decides each read.
+   */
+  entryFor(key: Key, record: StoredRecord): NearEntry | undefined {
+    const { key: encodedKey, bytes, negative, stamp, expiresAtMs } = record
+    const known = this.#peek(encodedKey)
+    if (known?.stamp === stamp) return known
+    const own = { bytes, negative, stamp, expiresAtMs, stale: false, tags: NO_TAGS, primary: undefined }
+    this.#entries.delete(encodedKey)
+    this.keep(encodedKey, key, own, Number.MAX_VALUE)
+    return this.#peek(encodedKey)
   }
 
   /**

@@ -28,6 +28,20 @@ const products = <V = Product>(t: Cluster, by: number) => mesh(t, by).cache<V>('
 const entry = (t: Cluster, by: number, key: string) => t.until(products(t, by).getEntry(key))
 const sourceOf = async (t: Cluster, by: number, key: string) => (await entry(t, by, key))?.from
 
+describe("a value of the reader's own key", () => {
+  it('is decoded once for all callers, and still comes from the store', async () => {
+    const { t, key } = await startMesh({ seed: 9020 })
+    const cache = products(t, 0)
+    await t.until(cache.set(key, PRODUCT, { tags: ['bolts'] }))
+    const shared = await t.until(cache.get(key))
+    expect(cache.peek(key)).toBe(shared)
+    expect(await t.until(cache.getOrSet(key, () => PRODUCT))).toBe(shared)
+    expect(mesh(t, 0).stats().readsNearTotal).toBe(0)
+    await t.until(products(t, 1).invalidateTag('bolts'))
+    expect(cache.peek(key)).toBeUndefined()
+  })
+})
+
 describe('a near entry', () => {
   it('answers reads in this process, with one frozen value for all callers', async () => {
     const { t, key } = await startMesh({ seed: 9001 })

@@ -128,3 +128,12 @@ it('a cache that keeps only hot keys has an entry for as long as replies call th
   answered(false)
   expect(find('sk', 'hot')).toBeUndefined()
 })
+
+it('the entry for an own record has a copy of its bytes, and follows its version up and down', () => {
+  for (const stamp of [5, 7, 3]) {
+    const record = { key: 'sk', stamp, bytes: Buffer.of(stamp), expiresAtMs: 1e15 } as unknown as StoredRecord
+    const entry = caches.of('all')?.entryFor('k', record)
+    record.bytes.fill(0)
+    expect([entry?.bytes[0], find()]).toEqual([stamp, undefined])
+  }
+})
