@@ -87,7 +87,7 @@ interface Group {
 }
 
 export class RangeTombstones {
-  readonly #ttlMs: number
+  readonly ttlMs: number
   readonly #stats: Pick<Stats, 'rangeTombstonesFoldedTotal'>
   readonly #onAdded: (tombstone: RangeTombstone) => void
   /** By namespace. */
@@ -103,7 +103,7 @@ export class RangeTombstones {
     stats: Pick<Stats, 'rangeTombstonesFoldedTotal'>,
     onAdded: (tombstone: RangeTombstone) => void = () => {}
   ) {
-    this.#ttlMs = ttlMs
+    this.ttlMs = ttlMs
     this.#stats = stats
     this.#onAdded = onAdded
   }
@@ -114,7 +114,7 @@ export class RangeTombstones {
    */
   tombstoneOver(record: TombstoneTarget, stamp: number, nowMs = Number.NEGATIVE_INFINITY): RangeTombstone | undefined {
     if (stamp >= this.highestStamp) return undefined
-    const sinceMs = nowMs - this.#ttlMs
+    const sinceMs = nowMs - this.ttlMs
     const ofPrefix = this.#prefixOver(record, stamp, sinceMs)
     if (ofPrefix !== undefined) return ofPrefix
     const ofCache = this.#tagOver(record.namespace, record, stamp, sinceMs)
@@ -151,7 +151,7 @@ export class RangeTombstones {
 
   /** If there are too many, others are widened. */
   add(tombstone: RangeTombstone, nowMs: number): void {
-    if (tombstone.atMs + this.#ttlMs <= nowMs) return
+    if (tombstone.atMs + this.ttlMs <= nowMs) return
     const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
     const added = this.#store(scope, tombstone)
     while (this.#sumOf(scope, 'bytes') > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
@@ -183,7 +183,7 @@ export class RangeTombstones {
     for (const groups of [prefix, tag])
       for (const [namespace, { byText }] of groups) {
         // A tombstone that a peer has sent late lasts a little longer than its time.
-        removeWhile(byText, ({ atMs }) => atMs + this.#ttlMs <= nowMs)
+        removeWhile(byText, ({ atMs }) => atMs + this.ttlMs <= nowMs)
         if (byText.size === 0) groups.delete(namespace)
       }
     if (prefix.size + tag.size === 0) this.highestStamp = 0

@@ -93,7 +93,7 @@ export class Store {
     this.#index = new RecordIndex(random)
     this.#evictor = new Evictor({ index: this.#index, bytesMax, stats, tombstoneTtlMs })
     this.#tombstones = new RangeTombstones(tombstoneTtlMs, stats, tombstone => {
-      this.#sweep.seekCovered()
+      this.#sweep.seekCovered(tombstone)
       this.tombstoneAdded.emit(tombstone)
     })
     this.#sweep = new Sweep(this.#index, this.#tombstones, this.#evictor)
@@ -420,6 +420,11 @@ export class Store {
     return this.#records.isCompactionDue || this.#sweep.isBehind
   }
 
+  /** Records that a range tombstone covers may still be in memory. */
+  get mayHaveCovered(): boolean {
+    return this.#sweep.isSeeking
+  }
+
   #put(record: StoredRecord, position?: number): boolean {
     const usage = this.#usages.getOrAdd(record.namespace)
     if (usage === undefined) return false
@@ -435,10 +440,16 @@ export class Store {
       this.#index.attach(usage, isNew ? this.#records.add(usage.id, record, hash) : existing, position)
     } else if (!isNew) this.#records.remove(existing)
     // A little maintenance after each write. The sweep runs only for new keys, because only they add records.
-    if (isNew) this.#sweep.sweep(ROWS_SWEPT_PER_PUT)
+    if (isNew) this.#sweep.sweep(this.#rowsToSweepFor(record))
     this.#records.compact(record.bytes.length + record.key.length)
     this.#finish()
     return hasRoom
+  }
+
+  /** A large value counts like many small ones. So a lap ends before an eighth of the memory is written. */
+  #rowsToSweepFor({ bytes }: StoredRecord): number {
+    const weight = Math.max(1, Math.ceil((this.#rows.end * bytes.length) / this.#bytesMax))
+    return Math.min(ROWS_SWEPT_PER_PUT * weight, ROWS_SWEPT_PER_EXPIRE)
   }
 
   #makeRoom(usage: CacheUsage, record: StoredRecord): boolean {

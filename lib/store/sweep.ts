@@ -9,19 +9,23 @@
  * After another tombstone, the sweep looks once at all rows for records that are covered. From then on there are none,
  * because the store refuses new ones.
  *
- * The sweep hurries while it finds many records, and for one lap after a first tombstone. Further tombstones do not renew
- * that. Otherwise one invalidation in each second would keep a large store busy for ever.
+ * A hurry takes a third of a core in a large store, so a steady stream of invalidations must not cause one. The sweep hurries
+ * - while it finds many dead records,
+ * - for one lap after a first tombstone, and after one for a whole cache,
+ * - and if a tombstone could end before its records are gone. A newcomer would get these records, but refuse the tombstone.
  *
  * A member that lags behind may have an older value of the key, without the tag. So each removal is reported (`cleared`).
  */
 import type { Evictor } from './memory-limit.ts'
-import type { RangeTombstones } from './range-tombstones.ts'
+import type { RangeTombstone, RangeTombstones } from './range-tombstones.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD, STAMP } from './rows.ts'
 import { RowTarget } from './scan.ts'
 
 /** With fewer dead records among the rows, their memory is not worth a hurry. */
-const DEAD_SHARE_MIN = 0.01
+const DEAD_SHARE_MIN = 1 / 16
+/** Each row is seen within two laps. So a lap may take this part of the lifetime of a tombstone. */
+const LAP_SHARE_MAX = 1 / 4
 
 export class Sweep {
   readonly #index: RecordIndex
@@ -43,19 +47,25 @@ export class Sweep {
   }
 
   /** There is another tombstone. The lap that has begun does not count. */
-  seekCovered(): void {
-    if (this.#lapsLeft === 0) this.#hurriedRowsLeft = this.#index.records.rows.end
+  seekCovered({ kind, text }: RangeTombstone): void {
+    if (!this.isSeeking || (kind === 'prefix' && text === '')) this.#hurriedRowsLeft = this.#index.records.rows.end
     this.#lapsLeft = 2
+  }
+
+  /** A tombstone may still cover records. */
+  get isSeeking(): boolean {
+    return this.#lapsLeft > 0
   }
 
   /** A tombstone that has ended by this time covers no record any more. It was here before a full lap began. */
   get sweptMs(): number {
-    return this.#lapsLeft > 0 ? this.#fullLapBeganMs : this.#index.nowMs
+    return this.isSeeking ? this.#fullLapBeganMs : this.#index.nowMs
   }
 
-  /** Whether there is probably more to find. */
+  /** Whether the sweep should hurry. */
   get isBehind(): boolean {
-    return this.#hurriedRowsLeft > 0 || this.#isFinding
+    const isLate = this.isSeeking && this.#index.nowMs - this.#lapBeganMs > this.#tombstones.ttlMs * LAP_SHARE_MAX
+    return this.#isFinding || this.#hurriedRowsLeft > 0 || isLate
   }
 
   /** With `nowMs`, a tombstone that has ended by then does not count. */

@@ -99,7 +99,7 @@ export class Replay {
       throw new DamagedFile('they are from the future by the clock of this machine')
     meshClock.filesUntilMs = atMs
     // Range tombstones must remove their records before they end.
-    while (store.isBehind) {
+    while (store.mayHaveCovered || store.isBehind) {
       store.expire(atMs)
       await pause(clock, 0)
     }

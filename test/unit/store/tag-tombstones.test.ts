@@ -162,14 +162,37 @@ describe('a tag tombstone', () => {
   })
 })
 
-it('a steady stream of tombstones that cover few records does not keep the sweep in a hurry', () => {
-  for (let i = 0; i < 30_000; i++) store.put(record(`k${i}`, 5, [`tag ${i % 1_000}`]))
-  const hurries = Array.from({ length: 10 }, (_, i) => {
-    store.addRangeTombstone(tombstone(`tag ${i}`, 9))
-    store.expire(NOW_MS)
-    return store.isBehind
+describe('in a steady stream of tombstones that cover few records, the sweep', () => {
+  beforeEach(() => {
+    store = new Store({ bytesMax: 1e7, stats, random: seededRandom(1), tombstoneTtlMs: 1_000 })
+    for (let i = 0; i < 30_000; i++) store.put(record(`k${i}`, 5, [`tag ${i % 1_000}`]))
+    for (let i = 0; i < 10; i++) {
+      store.addRangeTombstone(tombstone(`tag ${i}`, 9))
+      store.expire(NOW_MS)
+    }
   })
-  expect(hurries.lastIndexOf(true)).toBe(2)
-  for (let i = 0; i < 3; i++) store.expire(NOW_MS)
-  expect(store.size).toBe(30_000 - 300)
+
+  it('does not hurry, and still removes all of them', () => {
+    expect(store.isBehind).toBe(false)
+    for (let i = 0; i < 10 && store.mayHaveCovered; i++) store.expire(NOW_MS)
+    expect([store.size, store.mayHaveCovered]).toEqual([30_000 - 300, false])
+  })
+
+  it('hurries after a clear of a whole cache', () => {
+    store.addRangeTombstone(tombstone('', 9, { kind: 'prefix' }))
+    expect(store.isBehind).toBe(true)
+  })
+
+  it('hurries if a tombstone could end before its records are gone', () => {
+    const hurries = [300, 600].map(ms => {
+      store.expire(NOW_MS + ms)
+      return store.isBehind
+    })
+    expect(hurries).toContain(true)
+  })
+
+  it('makes a lap while large values fill an eighth of the memory', () => {
+    for (let i = 0; i < 13; i++) store.put({ ...record(`large ${i}`, 10), bytes: new Uint8Array(100_000) })
+    expect(store.size).toBe(30_000 - 300 + 13)
+  })
 })
