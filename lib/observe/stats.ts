@@ -167,7 +167,7 @@ export interface Gauges {
   readonly regionPartitionsWaiting: number
   /** Records stored in this member. */
   readonly records: number
-  /** Near entries stored in this process. */
+  /** Near entries stored in this process, also those for its own keys. */
   readonly nearEntries: number
   /** Bytes that the near entries take, in addition to the records. */
   readonly nearBytes: number

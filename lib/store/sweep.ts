@@ -70,7 +70,7 @@ export class Sweep {
 
   /** With `nowMs`, a tombstone that has ended by then does not count. */
   isCovered(id: number, nowMs?: number): boolean {
-    if (this.#lapsLeft === 0 || id === NO_RECORD) return false
+    if (!this.isSeeking || id === NO_RECORD) return false
     const stamp = this.#index.records.rows.getDouble(id, STAMP)
     if (stamp >= this.#tombstones.highestStamp) return false
     return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs) !== undefined
