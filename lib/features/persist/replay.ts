@@ -43,9 +43,14 @@ export class Replay {
     const { atMs, tombstones, parts } = frame
     for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     store.mergeRangeTombstones(tombstones, atMs)
-    if (!store.isBehind && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
+    if (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
     this.#sweptMs = atMs
     store.expire(atMs)
+  }
+
+  /** Hours of the files pass in seconds. So covered records must go at once, even if a serving store would take its time. */
+  get #isSweepDue(): boolean {
+    return this.#deps.store.mayHaveCovered || this.#deps.store.isBehind
   }
 
   /** The parts that count, now that this one has come. */
@@ -99,7 +104,7 @@ export class Replay {
       throw new DamagedFile('they are from the future by the clock of this machine')
     meshClock.filesUntilMs = atMs
     // Range tombstones must remove their records before they end.
-    while (store.mayHaveCovered || store.isBehind) {
+    while (this.#isSweepDue) {
       store.expire(atMs)
       await pause(clock, 0)
     }

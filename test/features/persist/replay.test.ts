@@ -1,0 +1,46 @@
+/** Files with a stream of invalidations, in a store that needs several sweeps for a lap. */
+import { expect, it } from 'vitest'
+import { Signal } from '../../../lib/base/signal.ts'
+import type { DiskFrame } from '../../../lib/features/persist/frame.ts'
+import { Replay, type ReplayDeps } from '../../../lib/features/persist/replay.ts'
+import { Stats } from '../../../lib/observe/stats.ts'
+import { seededRandom } from '../../../lib/sim/world.ts'
+import { Store } from '../../../lib/store/store.ts'
+
+const RECORDS = 30_000
+const CLEARS = 20
+const frameOf = (tombstones: DiskFrame['tombstones']) => ({ atMs: 100, tombstones, parts: [] }) as unknown as DiskFrame
+
+/** Each clear covers one record. */
+function afterClears(): { store: Store; replay: Replay } {
+  const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
+  const record = {
+    namespace: 'n',
+    partition: 0,
+    stamp: 1,
+    kind: 'value',
+    bytes: new Uint8Array(1),
+    backups: 0
+  } as const
+  for (let i = 0; i < RECORDS; i++)
+    store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false })
+  const partitions = { givenUp: new Signal(), ended: new Signal() }
+  const clock = { after: (_: number, fn: () => void) => fn() }
+  const replay = new Replay({ store, partitions, clock, meshClock: { now: () => 1e6 } } as unknown as ReplayDeps)
+  for (let i = 0; i < CLEARS; i++)
+    replay.apply(frameOf([{ kind: 'prefix', namespace: 'n', text: `s${(i % 2) * 15_000 + i}.`, stamp: 2, atMs: 100 }]))
+  expect(store.size).toBeGreaterThan(RECORDS - CLEARS)
+  return { store, replay }
+}
+
+it('the next frames free the memory of cleared records', () => {
+  const { store, replay } = afterClears()
+  for (let i = 0; i < 4; i++) replay.apply(frameOf([]))
+  expect(store.size).toBe(RECORDS - CLEARS)
+})
+
+it('no cleared record is left at the end of the files', async () => {
+  const { store, replay } = afterClears()
+  await replay.end(100)
+  expect(store.size).toBe(RECORDS - CLEARS)
+})
