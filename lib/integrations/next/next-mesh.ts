@@ -52,10 +52,10 @@ export class NextMesh {
 
   /** Returns undefined, like a miss, if the work fails or takes too long. */
   read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
-    return new Promise(resolve => {
+    return new Promise((resolve, reject) => {
       const timer = setTimeout(() => resolve(undefined), WAIT_MS_MAX).unref()
       void this.write(work)
-        .then(resolve)
+        .then(resolve, reject)
         .finally(() => clearTimeout(timer))
     })
   }
