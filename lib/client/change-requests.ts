@@ -52,7 +52,7 @@ export class ChangeRequests {
   constructor(deps: ChangeRequestsDeps, windows: WriteWindows) {
     this.#deps = deps
     this.#windows = windows
-    // A read after a write must not leave before it, even if nobody has waited for the write.
+    // A read must not pass a write that has begun, even if nobody has awaited the write.
     deps.client.beforeRequest = peer => {
       const open = this.#open.get(peer)
       if (open !== undefined) this.#send(open)

@@ -1,6 +1,6 @@
 /**
  * The near cache of one cache: values whose primary is another member, kept in this process. A read of them asks no
- * other member.
+ * other member. The entries for this member's own keys only save the decoding (`entryFor`).
  *
  * An entry answers reads for 2 s after its own read began (PROTOCOL N2). So it is never further behind, even if all
  * gossip is lost. Then the next read asks the primary again, and renews it. Gossip of a change ends it at once.

@@ -1,12 +1,12 @@
 /**
- * Makes the values stale that soft clears select (PROTOCOL T6).
+ * Carries out soft clears: the selected values become stale (PROTOCOL T6).
  *
  * A range tombstone cannot do that, because each value needs a version and an expiry of its own. So this member walks
  * through its partitions in slices, and serves other requests in between. Values that are written or loaded meanwhile
  * may become stale too.
  *
- * The soft clears of a cache share one walk, which goes in a circle. A clear joins it where it is, and ends one round
- * later. Each cache has a walk of its own, because a round takes long if it changes many values.
+ * The soft clears of a cache share one walk, which goes in a circle. A clear joins it where it is, and ends one lap
+ * later. Each cache has a walk of its own, because a lap takes long if it changes many values.
  *
  * Not promised: that the backups know of the changes when a clear ends. They hear of them shortly after.
  */
@@ -65,7 +65,10 @@ class Walk {
   readonly #onIdle: () => void
   /** The oldest comes first. */
   readonly #running: RunningClear[] = []
-  /** The ranges of the running clears. Their stamps and times count steps, so each range ends with its clear. */
+  /**
+   * Finds the running clear that selects a record. The step of the walk stands for both the time and the stamp of a record.
+   * So a range with the stamp `firstStep + PARTITIONS` selects records for one lap, and then expires.
+   */
   readonly #ranges: RangeTombstones
   #rangesBytes = 0
   /** The number of partitions that the walk has passed. */
@@ -94,6 +97,7 @@ class Walk {
     const { clock, topology, partitions } = this.#deps
     // After a stall, others may have changed these keys. The callers ask again if they still wait.
     if (!topology.isCertain()) {
+      // A skipped lap ends all running clears.
       this.#step += PARTITIONS
       this.#lastSkippedStep = this.#step - 1
     }

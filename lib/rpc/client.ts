@@ -74,6 +74,7 @@ export interface CallTerms {
    * more. A large part may arrive after a later one.
    */
   onPart?(part: Part): unknown
+  /** Called for each `waiting` reply. The peer has the request then. */
   onWaiting?(): void
   /**
    * For requests that a healthy peer answers at once, if only with `waiting`. It is called while the peer answers

@@ -422,7 +422,7 @@ export class Store {
 
   /** Records that a range tombstone covers may still be in memory. */
   get mayHaveCovered(): boolean {
-    return this.#sweep.isSeeking
+    return this.#sweep.mayHaveCovered
   }
 
   #put(record: StoredRecord, position?: number): boolean {

@@ -9,7 +9,7 @@
  * After another tombstone, the sweep looks once at all rows for records that are covered. From then on there are none,
  * because the store refuses new ones.
  *
- * A hurry takes a third of a core in a large store, so a steady stream of invalidations must not cause one. The sweep hurries
+ * A sweep that *hurries* runs every 20 ms, and may take a third of a core. So it hurries only
  * - while it finds many dead records,
  * - for one lap after a first tombstone, and after one for a whole cache,
  * - and if a tombstone could end before its records are gone. A newcomer would get these records, but refuse the tombstone.
@@ -22,7 +22,7 @@ import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD, STAMP } from './rows.ts'
 import { RowTarget } from './scan.ts'
 
-/** With fewer dead records among the rows, their memory is not worth a hurry. */
+/** With fewer dead records among the rows, the sweep would free too little memory for its work. */
 const DEAD_SHARE_MIN = 1 / 16
 /** Each row is seen within two laps. So a lap may take this part of the lifetime of a tombstone. */
 const LAP_SHARE_MAX = 1 / 4
@@ -48,29 +48,29 @@ export class Sweep {
 
   /** There is another tombstone. The lap that has begun does not count. */
   seekCovered({ kind, text }: RangeTombstone): void {
-    if (!this.isSeeking || (kind === 'prefix' && text === '')) this.#hurriedRowsLeft = this.#index.records.rows.end
+    if (!this.mayHaveCovered || (kind === 'prefix' && text === '')) this.#hurriedRowsLeft = this.#index.records.rows.end
     this.#lapsLeft = 2
   }
 
   /** A tombstone may still cover records. */
-  get isSeeking(): boolean {
+  get mayHaveCovered(): boolean {
     return this.#lapsLeft > 0
   }
 
   /** A tombstone that has ended by this time covers no record any more. It was here before a full lap began. */
   get sweptMs(): number {
-    return this.isSeeking ? this.#fullLapBeganMs : this.#index.nowMs
+    return this.mayHaveCovered ? this.#fullLapBeganMs : this.#index.nowMs
   }
 
   /** Whether the sweep should hurry. */
   get isBehind(): boolean {
-    const isLate = this.isSeeking && this.#index.nowMs - this.#lapBeganMs > this.#tombstones.ttlMs * LAP_SHARE_MAX
+    const isLate = this.mayHaveCovered && this.#index.nowMs - this.#lapBeganMs > this.#tombstones.ttlMs * LAP_SHARE_MAX
     return this.#isFinding || this.#hurriedRowsLeft > 0 || isLate
   }
 
   /** With `nowMs`, a tombstone that has ended by then does not count. */
   isCovered(id: number, nowMs?: number): boolean {
-    if (!this.isSeeking || id === NO_RECORD) return false
+    if (!this.mayHaveCovered || id === NO_RECORD) return false
     const stamp = this.#index.records.rows.getDouble(id, STAMP)
     if (stamp >= this.#tombstones.highestStamp) return false
     return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs) !== undefined

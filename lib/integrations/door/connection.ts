@@ -11,8 +11,9 @@ import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
+/** Bytes of commands that the door reads while replies wait. Beyond that, both sides may wait for each other. */
 const AHEAD_BYTES_MAX = 16 * 1024 ** 2
-/** Beyond that limit, both sides may wait for each other. Below it, no client is cut off, because TLS hides a slow reader. */
+/** Such a deadlock ends after this time. Other clients have no deadline, because a slow reader looks idle with TLS. */
 const STUCK_MS_MAX = 60_000
 /** Bytes of messages from channels that the client has not read yet, and their number. */
 const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
