@@ -25,7 +25,7 @@ export async function clearKeys(
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
   const work = runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
-  await work.finally(() => near.written(definition.namespace))
+  await (soft ? softly(work, near, definition) : work)
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -48,9 +48,12 @@ export async function invalidateTags(
     () => ({ cache: definition?.name, key: texts.join(' ') }),
     () => runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
-  // Only a plain call leaves a tombstone, which ends the near entries here.
-  if (!soft) await work
-  else await work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
+  await (soft ? softly(work, near, definition) : work)
+}
+
+/** A soft call leaves no tombstone that would end the near entries of its caller. So all of them go. */
+function softly(work: Promise<void>, near: NearCaches, definition: CacheDefinition | undefined): Promise<void> {
+  return work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
 }
 
 function tagsText(definition: CacheDefinition | undefined): string {
