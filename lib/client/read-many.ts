@@ -10,9 +10,10 @@
  */
 import { pause, unlessAborted } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
+import type { Key } from '../codec/keys.ts'
 import { Undecodable } from '../codec/values.ts'
-import type { Loader } from '../loading/run-loader.ts'
 import type { NearEntry } from '../near-cache/near-cache.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Primary } from '../primary/primary.ts'
 import { CallFailed, type Slowness } from '../rpc/client.ts'
@@ -21,8 +22,8 @@ import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { isOverloaded, type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
 import { TIMEOUT_FACTOR } from './read.ts'
-import type { ReadRequest, Stored } from './read-request.ts'
-import { type Reads, timedOut, type WaitLimits } from './reads.ts'
+import type { ReadOptions, ReadRequest, SessionVersions, Stored } from './read-request.ts'
+import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type WaitLimits } from './reads.ts'
 
 /** Single reads under way at the same time. A member accepts many more, so there is room for other callers. */
 const SINGLE_READS_MAX = 4_096
@@ -30,8 +31,10 @@ const SINGLE_READS_MAX = 4_096
 const LARGE_READS_MAX = 4
 
 export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
-  readonly primary: Primary
-  readonly reads: Reads
+  readonly primary: Pick<Primary, 'isAbsent'>
+  readonly reads: Pick<Reads, 'loadInstead'>
+  readonly near: Pick<NearCaches, 'answered'>
+  readonly sessionVersions: SessionVersions
 }
 
 /** The bytes that all values of a call may have together. A value without room is dropped, and the call fails. */
@@ -84,19 +87,23 @@ export function valueIn(found: KeyResult): unknown {
 /** `absent`: the primary has no value. `alone`: the key needs a single read. */
 type KeyState = KeyResult | 'absent' | 'alone'
 
-export interface ManyRequest {
+/** With `needsBytes: false`, the value of a key is whether it has one. */
+export interface ManyRequest extends ReadOptions {
   readonly definition: CacheDefinition
+  readonly keys: readonly Key[]
   readonly encodedKeys: readonly string[]
-  /** Undefined if absent keys are not loaded. */
-  readonly loader: Loader | undefined
-  readonly needsBytes: boolean
-  /** The near entry of a key, by its index. */
-  readonly near: (index: number) => NearEntry | undefined
-  /** The single read of a key, by its index. */
-  readonly alone: (index: number) => ReadRequest
-  /** Runs as soon as a value is here, and keeps none of its bytes. They lie in a frame or in the store. */
-  readonly decode: (index: number, stored: Stored | NearEntry) => unknown
+  readonly from: From
+  readonly cacheReads: CacheReads
   readonly room: ValueRoom
+}
+
+/** The keys of a call that one request asks for. */
+interface Asked {
+  readonly primary: PeerId
+  readonly indexes: readonly number[]
+  readonly beganMs: number
+  /** The number of keys that have their answer. */
+  answered: number
 }
 
 export class ReadMany {
@@ -133,7 +140,7 @@ export class ReadMany {
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const readAlone = async (index: number): Promise<void> => {
       const leftMs = untilMs === undefined ? undefined : untilMs - clock.monotonic()
-      const single = request.alone(index)
+      const single = singleRead(request, index)
       if (leftMs !== undefined && leftMs <= 0) {
         found[index] = { error: timedOut(single, timeoutMs as number) }
         return
@@ -141,7 +148,9 @@ export class ReadMany {
       request.room.check(request.definition.name)
       const limits = { signal, timeoutMs: leftMs }
       const undecodable = undecodableIn(found[index])
-      const read = undecodable ? reads.loadInstead(undecodable, single, limits) : reads.read(single, limits)
+      const read = undecodable
+        ? reads.loadInstead(undecodable, single, limits)
+        : request.cacheReads.read(single, limits, request.from)
       const result = await read.catch((error: unknown) => ({ error }))
       found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
@@ -160,11 +169,11 @@ export class ReadMany {
 
   /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
   #askPrimaries(request: ManyRequest, found: KeyState[], untilMs: number): Promise<void>[] {
-    const { definition, encodedKeys } = request
+    const { definition, keys, encodedKeys, cacheReads } = request
     const { topology } = this.#deps
     const byPrimary = new Map<PeerId | undefined, number[]>()
     for (let index = 0; index < encodedKeys.length; index++) {
-      const near = request.near(index)
+      const near = cacheReads.nearEntry(definition, keys[index] as Key, request.from)
       if (near !== undefined) {
         found[index] = taken(request, index, near)
         continue
@@ -187,13 +196,11 @@ export class ReadMany {
   }
 
   #readHere(request: ManyRequest, index: number): KeyState {
-    const { primary } = this.#deps
-    const { namespace, counters } = request.definition
-    const key = request.encodedKeys[index] as string
-    const found = primary.plainValue(namespace, key)
-    if (found === undefined) return primary.isAbsent(namespace, key) ? 'absent' : 'alone'
-    counters.reads.local++
-    return taken(request, index, found)
+    const { definition, keys, encodedKeys, cacheReads } = request
+    const encodedKey = encodedKeys[index] as string
+    const found = cacheReads.readHere(definition, keys[index] as Key, encodedKey)
+    if (found !== undefined) return taken(request, index, found)
+    return this.#deps.primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
   }
 
   #ask(
@@ -205,28 +212,16 @@ export class ReadMany {
   ): Promise<void> {
     const { client, clock } = this.#deps
     const isPrimaryNeeded = needsPrimary(request)
+    const asked = { primary, indexes, beganMs: clock.monotonic(), answered: 0 }
     // No other member has the values, so this request gets the time of all attempts of a single read.
-    const leftMs = untilMs - clock.monotonic()
+    const leftMs = untilMs - asked.beganMs
     const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
-    const { definition, encodedKeys, room, needsBytes } = request
+    const { definition, encodedKeys, room, needsBytes = true } = request
     const { namespace, counters } = definition
-    let next = 0
-    const takePart = ({ states, ends, bytes: all }: MessageOf<'found'>): void => {
-      for (let i = 0, begin = 0; i < states.length; i++) {
-        const index = indexes[next++]
-        if (index === undefined) return
-        const state = states[i]
-        if (state === 'value' || state === 'negative') {
-          counters.reads.primary++
-          const bytes = all.subarray(begin, ends[i] ?? begin)
-          begin += bytes.length
-          found[index] = taken(request, index, { bytes, negative: state === 'negative' })
-        } else if (state === 'absent') found[index] = 'absent'
-        else if (state === 'alone') room.expectLarge()
-      }
-    }
+    const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
     const keys = indexes.map(index => encodedKeys[index] as string)
-    const askForRest = () => this.#ask(primary, indexes.slice(next), request, found, untilMs)
+    const nearReads = request.cacheReads.takeReads(definition, keys)
+    const askForRest = () => this.#ask(primary, indexes.slice(asked.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
         if (why === 'slow' || isPrimaryNeeded) return
@@ -234,17 +229,18 @@ export class ReadMany {
         resolve()
       }
       const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
-      const call = client.begin(primary, { type: 'readMany', namespace, keys, needsBytes }, terms, reply => {
+      const call = client.begin(primary, { type: 'readMany', namespace, keys, nearReads, needsBytes }, terms, reply => {
         // The next request needs time for its answer too.
         const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
         if (isOverloaded(reply) && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
         if (!(reply instanceof CallFailed) && reply.type === 'found') {
           takePart(reply)
           // Keys without an answer get single reads if the time is over.
-          if (next > 0 && next < indexes.length && hasTime && !room.isOver) return resolve(askForRest())
+          const hasRest = asked.answered > 0 && asked.answered < indexes.length
+          if (hasRest && hasTime && !room.isOver) return resolve(askForRest())
         } else {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
-          const failed = error === undefined ? [] : indexes.slice(next)
+          const failed = error === undefined ? [] : indexes.slice(asked.answered)
           for (const index of failed) found[index] = { error }
           counters.reads.failed += failed.length
         }
@@ -252,6 +248,40 @@ export class ReadMany {
       })
     })
   }
+
+  #takePart(part: MessageOf<'found'>, asked: Asked, request: ManyRequest, found: KeyState[]): void {
+    const { topology, sessionVersions, near } = this.#deps
+    const { namespace, backups, counters } = request.definition
+    for (let place = 0, begin = 0, nearPlace = 0; place < part.states.length; place++) {
+      const index = asked.indexes[asked.answered++]
+      if (index === undefined) return
+      const state = part.states[place]
+      if (state === 'absent') found[index] = 'absent'
+      if (state === 'alone') request.room.expectLarge()
+      if (state !== 'value' && state !== 'negative') continue
+      const bytes = part.bytes.subarray(begin, part.ends[place] ?? begin)
+      begin += bytes.length
+      const negative = state === 'negative'
+      const stamp = part.stamps[place] ?? 0
+      const encodedKey = request.encodedKeys[index] as string
+      counters.reads.primary++
+      sessionVersions.seen(topology.partitionOf(namespace, encodedKey), backups, stamp)
+      const terms = part.near.at(nearPlace)
+      if (terms?.place === place) {
+        nearPlace++
+        const { expiresAtMs, tags, isHot } = terms
+        const value = { bytes, negative, stamp, expiresAtMs, tags, stale: false, primary: asked.primary }
+        near.answered({ namespace, encodedKey, key: request.keys[index] as Key }, value, asked.beganMs, isHot)
+      }
+      found[index] = taken(request, index, { bytes, negative })
+    }
+  }
+}
+
+function singleRead(request: ManyRequest, index: number): ReadRequest {
+  const { definition, keys, encodedKeys, mode, freshness, loader, needsBytes } = request
+  const [key, encodedKey] = [keys[index] as Key, encodedKeys[index] as string]
+  return { definition, key, encodedKey, mode, freshness, loader, needsBytes }
 }
 
 /** False if a backup may have the values, or this process may load them. */
@@ -259,11 +289,19 @@ function needsPrimary({ definition, loader }: ManyRequest): boolean {
   return definition.backups === 0 && loader === undefined
 }
 
-/** A value without room is dropped. The call fails later, when its requests have ended. */
-function taken({ room, decode }: ManyRequest, index: number, stored: Stored | NearEntry): KeyState {
+/**
+ * Decodes a value at once, because its bytes lie in a frame or in the store. A value without room is dropped. The call
+ * fails later, when its requests have ended.
+ */
+function taken(
+  { definition, keys, needsBytes, room }: ManyRequest,
+  index: number,
+  stored: Stored | NearEntry
+): KeyState {
+  if (needsBytes === false) return { value: !stored.negative }
   if (!room.take(stored.bytes)) return 'absent'
   try {
-    return { value: decode(index, stored) }
+    return { value: decodeAnswer(definition, keys[index] as Key, stored) }
   } catch (error) {
     return { error }
   }

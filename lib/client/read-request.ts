@@ -158,9 +158,7 @@ export function answerOf(
  * There is one stamp for a partition, not for a key. That takes 64 KiB and one comparison, however many keys there
  * are. It is enough, because a backup gets the changes of a partition in order.
  *
- * Some values are not covered until the primary answers again:
- * - values of `getMany` and sums of counters, which come without a stamp
- * - a loaded value with a lease below the highest stamp, while the backup does not have it yet
+ * A loaded value is not covered if its lease lies below the highest stamp, and the backup does not have it yet.
  *
  * An older answer of the primary counts, because the primary decides. After a split, the other side may give one.
  */

@@ -215,6 +215,13 @@ export class CacheReads {
     return this.#reads.read(nearReads === 0 ? request : { ...request, nearReads }, limits)
   }
 
+  /** `NearCache.takeReads` for each key of a request. Empty if all are 0. */
+  takeReads(definition: CacheDefinition, encodedKeys: readonly string[]): readonly number[] {
+    if (definition !== this.#definition) this.#setDefinition(definition)
+    const near = this.#near
+    return near === undefined || (near.isForHot && near.bytes === 0) ? [] : encodedKeys.map(key => near.takeReads(key))
+  }
+
   #setDefinition(definition: CacheDefinition): void {
     this.#definition = definition
     this.#near = definition.near === undefined ? undefined : this.#nearCaches.of(definition.namespace)

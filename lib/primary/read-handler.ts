@@ -3,20 +3,24 @@
  * views equal and asks again.
  */
 import { NO_BYTES } from '../base/bytes.ts'
+import { NO_TAGS } from '../codec/tags.ts'
 import { storedReply } from '../loading/load-results.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
+import { FOUND_KEY_BYTES } from '../rpc/frame.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
+import { freshUntil } from '../store/lifetime.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Context } from '../topology/context.ts'
 import type { Primary } from './primary.ts'
 
-type FoundState = MessageOf<'found'>['states'][number]
+type Found = MessageOf<'found'>
+type FoundState = Found['states'][number]
 
-/** The bytes of all values in one part of a reply to `readMany`. A larger value needs a `read` of its own. */
+/** The bytes of one part of a reply to `readMany`. A larger value needs a `read` of its own. */
 const PART_BYTES_MAX = 52 * 1024
 /** After so many parts, the reader must ask for the other keys again. Otherwise they would fill the lane of all small replies. */
 const PARTS_MAX = 32
@@ -29,7 +33,8 @@ export interface ReadHandlerDeps extends Pick<Context, 'server' | 'stats' | 'top
 
 export class ReadHandler {
   readonly #deps: ReadHandlerDeps
-  readonly #part = new Uint8Array(PART_BYTES_MAX)
+  /** `respond` writes a part out before it returns, so all parts share this memory. */
+  readonly #partMemory = new Uint8Array(PART_BYTES_MAX)
 
   constructor(deps: ReadHandlerDeps) {
     this.#deps = deps
@@ -38,25 +43,19 @@ export class ReadHandler {
   }
 
   #read(peer: PeerId, request: MessageOf<'read'>, respond: Respond): Cancel | undefined {
-    const { primary, stats, near, topology } = this.#deps
+    const { primary, stats, topology } = this.#deps
     const { namespace, key, freshness, nearReads } = request
     const partition = topology.partitionOf(namespace, key)
     if (!topology.isPrimaryOf(partition)) {
       respond(notPrimary(stats))
       return undefined
     }
-    if (nearReads > 0) near.readByOther(partition)
     const found = freshness === 'usual' ? primary.plainValue(namespace, key) : undefined
     if (found === undefined) {
-      // A near entry has answered these reads while the key had a value.
-      if (nearReads > 1) near.hotKeys.asked(partition, namespace, key, 0, nearReads)
+      this.#countMiss(partition, namespace, key, nearReads)
       return primary.read(peer, request, respond)
     }
-    const isHot = this.#countReads(found, nearReads || 1)
-    if (isHot) {
-      stats.hotKeyHintsTotal++
-      near.readByOther(partition)
-    }
+    const isHot = this.#countHit(found, nearReads)
     // A near entry answers `get` too.
     const needsBytes = request.needsBytes || isHot || nearReads > 0
     respond(storedReply(needsBytes ? found : withoutBytes(found), false, isHot))
@@ -65,52 +64,122 @@ export class ReadHandler {
 
   /**
    * Answers in parts, and each part fills a frame. One part travels while the next is made, and a large value never
-   * waits behind many small ones. `respond` writes a part out before it returns, so all parts share one buffer.
+   * waits behind many small ones.
    */
-  #readMany({ namespace, keys, needsBytes }: MessageOf<'readMany'>, respond: Respond): undefined {
-    let states: FoundState[] = []
-    let ends: number[] = []
-    let used = 0
+  #readMany({ namespace, keys, nearReads, needsBytes }: MessageOf<'readMany'>, respond: Respond): undefined {
+    let part = new FoundPart(this.#partMemory)
     let parts = 1
-    const answer = (last: boolean): void => {
-      respond({ type: 'found', last, states, ends, bytes: this.#part.subarray(0, used) })
-      states = []
-      ends = []
-      used = 0
-    }
-    for (const key of keys) {
-      const found = this.#valueOrState(namespace, key, needsBytes)
-      if (typeof found === 'string') states.push(found)
-      else {
-        const { bytes, negative } = found
-        if (used + bytes.length > PART_BYTES_MAX) {
-          if (parts++ === PARTS_MAX) break
-          answer(false)
-        }
-        this.#part.set(bytes, used)
-        used += bytes.length
-        states.push(negative ? 'negative' : 'value')
+    for (let index = 0; index < keys.length; index++) {
+      const reads = index < nearReads.length ? (nearReads[index] as number) : 0
+      const found = this.#valueOrState(namespace, keys[index] as string, reads, needsBytes)
+      if (!part.hasRoomFor(found)) {
+        if (parts++ === PARTS_MAX) break
+        respond(part.message(false))
+        part = new FoundPart(this.#partMemory)
       }
-      ends.push(used)
+      part.add(found)
     }
-    answer(true)
+    respond(part.message(true))
     return undefined
   }
 
-  #valueOrState(namespace: string, key: string, needsBytes: boolean): StoredRecord | FoundState {
+  #valueOrState(namespace: string, key: string, nearReads: number, needsBytes: boolean): FoundValue | FoundState {
     const { primary, topology } = this.#deps
-    const found = primary.plainValue(namespace, key)
-    if (!topology.isPrimaryOf(found?.partition ?? topology.partitionOf(namespace, key))) return 'elsewhere'
-    if (found === undefined) return primary.isAbsent(namespace, key) ? 'absent' : 'alone'
-    if (needsBytes && found.bytes.length > PART_BYTES_MAX) return 'alone'
-    this.#countReads(found, 1)
-    return needsBytes ? found : withoutBytes(found)
+    const record = primary.plainValue(namespace, key)
+    const partition = record?.partition ?? topology.partitionOf(namespace, key)
+    if (!topology.isPrimaryOf(partition)) return 'elsewhere'
+    const fits = record !== undefined && record.bytes.length + tagsOf(record).length <= PART_BYTES_MAX
+    if (record === undefined || (needsBytes && !fits)) {
+      this.#countMiss(partition, namespace, key, nearReads)
+      return record === undefined && primary.isAbsent(namespace, key) ? 'absent' : 'alone'
+    }
+    const isHot = this.#countHit(record, nearReads)
+    const isNear = fits && (isHot || nearReads > 0)
+    return { record: needsBytes || isNear ? record : withoutBytes(record), isNear, isHot }
   }
 
   /** Returns whether the key is hot. */
-  #countReads({ partition, namespace, key, bytes }: StoredRecord, reads: number): boolean {
-    return this.#deps.near.hotKeys.asked(partition, namespace, key, bytes.length, reads)
+  #countHit({ partition, namespace, key, bytes }: StoredRecord, nearReads: number): boolean {
+    const { near, stats } = this.#deps
+    const isHot = near.hotKeys.asked(partition, namespace, key, bytes.length, nearReads || 1)
+    if (isHot) stats.hotKeyHintsTotal++
+    if (isHot || nearReads > 0) near.readByOther(partition)
+    return isHot
   }
+
+  /** The reader gets no value now. It may get one later, and its near entry may have answered reads before. */
+  #countMiss(partition: number, namespace: string, key: string, nearReads: number): void {
+    const { near } = this.#deps
+    if (nearReads > 0) near.readByOther(partition)
+    if (nearReads > 1) near.hotKeys.asked(partition, namespace, key, 0, nearReads)
+  }
+}
+
+interface FoundValue {
+  readonly record: StoredRecord
+  /** The reader may keep it near. */
+  readonly isNear: boolean
+  readonly isHot: boolean
+}
+
+/** One part of a reply to `readMany`. It copies values and tags, because the store may move them at its next call. */
+class FoundPart {
+  readonly #memory: Uint8Array
+  readonly #states: FoundState[] = []
+  readonly #ends: number[] = []
+  readonly #stamps: number[] = []
+  readonly #near: Found['near'][number][] = []
+  #valueBytes = 0
+  #bytes = 0
+
+  constructor(memory: Uint8Array) {
+    this.#memory = memory
+  }
+
+  hasRoomFor(found: FoundValue | FoundState): boolean {
+    return this.#bytes + bytesOf(found) <= PART_BYTES_MAX
+  }
+
+  add(found: FoundValue | FoundState): void {
+    this.#bytes += FOUND_KEY_BYTES + bytesOf(found)
+    if (typeof found === 'string') return this.#endKey(found, 0)
+    const { record, isNear, isHot } = found
+    if (isNear) {
+      const tags = tagsOf(record).length === 0 ? NO_TAGS : new Uint8Array(tagsOf(record))
+      this.#near.push({ place: this.#states.length, expiresAtMs: freshUntil(record), tags, isHot })
+    }
+    this.#memory.set(record.bytes, this.#valueBytes)
+    this.#valueBytes += record.bytes.length
+    this.#endKey(record.negative ? 'negative' : 'value', record.stamp)
+  }
+
+  message(last: boolean): Found {
+    const bytes = this.#memory.subarray(0, this.#valueBytes)
+    return {
+      type: 'found',
+      last,
+      states: this.#states,
+      ends: this.#ends,
+      stamps: this.#stamps,
+      near: this.#near,
+      bytes
+    }
+  }
+
+  #endKey(state: FoundState, stamp: number): void {
+    this.#states.push(state)
+    this.#ends.push(this.#valueBytes)
+    this.#stamps.push(stamp)
+  }
+}
+
+function bytesOf(found: FoundValue | FoundState): number {
+  if (typeof found === 'string') return 0
+  return found.record.bytes.length + (found.isNear ? tagsOf(found.record).length : 0)
+}
+
+function tagsOf({ lifetime }: StoredRecord): Uint8Array {
+  return lifetime?.tags ?? NO_TAGS
 }
 
 function withoutBytes(record: StoredRecord): StoredRecord {

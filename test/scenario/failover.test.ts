@@ -239,6 +239,17 @@ describe('a member that has seen a value', () => {
     expect(stores).toHaveLength(5)
   })
 
+  it('gets no older value from a backup than getMany has read', async () => {
+    const { t, key, get } = await meshWithBackups(337, [1])
+    await t.until(products<string>(t, 3).set(key, 'v2'))
+    await t.until(products(t, 4).getMany([key]))
+    loseLinksTo(t, 0)
+    await t.run(5)
+    const reads = [2, 4].map(get)
+    await t.run('100ms')
+    expect(reads.map(({ value, state }) => value?.value ?? state)).toEqual(['v1', 'pending'])
+  })
+
   it('gets no older value from a backup whose load fails', async () => {
     const load = () => Promise.reject(new Error('down'))
     const start = (member: Mesh) => member.cache('products', { ttl: '1h', backups: 2, load })

@@ -92,6 +92,17 @@ describe('a hot key', () => {
     expect(mesh(scenario.t, 0).stats().hotKeys).toBe(1)
   })
 
+  it('is kept near and stays hot if only getMany reads it', async () => {
+    const { t, hotKey } = await begin({ seed: 9630 })
+    const sources: number[] = []
+    for (let round = 1; round <= 600; round++) {
+      await Promise.all([...times(5, () => products(t, 1).getMany([hotKey])), t.run(20)])
+      if (round % 100 === 0) sources.push(mesh(t, 1).stats().readsPrimaryTotal)
+    }
+    // One round in 2 s renews the entry.
+    expect((sources.at(-1) as number) - (sources[0] as number)).toBeLessThanOrEqual(5 * 6)
+  })
+
   it('stays hot although near entries answer most reads, because these reads count too', async () => {
     const scenario = await begin({ seed: 9601 })
     const counts: number[] = []

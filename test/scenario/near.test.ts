@@ -36,13 +36,69 @@ describe("a value of the reader's own key", () => {
     const shared = await t.until(cache.get(key))
     expect(cache.peek(key)).toBe(shared)
     expect(await t.until(cache.getOrSet(key, () => PRODUCT))).toBe(shared)
+    expect((await t.until(cache.getMany([key])))[0]).toBe(shared)
     expect(mesh(t, 0).stats().readsNearTotal).toBe(0)
     await t.until(products(t, 1).invalidateTag('bolts'))
     expect(cache.peek(key)).toBeUndefined()
   })
 })
 
+describe('a read of many keys', () => {
+  /** Member 1 has read 40 keys of member 0, in several parts. The second key is absent, and the third has a large value. */
+  async function readMany(seed: number) {
+    const { t } = await startMesh({ seed })
+    const keys = keysOf(t, 0, 40) as [string, ...string[]]
+    const values = keys.map((key, i) => (i === 1 ? undefined : key.padEnd(i === 2 ? 60_000 : 4_000)))
+    for (const [i, key] of keys.entries())
+      if (i !== 1)
+        await t.until(products<unknown>(t, 0).set(key, values[i], { tags: [key], ttl: i === 5 ? '1s' : '1h' }))
+    expect(await t.until(products(t, 1).getMany(keys))).toEqual(values)
+    const notNear = (by = 1) => keys.flatMap((key, i) => (products(t, by).peek(key) === undefined ? [i] : []))
+    return { t, keys, values, notNear }
+  }
+
+  it('makes near entries, and renews them', async () => {
+    const { t, keys, values, notNear } = await readMany(9030)
+    expect(keys.map(key => products(t, 1).peek(key))).toEqual(values)
+    await t.run('2s')
+    expect(notNear()).toHaveLength(40)
+    await t.until(products(t, 1).getMany(keys))
+    expect(notNear()).toEqual([1, 5])
+  })
+
+  it('makes entries that end with a change, a tag and the TTL', async () => {
+    const { t, keys, notNear } = await readMany(9031)
+    await t.until(products<string>(t, 2).set(keys[0], 'new'))
+    await t.until(products(t, 2).invalidateTag(keys[30] as string))
+    await t.run('1s')
+    expect(notNear()).toEqual([0, 1, 5, 30])
+  })
+
+  it('keeps no value that its own member has overwritten meanwhile', async () => {
+    const { t, keys } = await readMany(9032)
+    const cache = products<string>(t, 2)
+    await t.until(Promise.all([cache.getMany(keys), cache.set(keys[0], 'new')]))
+    expect(await t.until(cache.getMany([keys[0]]))).toEqual(['new'])
+  })
+
+  it('makes none for entries()', async () => {
+    const { t, notNear } = await readMany(9033)
+    await t.until(products(t, 2).entries()[Symbol.asyncIterator]().next())
+    expect(notNear(2)).toHaveLength(40)
+  })
+})
+
 describe('a near entry', () => {
+  it('stays if its member clears another prefix, and ends at once with its own', async () => {
+    const { t, key } = await startMesh({ seed: 9034 })
+    await t.until(products(t, 0).set(key, PRODUCT))
+    await t.until(products(t, 1).get(key))
+    await t.until(products(t, 1).clear({ prefix: 'other' }))
+    expect(products(t, 1).peek(key)).toEqual(PRODUCT)
+    await t.until(products(t, 1).clear({ prefix: key }))
+    expect(products(t, 1).peek(key)).toBeUndefined()
+  })
+
   it('answers reads in this process, with one frozen value for all callers', async () => {
     const { t, key } = await startMesh({ seed: 9001 })
     await t.until(products(t, 0).set(key, PRODUCT))

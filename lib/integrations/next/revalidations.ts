@@ -66,7 +66,6 @@ export class Revalidations {
   /** The state of a value that was made at this time. A stale one may be used once more. */
   async stateOf(tags: readonly string[], madeAt: number): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
-    // `getMany` would make no near copies.
     const found = await Promise.all([ALL, ...new Set(tags.map(keyOf))].map(key => this.#answers.get(key)))
     if (found.some(one => expiredAtOf(one, now) >= madeAt)) return 'expired'
     return found.some(({ staleAt }) => staleAt >= madeAt) ? 'stale' : 'fresh'

@@ -1,14 +1,23 @@
 import { expect, it } from 'vitest'
 import { cacheDefinition } from '../../../lib/api/cache-options.ts'
-import { ReadMany, ValueRoom } from '../../../lib/client/read-many.ts'
-import type { ReadRequest, Stored } from '../../../lib/client/read-request.ts'
+import { type ManyRequest, ReadMany, ValueRoom } from '../../../lib/client/read-many.ts'
+import { STORED } from '../../../lib/client/read-request.ts'
 import { CallFailed, type CallTerms, type Client } from '../../../lib/rpc/client.ts'
 import type { MessageOf, Reply, Request } from '../../../lib/rpc/messages.ts'
 import { fake, fakeTopology } from '../fake-context.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 
-const VALUE = Uint8Array.of(1)
-const FIRST: MessageOf<'found'> = { type: 'found', last: false, states: ['value'], ends: [1], bytes: VALUE }
+const definition = cacheDefinition('c', { ttl: '1h', backups: 0 })
+const VALUE = definition.codec.encode([1], { cache: 'c', key: '0' })
+const FIRST: MessageOf<'found'> = {
+  type: 'found',
+  last: false,
+  states: ['value'],
+  ends: [VALUE.length],
+  stamps: [1],
+  near: [],
+  bytes: VALUE
+}
 
 /** Reads three keys of one peer. The peer sends the value of the first key, and then `end`. */
 async function readThree(end: Reply | CallFailed) {
@@ -22,20 +31,24 @@ async function readThree(end: Reply | CallFailed) {
   } as unknown as Client
   const many = new ReadMany({
     ...{ clock, client, primary: fake() },
-    topology: fakeTopology({ primaryOfKey: () => 'peer', isReachable: () => true, nameOf: id => id }),
-    reads: fake({ read: async () => undefined }),
+    topology: fakeTopology({
+      partitionOf: () => 0,
+      primaryOfKey: () => 'peer',
+      isReachable: () => true,
+      nameOf: id => id
+    }),
+    ...{ reads: fake(), near: fake(), sessionVersions: fake({ seen: () => {} }) },
     // Too short for a pause after `overloaded`.
     timeoutMs: 50
   })
-  const ask = {
-    definition: cacheDefinition('c', { ttl: '1h', backups: 0 }),
-    encodedKeys: ['sa', 'sb', 'sc'],
-    ...{ loader: undefined, needsBytes: true, near: () => undefined, room: new ValueRoom() },
-    decode: (_: number, { bytes }: Stored) => [...bytes],
-    alone: (index: number) => {
-      alone.push(index)
-      return {} as ReadRequest
-    }
+  const ask: ManyRequest = {
+    definition,
+    ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
+    cacheReads: fake({
+      nearEntry: () => undefined,
+      takeReads: () => [],
+      read: async ({ key }) => void alone.push(Number(key))
+    })
   }
   const found = await many.read(ask, { signal: undefined, timeoutMs: undefined })
   const codes = found.map(one => (one !== undefined && 'error' in one ? (one.error as { code: string }).code : one))

@@ -218,8 +218,20 @@ describe('a call', () => {
     const { clock, client } = setup()
     const parts: number[] = []
     const terms = { timeoutMs: 100, onPart: (part: MessageOf<'found'>) => parts.push(part.states.length) }
-    const end = { type: 'found', last: true, states: [], ends: [], bytes: new Uint8Array(0) } as const
-    const call = client.ask('peer', { type: 'readMany', needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] }, terms)
+    const end = {
+      type: 'found',
+      last: true,
+      states: [],
+      ends: [],
+      stamps: [],
+      near: [],
+      bytes: new Uint8Array(0)
+    } as const
+    const call = client.ask(
+      'peer',
+      { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys: ['sa', 'sb'] },
+      terms
+    )
     clock.endTurn()
     client.reply('peer', 1, { ...end, last: false, states: ['absent'], ends: [0] })
     client.reply('peer', 1, end)

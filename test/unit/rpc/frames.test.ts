@@ -52,7 +52,10 @@ describe('frames', () => {
       { type: 'loaded', code: 'ERR_MESH_LOAD', bytes: new Uint8Array(), failure: 'x'.repeat(20_000), ...KEPT }
     ],
     ['value', { type: 'loaded', code: 'value', bytes: new Uint8Array(15 * 1024 ** 2 + 1), failure: '', ...KEPT }],
-    ['keys', { type: 'readMany', needsBytes: true, namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }]
+    [
+      'keys',
+      { type: 'readMany', nearReads: [], needsBytes: true, namespace: 'n', keys: Array(KEYS_MAX + 1).fill('sk') }
+    ]
   ] as const)('refuse a message that exceeds the limit for its %s', (name, message) => {
     expect(() => readFrame(frameOf([message]))).toThrow(new RegExp(`${name} of \\d+, at most`))
   })
