@@ -68,9 +68,9 @@ export class ChangeRequests {
     if (claim !== undefined) request.claims.push(claim)
     request.left++
     request.bytes += bytes
-    // A listener for traces finds the caller only in this turn.
     const isFull = request.bytes >= REQUEST_BYTES_MAX || request.changes.length === CHANGES_MAX
-    if (isFull || this.#deps.tracing.call.isHeard) this.#send(request)
+    // A request has one trace. Only write-behind needs it at the primary, for its call of `store`.
+    if (isFull || (isBehind(change) && this.#deps.tracing.call.isHeard)) this.#send(request)
   }
 
   #requestFor(peer: PeerId, bytes: number, endMs: number): OpenRequest {
@@ -114,4 +114,8 @@ export class ChangeRequests {
     request.left--
     onEnd(result)
   }
+}
+
+function isBehind({ change }: SignedChange): boolean {
+  return 'origin' in change && change.origin === 'behind'
 }

@@ -1,3 +1,4 @@
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { context, propagation, trace } from '@opentelemetry/api'
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks'
 import { W3CTraceContextPropagator } from '@opentelemetry/core'
@@ -5,8 +6,9 @@ import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '
 import { afterAll, beforeEach, expect, it, onTestFinished } from 'vitest'
 import type { Mesh } from '../../../lib/index.ts'
 import { traceWithOpenTelemetry } from '../../../lib/integrations/opentelemetry.ts'
+import type { TraceContext } from '../../../lib/ports/tracing.ts'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
-import { formed, keyOf, mesh } from '../../scenario/story.ts'
+import { formed, keyOf, keysOf, mesh, products, withProducts } from '../../scenario/story.ts'
 
 const spans = new InMemorySpanExporter()
 const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(spans)] })
@@ -122,4 +124,26 @@ it('has no spans for the records of an exists filter', async () => {
   const rows = mesh(t, 0).cache('rows', { ttl: '1h', load: () => 1, exists: { keys: 100 } })
   await t.until(rows.exists.add('a'))
   expect(spans.getFinishedSpans()).toEqual([])
+})
+
+it('still sends many writes in one request', async () => {
+  const t = await withProducts(2, 5, { backups: 0 })
+  await t.run('10s')
+  const servedBefore = mesh(t, 1).stats().requestsServedTotal
+  await t.until(products(t, 0).setMany(keysOf(t, 1, 20).map(key => [key, 'v'])))
+  expect(mesh(t, 1).stats().requestsServedTotal - servedBefore).toBe(1)
+})
+
+it('gives the primary the trace of each write-behind, for its call of store', async () => {
+  const t = await withProducts(2, 6, { store: async () => {}, writeBehind: {} })
+  const served: string[] = []
+  const onServe = (traced: unknown) => void served.push(String((traced as TraceContext).traceparent))
+  subscribe('tracing:cachemesh.serve:start', onServe)
+  await t.until(Promise.all(keysOf(t, 1, 3).map(key => products(t, 0).set(key, 'v'))))
+  unsubscribe('tracing:cachemesh.serve:start', onServe)
+  expect(spansNamed('cache.set').map(span => served.join().includes(span.spanContext().spanId))).toEqual([
+    true,
+    true,
+    true
+  ])
 })
