@@ -193,11 +193,11 @@ export const CACHE_OPTIONS = {
   })),
   /**
    * Loads many missing keys in one call, and returns one result for each, in their order. A result may be an Error. It
-   * needs `load` too, which loads a key that is missed alone.
+   * runs in place of `load`, also for a single key. The cache still needs `load`, which gives it its types.
    */
   loadMany: option(undefined as Fn | undefined, (given, what, { checked }) => {
     if (given !== undefined && checked.load === undefined)
-      return refuse(what, 'given together with load', given, 'load is for a key that is missed alone.')
+      return refuse(what, 'given together with load', given, 'Add load: async key => (await loadMany([key]))[0].')
     const advice = 'It gets keys and returns one result for each.'
     return { loadMany: functionOf<CacheDefinition['loadMany']>(given, what, advice) }
   }),
@@ -388,13 +388,9 @@ function isPersisted(given: unknown, what: string, isBehind: boolean): boolean {
   )
 }
 
-function regionMode(
-  given: unknown,
-  what: string,
-  { load, loadMany, existsKeys = 0 }: Partial<CacheDefinition>
-): RegionMode {
+function regionMode(given: unknown, what: string, { load, existsKeys = 0 }: Partial<CacheDefinition>): RegionMode {
   // With a loader, a region could copy a row that was old when it was loaded.
-  const hasLoader = load !== undefined || loadMany !== undefined
+  const hasLoader = load !== undefined
   if (given === false && existsKeys > 0)
     return refuse(
       what,

@@ -13,7 +13,7 @@ import type { Loader } from '../loading/run-loader.ts'
 import type { Clock } from '../ports/runtime.ts'
 import { ACKS_ALL } from '../rpc/fields.ts'
 import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
-import { PLAIN_TERMS } from '../store/lifetime.ts'
+import { ELAPSED_MS, PLAIN_TERMS } from '../store/lifetime.ts'
 import type { CacheDefinition, Version } from '../topology/cache-definition.ts'
 import {
   type AckOptions,
@@ -52,6 +52,18 @@ export function writeOf(
     origin: 'none',
     fencingToken: 0
   }
+}
+
+/** The same write after a wait, which has brought its `expiresAt` nearer. */
+export function delayedWrite(
+  definition: CacheDefinition,
+  write: ChangeOf<'write'>,
+  options: SetOptions | undefined,
+  clock: Pick<Clock, 'wall'>
+): ChangeOf<'write'> {
+  if (options?.expiresAt === undefined) return write
+  const now = withRemainingTtl(options, clock)
+  return { ...write, ttlMs: ttlMsOf(definition, now), keep: now?.ttl === ELAPSED_MS ? undefined : write.keep }
 }
 
 export function compareOf(

@@ -34,6 +34,8 @@ export interface WarmUpTerms {
   readonly cache: string
   readonly keys: Iterable<Key> | AsyncIterable<Key>
   readonly rate: number
+  /** Further loads would only wait for the origin, and fail if that takes long. */
+  readonly loadsMax: number
   readonly signal: AbortSignal | undefined
   /** Returns true if the key was loaded, and false if it needed no load. */
   readonly warm: (key: Key) => Promise<boolean>
@@ -41,7 +43,7 @@ export interface WarmUpTerms {
 }
 
 export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUpTerms): Promise<Warmed> {
-  const { cache, keys, rate, signal, warm, onProgress } = terms
+  const { cache, keys, rate, loadsMax, signal, warm, onProgress } = terms
   const counts = { loaded: 0, present: 0, failed: 0 }
   const running = new Set<Promise<void>>()
   let dueAtMs = clock.monotonic()
@@ -79,7 +81,7 @@ export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUp
       if (waitMs > 0) await unlessAborted(signal, () => pause(clock, waitMs))
       const work = warmOne(value).finally(() => running.delete(work))
       running.add(work)
-      if (running.size >= AT_ONCE_MAX) await Promise.race(running)
+      if (running.size >= Math.min(AT_ONCE_MAX, loadsMax)) await Promise.race(running)
     }
   } catch (reason) {
     // The stream is closed, because it may hold a connection. The call does not wait for that, because the stream may

@@ -4,7 +4,7 @@
  * These requests return stored values only. A key gets a single read if it has to be loaded, has moved, or has a large
  * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
  * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
- * no single reads, because a thousand of them would not help it.
+ * no single reads, because a thousand of them would not help it. Only a call with a loader ends with them (PROTOCOL Q4).
  *
  * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
  */
@@ -21,6 +21,8 @@ import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { isOverloaded, type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
+import { LoadShares } from './load-shares.ts'
+import type { LongCalls } from './long-calls.ts'
 import { TIMEOUT_FACTOR } from './read.ts'
 import type { ReadOptions, ReadRequest, SessionVersions, Stored } from './read-request.ts'
 import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type WaitLimits } from './reads.ts'
@@ -35,6 +37,7 @@ export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topolo
   readonly reads: Pick<Reads, 'loadInstead'>
   readonly near: Pick<NearCaches, 'answered'>
   readonly sessionVersions: SessionVersions
+  readonly longCalls: LongCalls
 }
 
 /** The bytes that all values of a call may have together. A value without room is dropped, and the call fails. */
@@ -88,7 +91,7 @@ export function valueIn(found: KeyResult): unknown {
 type KeyState = KeyResult | 'absent' | 'alone'
 
 /** With `needsBytes: false`, the value of a key is whether it has one. */
-export interface ManyRequest extends ReadOptions {
+export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly definition: CacheDefinition
   readonly keys: readonly Key[]
   readonly encodedKeys: readonly string[]
@@ -108,63 +111,76 @@ interface Asked {
 
 export class ReadMany {
   readonly #deps: ReadManyDeps
-  /** The number of calls that load their keys one by one, by cache. */
-  readonly #singleLoadCalls = new Map<string, number>()
+  /** By the namespace of a declared cache. */
+  readonly #loadShares = new Map<string, LoadShares>()
 
   constructor(deps: ReadManyDeps) {
     this.#deps = deps
   }
 
   /** Returns the results in the order of the keys. It rejects with the reason of the signal, or if there is no room. */
-  async read(request: ManyRequest, limits: WaitLimits): Promise<KeyResult[]> {
-    const { loader } = request
-    if (loader === undefined || loader.loadMany !== undefined)
-      return this.#read(request, limits, () => request.room.readsMax)
-    const { namespace } = request.definition
-    const calls = (): number => this.#singleLoadCalls.get(namespace) ?? 0
-    this.#singleLoadCalls.set(namespace, calls() + 1)
-    try {
-      // The calls share the limit, so that many of them do not fill the queue at the origin either.
-      return await this.#read(request, limits, () => request.definition.loadConcurrency / calls())
-    } finally {
-      if (calls() === 1) this.#singleLoadCalls.delete(namespace)
-      else this.#singleLoadCalls.set(namespace, calls() - 1)
-    }
+  read(request: ManyRequest): Promise<KeyResult[]> {
+    const shares = this.#sharesOf(request)
+    const read = () => this.#read(request, shares)
+    return this.#deps.longCalls.track(shares === undefined ? read() : shares.duringCall(read))
   }
 
-  async #read(request: ManyRequest, { signal, timeoutMs }: WaitLimits, readsMax: () => number): Promise<KeyResult[]> {
-    const { clock, reads } = this.#deps
-    const untilMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
-    const found = new Array<KeyState>(request.encodedKeys.length).fill('alone')
-    const askUntilMs = Math.min(untilMs ?? Infinity, clock.monotonic() + this.#deps.timeoutMs * TIMEOUT_FACTOR)
+  /** Undefined if the call loads no keys one by one. */
+  #sharesOf({ loader, definition }: ManyRequest): LoadShares | undefined {
+    if (loader === undefined || loader.loadMany !== undefined) return undefined
+    if (!this.#loadShares.has(definition.namespace)) this.#loadShares.set(definition.namespace, new LoadShares())
+    return this.#loadShares.get(definition.namespace)
+  }
+
+  async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
+    const { clock } = this.#deps
+    const { definition, encodedKeys, room, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
+    const untilMs = clock.monotonic() + timeoutMs
+    const found = new Array<KeyState>(encodedKeys.length).fill('alone')
+    const askUntilMs = Math.min(untilMs, clock.monotonic() + this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
+    const hasRoom = (index: number, running: number): boolean =>
+      running < (found[index] === 'alone' ? room.readsMax : SINGLE_READS_MAX) &&
+      (shares?.hasRoom(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
     const readAlone = async (index: number): Promise<void> => {
-      const leftMs = untilMs === undefined ? undefined : untilMs - clock.monotonic()
-      const single = singleRead(request, index)
-      if (leftMs !== undefined && leftMs <= 0) {
-        found[index] = { error: timedOut(single, timeoutMs as number) }
-        return
+      room.check(definition.name)
+      shares?.count(encodedKeys[index] as string, 1)
+      try {
+        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]), untilMs)
+      } finally {
+        shares?.count(encodedKeys[index] as string, -1)
       }
-      request.room.check(request.definition.name)
-      const limits = { signal, timeoutMs: leftMs }
-      const undecodable = undecodableIn(found[index])
-      const read = undecodable
-        ? reads.loadInstead(undecodable, single, limits)
-        : request.cacheReads.read(single, limits, request.from)
-      const result = await read.catch((error: unknown) => ({ error }))
-      found[index] = result === undefined || 'error' in result ? result : taken(request, index, result)
     }
     const loads = request.loader !== undefined
-    const open = indexesOf(found, state => state === 'alone' || (loads && state === 'absent'))
-    await readEach(open, readsMax, readAlone)
-    if (loads) await readEach(indexesOf(found, undecodableIn), readsMax, readAlone)
+    const inState = (wanted: KeyState) => indexesOf(found, state => state === wanted)
+    // Stale and large values must not wait for loads.
+    await readEach(inState('alone').concat(loads ? inState('absent') : []), hasRoom, readAlone)
+    if (loads) await readEach(indexesOf(found, undecodableIn), hasRoom, readAlone)
     signal?.throwIfAborted()
-    request.room.check(request.definition.name)
+    room.check(definition.name)
     return found.map(state => {
       if (state !== 'absent' && state !== 'alone') return state
-      request.definition.counters.reads.miss++
+      definition.counters.reads.miss++
       return undefined
     })
+  }
+
+  async #readAlone(
+    request: ManyRequest,
+    index: number,
+    undecodable: Undecodable | undefined,
+    untilMs: number
+  ): Promise<KeyState> {
+    const { cacheReads, from, signal, timeoutMs } = request
+    const single = singleRead(request, index)
+    const leftMs = untilMs - this.#deps.clock.monotonic()
+    if (timeoutMs !== undefined && leftMs <= 0) return { error: timedOut(single, timeoutMs) }
+    const limits = { signal, timeoutMs: timeoutMs === undefined ? undefined : leftMs }
+    const read = undecodable
+      ? this.#deps.reads.loadInstead(undecodable, single, limits)
+      : cacheReads.read(single, limits, from)
+    const result = await read.catch((error: unknown) => ({ error }))
+    return result === undefined || 'error' in result ? result : taken(request, index, result)
   }
 
   /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
@@ -230,6 +246,7 @@ export class ReadMany {
       }
       const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
       const call = client.begin(primary, { type: 'readMany', namespace, keys, nearReads, needsBytes }, terms, reply => {
+        if (request.signal?.aborted === true) return resolve()
         // The next request needs time for its answer too.
         const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
         if (isOverloaded(reply) && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
@@ -238,7 +255,7 @@ export class ReadMany {
           // Keys without an answer get single reads if the time is over.
           const hasRest = asked.answered > 0 && asked.answered < indexes.length
           if (hasRest && hasTime && !room.isOver) return resolve(askForRest())
-        } else {
+        } else if (request.loader === undefined) {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
           const failed = error === undefined ? [] : indexes.slice(asked.answered)
           for (const index of failed) found[index] = { error }
@@ -331,12 +348,16 @@ function errorOf(
   return end.end === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
 }
 
-/** The result of `readsMax` may change meanwhile. At least one read is always under way. */
-function readEach(indexes: readonly number[], readsMax: () => number, read: (index: number) => Promise<void>) {
+/** Reads the keys in their order. At least one read is always under way. */
+function readEach(
+  indexes: readonly number[],
+  hasRoom: (index: number, running: number) => boolean,
+  read: (index: number) => Promise<void>
+): Promise<void> {
   return new Promise<void>((resolve, reject) => {
     let [next, running] = [0, 0]
     const beginNext = (): void => {
-      while (next < indexes.length && running < Math.max(1, Math.floor(readsMax()))) {
+      while (next < indexes.length && (running === 0 || hasRoom(indexes[next] as number, running))) {
         running++
         read(indexes[next++] as number).then(() => {
           running--

@@ -95,7 +95,8 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
 function buildApi(serving: Serving) {
   const sessionVersions = new SessionVersions(serving.meshClock)
   const budget = new HedgeBudget()
-  const shared = { ...serving, sessionVersions, budget }
+  const longCalls = new LongCalls()
+  const shared = { ...serving, sessionVersions, budget, longCalls }
 
   // Requests of other members.
   new ReadHandler(serving)
@@ -111,8 +112,7 @@ function buildApi(serving: Serving) {
 
   // Writes of this process.
   const flushTracker = new FlushTracker(serving)
-  const longCalls = new LongCalls()
-  const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker, longCalls })
+  const writeClient = new WriteClient({ ...shared, writeHandler, flushTracker })
 
   const caches = new CacheRegistry({
     ...{ ...serving, reads, readMany, writeClient, flushTracker, longCalls },

@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { cacheDefinition } from '../../../lib/api/cache-options.ts'
+import { LongCalls } from '../../../lib/client/long-calls.ts'
 import { type ManyRequest, ReadMany, ValueRoom } from '../../../lib/client/read-many.ts'
 import { STORED } from '../../../lib/client/read-request.ts'
 import { CallFailed, type CallTerms, type Client } from '../../../lib/rpc/client.ts'
@@ -20,7 +21,7 @@ const FIRST: MessageOf<'found'> = {
 }
 
 /** Reads three keys of one peer. The peer sends the value of the first key, and then `end`. */
-async function readThree(end: Reply | CallFailed) {
+async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']) {
   const alone: number[] = []
   const clock = new ManualClock()
   const client = {
@@ -30,11 +31,12 @@ async function readThree(end: Reply | CallFailed) {
     }
   } as unknown as Client
   const many = new ReadMany({
-    ...{ clock, client, primary: fake() },
+    ...{ clock, client, primary: fake(), longCalls: new LongCalls() },
     topology: fakeTopology({
       partitionOf: () => 0,
       primaryOfKey: () => 'peer',
       isReachable: () => true,
+      isHealthy: () => true,
       nameOf: id => id
     }),
     ...{ reads: fake(), near: fake(), sessionVersions: fake({ seen: () => {} }) },
@@ -42,15 +44,16 @@ async function readThree(end: Reply | CallFailed) {
     timeoutMs: 50
   })
   const ask: ManyRequest = {
-    definition,
+    ...{ definition, signal: undefined, timeoutMs: undefined },
     ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
+    loader,
     cacheReads: fake({
       nearEntry: () => undefined,
       takeReads: () => [],
       read: async ({ key }) => void alone.push(Number(key))
     })
   }
-  const found = await many.read(ask, { signal: undefined, timeoutMs: undefined })
+  const found = await many.read(ask)
   const codes = found.map(one => (one !== undefined && 'error' in one ? (one.error as { code: string }).code : one))
   return { codes, alone }
 }
@@ -69,4 +72,9 @@ it.each([
 
 it('reads each key alone after a lost link, because another member may be primary now', async () => {
   expect(await readThree(new CallFailed('lost', true))).toMatchObject({ alone: [1, 2] })
+})
+
+it('reads each key alone if it has a loader, because it must not fail with the mesh', async () => {
+  const broken = { type: 'internalError', reason: 'TypeError' } as const
+  expect(await readThree(broken, definition)).toMatchObject({ alone: [1, 2] })
 })

@@ -141,7 +141,7 @@ it('gives the primary the trace of each write-behind, for its call of store', as
   subscribe('tracing:cachemesh.serve:start', onServe)
   await t.until(Promise.all(keysOf(t, 1, 3).map(key => products(t, 0).set(key, 'v'))))
   unsubscribe('tracing:cachemesh.serve:start', onServe)
-  expect(spansNamed('cache.set').map(span => served.join().includes(span.spanContext().spanId))).toEqual([
+  expect(spansNamed('cache.put').map(span => served.join().includes(span.spanContext().spanId))).toEqual([
     true,
     true,
     true
