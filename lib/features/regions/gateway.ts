@@ -4,12 +4,14 @@
  * with it, and never sent again. A clear is answered when all data members have it.
  */
 
+import { recordName } from '../../base/bytes.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { ASIDE } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
@@ -96,8 +98,24 @@ export class Gateway {
     )
   }
 
-  #changePart(region: string, { partition, forgotten, changes }: Part): Promise<boolean> {
-    const { store, partitions, changes: foreign, meshClock, topology } = this.#deps
+  /**
+   * The other region has forgotten some changes, so these records may be old. Only two kinds are known to be new: those
+   * that this region has written meanwhile, and those whose value comes with the part.
+   */
+  #doubtfulIn({ partition, forgotten, changes }: Part): readonly RecordKey[] {
+    if (forgotten.length === 0) return []
+    const { store, topology } = this.#deps
+    const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
+    const copied = new Set(changes.flatMap(({ namespace, key, value }) => (value ? [recordName(namespace, key)] : [])))
+    return store
+      .namesIn(partition, 0)
+      .filter(({ namespace, key }) => namespaces.has(namespace) && !key.startsWith(ASIDE))
+      .filter(({ namespace, key }) => !store.isUntold(namespace, key) && !copied.has(recordName(namespace, key)))
+  }
+
+  #changePart(region: string, part: Part): Promise<boolean> {
+    const { store, partitions, changes: foreign, meshClock } = this.#deps
+    const { partition, changes } = part
     const unknown = { stamp: meshClock.stamp(), value: undefined }
     let backups = 0
     let isHeld = true
@@ -106,12 +124,7 @@ export class Gateway {
       isHeld &&= needed !== undefined
       backups = Math.max(backups, needed ?? 0)
     }
-    // The other region has forgotten some changes. Only what this one has written meanwhile is known to be new.
-    const doubtful = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
-    if (doubtful.size > 0)
-      for (const { namespace, key } of store.namesIn(partition, 0))
-        if (doubtful.has(namespace) && !key.startsWith(ASIDE) && !store.isUntold(namespace, key))
-          make({ ...unknown, namespace, key })
+    for (const { namespace, key } of this.#doubtfulIn(part)) make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
     foreign.accepted(partition, region)
