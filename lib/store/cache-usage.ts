@@ -124,3 +124,27 @@ export class CacheUsage {
     return this.bytes - this.tombstoneBytes - this.copyBytes
   }
 }
+
+/** After so many uses, the largest cache is determined again. */
+const LARGEST_USES_MAX = 32
+
+/** The cache with the highest amount. The answer is used several times, because there may be thousands of caches. */
+export class LargestCache {
+  readonly #usages: CacheUsages
+  readonly #amountOf: (usage: CacheUsage) => number
+  #largest: CacheUsage | undefined
+  #usesLeft = 0
+
+  constructor(usages: CacheUsages, amountOf: (usage: CacheUsage) => number) {
+    this.#usages = usages
+    this.#amountOf = amountOf
+  }
+
+  /** Its amount is 0 only if that of all caches is. */
+  get(): CacheUsage {
+    if (this.#largest !== undefined && this.#amountOf(this.#largest) > 0 && this.#usesLeft-- > 0) return this.#largest
+    this.#largest = this.#usages.largestBy(this.#amountOf)
+    this.#usesLeft = LARGEST_USES_MAX
+    return this.#largest
+  }
+}

@@ -28,7 +28,7 @@
 import { assert } from '../base/assert.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
 import type { Stats } from '../observe/stats.ts'
-import type { CacheUsage } from './cache-usage.ts'
+import { type CacheUsage, LargestCache } from './cache-usage.ts'
 import { entryBytes, hasShadow, type StoredRecord, stubOf } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
@@ -38,8 +38,10 @@ import type { RecordKey } from './scan.ts'
 const TOMBSTONE_SHARE_MAX = 1 / 8
 /** When own values are no more than this part of all values, copies are evicted instead. */
 const OWN_SHARE_MIN = 1 / 4
-/** After so many evictions, the largest cache is determined again. */
-const LARGEST_USES_MAX = 32
+/** With `hasHeadroom`, the records may take this part of the limit more. */
+const HEADROOM_SHARE = 1 / 8
+/** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
+const SHRINK_BYTES = 64 * 1024
 /** The tombstone of a change that the `NewsReader` has not heard of is looked at again after this time. */
 export const UNTOLD_MS = 60_000
 /** A call that evicts more than this runs the hooks in between. */
@@ -106,12 +108,13 @@ export class Evictor {
     cacheEvents: undefined
   }
   newsReader: NewsReader | undefined
+  hasHeadroom = false
   readonly #index: RecordIndex
   readonly #bytesMax: number
   readonly #stats: Stats
   readonly #tombstoneTtlMs: number
-  #largest: CacheUsage | undefined
-  #largestUses = 0
+  readonly #mostValues: LargestCache
+  readonly #mostTombstones: LargestCache
   /** Evicted records and partitions of this call. The first `#delivered` of them have reached the hooks. */
   #pending: (Evicted | GivenUp)[] = []
   #delivered = 0
@@ -122,6 +125,8 @@ export class Evictor {
     this.#bytesMax = bytesMax
     this.#stats = stats
     this.#tombstoneTtlMs = tombstoneTtlMs
+    this.#mostValues = new LargestCache(index.usages, ({ valueBytes }) => valueBytes)
+    this.#mostTombstones = new LargestCache(index.usages, ({ tombstoneBytes }) => tombstoneBytes)
   }
 
   /** False if there is no room. */
@@ -130,8 +135,8 @@ export class Evictor {
     const sparedPartition = index.isCopy(partition) ? partition : undefined
     if (kind === 'tombstone' && sparedPartition === undefined) this.#limitTombstones(usage, cost)
     while (mustEvict(usage, cost, sparedPartition === undefined)) this.#evictFrom(usage)
-    while (index.bytes + cost > this.#bytesMax || !index.records.hasSpace())
-      if (!this.#freeAny(sparedPartition)) return false
+    const bytesMax = Math.max(this.#bytesMax * (this.hasHeadroom ? 1 + HEADROOM_SHARE : 1), index.bytes - SHRINK_BYTES)
+    while (index.bytes + cost > bytesMax || !index.records.hasSpace()) if (!this.#freeAny(sparedPartition)) return false
     return true
   }
 
@@ -224,7 +229,8 @@ export class Evictor {
         usages.largestBy(one => one.copyBytes),
         sparedPartition
       )
-    this.#evictFrom(this.#largestCache())
+    const largest = this.#mostValues.get()
+    this.#evictFrom(largest.valueBytes > 0 ? largest : this.#mostTombstones.get())
     return true
   }
 
@@ -304,23 +310,13 @@ export class Evictor {
     cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
   }
 
-  /** A cache that deletes more than others loses its own tombstones first. */
+  /** The cache with the most tombstones loses its oldest ones. So the few deletes of another cache still find room. */
   #limitTombstones(usage: CacheUsage, cost: number): void {
-    const { usages } = this.#index
     const own = usage.bytesMax * TOMBSTONE_SHARE_MAX
     const all = this.#bytesMax * TOMBSTONE_SHARE_MAX
     while (usage.tombstoneBytes > 0 && usage.tombstoneBytes + cost > own) this.#evictTombstone(usage)
     while (this.#index.tombstoneBytes > 0 && this.#index.tombstoneBytes + cost > all)
-      this.#evictTombstone(usage.tombstoneBytes > 0 ? usage : usages.largestBy(({ tombstoneBytes }) => tombstoneBytes))
-  }
-
-  /** The cache with the most values. If there are no values, it is the cache with the most tombstones. */
-  #largestCache(): CacheUsage {
-    if (this.#largest !== undefined && this.#largest.valueBytes > 0 && this.#largestUses-- > 0) return this.#largest
-    const { usages } = this.#index
-    this.#largest = usages.largestBy(({ valueBytes }) => valueBytes)
-    this.#largestUses = LARGEST_USES_MAX
-    return this.#largest.valueBytes > 0 ? this.#largest : usages.largestBy(({ tombstoneBytes }) => tombstoneBytes)
+      this.#evictTombstone(this.#mostTombstones.get())
   }
 }
 

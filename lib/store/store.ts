@@ -134,6 +134,16 @@ export class Store {
     this.#evictor.newsReader = reader
   }
 
+  /** Lets `work` exceed the memory limit by an eighth. Later writes bring the store back to its limit. */
+  withHeadroom(work: () => void): void {
+    this.#evictor.hasHeadroom = true
+    try {
+      work()
+    } finally {
+      this.#evictor.hasHeadroom = false
+    }
+  }
+
   /** Undefined if the record can fit. The bytes of a lifetime always count, because a shadow needs them later. */
   excess(
     namespace: string,

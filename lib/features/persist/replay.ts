@@ -41,7 +41,10 @@ export class Replay {
   apply(frame: DiskFrame): void {
     const { store } = this.#deps
     const { atMs, tombstones, parts } = frame
-    for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
+    // The files go by partition, so a write may come before the eviction that has made room for it.
+    store.withHeadroom(() => {
+      for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
+    })
     store.mergeRangeTombstones(tombstones, atMs)
     if (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
     this.#sweptMs = atMs

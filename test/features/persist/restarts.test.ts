@@ -375,13 +375,28 @@ describe('after all processes were killed', () => {
   })
 
   it('a member with less memory than before keeps what fits', async () => {
-    const t = await onDisks(1, 9406, {}, { memory: '200kb' })
+    let memory = 1_000_000
+    const t = await withProducts(1, 9406, {}, { options: () => ({ persist: 'cache', memory }) })
     await write(t, 'x'.repeat(2_000))
-    const before = await countOf(t, 'x'.repeat(2_000))
     await t.run('1s')
     killAll(t)
+    memory = 200_000
     await startAll(t)
-    expect(await countOf(t, 'x'.repeat(2_000))).toBeGreaterThan(before / 2)
+    expect(await countOf(t, 'x'.repeat(2_000))).toSatisfy((count: number) => count > 80 && count < 113)
+  })
+
+  it('a full member has all its values again', async () => {
+    const t = await onDisks(1, 9407, {}, { memory: '2mb' })
+    const keys = times(3_000, i => `key-${i}`)
+    for (let from = 0; from < keys.length; from += 500) {
+      await write(t, 'x'.repeat(1_000), keys.slice(from, from + 500))
+      await t.run('1s')
+    }
+    const evicted = await countOf(t, undefined, keys)
+    killAll(t)
+    await startAll(t)
+    expect(evicted).toBeGreaterThan(0)
+    expect(await countOf(t, undefined, keys)).toBe(evicted)
   })
 })
 

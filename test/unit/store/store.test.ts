@@ -122,6 +122,24 @@ describe('tombstones', () => {
     expect(stats.tombstonesEvictedTotal).toBe(1_000 - left.length)
     expect(store.usageOf('n').bytes).toBeGreaterThan(60_000)
   })
+
+  it('of a cache with few deletes stay, although another cache has filled their share', () => {
+    const store = new Store({ bytesMax: 800_000, stats: new Stats(), random: seededRandom(1) })
+    for (let i = 0; i < 5_000; i++) store.put(record(`deleted ${i}`, 0, { kind: 'tombstone' }))
+    for (let i = 0; i < 100; i++) store.put(record(`deleted ${i}`, 0, { kind: 'tombstone', namespace: 'sessions' }))
+    expect(store.usageOf('sessions').records).toBe(100)
+    expect(store.bytes).toBeLessThanOrEqual(100_000)
+  })
+})
+
+it('takes an eighth more with headroom, and returns to its limit in steps', () => {
+  const store = new Store({ bytesMax: 8e6, stats: new Stats(), random: seededRandom(1) })
+  const megabytesAfter = (writes: number): number => {
+    for (let i = 0; i < writes; i++) store.put(record(`${i} of ${writes}`, 10_000))
+    return Math.round(store.bytes / 1e5) / 10
+  }
+  store.withHeadroom(() => expect(megabytesAfter(1_000)).toBe(9))
+  expect([megabytesAfter(1), megabytesAfter(20)]).toEqual([8.9, 8])
 })
 
 it('knows the shadow over a new record: the latest expiry of those that it replaces', () => {
