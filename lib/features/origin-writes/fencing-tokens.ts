@@ -25,6 +25,7 @@
  *
  * Not promised: the order in an origin that still runs an old `store` call. Its time may be over, or its writer dead.
  */
+import { LRUCache } from 'lru-cache'
 import { BusyMap } from '../../base/busy-map.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
@@ -38,6 +39,9 @@ const TOKENS_MAX = 65_536
 const LIFE_MS_MAX = 60 * 60_000
 /** Notices for issuers without a link. Beyond that, the oldest one is dropped, and its token expires. */
 const UNSENT_MAX = 1_024
+/** A refused writer asks again within half of this time (`origin-writes.ts`). */
+const RESERVED_MS = 200
+const RESERVED_MAX = 1_024
 
 /** The open tokens of one key. `stamp` is the version of the first one. */
 interface KeyTokens extends OpenWrite {
@@ -58,6 +62,8 @@ export class FencingTokens {
   readonly #byKey = new BusyMap<string, KeyTokens>()
   /** An issuer that has hung gets its keys back. Without these notices, its tokens would block them. */
   readonly #unsent: (readonly [PeerId, MessageOf<'tokenOver'>])[] = []
+  /** Until then, comparisons wait for a refused `set` or `delete` of the key. */
+  readonly #reservedUntilMs = new LRUCache<string, number>({ maxSize: RESERVED_MAX, sizeCalculation: () => 1 })
   #size = 0
 
   constructor(deps: FencingTokensDeps) {
@@ -76,15 +82,25 @@ export class FencingTokens {
     return this.#size === 0
   }
 
-  /** Whether the writer has to wait for the tokens of others. A previous primary may have issued them. */
-  isBusy(namespace: string, key: string, exclusive: boolean): boolean {
+  /** Whether the writer must ask again. One that does not compare is next, or a loop of updates would keep it out. */
+  refuses(namespace: string, key: string, exclusive: boolean): boolean {
+    const [name, nowMs] = [rowName(namespace, key), this.#deps.clock.monotonic()]
+    const isBusy = this.#isBusy(namespace, key, exclusive)
+    if (exclusive) return isBusy || nowMs < (this.#reservedUntilMs.peek(name) ?? nowMs)
+    if (isBusy) this.#reservedUntilMs.set(name, nowMs + RESERVED_MS)
+    else this.#reservedUntilMs.delete(name)
+    return isBusy
+  }
+
+  /** Whether the tokens of others exclude this one. A previous primary may have issued them. */
+  #isBusy(namespace: string, key: string, exclusive: boolean): boolean {
     const own = this.#byKey.get(rowName(namespace, key))?.kind
     const isOpen = (kind: KeyTokens['kind']) =>
       kind === own || this.#deps.moved.stampsOf(namespace, key, kind).length > 0
     return isOpen('exclusive') || (exclusive && isOpen('shared'))
   }
 
-  /** Call it only if `isBusy` is false. Returns the number of the token. */
+  /** Call it only if `refuses` is false. Returns the number of the token. */
   open(write: OpenWrite & Pick<KeyTokens, 'kind'>, lifeMs: number): number {
     const name = rowName(write.namespace, write.key)
     const tokens: KeyTokens = this.#byKey.get(name) ?? { open: new Map(), isContested: false, ...write }

@@ -66,7 +66,7 @@ export class OriginChanges implements ChangeRules {
     const { behind } = this.#deps
     const { namespace, key } = write
     if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
-    if (this.#tokens.isBusy(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
+    if (this.#tokens.refuses(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
     if (write.type === 'compareAndSet' && this.#mayBeOldRow(write)) return only({ type: 'keyBusy' })
     if (!behind.hasRoom(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
     const made = this.#inCache(write)
@@ -145,7 +145,7 @@ export class OriginChanges implements ChangeRules {
     const reply = { type: 'tokenIssued', issuer: topology.self } as const
     const refused = (state: 'busy' | 'differs' | 'full') => ({ ...reply, state, fencingToken: 0, stamp: 0 })
     if (this.#tokens.isFull) return refused('full')
-    if (this.#tokens.isBusy(namespace, key, exclusive)) return refused('busy')
+    if (this.#tokens.refuses(namespace, key, exclusive)) return refused('busy')
     // A queued write of the row is older, and must reach the origin first.
     if ([namespace, ...versions.othersOf(namespace)].some(version => behind.hurry(version, key))) return refused('busy')
     const found = this.#changes.valueAt(request)

@@ -130,7 +130,7 @@ export class OriginWrites {
 
   async #hasRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
     const target = { definition, key: decodeKey(write.key), encodedKey: write.key }
-    const request = { ...target, ...readOptionsOf(definition, { allowStale: false }), isExact: true } as const
+    const request = { ...target, ...readOptionsOf(definition), freshness: 'refresh', isExact: true } as const
     return (await this.#deps.reads.read(request, { signal: undefined, timeoutMs }))?.negative === false
   }
 

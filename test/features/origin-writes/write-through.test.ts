@@ -19,7 +19,8 @@ import {
   primaryOfKey,
   products,
   times,
-  watch
+  watch,
+  withProducts
 } from '../../scenario/story.ts'
 import { withSeeds } from '../../seeds.ts'
 
@@ -48,6 +49,30 @@ const contestedStores = (t: Cluster): number =>
   t.meshes.reduce((sum, member) => sum + member.stats().storesContestedTotal, 0)
 
 describe('write-through', () => {
+  it('lets a set in between the updates of a loop at the primary', async () => {
+    const t: Cluster = await withProducts(2, 1997, { load: () => 0, store: () => t.sleep(10) })
+    const key = keyOf(t, 0)
+    const loop = async (): Promise<void> => {
+      for (let i = 0; i < 100; i++) await products<number>(t, 0).update(key, (now = 0) => now + 1)
+    }
+    const updates = loop()
+    await t.run('100ms')
+    await t.until(products(t, 1).set(key, 1_000, { timeout: '200ms' }))
+    await t.until(updates)
+    expect(await cached(t, key)).toBeGreaterThan(1_000)
+  })
+
+  it('does not make a row that another program has made since it was cached as missing', async () => {
+    let row: unknown
+    const store = async (_: string, value: unknown): Promise<void> => {
+      row = value
+    }
+    const t = await withProducts(2, 1998, { load: () => row, store })
+    await t.until(products(t, 0).get('key'))
+    row = 'theirs'
+    expect([await t.until(products(t, 0).compareAndSet('key', null, 'mine')), row]).toEqual([false, 'theirs'])
+  })
+
   it('tells a caller with a near entry that its own delete has dropped it', async () => {
     const { t } = await startMesh(1999, { near: { maxEntries: 10 } })
     const [key, events] = [keyOf(t, 1), [] as unknown[]]
