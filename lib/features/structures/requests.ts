@@ -64,12 +64,12 @@ export function checkTakesCommands({ name, codec, store, tagsOf }: CacheDefiniti
   )
 }
 
-function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {
+export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint8Array {
   // The request leaves later, and may be sent again. The caller may change its bytes meanwhile.
   if (given instanceof Uint8Array) return Buffer.from(given)
   if (typeof given === 'string' || typeof given === 'number') return Buffer.from(String(given))
   return refuse(
-    `each argument for apply of cache '${name}'`,
+    `each argument of a command of cache '${name}'`,
     'a text, a number or bytes',
     given,
     "Write cache.apply(key, 'INCRBY', 5)."

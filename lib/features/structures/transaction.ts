@@ -11,7 +11,7 @@ import type { Key } from '../../codec/keys.ts'
 import type { CacheDefinition, Entry, Version } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { Refusal, type Terms } from './outcome.ts'
-import { checkTakesCommands, refusedCommand } from './requests.ts'
+import { bytesOfArgument, checkTakesCommands, refusedCommand } from './requests.ts'
 import { type Copy, step } from './run.ts'
 
 interface Transaction<R> {
@@ -62,7 +62,7 @@ async function runOnCopy<R>(
 ): Promise<{ readonly held: Copy | undefined; readonly result: R }> {
   let now: Copy | undefined = held
   const run: RunCommand = (command, ...args) => {
-    const given = args.map(each => (each instanceof Uint8Array ? each : Buffer.from(String(each))))
+    const given = args.map(each => bytesOfArgument(each, definition))
     try {
       const { reply, after } = step(command, given, now, terms, definition.ttlMs, now?.value !== held?.value)
       now = after

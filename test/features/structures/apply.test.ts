@@ -290,3 +290,9 @@ it('a burst of commands that return large values reaches the backup in several m
   t.crash(0)
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys.map(() => undefined))
 })
+
+it('a transaction refuses the same arguments as apply', async () => {
+  const t = await withProducts(1, 9735)
+  const work = products(t, 0).transaction('key', run => run('SET', { a: 1 } as never))
+  expect(await errorOf(t, work)).toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
