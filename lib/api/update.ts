@@ -28,6 +28,8 @@ const QUEUED_MAX = 16_384
 /** The updates of one key that take turns. */
 export interface WaitingUpdates {
   count: number
+  /** New updates join it. One that has lost always does, so that a key never has two queues. */
+  isOpen: boolean
   /** The end of the last turn. */
   end: Promise<void> | undefined
 }
@@ -71,11 +73,12 @@ class Place {
   /** Returns the end of the turn before this one, if the update must wait for that. */
   take(clock: Clock, hasLost: boolean, endMs = Number.POSITIVE_INFINITY): Promise<void> | undefined {
     const { byKey, encodedKey } = this.#queue
-    if (this.#onDone !== undefined || !(hasLost || byKey.has(encodedKey))) return undefined
-    const waiting = byKey.get(encodedKey) ?? { count: 0, end: undefined }
+    if (this.#onDone !== undefined || !(hasLost || byKey.get(encodedKey)?.isOpen)) return undefined
+    const waiting = byKey.get(encodedKey) ?? { count: 0, isOpen: true, end: undefined }
     if (waiting.count >= QUEUED_MAX) throw tooManyUpdates(this.#cache)
     byKey.set(encodedKey, waiting)
     waiting.count++
+    waiting.isOpen = true
     const before = waiting.end
     const done = new Promise<void>(resolve => {
       this.#onDone = resolve
@@ -83,14 +86,15 @@ class Place {
     // An update that gives up early keeps its place. Otherwise the next one would pass all before it.
     waiting.end = Promise.resolve(before).then(async () => {
       await within(clock, Math.max(0, Math.min(TURN_MS_MAX, endMs - clock.monotonic())), done)
-      if (--waiting.count === 0 && byKey.get(encodedKey) === waiting) byKey.delete(encodedKey)
+      if (--waiting.count === 0) byKey.delete(encodedKey)
     })
     return before
   }
 
   /** New updates no longer join the queue. Those in it keep their order. */
   closeQueue(): void {
-    if (this.#onDone !== undefined) this.#queue.byKey.delete(this.#queue.encodedKey)
+    const waiting = this.#queue.byKey.get(this.#queue.encodedKey)
+    if (waiting !== undefined && this.#onDone !== undefined) waiting.isOpen = false
   }
 
   leave(): void {

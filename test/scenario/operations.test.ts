@@ -450,3 +450,17 @@ it('setMany writes more bytes than may wait for one member', async () => {
   await t.until(products(t, 0).setMany(times(1_000, i => [`page-${i}`, page])))
   expect(await t.until(products(t, 0).size())).toBe(1_000)
 })
+
+it('the updates of a key keep one queue, although some of them write nothing', async () => {
+  const t = await withProducts(1, 9730)
+  let runs = 0
+  const update = (i: number) =>
+    products<number>(t, 0).update('key', async (now = 0) => {
+      runs++
+      await t.sleep(20)
+      return i % 5 === 0 ? undefined : now + 1
+    })
+  await t.until(Promise.all(times(200, i => t.sleep(10 * i).then(() => update(i)))))
+  expect(await t.until(products(t, 0).get('key'))).toBe(160)
+  expect(runs).toBeLessThan(2 * 200)
+})
