@@ -71,7 +71,8 @@ export class CacheRegistry {
       ...definition,
       counters: counters ?? definition.counters,
       load: this.#detached(definition.load) ?? load,
-      loadMany: this.#detached(definition.loadMany) ?? loadMany,
+      // An earlier `loadMany` would run in place of a new `load`.
+      loadMany: definition.load === undefined ? loadMany : this.#detached(definition.loadMany),
       store: definition.store ?? store,
       tagsOf: definition.tagsOf ?? tagsOf,
       codec: options?.codec === undefined ? (codec ?? definition.codec) : definition.codec,

@@ -220,3 +220,14 @@ describe('a primary that has not declared a cache', () => {
     expect(await t.until(cache.get('k'))).toBe('old')
   })
 })
+
+it('a new load replaces the loadMany of an earlier declaration too', async () => {
+  const t = await withProducts(1, 9731, { load: () => 'old', loadMany: keys => keys.map(() => 'old') })
+  expect(
+    await t.until(
+      mesh(t, 0)
+        .cache('products', { ttl: '1h', load: () => 'new' })
+        .get('key')
+    )
+  ).toBe('new')
+})
