@@ -50,10 +50,11 @@ export class ReadHandler {
       respond(notPrimary(stats))
       return undefined
     }
-    const found = freshness === 'usual' ? primary.plainValue(namespace, key) : undefined
+    const found = freshness === 'usual' || freshness === 'fresh' ? primary.plainValue(namespace, key) : undefined
     if (found === undefined) {
       this.#countMiss(partition, namespace, key, nearReads)
-      return primary.read(peer, request, respond)
+      if (request.needsBytes || nearReads > 0) return primary.read(peer, request, respond)
+      return primary.read(peer, request, reply => respond(reply.type === 'hit' ? withoutBytes(reply) : reply))
     }
     const isHot = this.#countHit(found, nearReads)
     // A near entry answers `get` too.
@@ -182,8 +183,8 @@ function tagsOf({ lifetime }: StoredRecord): Uint8Array {
   return lifetime?.tags ?? NO_TAGS
 }
 
-function withoutBytes(record: StoredRecord): StoredRecord {
-  return { ...record, bytes: NO_BYTES }
+function withoutBytes<T extends StoredRecord | MessageOf<'hit'>>(found: T): T {
+  return { ...found, bytes: NO_BYTES }
 }
 
 /** The reply of a member that is not the primary of the key in its own view. */

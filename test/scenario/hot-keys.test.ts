@@ -3,6 +3,7 @@
  * the primary of the key serves hardly more requests than other members.
  */
 import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../lib/api/cache.ts'
 import type { CacheOptions } from '../../lib/api/cache-options.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { COUNTERS_MAX } from '../../lib/near-cache/hot-keys.ts'
@@ -92,11 +93,14 @@ describe('a hot key', () => {
     expect(mesh(scenario.t, 0).stats().hotKeys).toBe(1)
   })
 
-  it('is kept near and stays hot if only getMany reads it', async () => {
+  it.each<[string, (cache: Cache<unknown>, key: string) => Promise<unknown>]>([
+    ['getMany', (cache, key) => cache.getMany([key])],
+    ['allowStale: false', (cache, key) => cache.get(key, { allowStale: false })]
+  ])('is kept near and stays hot if all reads use %s', async (_, read) => {
     const { t, hotKey } = await begin({ seed: 9630 })
     const sources: number[] = []
     for (let round = 1; round <= 600; round++) {
-      await Promise.all([...times(5, () => products(t, 1).getMany([hotKey])), t.run(20)])
+      await Promise.all([...times(5, () => read(products(t, 1), hotKey)), t.run(20)])
       if (round % 100 === 0) sources.push(mesh(t, 1).stats().readsPrimaryTotal)
     }
     // One round in 2 s renews the entry.
