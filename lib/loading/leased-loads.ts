@@ -2,13 +2,15 @@
  * Loads that this member runs under a lease of the primary. The loader is that of a caller, or the registered one if
  * the primary has none.
  *
- * The member sends the result to the primary. Its own callers wait for that only in `refresh` and `warm`.
+ * The member sends the result to the primary. Its own callers wait for that in `refresh` and `warm`, or if it is large.
  * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
 import { pause, within } from '../base/async.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
+import { roughBytes } from '../rpc/frame.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
+import { BULK_FROM_BYTES } from '../rpc/outbox.ts'
 import type { Context } from '../topology/context.ts'
 import { emitFill } from './load-results.ts'
 import type { Loads } from './loads.ts'
@@ -17,6 +19,8 @@ import type { LoadResult } from './run-loader.ts'
 
 /** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
 const RESULT_MS_MAX = 3_000
+/** Other callers wait this long for a large result. A primary that hangs must not delay them for longer. */
+const LARGE_RESULT_MS_MAX = 100
 const AGAIN_MS = 50
 
 export interface LeasedLoadsDeps
@@ -46,19 +50,23 @@ export class LeasedLoads {
 
   /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
   begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LoadResult> {
-    const { done } = this.#deps.origin.begin(run)
+    const { origin, clock, cacheEvents } = this.#deps
+    const { done } = origin.begin(run)
     this.#running++
-    const sent = done.then(async result => {
+    return done.then(async result => {
       this.#running--
       const { code, bytes, failure, ttlMs, negative, keep, backups } = result
       const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
       const kept = { ttlMs, negative, keep, backups }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
-      const isStored = await within(this.#deps.clock, RESULT_MS_MAX, this.#sendResult(primary, message))
-      if (isStored) emitFill(this.#deps.cacheEvents, target, result)
+      const sent = within(clock, RESULT_MS_MAX, this.#sendResult(primary, message)).then(isStored => {
+        if (isStored) emitFill(cacheEvents, target, result)
+      })
+      if (waitsForPrimary) await sent
+      // The caller's next request would overtake the bulk lane, and find no value.
+      else if (roughBytes(message) > BULK_FROM_BYTES) await within(clock, LARGE_RESULT_MS_MAX, sent)
       return result
     })
-    return waitsForPrimary ? sent : done
   }
 
   /** Returns whether the primary has stored the result. */

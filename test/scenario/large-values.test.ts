@@ -2,7 +2,7 @@
 import { afterEach, expect, it, vi } from 'vitest'
 import { defaultCodec } from '../../lib/codec/values.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
-import { keyOf, products, times, withProducts } from './story.ts'
+import { keyOf, keysOf, products, times, withProducts } from './story.ts'
 import { bytesSentBy } from './traffic.ts'
 
 const PAGE = 'page'.repeat(5_000)
@@ -74,4 +74,29 @@ it.each([{}, { near: {} }])('get has the value beside and after many calls of ha
   await t.until(cache.set(key, PAGE))
   for (let i = 0; i < 5_000 && cache.stats().reads.near === 0; i++) await t.until(cache.has(key))
   expect(await t.until(cache.getEntry(key))).toMatchObject({ value: PAGE, from: 'near' })
+})
+
+it('the next call finds a large value that getOrSet has returned', async () => {
+  const t = await withProducts(2, 9732)
+  await t.run('10s')
+  const cache = products(t, 0)
+  for (const key of keysOf(t, 1, 10))
+    expect(await t.until(cache.getOrSet(key, () => new Uint8Array(100_000)).then(() => cache.has(key)))).toBe(true)
+})
+
+it('getOrSet returns a large value soon, although its primary has frozen during the load', async () => {
+  const t = await withProducts(2, 9733)
+  await t.run('10s')
+  const load = (): Uint8Array => {
+    t.pause(1)
+    return new Uint8Array(100_000)
+  }
+  expect(await t.until(products(t, 0).getOrSet(keyOf(t, 1), load), '200ms')).toHaveLength(100_000)
+})
+
+it('has does not fetch a stale value', async () => {
+  const t = await withProducts(2, 9734, { backups: 0, staleIfError: '1h' }, { faults: { bytesPerSecond: 1e6 } })
+  await t.until(products(t, 1).set(keyOf(t, 1), new Uint8Array(500_000), { ttl: '1s' }))
+  await t.run('10s')
+  expect(await t.until(products(t, 0).has(keyOf(t, 1), { timeout: '100ms' }))).toBe(true)
 })
