@@ -52,6 +52,7 @@ export class LocalLoad extends Wait {
     super()
     this.#read = read
     this.#deps = deps
+    this.#partMs = this.#meshMs() / WAIT_PARTS
     this.#load = read.inCallersContext<void>(() => this.#loadHere())
   }
 
@@ -91,8 +92,10 @@ export class LocalLoad extends Wait {
 
   partOver(): void {
     // If the member that loads the value is lost later, others have nearly the whole time.
-    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) this.#wait()
-    else if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
+    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#wait()
+    // Thousands of reads may wait for a slow origin, so they do not compute this while they progress.
+    if (this.#partsLeft === WAIT_PARTS) this.#partMs = this.#meshMs() / WAIT_PARTS
+    if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
     else this.#begin()
   }
 
@@ -104,15 +107,17 @@ export class LocalLoad extends Wait {
 
   /** The mesh has its whole time to answer, from now on. */
   #wait(): void {
-    const { topology, client, localLoads } = this.#deps
+    this.#partsLeft = WAIT_PARTS
+    this.#deps.localLoads.set(this, this.#partMs)
+  }
+
+  #meshMs(): number {
+    const { topology, client } = this.#deps
     // If the primary has no link, a backup has to answer. If this member is the primary, it may have to ask another one.
     const peer = topology
       .replicasOf(this.#read.partition)
       .find(peer => peer !== topology.self && topology.isReachable(peer))
-    const waitMs = peer === undefined ? ANSWERS_WITHIN_MS : client.answersWithinMs(peer)
-    this.#partsLeft = WAIT_PARTS
-    this.#partMs = waitMs / WAIT_PARTS
-    localLoads.set(this, this.#partMs)
+    return peer === undefined ? ANSWERS_WITHIN_MS : client.answersWithinMs(peer)
   }
 
   #begin(): void {
