@@ -88,13 +88,13 @@ export class Reminders {
    * good. Only partitions that fit are named. Others would push out further copies, without end.
    */
   #tellOfRoom(): void {
-    let { freeBytes } = this.#deps.store
+    let { copyRoom } = this.#deps.store
     const fitting: number[] = []
     for (const [number, bytes] of this.#bytesGivenUp) {
-      if (bytes > freeBytes) continue
+      if (bytes > copyRoom) continue
       this.#bytesGivenUp.delete(number)
       if (!this.#deps.partitionAt(number).log.hasNoRoom) continue
-      freeBytes -= bytes
+      copyRoom -= bytes
       fitting.push(number)
     }
     this.#tellPrimaries('roomAgain', fitting)

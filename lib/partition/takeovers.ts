@@ -59,7 +59,10 @@ export class Takeovers {
 
   /** The partitions are new here. Some of them may have to wait for their turn. */
   win(won: readonly number[], apartFromMs: number, isFirst: boolean): void {
-    const { topology, self, partitionAt } = this.#deps
+    const { topology, self, partitionAt, store } = this.#deps
+    // After a restart, a full member has only copies. It would drop a partition that waits, and so would its full backup.
+    // Other partitions stay copies until their turn, because their previous primary may still send changes.
+    for (const number of won) if (partitionAt(number).isDoubted) store.setRole(number, true)
     const next = topology.nextTable()
     const kept = won.filter(number => next.primary(number) === self)
     const passing = kept.length === won.length ? [] : won.filter(number => next.primary(number) !== self)

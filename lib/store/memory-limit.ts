@@ -38,6 +38,8 @@ import type { RecordKey } from './scan.ts'
 const TOMBSTONE_SHARE_MAX = 1 / 8
 /** When own values are no more than this part of all values, copies are evicted instead. */
 const OWN_SHARE_MIN = 1 / 4
+/** Copies are asked for up to this part of all values. The gap to `OWN_SHARE_MIN` keeps them from going again at once. */
+const ASKED_COPY_SHARE_MAX = 0.7
 /** With `hasHeadroom`, the records may take this part of the limit more. */
 const HEADROOM_SHARE = 1 / 8
 /** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
@@ -144,6 +146,12 @@ export class Evictor {
   tombstoneRoom(usage: CacheUsage | undefined): number {
     const room = tombstoneRoomIn(this.#index, this.#bytesMax)
     return usage === undefined ? room : Math.min(room, tombstoneRoomIn(usage, usage.bytesMax))
+  }
+
+  /** More copies may take so many bytes, in place of own values if need be. */
+  get copyRoom(): number {
+    const { bytes, tombstoneBytes, copyBytes } = this.#index
+    return Math.max(this.#bytesMax - bytes, (this.#bytesMax - tombstoneBytes) * ASKED_COPY_SHARE_MAX - copyBytes)
   }
 
   /** Evicts records after the limit of the cache was lowered. */
@@ -264,8 +272,9 @@ export class Evictor {
   }
 
   #evictPartition(usage: CacheUsage, sparedPartition: number | undefined): boolean {
+    // After a takeover or a restart, the own share only seems low.
+    if (this.#index.reorderOwn()) return true
     const id = usage.copies.first(0)
-    if (this.#index.reorder(id)) return true
     const partition = this.#index.records.partitionOf(id)
     if (partition === sparedPartition) return false
     if (this.hooks.isUnread?.(partition) === true) {

@@ -42,6 +42,8 @@ export class RecordIndex {
    */
   readonly #counts = new Int32Array(PARTITIONS_MAX * BACKUP_COUNTS)
   readonly #isCopy = new Uint8Array(PARTITIONS_MAX)
+  /** The number of records in the order of the copies, by partition. */
+  readonly #orderedCopies = new Int32Array(PARTITIONS_MAX)
 
   constructor(random: Random) {
     const seed = { low: random.integer(2 ** 32) | 0, high: random.integer(2 ** 32) | 0 }
@@ -145,6 +147,16 @@ export class RecordIndex {
     return true
   }
 
+  /** Moves the records of one own partition out of the order of the copies. False if none is there. */
+  reorderOwn(): boolean {
+    for (let partition = 0; partition < PARTITIONS_MAX; partition++) {
+      if (this.isCopy(partition) || this.#orderedCopies[partition] === 0) continue
+      for (let id = this.firstIn(partition); id !== NO_RECORD; id = this.after(id)) this.reorder(id)
+      return true
+    }
+    return false
+  }
+
   /** `position` is that of the primary, if this member follows it. */
   attach(usage: CacheUsage, id: number, position = this.#nextPosition(id)): void {
     this.#linkAt(id, position)
@@ -215,6 +227,7 @@ export class RecordIndex {
       this.#rows.set(id, FLAGS, flags | FLAG.copy)
       this.#addCost(usage, id, 'copyBytes', 1)
       usage.copies.linkLast(0, id)
+      ;(this.#orderedCopies[flags & PARTITION_MASK] as number)++
     } else if ((flags & FLAG.tombstone) !== 0) {
       this.#addCost(usage, id, 'tombstoneBytes', 1)
       usage.tombstones.linkLast(0, id)
@@ -227,6 +240,7 @@ export class RecordIndex {
       this.#rows.set(id, FLAGS, flags & ~FLAG.copy)
       this.#addCost(usage, id, 'copyBytes', -1)
       usage.copies.unlink(id)
+      ;(this.#orderedCopies[flags & PARTITION_MASK] as number)--
     } else if ((flags & FLAG.tombstone) !== 0) {
       this.#addCost(usage, id, 'tombstoneBytes', -1)
       usage.tombstones.unlink(id)

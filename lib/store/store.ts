@@ -107,8 +107,9 @@ export class Store {
     return this.#index.bytes
   }
 
-  get freeBytes(): number {
-    return this.#bytesMax - this.#index.bytes
+  /** More copies may take so many bytes, without pushing out other copies. */
+  get copyRoom(): number {
+    return this.#evictor.copyRoom
   }
 
   get size(): number {

@@ -86,3 +86,35 @@ it.each([2, 4])(
     expect(values).toContain(undefined)
   }
 )
+
+it('a backup that stays full gets these partitions too, in place of its own values', async () => {
+  const t = await formed(2, {
+    seed: 2,
+    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+    start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d' }))
+  })
+  const write = async (cache: string, primary: number, count: number): Promise<string[]> => {
+    const keys = keysOf(t, primary, count, { cache })
+    await t.until(
+      mesh(t, 0)
+        .cache(cache)
+        .setMany(keys.map(key => [key, 'x'.repeat(1_000)]))
+    )
+    await t.run('100ms')
+    return keys
+  }
+  const carts = await write('carts', 1, 35)
+  await write('pages', 1, 25)
+  await write('pages', 0, 20)
+  expect(mesh(t, 0).stats().backupPartitionsDroppedTotal).toBeGreaterThan(0)
+  await t.until(
+    mesh(t, 0)
+      .cache('pages')
+      .deleteMany(keysOf(t, 1, 25, { cache: 'pages' }))
+  )
+  await write('pages', 0, 60)
+  await t.run('6s')
+  t.crash(1)
+  await t.run('1s')
+  expect(await t.until(mesh(t, 0).cache('carts').hasMany(carts))).not.toContain(false)
+})

@@ -98,13 +98,13 @@ describe('a hot key', () => {
     ['allowStale: false', (cache, key) => cache.get(key, { allowStale: false })]
   ])('is kept near and stays hot if all reads use %s', async (_, read) => {
     const { t, hotKey } = await begin({ seed: 9630 })
-    const sources: number[] = []
-    for (let round = 1; round <= 600; round++) {
-      await Promise.all([...times(5, () => read(products(t, 1), hotKey)), t.run(20)])
-      if (round % 100 === 0) sources.push(mesh(t, 1).stats().readsPrimaryTotal)
+    const requestsAfter = async (seconds: number): Promise<number> => {
+      for (let i = 0; i < seconds * 200; i++) await Promise.all([read(products(t, 1), hotKey), t.run(5)])
+      return mesh(t, 1).stats().readsPrimaryTotal
     }
-    // One round in 2 s renews the entry.
-    expect((sources.at(-1) as number) - (sources[0] as number)).toBeLessThanOrEqual(5 * 6)
+    const before = await requestsAfter(2)
+    // One read in 2 s renews the entry.
+    expect((await requestsAfter(10)) - before).toBeLessThanOrEqual(6)
   })
 
   it('stays hot although near entries answer most reads, because these reads count too', async () => {

@@ -925,3 +925,22 @@ it('values without backups that are older than an invalidated one are back after
   }
   expect(await countOf(t, 'kept', kept)).toBe(kept.length)
 })
+
+it('full members drop no partition for the writes that have waited for their restart', async () => {
+  const options = (index: number): MemberOptions => (index === 0 ? { weight: 0 } : { persist: 'cache', memory: '1mb' })
+  const t = await withProducts(4, 9457, {}, { options })
+  const writeMany = (round: number) =>
+    write(
+      t,
+      'x'.repeat(1_000),
+      times(100, i => `key ${round} ${i}`)
+    )
+  for (let round = 0; round < 20; round++) await writeMany(round)
+  await t.run('2s')
+  for (const index of [1, 2, 3]) t.crash(index)
+  await t.run('1s')
+  for (const index of [1, 2, 3]) t.restart(index)
+  await writeMany(20)
+  await t.run('3s')
+  expect(t.meshes.map(member => member.stats().backupPartitionsDroppedTotal)).toEqual([0, 0, 0, 0])
+})
