@@ -57,7 +57,7 @@ const BREAKER_OPTIONS = {
   failures: part(10, (given, what) => ({
     breakerFailures: wholeNumber(given, what, 1, WHOLE_MAX, '10 is the default.')
   })),
-  /** After this time one call in the whole mesh tries the origin. Each failure doubles it, up to ten times. Default '1s'. */
+  /** After this time one call in the whole mesh tries the origin. Each failure doubles it, up to ten times its length. Default '1s'. */
   openFor: part('1s' as Duration, (given, what) => ({ breakerOpenMs: timerMs(given, what) }))
 }
 

@@ -35,8 +35,8 @@ export interface Cache<V, K extends Key = string> {
    */
   get(key: K, options?: GetOptions): Promise<V | undefined>
   /**
-   * Returns the value at once, if this process has a near entry or is the primary of the key. Undefined does not mean
-   * that there is no value. The primary leaves out a value that is stale or due for a refresh.
+   * Returns a near entry at once, or an own key's value that needs no refresh. Undefined does not mean that there is no
+   * value.
    *
    * @example products.peek('lamp')
    */
