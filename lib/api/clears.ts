@@ -25,7 +25,7 @@ export async function clearKeys(
   const soft = options?.soft === true && mayBeStale(definition)
   const cleared = { kind: 'prefix', texts: [prefixOf(options, definition.name)], soft } as const
   const work = runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(definition, cleared, ms)))
-  await (soft ? softly(work, near, definition) : work)
+  await (soft || cleared.texts[0] === '' ? droppingNear(work, near, definition) : work)
 }
 
 /** All caches, even those that only other processes have declared. */
@@ -48,11 +48,11 @@ export async function invalidateTags(
     () => ({ cache: definition?.name, key: texts.join(' ') }),
     () => runCall(timeoutMs, options, ms => longCalls.track(broadcast.clear(target, { kind: 'tag', texts, soft }, ms)))
   )
-  await (soft ? softly(work, near, definition) : work)
+  await (soft ? droppingNear(work, near, definition) : work)
 }
 
-/** A soft call leaves no tombstone that would end the near entries of its caller. So all of them go. */
-function softly(work: Promise<void>, near: NearCaches, definition: CacheDefinition | undefined): Promise<void> {
+/** Drops all near entries at the end. A tombstone ends only those that are read, and a soft call leaves none. */
+function droppingNear(work: Promise<void>, near: NearCaches, definition: CacheDefinition | undefined): Promise<void> {
   return work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
 }
 

@@ -4,7 +4,8 @@
  * These requests return stored values only. A key gets a single read if it has to be loaded, has moved, or has a large
  * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
  * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
- * no single reads, because a thousand of them would not help it. Only a call with a loader ends with them (PROTOCOL Q4).
+ * no single reads, because a thousand of them would not help it. A call with a loader turns to them when its time is
+ * over (PROTOCOL Q4).
  *
  * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
  */
@@ -34,7 +35,7 @@ const LARGE_READS_MAX = 4
 
 export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
-  readonly reads: Pick<Reads, 'loadInstead'>
+  readonly reads: Pick<Reads, 'read' | 'readHere' | 'loadInstead'>
   readonly near: Pick<NearCaches, 'answered'>
   readonly sessionVersions: SessionVersions
   readonly longCalls: LongCalls
@@ -44,19 +45,13 @@ export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topolo
 export class ValueRoom {
   readonly #bytesMax: number
   #bytes = 0
-  #readsMax = SINGLE_READS_MAX
 
   constructor(bytesMax = Number.POSITIVE_INFINITY) {
     this.#bytesMax = bytesMax
   }
 
-  get readsMax(): number {
-    return this.#readsMax
-  }
-
-  /** A primary has sent no value, probably because it is large. */
-  expectLarge(): void {
-    if (this.#bytesMax !== Number.POSITIVE_INFINITY) this.#readsMax = LARGE_READS_MAX
+  get largeReadsMax(): number {
+    return this.#bytesMax === Number.POSITIVE_INFINITY ? SINGLE_READS_MAX : LARGE_READS_MAX
   }
 
   take(bytes: Uint8Array): boolean {
@@ -87,8 +82,8 @@ export function valueIn(found: KeyResult): unknown {
   return found?.value
 }
 
-/** `absent`: the primary has no value. `alone`: the key needs a single read. */
-type KeyState = KeyResult | 'absent' | 'alone'
+/** `absent`: the primary has no value. `alone` and `large`: the key needs a single read. */
+type KeyState = KeyResult | 'absent' | 'alone' | 'large'
 
 /** With `needsBytes: false`, the value of a key is whether it has one. */
 export interface ManyRequest extends ReadOptions, WaitLimits {
@@ -97,6 +92,8 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly encodedKeys: readonly string[]
   readonly from: From
   readonly cacheReads: CacheReads
+  /** False if the call only uses near entries, and makes none. */
+  readonly keepsNear: boolean
   readonly room: ValueRoom
 }
 
@@ -140,7 +137,7 @@ export class ReadMany {
     const askUntilMs = Math.min(untilMs, clock.monotonic() + this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const hasRoom = (index: number, running: number): boolean =>
-      running < (found[index] === 'alone' ? room.readsMax : SINGLE_READS_MAX) &&
+      running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
       (shares?.hasRoom(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
     const readAlone = async (index: number): Promise<void> => {
       room.check(definition.name)
@@ -154,12 +151,12 @@ export class ReadMany {
     const loads = request.loader !== undefined
     const inState = (wanted: KeyState) => indexesOf(found, state => state === wanted)
     // Stale and large values must not wait for loads.
-    await readEach(inState('alone').concat(loads ? inState('absent') : []), hasRoom, readAlone)
+    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasRoom, readAlone)
     if (loads) await readEach(indexesOf(found, undecodableIn), hasRoom, readAlone)
     signal?.throwIfAborted()
     room.check(definition.name)
     return found.map(state => {
-      if (state !== 'absent' && state !== 'alone') return state
+      if (typeof state !== 'string') return state
       definition.counters.reads.miss++
       return undefined
     })
@@ -171,14 +168,15 @@ export class ReadMany {
     undecodable: Undecodable | undefined,
     untilMs: number
   ): Promise<KeyState> {
-    const { cacheReads, from, signal, timeoutMs } = request
+    const { from, signal, timeoutMs } = request
+    const reads = request.keepsNear ? request.cacheReads : this.#deps.reads
     const single = singleRead(request, index)
     const leftMs = untilMs - this.#deps.clock.monotonic()
     if (timeoutMs !== undefined && leftMs <= 0) return { error: timedOut(single, timeoutMs) }
     const limits = { signal, timeoutMs: timeoutMs === undefined ? undefined : leftMs }
     const read = undecodable
       ? this.#deps.reads.loadInstead(undecodable, single, limits)
-      : cacheReads.read(single, limits, from)
+      : reads.read(single, limits, from)
     const result = await read.catch((error: unknown) => ({ error }))
     return result === undefined || 'error' in result ? result : taken(request, index, result)
   }
@@ -214,7 +212,9 @@ export class ReadMany {
   #readHere(request: ManyRequest, index: number): KeyState {
     const { definition, keys, encodedKeys, cacheReads } = request
     const encodedKey = encodedKeys[index] as string
-    const found = cacheReads.readHere(definition, keys[index] as Key, encodedKey)
+    const found = request.keepsNear
+      ? cacheReads.readHere(definition, keys[index] as Key, encodedKey)
+      : this.#deps.reads.readHere(definition, encodedKey)
     if (found !== undefined) return taken(request, index, found)
     return this.#deps.primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
   }
@@ -236,7 +236,7 @@ export class ReadMany {
     const { namespace, counters } = definition
     const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
     const keys = indexes.map(index => encodedKeys[index] as string)
-    const nearReads = request.cacheReads.takeReads(definition, keys)
+    const nearReads = request.keepsNear ? request.cacheReads.takeReads(definition, keys) : []
     const askForRest = () => this.#ask(primary, indexes.slice(asked.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
@@ -273,8 +273,7 @@ export class ReadMany {
       const index = asked.indexes[asked.answered++]
       if (index === undefined) return
       const state = part.states[place]
-      if (state === 'absent') found[index] = 'absent'
-      if (state === 'alone') request.room.expectLarge()
+      if (state === 'absent' || state === 'large') found[index] = state
       if (state !== 'value' && state !== 'negative') continue
       const bytes = part.bytes.subarray(begin, part.ends[place] ?? begin)
       begin += bytes.length
@@ -284,7 +283,7 @@ export class ReadMany {
       counters.reads.primary++
       sessionVersions.seen(topology.partitionOf(namespace, encodedKey), backups, stamp)
       const terms = part.near.at(nearPlace)
-      if (terms?.place === place) {
+      if (terms?.place === place && request.keepsNear) {
         nearPlace++
         const { expiresAtMs, tags, isHot } = terms
         const value = { bytes, negative, stamp, expiresAtMs, tags, stale: false, primary: asked.primary }

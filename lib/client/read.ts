@@ -24,8 +24,8 @@ import type { MeshError } from '../base/errors.ts'
 import { retain } from '../base/memory.ts'
 import { decodeKey } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
-import type { LeasedLoads } from '../loading/leased-loads.ts'
-import { type Loader, type LoadResult, loadErrorOf } from '../loading/run-loader.ts'
+import type { LeasedLoads, LeasedResult } from '../loading/leased-loads.ts'
+import { type Loader, loadErrorOf } from '../loading/run-loader.ts'
 import type { NearCaches } from '../near-cache/near-caches.ts'
 import type { ReadSource } from '../observe/cache-counters.ts'
 import type { Cancel } from '../ports/runtime.ts'
@@ -101,6 +101,8 @@ export class Read implements OpenRead {
   readonly partition: number
   readonly callers: Caller[] = []
   waitingCallers = 0
+  /** The result of a load under a lease. A caller whose time is over gets it, even if the primary lacks it yet. */
+  loaded: Answer | FailedLoad | undefined
   isOver = false
   readonly #deps: ReadDeps
   readonly #onOver: (read: Read) => void
@@ -397,7 +399,7 @@ export class Read implements OpenRead {
     primary: PeerId,
     { lease, instanceId, reason, previous }: Omit<MessageOf<'lease'>, 'type'>,
     urgency: 'user' | 'refresh'
-  ): Promise<LoadResult> {
+  ): Promise<LeasedResult> {
     const { definition, encodedKey, freshness, loader = noLoader(definition) } = this.request
     const run = { definition, loader, encodedKey, key: decodeKey(encodedKey), reason, previous, urgency }
     return this.#deps.leasedLoads.begin(
@@ -413,10 +415,12 @@ export class Read implements OpenRead {
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
     this.askedAt(undefined)
     done
-      .then(result => {
+      .then(async ({ result, arrival }) => {
         const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)
         const tags = result.keep?.tags ?? NO_TAGS
-        this.answered(answerOf(result, { stamp: lease.lease, negative: result.negative, expiresAtMs, tags }))
+        this.loaded = answerOf(result, { stamp: lease.lease, negative: result.negative, expiresAtMs, tags })
+        if (arrival !== undefined) await arrival
+        this.answered(this.loaded)
       })
       .catch((error: unknown) => this.#meshFailed(error))
   }

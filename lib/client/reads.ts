@@ -108,10 +108,9 @@ export class Reads {
   #limitWait(read: Read, caller: Caller, { signal, timeoutMs }: WaitLimits): void {
     if (signal === undefined && timeoutMs === undefined) return
     const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
-    const cancelTimer =
-      timeoutMs === undefined
-        ? undefined
-        : this.#deps.clock.after(timeoutMs, () => giveUp(timedOut(read.request, timeoutMs)))
+    const onLate = (): void =>
+      read.loaded === undefined ? giveUp(timedOut(read.request, timeoutMs as number)) : read.answered(read.loaded)
+    const cancelTimer = timeoutMs === undefined ? undefined : this.#deps.clock.after(timeoutMs, onLate)
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
     const clearLimits = (): void => {
       cancelTimer?.()

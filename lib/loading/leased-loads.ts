@@ -35,6 +35,12 @@ export interface Lease {
   readonly instanceId: number
 }
 
+export interface LeasedResult {
+  readonly result: LoadResult
+  /** Given if the next request of a caller would overtake the result, and find no value. It ends soon in any case. */
+  readonly arrival: Promise<void> | undefined
+}
+
 export class LeasedLoads {
   readonly #deps: LeasedLoadsDeps
   #running = 0
@@ -49,7 +55,7 @@ export class LeasedLoads {
   }
 
   /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
-  begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LoadResult> {
+  begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LeasedResult> {
     const { origin, clock, cacheEvents } = this.#deps
     const { done } = origin.begin(run)
     this.#running++
@@ -63,9 +69,8 @@ export class LeasedLoads {
         if (isStored) emitFill(cacheEvents, target, result)
       })
       if (waitsForPrimary) await sent
-      // The caller's next request would overtake the bulk lane, and find no value.
-      else if (roughBytes(message) > BULK_FROM_BYTES) await within(clock, LARGE_RESULT_MS_MAX, sent)
-      return result
+      const isLarge = roughBytes(message) > BULK_FROM_BYTES
+      return { result, arrival: isLarge ? within(clock, LARGE_RESULT_MS_MAX, sent) : undefined }
     })
   }
 

@@ -89,14 +89,14 @@ export class ReadHandler {
     const record = primary.plainValue(namespace, key)
     const partition = record?.partition ?? topology.partitionOf(namespace, key)
     if (!topology.isPrimaryOf(partition)) return 'elsewhere'
-    const fits = record !== undefined && record.bytes.length + tagsOf(record).length <= PART_BYTES_MAX
-    if (record === undefined || (needsBytes && !fits)) {
+    if (record === undefined || (needsBytes && !fitsPart(record))) {
       this.#countMiss(partition, namespace, key, nearReads)
-      return record === undefined && primary.isAbsent(namespace, key) ? 'absent' : 'alone'
+      if (record === undefined && primary.isAbsent(namespace, key)) return 'absent'
+      const stored = record ?? primary.stored(namespace, key)
+      return stored !== undefined && fitsPart(stored) ? 'alone' : 'large'
     }
     const isHot = this.#countHit(record, nearReads)
-    const isNear = fits && (isHot || nearReads > 0)
-    return { record: needsBytes || isNear ? record : withoutBytes(record), isNear, isHot }
+    return { record: needsBytes ? record : withoutBytes(record), isNear: needsBytes && (isHot || nearReads > 0), isHot }
   }
 
   /** Returns whether the key is hot. */
@@ -177,6 +177,10 @@ class FoundPart {
 function bytesOf(found: FoundValue | FoundState): number {
   if (typeof found === 'string') return 0
   return found.record.bytes.length + (found.isNear ? tagsOf(found.record).length : 0)
+}
+
+function fitsPart(record: StoredRecord): boolean {
+  return record.bytes.length + tagsOf(record).length <= PART_BYTES_MAX
 }
 
 function tagsOf({ lifetime }: StoredRecord): Uint8Array {

@@ -84,14 +84,14 @@ it('the next call finds a large value that getOrSet has returned', async () => {
     expect(await t.until(cache.getOrSet(key, () => new Uint8Array(100_000)).then(() => cache.has(key)))).toBe(true)
 })
 
-it('getOrSet returns a large value soon, although its primary has frozen during the load', async () => {
+it.each([{}, { timeout: 50 }])('getOrSet with %o returns a large value soon if its primary freezes', async options => {
   const t = await withProducts(2, 9733)
   await t.run('10s')
   const load = (): Uint8Array => {
     t.pause(1)
     return new Uint8Array(100_000)
   }
-  expect(await t.until(products(t, 0).getOrSet(keyOf(t, 1), load), '200ms')).toHaveLength(100_000)
+  expect(await t.until(products(t, 0).getOrSet(keyOf(t, 1), load, options), '200ms')).toHaveLength(100_000)
 })
 
 it('has does not fetch a stale value', async () => {

@@ -49,6 +49,13 @@ describe('getMany', () => {
     expect(t.meshes.map(member => member.stats().loadsTotal)).toEqual([1, 1, 1])
   })
 
+  it('loads small stale values side by side, also with maxBytes', async () => {
+    const { t, cache } = await withOrigin(9707, { staleIfError: '1h', loadConcurrency: 100 })
+    await t.until(cache.setMany(entries(keys(60)), { ttl: '1s' }))
+    await t.run('2s')
+    expect(await t.until(cache.getMany(keys(60), { maxBytes: '1mb' }), '300ms')).toEqual(keys(60))
+  })
+
   it('fetches few large values beyond its maxBytes, also with a loader', async () => {
     const { t, cache } = await withOrigin(9704)
     await t.until(cache.setMany(entries(keysOf(t, 1, 10), new Uint8Array(100_000))))

@@ -53,7 +53,7 @@ describe('a read of many keys', () => {
       if (i !== 1)
         await t.until(products<unknown>(t, 0).set(key, values[i], { tags: [key], ttl: i === 5 ? '1s' : '1h' }))
     expect(await t.until(products(t, 1).getMany(keys))).toEqual(values)
-    const notNear = (by = 1) => keys.flatMap((key, i) => (products(t, by).peek(key) === undefined ? [i] : []))
+    const notNear = () => keys.flatMap((key, i) => (products(t, 1).peek(key) === undefined ? [i] : []))
     return { t, keys, values, notNear }
   }
 
@@ -81,10 +81,11 @@ describe('a read of many keys', () => {
     expect(await t.until(cache.getMany([keys[0]]))).toEqual(['new'])
   })
 
-  it('makes none for entries()', async () => {
-    const { t, notNear } = await readMany(9033)
-    await t.until(products(t, 2).entries()[Symbol.asyncIterator]().next())
-    expect(notNear(2)).toHaveLength(40)
+  it.each([0, 2])('makes none for entries and hasMany in member %i', async by => {
+    const { t, keys } = await readMany(9033)
+    await t.until(products(t, by).entries()[Symbol.asyncIterator]().next())
+    await t.until(products(t, by).hasMany(keys))
+    expect(mesh(t, by).stats().nearEntries).toBe(0)
   })
 })
 

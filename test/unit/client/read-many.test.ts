@@ -46,7 +46,7 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
   const ask: ManyRequest = {
     ...{ definition, signal: undefined, timeoutMs: undefined },
     ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
-    loader,
+    ...{ loader, keepsNear: true },
     cacheReads: fake({
       nearEntry: () => undefined,
       takeReads: () => [],

@@ -23,6 +23,7 @@ beforeEach(() => {
     }),
     primary: fake({
       plainValue: (_, key) => stored[key],
+      stored: () => stored.a,
       isAbsent: (_, key) => key !== 'stale',
       read: (_, __, respond) => {
         respond({ type: 'absent' })
@@ -68,7 +69,7 @@ describe('a read of many keys', () => {
     store('nothing', { bytes: new Uint8Array(1), negative: true })
     store('huge', { bytes: new Uint8Array(52 * 1024 + 1) })
     store('x', { bytes: new Uint8Array(9) })
-    const items = ['value 3', 'absent 0', 'elsewhere 0', 'negative 1', 'alone 0', 'alone 0', 'value 3']
+    const items = ['value 3', 'absent 0', 'elsewhere 0', 'negative 1', 'large 0', 'alone 0', 'value 3']
     expect(findMany(['a', 'b', 'x', 'nothing', 'huge', 'stale', 'a'])).toEqual([{ last: true, items }])
   })
 })
