@@ -19,14 +19,11 @@ import type { Stats } from '../observe/stats.ts'
 import type { Cancel, Clock } from '../ports/runtime.ts'
 import type { TraceContext, Tracing } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
+import { CallRoom } from './call-room.ts'
 import { Deadlines, Wait } from './deadlines.ts'
 import { type MessageOf, type Reply, type Request, TRACEPARENT_MAX } from './messages.ts'
 import type { Departure, Outbox } from './outbox.ts'
 
-/** Open calls to one peer. Beyond that, new ones are refused at once. */
-const CALLS_PER_PEER_MAX = 16_384
-/** A refused read asks again, but a refused write fails. So a burst of reads leaves room for other calls. */
-const READS_PER_PEER_MAX = CALLS_PER_PEER_MAX - 1_024
 const CALL_ID_MAX = 2 ** 32 - 1
 /** So many `waiting` replies extend the deadline of a call. Later ones do not, however often the load is handed on. */
 const EXTENSIONS_MAX = 16
@@ -144,15 +141,15 @@ export class Client {
     // The peer gets it just before the request.
     if (trace?.traceparent !== undefined)
       outbox.post(peer, call.id, { type: 'traceparent', text: trace.traceparent.slice(0, TRACEPARENT_MAX) })
-    const callsMax = request.type === 'read' ? READS_PER_PEER_MAX : CALLS_PER_PEER_MAX
-    const departure = latency.openCalls < callsMax ? outbox.post(peer, call.id, request) : undefined
+    call.spare = latency.room.spareFor(request)
+    const departure = latency.room.has(call.spare) ? outbox.post(peer, call.id, request) : undefined
     if (departure === undefined) {
       this.#deps.stats.requestsOverloadedTotal++
       call.onEnd(new CallFailed('overloaded', false))
       return call
     }
     call.departure = departure
-    latency.openCalls++
+    latency.room.count(call.spare, 1)
     if (known === undefined) this.#latencies.set(peer, latency)
     this.#openCalls.set(call.id, call)
     this.#deadlines.set(call, terms.timeoutMs)
@@ -328,7 +325,7 @@ export class Client {
   #close(call: OpenCall): void {
     this.#deadlines.clear(call)
     this.#openCalls.delete(call.id)
-    call.latency.openCalls--
+    call.latency.room.count(call.spare, -1)
     call.endTrace?.()
   }
 }
@@ -349,6 +346,8 @@ export class OpenCall extends Wait {
   readonly onEnd: OnEnd
   readonly latency: PeerLatency
   departure: Departure = NOT_SENT
+  /** See `CallRoom.spareFor`. */
+  spare: string | undefined
   /** The number of `waiting` replies. */
   waits = 0
   /** Only a transfer stays open after a timeout. */
@@ -428,7 +427,7 @@ const START_MS = 5_000
 const START_ANSWERS_WITHIN_MS = 2_000
 
 export class PeerLatency {
-  openCalls = 0
+  readonly room = new CallRoom()
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0

@@ -170,19 +170,27 @@ describe('a call', () => {
 
   it('is refused beyond the limit for one peer, until another call has ended', async () => {
     const { client, stats, ask } = setup()
-    const calls = Array.from({ length: 15_360 }, () => ask())
+    const calls = Array.from({ length: 14_464 }, () => ask())
     expect(await end(ask())).toBe('overloaded')
     expect(stats.requestsOverloadedTotal).toBe(1)
-    client.reply('peer', 1, { type: 'absent' })
-    await calls[0]
+    client.reply('peer', 14_464, { type: 'absent' })
+    await calls.at(-1)
     const next = ask()
-    client.reply('peer', 15_362, { type: 'absent' })
+    client.reply('peer', 14_466, { type: 'absent' })
     expect(await end(next)).toBe('absent')
   })
 
-  it('finds room beside the most reads if it is no read, up to a limit', () => {
+  it('finds room beside the most reads of another cache', () => {
     const { client, stats, ask } = setup()
     for (let i = 0; i < 16_384; i++) void ask()
+    stats.requestsOverloadedTotal = 0
+    for (let i = 0; i < 129; i++) void client.ask('peer', { ...READ, namespace: 'other' }, { timeoutMs: 100 })
+    expect(stats.requestsOverloadedTotal).toBe(1)
+  })
+
+  it('finds room beside the most reads if it is no read, up to a limit', () => {
+    const { client, stats } = setup()
+    for (let i = 0; i < 16_384; i++) void client.ask('peer', { ...READ, namespace: `${i}` }, { timeoutMs: 100 })
     stats.requestsOverloadedTotal = 0
     for (let i = 0; i < 1_025; i++) void client.ask('peer', { type: 'change', changes: [] }, { timeoutMs: 100 })
     expect(stats.requestsOverloadedTotal).toBe(1)
