@@ -93,7 +93,7 @@ export class ReadHandler {
       this.#countMiss(partition, namespace, key, nearReads)
       if (record === undefined && primary.isAbsent(namespace, key)) return 'absent'
       const stored = record ?? primary.stored(namespace, key)
-      return stored !== undefined && fitsPart(stored) ? 'alone' : 'large'
+      return stored === undefined || fitsPart(stored) ? 'alone' : 'large'
     }
     const isHot = this.#countHit(record, nearReads)
     return { record: needsBytes ? record : withoutBytes(record), isNear: needsBytes && (isHot || nearReads > 0), isHot }

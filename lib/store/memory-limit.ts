@@ -43,7 +43,7 @@ const ASKED_COPY_SHARE_MAX = 0.7
 /** With `hasHeadroom`, the records may take this part of the limit more. */
 const HEADROOM_SHARE = 1 / 8
 /** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
-const SHRINK_BYTES = 64 * 1024
+const SHRINK_BYTES = 1_024
 /** The tombstone of a change that the `NewsReader` has not heard of is looked at again after this time. */
 export const UNTOLD_MS = 60_000
 /** A call that evicts more than this runs the hooks in between. */
@@ -272,15 +272,16 @@ export class Evictor {
   }
 
   #evictPartition(usage: CacheUsage, sparedPartition: number | undefined): boolean {
-    // After a takeover or a restart, the own share only seems low.
-    if (this.#index.reorderOwn()) return true
     const id = usage.copies.first(0)
+    if (this.#index.reorder(id)) return true
     const partition = this.#index.records.partitionOf(id)
-    if (partition === sparedPartition) return false
-    if (this.hooks.isUnread?.(partition) === true) {
+    if (partition !== sparedPartition && this.hooks.isUnread?.(partition) === true) {
       this.#lose(usage, id)
       return true
     }
+    // After a takeover or a restart, the own share may only seem low.
+    if (this.#index.reorderOwn()) return true
+    if (partition === sparedPartition) return false
     this.#stats.backupPartitionsDroppedTotal++
     const { bytes } = this.#index
     this.dropPartition(partition)

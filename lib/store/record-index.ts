@@ -11,7 +11,8 @@
  *
  * A record is a copy if another member is the primary of its partition. Otherwise it is an own record. `setRole`
  * changes the role of this member, which is at first the primary of all partitions. A partition may have millions of
- * records, so each of them changes its eviction order later: when its turn comes to make room, or by the sweep.
+ * records, so each of them changes its eviction order later: when its turn comes to make room, by the sweep, or before
+ * another partition is dropped in its place.
  */
 import type { Random } from '../ports/runtime.ts'
 import { CacheUsage, CacheUsages } from './cache-usage.ts'

@@ -139,7 +139,7 @@ it('takes an eighth more with headroom, and returns to its limit in steps', () =
     return Math.round(store.bytes / 1e5) / 10
   }
   store.withHeadroom(() => expect(megabytesAfter(1_000)).toBe(9))
-  expect([megabytesAfter(1), megabytesAfter(20)]).toEqual([8.9, 8])
+  expect([megabytesAfter(10), megabytesAfter(200)]).toEqual([8.9, 8])
 })
 
 it('knows the shadow over a new record: the latest expiry of those that it replaces', () => {
