@@ -5,8 +5,8 @@
  * `rows.ts` and `slab.ts` show how.
  *
  * A record costs its key, its value and a fixed overhead (`record.ts`). The sum is exact, and never above the limit, not
- * even during a call. The one exception is `withHeadroom`. The overhead was measured with a million values of 100 bytes. Each took 70 to 74 bytes beside its
- * key and value, or 79 to 93 as resident memory. So 80 are counted.
+ * even during a call. The one exception is `withHeadroom`. The overhead was measured with a million values of 100 bytes.
+ * Each took 70 to 74 bytes beside its key and value, or 79 to 93 as resident memory. So 80 are counted.
  *
  * A cache over its own limit evicts its own records. When the whole store is full, the cache with the most values evicts.
  * So a small cache is safe from one that grows without end, and large caches end up with equal shares. Reads are not
