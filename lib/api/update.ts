@@ -28,7 +28,7 @@ const QUEUED_MAX = 16_384
 /** The updates of one key that take turns. */
 export interface WaitingUpdates {
   count: number
-  /** New updates join it. One that has lost always does, so that a key never has two queues. */
+  /** New updates join only an open queue. After a conflict, an update joins in any case, so a key has one queue. */
   isOpen: boolean
   /** The end of the last turn. */
   end: Promise<void> | undefined

@@ -93,7 +93,7 @@ export class LocalLoad extends Wait {
   partOver(): void {
     // If the member that loads the value is lost later, others have nearly the whole time.
     if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#wait()
-    // The peer may have got more time meanwhile. Thousands of reads may wait for a slow origin, so they look only now.
+    // A slow peer gets more time. A read checks that only without progress, because thousands may wait for a slow origin.
     if (this.#partsLeft === WAIT_PARTS) this.#partMs = Math.max(this.#partMs, this.#meshMs() / WAIT_PARTS)
     if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
     else this.#begin()

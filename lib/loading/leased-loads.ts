@@ -37,7 +37,7 @@ export interface Lease {
 
 export interface LeasedResult {
   readonly result: LoadResult
-  /** Given if the next request of a caller would overtake the result, and find no value. It ends soon in any case. */
+  /** Resolves when the primary has a large result, or after `LARGE_RESULT_MS_MAX`. An earlier request would overtake it. */
   readonly arrival: Promise<void> | undefined
 }
 

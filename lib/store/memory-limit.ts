@@ -38,9 +38,9 @@ import type { RecordKey } from './scan.ts'
 const TOMBSTONE_SHARE_MAX = 1 / 8
 /** When own values are no more than this part of all values, copies are evicted instead. */
 const OWN_SHARE_MIN = 1 / 4
-/** Copies are asked for up to this part of all values. The gap to `OWN_SHARE_MIN` keeps them from going again at once. */
+/** A member asks for dropped copies until they take this part. It drops them only at 75 %, so they stay. */
 const ASKED_COPY_SHARE_MAX = 0.7
-/** With `hasHeadroom`, the records may take this part of the limit more. */
+/** With `hasHeadroom`, the records may exceed the limit by this part. */
 const HEADROOM_SHARE = 1 / 8
 /** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
 const SHRINK_BYTES = 1_024
@@ -279,7 +279,7 @@ export class Evictor {
       this.#lose(usage, id)
       return true
     }
-    // After a takeover or a restart, the own share may only seem low.
+    // After a takeover or a restart, own records may still count as copies.
     if (this.#index.reorderOwn()) return true
     if (partition === sparedPartition) return false
     this.#stats.backupPartitionsDroppedTotal++

@@ -82,7 +82,10 @@ export class FencingTokens {
     return this.#size === 0
   }
 
-  /** Whether the writer must ask again. One that does not compare is next, or a loop of updates would keep it out. */
+  /**
+   * Whether the writer must ask again. A refused `set` or `delete` reserves the key. Otherwise a loop of updates would keep
+   * it out for ever.
+   */
   refuses(namespace: string, key: string, exclusive: boolean): boolean {
     const [name, nowMs] = [rowName(namespace, key), this.#deps.clock.monotonic()]
     const isBusy = this.#isBusy(namespace, key, exclusive)
