@@ -9,7 +9,7 @@ import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
 import { hasCallers } from '../base/async.ts'
-import { got } from '../base/errors.ts'
+import { errorText } from '../base/errors.ts'
 import { TIMER_MS_MAX } from '../base/units.ts'
 import type { Cancel, Clock, Detach, Logger, Random } from '../ports/runtime.ts'
 
@@ -161,15 +161,14 @@ export function safeLog(log: Logger): Logger {
   let hasThrown = false
   const at = (level: keyof Logger) => (o: object, message: string) => {
     const failed = (error: unknown): void => {
-      const why = error instanceof Error ? error.message : got(error)
       // A broken logger throws for each line, so only its first error is told.
-      if (!hasThrown) warn({ code: 'CACHEMESH_LOGGER' }, `the logger of the option log has thrown: ${why}`)
+      if (!hasThrown) warn({ code: 'CACHEMESH_LOGGER' }, `the logger of the option log has thrown: ${errorText(error)}`)
       hasThrown = true
       nodeLog()[level](o, message)
     }
     try {
       const result: unknown = log[level](o, message)
-      if (result instanceof Promise) result.catch(failed)
+      if (result !== undefined) Promise.resolve(result).catch(failed)
     } catch (error) {
       failed(error)
     }

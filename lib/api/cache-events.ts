@@ -6,14 +6,15 @@ import { refuse } from '../base/errors.ts'
 import { decodeKey, type Key } from '../codec/keys.ts'
 import { type CacheEventBus, type CacheEventMap, KEY_EVENTS } from '../observe/cache-events.ts'
 import { Emitter, guarded } from '../observe/events.ts'
-import type { Cancel, Logger } from '../ports/runtime.ts'
+import type { ThrottledLog } from '../observe/log.ts'
+import type { Cancel } from '../ports/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
 import type { Warmed } from './warm-up.ts'
 
 export interface CacheListenersDeps {
   readonly cacheEvents: CacheEventBus
-  readonly log: Logger
+  readonly throttledLog: ThrottledLog
   /** The current definition. A later declaration may bring another namespace. */
   readonly definition: () => { readonly namespace: string }
 }
@@ -26,20 +27,21 @@ export class CacheListeners {
   constructor(name: string, deps: CacheListenersDeps) {
     this.#name = name
     this.#deps = deps
-    this.#warmUps = new Emitter(deps.log)
+    this.#warmUps = new Emitter(deps.throttledLog)
   }
 
   on<E extends keyof CacheEvents<Key>>(event: E, listener: (event: CacheEvents<Key>[E]) => void): Cancel {
     this.#check(event, listener)
     if (!isKeyEvent(event)) return this.#warmUps.on('warm', listener as (event: CacheEvents['warm']) => void)
-    const { cacheEvents, definition, log } = this.#deps
+    const { cacheEvents, definition, throttledLog } = this.#deps
     // Another member may have sent a malformed key. The error that decoding throws is logged.
-    const tell = guarded(log, event, (encoded: CacheEventMap[typeof event]) =>
-      listener(withDecodedKey(encoded) as CacheEvents<Key>[E])
+    const tell = guarded(
+      throttledLog,
+      `the event '${event}' of cache '${this.#name}'`,
+      (encoded: CacheEventMap[typeof event]) => listener(withDecodedKey(encoded) as CacheEvents<Key>[E])
     )
-    return cacheEvents.listen(event, (namespace, encoded) => {
-      if (namespace === definition().namespace || namespace === ALL_CACHES) tell(encoded)
-    })
+    const wants = (namespace: string): boolean => namespace === definition().namespace || namespace === ALL_CACHES
+    return cacheEvents.listen(event, { wants, tell })
   }
 
   reportWarmUp(progress: Warmed & { readonly done: boolean }): void {

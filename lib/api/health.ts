@@ -13,8 +13,9 @@ export interface Health {
   /** True while this member can serve requests. */
   readonly ready: Verdict
   /**
-   * True while no value would be lost if this process ended now. `leave` makes it safe in any case. Files on the disk
-   * (`persist`) count as a copy. Values with `backups: 0` do not count, and neither do copies that find no room.
+   * True while no value would be lost if this process ended now. During `leave`, that is when all values are handed over.
+   * The files of a lone member (`persist`) count as a copy of all caches, even of those with `persist: false`.
+   * In a mesh, values with `backups: 0` do not count, and neither do copies that find no room.
    * Without `backupAcks`, a crash may still lose the writes of the last half second.
    */
   readonly safeToStop: Verdict
@@ -57,6 +58,8 @@ export function healthOf(facts: HealthFacts): Health {
         dataMembers > 1 && partitionsWithoutBackup > 0,
         'Some of its values do not have all their backups yet. The backups follow within seconds.'
       ],
+      // It is primary of nothing by then, so the other rules miss its records.
+      [state === 'leaving' && records > 0, `It leaves, and has not handed over ${records} records yet.`],
       [storesPending > 0, `${storesPending} written values still wait for the database.`]
     ])
   }

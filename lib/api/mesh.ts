@@ -29,7 +29,7 @@ export interface MeshEvents {
   view: readonly Member[]
   /** This member has joined. It comes before `createMesh` resolves. */
   ready: undefined
-  /** This member has received keys as their primary. */
+  /** This member has got its first records, or has fetched some as a new primary. A planned leave causes none. */
   rebalanced: Rebalanced
   /** A warning, as in the log. */
   warning: { code: string; message: string }

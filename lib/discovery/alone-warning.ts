@@ -2,6 +2,7 @@
  * Warns the operator if discovery names addresses and no member answers there, and says why. A mesh of one member works
  * like any other. Without the warning, a wrong secret would show only in the load of the origin.
  */
+import { errorText } from '../base/errors.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'
@@ -64,8 +65,7 @@ export class AloneWarning {
 function reasonsOf(failed: ReadonlyMap<Address, unknown>): string {
   const byReason = new Map<string, Address[]>()
   for (const address of [...failed.keys()].sort()) {
-    const error = failed.get(address)
-    const why = error instanceof Error ? error.message : String(error)
+    const why = errorText(failed.get(address))
     byReason.set(why, [...(byReason.get(why) ?? []), address])
   }
   const reasons = [...byReason].map(

@@ -68,7 +68,7 @@ export class LocalMember implements Mesh {
   constructor(ports: Ports, settings: MeshSettings, features: readonly MakeFeature[]) {
     this.#settings = settings
     this.#ports = { ...ports, log: memberLog(ports.log, warning => this.#warned(warning)) }
-    this.#events = new Emitter(this.#ports.log)
+    this.#events = new Emitter({ warn: (line, message) => this.modules.throttledLog.warn(line, message) })
     this.modules = buildMember(this.#ports, settings, features)
     this.#reports = new MemberReports({ ...this.modules, own: () => this.memberStats() })
     this.#splitWarning = new SplitWarning(this.modules)

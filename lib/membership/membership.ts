@@ -3,7 +3,7 @@
  * This file has the dials, the gossip and the ticks. Each has a deadline, and none of them can block the others.
  */
 import { pause, within } from '../base/async.ts'
-import { MeshError } from '../base/errors.ts'
+import { errorText, MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
 import { Discovery } from '../discovery/discovery.ts'
 import { warnOfBrokenPath } from '../discovery/path-warning.ts'
@@ -372,9 +372,9 @@ export class Membership {
         if (found === peer) return undefined
         foundOther = true
       } catch (error) {
-        failed.set(address, reasonOf(error))
+        failed.set(address, errorText(error))
         hasEnded &&= error instanceof NobodyListens
-        this.#deps.log.debug({ peer, address, reason: reasonOf(error) }, 'dial failed')
+        this.#deps.log.debug({ peer, address, reason: errorText(error) }, 'dial failed')
       }
     }
     return { failed, foundOther, hasEnded }
@@ -389,7 +389,7 @@ export class Membership {
       const link = this.#deps.transport.connectThrough(relay, peer).then(
         () => true,
         (error: unknown) => {
-          this.#deps.log.debug({ peer, relay, reason: reasonOf(error) }, 'a relay has made no link')
+          this.#deps.log.debug({ peer, relay, reason: errorText(error) }, 'a relay has made no link')
           return false
         }
       )
@@ -449,8 +449,4 @@ export class Membership {
       : this.view.present()
     return members.some(member => member.addresses.includes(address))
   }
-}
-
-function reasonOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
 }

@@ -26,7 +26,11 @@ export const KEY_EVENTS = ['fill', 'invalidate', 'evict', 'hot', 'loadError'] as
 /** A little more than one `expire` of the store may drop. */
 export const PENDING_EVENTS_MAX = 10_000
 
-type Listener = (namespace: string, what: never) => void
+interface Listener<What = never> {
+  readonly wants: (namespace: string) => boolean
+  /** It must not throw. */
+  readonly tell: (what: What) => void
+}
 
 export class CacheEventBus {
   /** True for each event that has a listener. Check it before preparing an event. */
@@ -39,11 +43,7 @@ export class CacheEventBus {
     this.#deps = deps
   }
 
-  /** The listener gets the events of all caches, and must not throw. */
-  listen<E extends keyof CacheEventMap>(
-    event: E,
-    listener: (namespace: string, what: CacheEventMap[E]) => void
-  ): Cancel {
+  listen<E extends keyof CacheEventMap>(event: E, listener: Listener<CacheEventMap[E]>): Cancel {
     const listeners = this.#listeners[event]
     listeners.add(listener)
     this.isHeard[event] = true
@@ -54,12 +54,14 @@ export class CacheEventBus {
   }
 
   tell<E extends keyof CacheEventMap>(event: E, namespace: string, what: CacheEventMap[E]): void {
-    if (!this.isHeard[event]) return
+    const listeners = this.#listeners[event]
+    // A cache without a listener must not use up the room for the events of others.
+    if (![...listeners].some(({ wants }) => wants(namespace))) return
     if (this.#pending.length >= PENDING_EVENTS_MAX) {
       this.#deps.stats.cacheEventsDroppedTotal++
       return
     }
-    this.#pending.push(() => tellEach(this.#listeners[event], listener => listener(namespace, what as never)))
+    this.#pending.push(() => tellEach(listeners, ({ wants, tell }) => wants(namespace) && tell(what as never)))
     if (this.#pending.length === 1) this.#deps.clock.defer(() => this.#deliverPending())
   }
 

@@ -2,20 +2,24 @@
  * Delivers the events of a member to the application. There is no `error` event. If a listener throws, the error is
  * logged and the other listeners go on. So a listener can neither end the process nor block the mesh.
  */
-import type { Logger } from '../ports/runtime.ts'
+import { errorText } from '../base/errors.ts'
+import type { ThrottledLog } from './log.ts'
+
+/** A broken listener throws for each event. One that listens to warnings would also be called again without end. */
+type Log = Pick<ThrottledLog, 'warn'>
 
 export class Emitter<Map extends object> {
-  readonly #log: Logger
+  readonly #log: Log
   readonly #listeners = new globalThis.Map<keyof Map, Set<(event: never) => void>>()
 
-  constructor(log: Logger) {
+  constructor(log: Log) {
     this.#log = log
   }
 
   on<E extends keyof Map>(event: E, listener: (event: Map[E]) => void): () => void {
     const listeners = this.#listeners.get(event) ?? new Set()
     // A new function each time makes the same listener, given twice, two listeners.
-    const call = guarded(this.#log, String(event), listener)
+    const call = guarded(this.#log, `the event '${String(event)}'`, listener)
     this.#listeners.set(event, listeners.add(call))
     return () => listeners.delete(call)
   }
@@ -37,14 +41,14 @@ export function tellEach<Listener>(listeners: ReadonlySet<Listener>, tell: (list
 }
 
 /** Calls a listener of the application, and logs its error. */
-export function guarded<T>(log: Logger, event: string, listener: (value: T) => unknown): (value: T) => void {
+export function guarded<T>(log: Log, event: string, listener: (value: T) => unknown): (value: T) => void {
   const report = (err: unknown): void =>
-    log.error({ err, event, code: 'CACHEMESH_LISTENER' }, `a listener for '${event}' threw`)
+    log.warn({ err, type: event, code: 'CACHEMESH_LISTENER' }, `a listener for ${event} threw: ${errorText(err)}`)
   return value => {
     try {
       const result = listener(value)
       // The listener may be async. A rejection that nobody handles would end the process.
-      if (result instanceof Promise) result.catch(report)
+      if (typeof result === 'object') Promise.resolve(result).catch(report)
     } catch (error) {
       report(error)
     }

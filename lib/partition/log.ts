@@ -5,7 +5,7 @@
  * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
 import { disregard } from '../base/async.ts'
-import { got } from '../base/errors.ts'
+import { errorText } from '../base/errors.ts'
 import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../codec/tags.ts'
 import { VALUE_BYTES_MAX } from '../codec/values.ts'
 import { hash52 } from '../placement/hash.ts'
@@ -273,7 +273,7 @@ export class StoreLog implements Log {
       stats.mergesFailedTotal++
       throttledLog.warn(
         { err, type: `merges of ${name}`, code: 'CACHEMESH_MERGE' },
-        `the merge of cache '${name}' failed, so the later value stays and the other one is lost: ${err instanceof Error ? err.message : got(err)}`
+        `the merge of cache '${name}' failed, so the later value stays and the other one is lost: ${errorText(err)}`
       )
       return undefined
     }

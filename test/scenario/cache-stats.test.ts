@@ -103,6 +103,32 @@ it('is not safe to stop while a backup answers, but is far behind', async () => 
   expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
 })
 
+it('is not safe to stop while it leaves, and has the only copies', async () => {
+  const t = await formed(4, { seed: 9607, start, options: { transferRate: '64kb' } })
+  await t.until(products(t, 0).setMany(times(200, i => [`key-${i}`, 'x'.repeat(20_000)])))
+  await t.run('1s')
+  t.crash(3)
+  void mesh(t, 0).leave()
+  await t.run('4s')
+  expect(mesh(t, 0).stats().primaryPartitions).toBe(0)
+  expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
+})
+
+it('warns once of a listener that throws for each key, even if the listener for warnings throws too', async () => {
+  const t = await formed(1, { seed: 9608, start })
+  const broken = (): never => {
+    throw new Error('no such field')
+  }
+  products(t, 0).on('fill', broken)
+  mesh(t, 0).on('warning', broken)
+  await t.until(products(t, 0).getMany(KEYS))
+  await t.run('1s')
+  expect(mesh(t, 0).memberStats().warnings).toMatchObject([
+    { message: "a listener for the event 'fill' of cache 'products' threw: no such field" },
+    { message: "a listener for the event 'warning' threw: no such field" }
+  ])
+})
+
 it.each([
   ['a\tb', 1],
   ['a\u007fb', 1],

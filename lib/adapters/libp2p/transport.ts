@@ -22,7 +22,7 @@ import './polyfill.ts'
 import { setMaxListeners } from 'node:events'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
-import { MeshError } from '../../base/errors.ts'
+import { errorText, MeshError } from '../../base/errors.ts'
 import { interned } from '../../base/strings.ts'
 import type { PubSub } from '../../ports/pubsub.ts'
 import type { Logger } from '../../ports/runtime.ts'
@@ -235,7 +235,7 @@ class Libp2pTransport implements Transport {
 function reasonOf(error: unknown): string {
   const code = codeOf(error)
   if (code === 'EMFILE') return 'this process has no free file descriptor (raise ulimit -n, or look for a leak)'
-  return code === undefined ? messageOf(error) : `it cannot be reached (${code})`
+  return code === undefined ? errorText(error) : `it cannot be reached (${code})`
 }
 
 /** The code of the system. Errors of Node and of TLS have other codes, which tell less than their messages. */
@@ -245,7 +245,7 @@ function codeOf(error: unknown): string | undefined {
 }
 
 function listenError(listen: string, cause: unknown): MeshError {
-  const code = codeOf(cause) ?? messageOf(cause)
+  const code = codeOf(cause) ?? errorText(cause)
   if (code === 'EADDRINUSE')
     return new MeshError(
       'ERR_MESH_LISTEN',
@@ -259,8 +259,4 @@ function listenError(listen: string, cause: unknown): MeshError {
       'ports below 1024 need rights',
     { cause }
   )
-}
-
-function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
 }

@@ -8,7 +8,9 @@
  * No caller waits for the disk. If it is slow, the files lag behind. If it is full or broken, they go, and one warning says
  * so. They are written anew when they fit. Otherwise they would fill the disk each time, and other programs would fail.
  */
+
 import { pause } from '../../base/async.ts'
+import { errorText } from '../../base/errors.ts'
 import { type Disk, FilesTaken } from '../../ports/disk.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
@@ -138,11 +140,10 @@ export class DiskWriter {
   /** Half of the files would bring old values back, so all of them go. */
   broke(error: unknown): void {
     const { disk, log } = this.#deps
-    const reason = error instanceof Error ? error.message : error
     if (this.#state !== 'broken')
       log.warn(
         { code: 'CACHEMESH_DISK', err: error },
-        `this member cannot write its files in ${disk.folder}: ${reason}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
+        `this member cannot write its files in ${disk.folder}: ${errorText(error)}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
       )
     this.#state = 'broken'
     void disk.discard().catch(err => log.debug({ err }, 'the files stay until the next try'))

@@ -34,7 +34,7 @@ const LAST_NUMBERS_MAX = 16_384
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
 export const LISTENED_MAX = 128
 
-export type TopicsDeps = GossipDeps & Pick<Context, 'self' | 'instanceId' | 'clock' | 'detach' | 'log' | 'topology'>
+export type TopicsDeps = GossipDeps & Pick<Context, 'self' | 'instanceId' | 'clock' | 'detach' | 'topology'>
 
 type OnMessage = (message: unknown, from: MemberRecord) => unknown
 
@@ -82,7 +82,7 @@ export class Topics {
   listen(topic: string, onMessage: OnMessage): Cancel {
     const listened = this.#listened.get(topic) ?? this.#beginListening(topic)
     const since = this.#published
-    const listener: Listener = guarded(this.#deps.log, `topic ${topic}`, ({ bytes, from }) => {
+    const listener: Listener = guarded(this.#deps.throttledLog, `the topic '${topic}'`, ({ bytes, from }) => {
       if ((this.#publishNumbers.get(bytes) ?? Infinity) <= since) return
       const read = this.#read(topic, bytes)
       return read === undefined ? undefined : onMessage(read.message, from)

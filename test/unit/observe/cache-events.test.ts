@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, it } from 'vitest'
-import { CacheEventBus, PENDING_EVENTS_MAX } from '../../../lib/observe/cache-events.ts'
+import { CacheEventBus, type CacheEventMap, PENDING_EVENTS_MAX } from '../../../lib/observe/cache-events.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 
@@ -21,25 +21,27 @@ beforeEach(() => {
   received = []
 })
 
+const listen = <E extends keyof CacheEventMap>(event: E, tell: (what: CacheEventMap[E]) => void) =>
+  cacheEvents.listen(event, { wants: namespace => namespace === 'n', tell })
 const evict = (key: string): void => cacheEvents.tell('evict', 'n', { key, reason: 'size' })
 
 describe('events of keys', () => {
   it('reach all their listeners after the turn, in order and outside any async context', () => {
-    cacheEvents.listen('evict', (namespace, { key }) => received.push(`${namespace} ${key}`))
-    cacheEvents.listen('evict', (_, { reason }) => received.push(reason))
-    cacheEvents.listen('fill', () => received.push('not this'))
+    listen('evict', ({ key }) => received.push(key))
+    listen('evict', ({ reason }) => received.push(reason))
+    listen('fill', () => received.push('not this'))
     evict('a')
     evict('b')
     expect([received, detached]).toEqual([[], 0])
     clock.endTurn()
-    expect([received, detached]).toEqual([['n a', 'size', 'n b', 'size'], 1])
+    expect([received, detached]).toEqual([['a', 'size', 'b', 'size'], 1])
     evict('c')
     clock.endTurn()
-    expect(received.slice(4)).toEqual(['n c', 'size'])
+    expect(received.slice(4)).toEqual(['c', 'size'])
   })
 
   it('do not reach a listener that is added while they are delivered', () => {
-    cacheEvents.listen('evict', () => cacheEvents.listen('evict', (_, { key }) => received.push(key)))
+    listen('evict', () => listen('evict', ({ key }) => received.push(key)))
     evict('a')
     evict('b')
     clock.endTurn()
@@ -49,10 +51,7 @@ describe('events of keys', () => {
   it('are prepared only while an event has a listener', () => {
     expect(cacheEvents.isHeard).toEqual({ fill: false, invalidate: false, evict: false, hot: false, loadError: false })
     evict('before')
-    const [one, other] = [
-      cacheEvents.listen('evict', () => received.push(1)),
-      cacheEvents.listen('evict', () => received.push(2))
-    ]
+    const [one, other] = [listen('evict', () => received.push(1)), listen('evict', () => received.push(2))]
     expect(cacheEvents.isHeard).toEqual({ fill: false, invalidate: false, evict: true, hot: false, loadError: false })
     one()
     one()
@@ -67,7 +66,7 @@ describe('events of keys', () => {
   })
 
   it('are bounded for one turn, and further ones are counted', () => {
-    cacheEvents.listen('evict', (_, { key }) => received.push(key))
+    listen('evict', ({ key }) => received.push(key))
     for (let i = 0; i < PENDING_EVENTS_MAX + 7; i++) evict(`${i}`)
     clock.endTurn()
     expect([received.length, stats.cacheEventsDroppedTotal]).toEqual([PENDING_EVENTS_MAX, 7])
@@ -76,8 +75,16 @@ describe('events of keys', () => {
     expect(received.at(-1)).toBe('later')
   })
 
+  it('take no room if nobody listens to their cache', () => {
+    listen('evict', ({ key }) => received.push(key))
+    for (let i = 0; i < PENDING_EVENTS_MAX; i++) cacheEvents.tell('evict', 'other', { key: `${i}`, reason: 'size' })
+    evict('a')
+    clock.endTurn()
+    expect(received).toEqual(['a'])
+  })
+
   it('that a listener causes are delivered in the next turn', () => {
-    cacheEvents.listen('evict', (_, { key }) => {
+    listen('evict', ({ key }) => {
       received.push(key)
       if (key === 'a') evict('b')
     })

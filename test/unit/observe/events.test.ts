@@ -1,10 +1,11 @@
+import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
 import { Emitter } from '../../../lib/observe/events.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 
 function setup() {
   const errors: unknown[] = []
-  const log = { debug: () => {}, info: () => {}, warn: () => {}, error: (o: object) => void errors.push(o) }
+  const log = { warn: (o: object) => void errors.push(o) }
   return { errors, events: new Emitter<{ join: number; ready: undefined }>(log) }
 }
 
@@ -32,12 +33,12 @@ describe('events', () => {
     events.on('join', n => seen.push(n))
     events.emit('join', 1)
     expect(seen).toEqual([1])
-    expect(errors).toMatchObject([{ code: 'CACHEMESH_LISTENER', event: 'join' }])
+    expect(errors).toMatchObject([{ code: 'CACHEMESH_LISTENER', type: "the event 'join'" }])
   })
 
-  it('do not end the process if a listener rejects', async () => {
+  it('do not end the process if a listener rejects, even in another realm', async () => {
     const { errors, events } = setup()
-    events.on('join', async () => Promise.reject(new Error('mine')))
+    events.on('join', runInNewContext('async () => { throw new Error("mine") }'))
     events.emit('join', 1)
     await new Promise(resolve => setImmediate(resolve))
     expect(errors).toHaveLength(1)
