@@ -64,6 +64,8 @@ import {
 
 /** After this many times `timeout`, a read makes no further attempt. A write has the same limit. */
 export const TIMEOUT_FACTOR = 2.5
+/** A caller that joins a read has at least this many times `timeout`. */
+const JOINED_FACTOR_MIN = 2
 /** A read waits no longer than this for two views to become equal. */
 const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
@@ -148,9 +150,12 @@ export class Read implements OpenRead {
     else this.#next()
   }
 
-  /** Later callers need a request of their own (PROTOCOL Q5). A request to this member itself is sent at once. */
-  get isSent(): boolean {
-    return this.#call?.departure.sent ?? this.#hasAsked
+  /**
+   * Once the request is sent, later callers need one of their own (PROTOCOL Q5). A request to this member itself is sent at
+   * once. An old read takes no callers either, because they would share its deadline.
+   */
+  get takesCallers(): boolean {
+    return !(this.#call?.departure.sent ?? this.#hasAsked) && this.#leftMs >= this.#deps.timeoutMs * JOINED_FACTOR_MIN
   }
 
   get attemptMs(): number {

@@ -141,16 +141,17 @@ export class Reads {
 }
 
 function mayJoin(
-  { isSent, request }: Read,
+  read: Read,
   { definition, encodedKey, mode, freshness, isLocal, isExact, needsBytes }: ReadRequest
 ): boolean {
+  const { request } = read
   // Local loads are shared by rules of their own (`loading/loads.ts`).
   if (isLocal === true || request.isLocal === true) return false
   // An exact read waits for a slow primary, and any other one must not.
   if (isExact !== request.isExact) return false
   if (request.needsBytes === false && needsBytes !== false) return false
   const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
-  return isSame && !isSent && request.definition.namespace === definition.namespace
+  return isSame && request.definition.namespace === definition.namespace && read.takesCallers
 }
 
 /** Counts a read that ends at the timeout of its caller, and returns its error. */

@@ -19,8 +19,8 @@ import type { LoadResult } from './run-loader.ts'
 
 /** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
 const RESULT_MS_MAX = 3_000
-/** Other callers wait this long for a large result. A primary that hangs must not delay them for longer. */
-const LARGE_RESULT_MS_MAX = 100
+/** Silence is counted in parts, one in a turn. So a blocked process does not blame the primary for its own delay. */
+const SILENT_PARTS_MAX = 4
 const AGAIN_MS = 50
 
 export interface LeasedLoadsDeps
@@ -37,7 +37,7 @@ export interface Lease {
 
 export interface LeasedResult {
   readonly result: LoadResult
-  /** Resolves when the primary has a large result, or after `LARGE_RESULT_MS_MAX`. An earlier request would overtake it. */
+  /** Resolves when the primary has a large result, or is silent. An earlier request would overtake it. */
   readonly arrival: Promise<void> | undefined
 }
 
@@ -70,8 +70,19 @@ export class LeasedLoads {
       })
       if (waitsForPrimary) await sent
       const isLarge = roughBytes(message) > BULK_FROM_BYTES
-      return { result, arrival: isLarge ? within(clock, LARGE_RESULT_MS_MAX, sent) : undefined }
+      return { result, arrival: isLarge ? this.#unlessSilent(primary, sent) : undefined }
     })
+  }
+
+  /** Many large results take long together. But a primary that hangs must not delay the callers. */
+  async #unlessSilent(primary: PeerId, sent: Promise<void>): Promise<void> {
+    const { clock, client } = this.#deps
+    const isSent = sent.then(() => true)
+    for (let silentParts = 0; silentParts < SILENT_PARTS_MAX; ) {
+      const heardMs = client.heardAtMs(primary)
+      if (await within(clock, client.answersWithinMs(primary) / SILENT_PARTS_MAX, isSent)) return
+      silentParts = client.heardAtMs(primary) > heardMs ? 0 : silentParts + 1
+    }
   }
 
   /** Returns whether the primary has stored the result. */

@@ -94,6 +94,14 @@ it.each([{}, { timeout: 50 }])('getOrSet with %o returns a large value soon if i
   expect(await t.until(products(t, 0).getOrSet(keyOf(t, 1), load, options), '200ms')).toHaveLength(100_000)
 })
 
+it('the next call finds all large values of a burst that takes a second to reach the primary', async () => {
+  const t = await withProducts(2, 9735, {}, { faults: { bytesPerSecond: 5e6 } })
+  await t.run('10s')
+  const [cache, keys] = [products(t, 0), keysOf(t, 1, 50)]
+  await t.until(Promise.all(keys.map(key => cache.getOrSet(key, () => new Uint8Array(100_000)))))
+  expect(await t.until(cache.hasMany(keys))).not.toContain(false)
+})
+
 it('has does not fetch a stale value', async () => {
   const t = await withProducts(2, 9734, { backups: 0, staleIfError: '1h' }, { faults: { bytesPerSecond: 1e6 } })
   await t.until(products(t, 1).set(keyOf(t, 1), new Uint8Array(500_000), { ttl: '1s' }))

@@ -137,3 +137,16 @@ describe('while a newcomer gets its copies slowly', () => {
     expect(t.meshes.map(member => member.health().safeToStop.ok)).toEqual([false, true])
   })
 })
+
+it('a read has its own time, although an older one of its key waits for a data member too', async () => {
+  const t = await withProducts(2, 9112, {}, { options: weighing([1, 0]) })
+  t.crash(0)
+  await t.run('10s')
+  const first = watch(t, products(t, 1).get('lamp'))
+  await t.run('4900ms')
+  const second = products(t, 1).get('lamp')
+  await t.run('200ms')
+  t.restart(0)
+  expect(first.state).toBe('rejected')
+  expect(await t.until(second)).toBeUndefined()
+})
