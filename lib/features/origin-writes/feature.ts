@@ -4,6 +4,7 @@
  *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
  *                                                                         └─ behind: `write-behind.ts` ────┘
  */
+import { errorText } from '../../base/errors.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { freshUntil } from '../../store/lifetime.ts'
@@ -104,7 +105,7 @@ function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | unde
  * Undefined if no other member is primary, and no other region may have loaded it.
  */
 function tellStored(
-  { writeClient, topology, meshClock, settings, versions, timeoutMs, log }: Modules,
+  { writeClient, topology, meshClock, settings, versions, timeoutMs, throttledLog }: Modules,
   { namespace, key, partition, stamp }: OpenWrite
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
@@ -117,9 +118,8 @@ function tellStored(
     (err: unknown) => {
       // All data members have left meanwhile, so none serves the old value.
       if (topology.primaryOf(partition) === undefined && !mustTellRegions) return
-      const message =
-        'a value was stored late, and the primary of its key could not be told: it may still serve the old value'
-      log.warn({ err, code: 'CACHEMESH_STORED_UNTOLD' }, message)
+      const message = `a value was stored late, and its primary may still serve the old one, because it could not be told: ${errorText(err)}`
+      throttledLog.warn({ err, type: `late stores of ${namespace}`, code: 'CACHEMESH_STORED_UNTOLD' }, message)
     }
   )
 }

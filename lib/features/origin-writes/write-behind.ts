@@ -8,8 +8,8 @@
  * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
  * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
  *
- * A load would bring back the old value of the origin. So it waits until the write is stored, and that write has no
- * delay any more. When a partition moves, its waiting writes are stored at once. The new primary knows of them
+ * A load would bring back the old value of the origin. So it waits until the write is stored, and that write goes
+ * before all others. When a partition moves, its waiting writes are stored at once. The new primary knows of them
  * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
  * After a stall, another primary may have stored a later write. So this member first hears the others.
@@ -59,6 +59,9 @@ class QueuedWrite {
   /** When the latest value was queued. */
   queuedAtMs: number
   failures = 0
+  /** The versions of the last call of `store`, and of the last successful one. */
+  triedStamp = 0
+  storedStamp = 0
   disarm: Cancel = () => {}
   call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
@@ -76,6 +79,8 @@ interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
   /** In the order in which they are stored. */
   readonly due: Set<QueuedWrite>
+  /** The due writes that loads wait for. They go first. */
+  readonly awaited: Set<QueuedWrite>
   bytes: number
   storing: number
 }
@@ -164,7 +169,9 @@ export class WriteBehind {
     const onEnd = (): void => onStored()
     if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
-    this.#storeSoon(queued)
+    // The origin may have refused only the value before. So a new one ends the pause after a failure too.
+    const isUntried = queued.state === 'waiting' && queued.write.stamp !== queued.triedStamp
+    if (isUntried || queued.state === 'due') this.#makeDue(queued)
     return () => queued.readers.delete(onEnd)
   }
 
@@ -188,14 +195,15 @@ export class WriteBehind {
 
   /** This member has left. Queued writes are lost, counted and logged. */
   stop(): void {
-    this.#lost(this.#size, `${this.#size} values were not stored before this member left`)
+    // Some writes are stored, and only wait until their primary has heard of it.
+    const lost = this.#all().filter(({ write, storedStamp }) => write.stamp !== storedStamp).length
+    this.#lost(lost, `${lost} values were not stored before this member left`)
     this.#isStopped = true
     for (const queued of this.#all()) {
       queued.disarm()
       queued.call?.abort()
       release(queued.readers)
     }
-    for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
     this.#size = 0
   }
@@ -215,7 +223,7 @@ export class WriteBehind {
   #queueOf(namespace: string): CacheQueue {
     const known = this.#queues.get(namespace)
     if (known !== undefined) return known
-    const queue: CacheQueue = { byKey: new Map(), due: new Set(), bytes: 0, storing: 0 }
+    const queue: CacheQueue = { byKey: new Map(), due: new Set(), awaited: new Set(), bytes: 0, storing: 0 }
     this.#queues.set(namespace, queue)
     return queue
   }
@@ -234,14 +242,22 @@ export class WriteBehind {
     queued.disarm()
     queued.state = 'due'
     queued.queue.due.add(queued)
+    if (queued.readers.size > 0) queued.queue.awaited.add(queued)
     this.#storeNext(queued.queue)
   }
 
   #storeNext(queue: CacheQueue): void {
-    for (const queued of queue.due) {
+    if (this.#isStopped) return
+    this.#storeFrom(queue, queue.awaited)
+    this.#storeFrom(queue, queue.due)
+  }
+
+  #storeFrom(queue: CacheQueue, writes: ReadonlySet<QueuedWrite>): void {
+    for (const queued of writes) {
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
+      queue.awaited.delete(queued)
       if (this.#waitForOlder(queued) || this.#waitForLater(queued)) continue
       queue.storing++
       void this.#store(queued, definition)
@@ -283,6 +299,7 @@ export class WriteBehind {
   async #store(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { queue, write } = queued
     queued.state = 'storing'
+    queued.triedStamp = write.stamp
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
@@ -294,6 +311,7 @@ export class WriteBehind {
     queued.call = { stamp: write.stamp, ...call }
     const failed = await call.failed
     queued.call = undefined
+    if (failed === undefined) queued.storedStamp = write.stamp
     queue.storing--
     this.#storeNext(queue)
     if (failed === undefined && queued.write === write) await this.#deps.onStored(write)

@@ -527,6 +527,37 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
+  it('stores the write that a read waits for before a long queue', async () => {
+    const { t, origin } = await startMesh(3060, { members: 1 })
+    origin.beforeMs = () => 200
+    await t.until(products(t, 0).setMany(times(1_000, i => [`k${i}`, 1])))
+    await t.until(products(t, 0).delete('lamp'))
+    await t.run('500ms')
+    expect(await t.until(products(t, 0).get('lamp'), '1s')).toBeUndefined()
+  })
+
+  it('lets no read wait for the pause of a refused value that was deleted since', async () => {
+    const store = (_: string, value: unknown) => (value === 'bad' ? Promise.reject(new Error('constraint')) : undefined)
+    const { t } = await startMesh(3061, { members: 1, store })
+    await t.until(products(t, 0).set('lamp', 'bad'))
+    await t.run('65s')
+    await t.until(products(t, 0).delete('lamp'))
+    expect(await t.until(products(t, 0).get('lamp'), '200ms')).toBeUndefined()
+  })
+
+  it('counts no stored value as lost, and warns once, if the next primary hangs', async () => {
+    const { t, origin, warnings } = await startMesh(3062)
+    origin.beforeMs = () => 200
+    await t.until(products(t, 0).setMany(keysOf(t, 0, 150).map(key => [key, 1])))
+    const leaving = mesh(t, 0).leave()
+    await t.run('2800ms')
+    t.pause(1)
+    await t.until(leaving)
+    expect(origin.rows.size).toBe(150)
+    expect(warnings).not.toContain('0 CACHEMESH_STORES_LOST')
+    expect(warnings).toEqual([...new Set(warnings)])
+  })
+
   it('does not warn of an old value if all members leave together', async () => {
     const { t, origin, warnings } = await startMesh(3035, { writeBehind: { delay: '60s' } })
     const keys = times(200, i => `k${i}`)
