@@ -35,7 +35,7 @@ export interface DrizzleOptions
    * are not stored. Default '1s'.
    */
   readonly commitWithin?: Duration
-  /** Gets each error of the cache. No query fails because of one. Default: a process warning. */
+  /** Gets each error of the cache. No query fails because of one. Default: a warning of the mesh. */
   readonly onError?: (error: Error) => void
 }
 
@@ -44,6 +44,7 @@ type Table = Exclude<MutationOption['tables'], readonly unknown[] | undefined>
 
 /** A query never waits longer than this for the cache. */
 const WAIT_MS_MAX = 500
+const WARN_EVERY_MS = 60_000
 /** The id of a change lasts longer than any query. */
 const ID_TTL = '1h'
 
@@ -60,7 +61,7 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
     name = 'drizzle',
     strategy = 'explicit',
     commitWithin = '1s',
-    onError = warn,
+    onError = warnerOf(mesh),
     ...cacheOptions
   } = options ?? {}
   if (strategy !== 'explicit' && strategy !== 'all')
@@ -176,6 +177,12 @@ function isColumns(part: unknown): boolean {
   return Array.isArray(part) && typeof part[0]?.columnType === 'number'
 }
 
-function warn(error: Error): void {
-  process.emitWarning(error)
+/** While the mesh fails, each query has an error. So each kind of error is told once a minute. */
+function warnerOf(mesh: Mesh): (error: NodeJS.ErrnoException) => void {
+  const quietUntilMs = new Map<string, number>()
+  return ({ name, code = name, message }) => {
+    if (performance.now() < (quietUntilMs.get(code) ?? 0)) return
+    quietUntilMs.set(code, performance.now() + WARN_EVERY_MS)
+    mesh.warn('CACHEMESH_DRIZZLE', `the cache of Drizzle has failed: ${message}`)
+  }
 }

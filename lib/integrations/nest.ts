@@ -278,8 +278,10 @@ export class MeshCacheManager implements Cache {
     }
   }
 
-  async #write<T>(event: string, about: object | undefined, result: T, write: () => Promise<unknown>): Promise<T> {
+  async #write<T>(event: string, about: Written | undefined, result: T, write: () => Promise<unknown>): Promise<T> {
     try {
+      // A function that runs now may have read the old row, so no later caller may share it.
+      for (const key of about === undefined ? this.#running.keys() : keysIn(about)) this.#running.delete(key)
       await write()
       this.#events.emit(event, about)
       return result
@@ -288,6 +290,13 @@ export class MeshCacheManager implements Cache {
       throw error
     }
   }
+}
+
+type Written = { key: string; value?: unknown } | { keys: string[] } | { list: { key: string }[] }
+
+function keysIn(written: Written): string[] {
+  if ('list' in written) return written.list.map(({ key }) => key)
+  return 'keys' in written ? written.keys : [written.key]
 }
 
 /** After these errors, `wrap` does not call its function: the call is wrong, or the origin has failed or is busy. */

@@ -207,6 +207,13 @@ describe('drizzleCache', () => {
     expect(errors.length).toBeGreaterThan(0)
   })
 
+  it('warns once of many failures, if there is no onError', async () => {
+    const { t, here } = await twoHosts(20)
+    await t.until(here.mesh.leave())
+    for (const name of ['milk', 'salt']) await run(t, here.db.insert(products).values({ name }))
+    expect(here.mesh.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_DRIZZLE' }])
+  })
+
   it.each([
     ['pg', Object.assign(new (class Result {})(), { rows: [[1, 'tea']], parseRow: () => {} }), { rows: [[1, 'tea']] }],
     ['postgres', Object.assign(new (class Result extends Array {})(), { 0: [1, 'tea'], count: 1 }), [[1, 'tea']]],

@@ -411,3 +411,17 @@ it('mset writes and deletes more keys than calls may be under way', async () => 
     expect(await t.until(cache.mget(keys))).toEqual(values)
   }
 })
+
+it('wrap shares no function from before its own del, if the mesh cannot carry the result', async () => {
+  const t = cluster(2, { seed: 31 })
+  const [here, there] = t.meshes.map(member => new MeshCacheManager(member)) as [MeshCacheManager, MeshCacheManager]
+  await t.run('10s')
+  const entity = (name: string, ms: number) => () =>
+    t.sleep(ms).then(() => Object.assign(new (class User {})(), { name }))
+  void here.wrap('user', entity('old', 500))
+  await t.run(50)
+  await t.until(here.del('user'))
+  void there.wrap('user', entity('new', 50))
+  await t.run(10)
+  expect(await t.until(here.wrap('user', entity('new', 50)))).toMatchObject({ name: 'new' })
+})
