@@ -24,7 +24,7 @@ answer({
   },
   join: async () => {
     await startMember(member)
-    tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health() }))
+    tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health(), storedBytes: member.modules.store.bytes }))
     return member.health()
   },
   ready: options => member.ready(options),

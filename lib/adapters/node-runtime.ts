@@ -10,6 +10,7 @@ import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
 import { hasCallers } from '../base/async.ts'
 import { errorText } from '../base/errors.ts'
+import { printable } from '../base/printable.ts'
 import { TIMER_MS_MAX } from '../base/units.ts'
 import type { Cancel, Clock, Detach, Logger, Random } from '../ports/runtime.ts'
 
@@ -153,7 +154,7 @@ export function detachHere(): Detach {
  * output of a program.
  */
 export function nodeLog(): Logger {
-  return { debug: () => {}, info: () => {}, warn, error: warn }
+  return { debug: () => {}, info: () => {}, warn, error: (o, message) => warn(o, message, stackOf(o)) }
 }
 
 /** The logger of an application may throw or reject. That must not stop anything, so the line goes to `nodeLog`. */
@@ -178,9 +179,19 @@ export function safeLog(log: Logger): Logger {
 
 const WARNING_TYPE = 'CacheMeshWarning'
 
-function warn(o: object, message: string): void {
+function warn(o: object, message: string, detail?: string): void {
   const code = codeOf(o)
-  process.emitWarning(message, code === undefined ? { type: WARNING_TYPE } : { type: WARNING_TYPE, code })
+  process.emitWarning(message, { type: WARNING_TYPE, ...(code && { code }), ...(detail && { detail }) })
+}
+
+/** An error is a bug, so its report needs the stack. A thread sends that as a text. No line of it can pose as a warning. */
+function stackOf({ err }: { readonly err?: unknown }): string | undefined {
+  const stack = err instanceof Error ? err.stack : err
+  if (typeof stack !== 'string') return undefined
+  return stack
+    .split('\n')
+    .map(line => `  ${printable(line)}`)
+    .join('\n')
 }
 
 /** The stable code of a log line, or else that of the error in it. */

@@ -1,6 +1,8 @@
 /** Whether a process with a mesh is well, for the probes of an orchestrator and for people. */
 import type { Gauges } from '../observe/stats.ts'
 
+const DISK_LAG_MS_MAX = 5_000
+
 export interface Verdict {
   readonly ok: boolean
   /** Why not. Empty if `ok`. */
@@ -24,7 +26,14 @@ export interface Health {
 export interface HealthFacts
   extends Pick<
     Gauges,
-    'members' | 'refusedBy' | 'partitionsWithoutBackup' | 'viewUncertain' | 'storesPending' | 'records' | 'diskBytes'
+    | 'members'
+    | 'refusedBy'
+    | 'partitionsWithoutBackup'
+    | 'viewUncertain'
+    | 'storesPending'
+    | 'records'
+    | 'diskBytes'
+    | 'diskLagMs'
   > {
   readonly state: 'joining' | 'ready' | 'leaving' | 'left'
   /** Members that can hold keys, this one included. */
@@ -36,7 +45,7 @@ export interface HealthFacts
 
 export function healthOf(facts: HealthFacts): Health {
   const { state, members, dataMembers, minMembers, refusedBy, clockRefusal } = facts
-  const { viewUncertain, partitionsWithoutBackup, storesPending, records, diskBytes } = facts
+  const { viewUncertain, partitionsWithoutBackup, storesPending, records, diskBytes, diskLagMs } = facts
   return {
     live: verdict([[state === 'left', 'This member has left the mesh.']]),
     ready: verdict([
@@ -53,6 +62,10 @@ export function healthOf(facts: HealthFacts): Health {
       [
         dataMembers === 1 && records > 0 && diskBytes === 0,
         `No other member can hold its ${records} values, so they end with it.`
+      ],
+      [
+        dataMembers === 1 && diskLagMs > DISK_LAG_MS_MAX,
+        `Its disk lacks the changes of the last ${Math.round(diskLagMs / 1_000)} s.`
       ],
       [
         dataMembers > 1 && partitionsWithoutBackup > 0,

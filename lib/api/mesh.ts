@@ -29,7 +29,7 @@ export interface MeshEvents {
   view: readonly Member[]
   /** This member has joined. It comes before `createMesh` resolves. */
   ready: undefined
-  /** This member has got its first records, or has fetched some as a new primary. A planned leave causes none. */
+  /** This member has fetched records from others. */
   rebalanced: Rebalanced
   /** A warning, as in the log. */
   warning: { code: string; message: string }
@@ -156,8 +156,8 @@ export interface Mesh extends AsyncDisposable {
   ready(options?: ReadyOptions): Promise<void>
   /**
    * Leaves the mesh: tells the others, finishes calls and loads, and hands the keys over within `deadline`, by default
-   * '5s'. Then it closes, which takes up to 2.5 s more if a member or a discovery does not answer. Returns what others have
-   * taken over and what not. A second call joins the first.
+   * 5 to 25 s. Then it closes, which takes up to 2.5 s more if a member or a discovery does not answer. Returns what others
+   * have taken over and what not. A second call joins the first.
    *
    * @example await mesh.leave()
    */

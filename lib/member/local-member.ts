@@ -36,7 +36,9 @@ import type { Ports } from './build-context.ts'
 import { buildMember, type MakeFeature, type Modules } from './build-member.ts'
 import { countOf, SplitWarning } from './split-warning.ts'
 
-const LEAVE_DEADLINE = '5s'
+const LEAVE_MS_MIN = 5_000
+/** By default, Kubernetes kills a process after 30 s. */
+const LEAVE_MS_MAX = 25_000
 /** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
 const COPY_MS_MAX = 1_000
 /** The same for a member that comes back with its records. The others may have newer ones. */
@@ -189,15 +191,31 @@ export class LocalMember implements Mesh {
 
   async leave(options: { deadline?: Duration | undefined } = {}): Promise<Remaining> {
     checkNames(options, LEAVE, 'leave')
-    const deadlineMs = durationMs(options.deadline ?? LEAVE_DEADLINE, 'deadline', 'zero')
+    const deadlineMs = durationMs(options.deadline ?? this.#defaultDeadlineMs(), 'deadline', 'zero')
     this.#leaving ??= awaited(this.leaveWithin(Math.min(deadlineMs, TIMER_MS_MAX)))
     return this.#leaving
   }
 
+  /** Half of the deadline is for copies (PROTOCOL P5). */
+  #defaultDeadlineMs(): number {
+    const copyMs = Math.ceil((this.storedBytes / this.#settings.transferBytesPerSecond) * 1_000)
+    return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)
+  }
+
+  protected get storedBytes(): number {
+    return this.modules.store.bytes
+  }
+
   protected async leaveWithin(deadlineMs: number): Promise<Remaining> {
-    const remaining = await this.#handOver(deadlineMs)
+    const handedOver = await this.#handOver(deadlineMs)
+    const { records } = handedOver.remaining
+    if (records > 0)
+      this.warn(
+        'CACHEMESH_LEAVE_LATE',
+        `this member could not hand over ${records} records within ${Math.round(deadlineMs)} ms, and those without a backup are lost: raise the deadline of leave, or transferRate`
+      )
     await this.close()
-    return remaining
+    return handedOver
   }
 
   /** The gauges of a feature are 0 in a member without it. */

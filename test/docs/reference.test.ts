@@ -19,7 +19,7 @@ it('the guide lists the code of every warning', () => {
   const codes = sources.flatMap(file => [
     ...readFileSync(join(lib, file), 'utf8').matchAll(/(?:code: |shared,\s*|warn(?:\?\.)?\(\s*)'(CACHEMESH_\w+)'/g)
   ])
-  const guide = readFileSync(join(lib, 'docs/guides/observability.md'), 'utf8')
+  const guide = readFileSync(join(lib, 'docs/reference/warnings.md'), 'utf8')
   const listed = [...guide.matchAll(/^\| `(CACHEMESH_\w+)` \|/gm)].map(match => match[1])
   expect(listed.sort()).toEqual([...new Set(codes.map(match => match[1]))].sort())
 })

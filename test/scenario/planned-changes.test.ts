@@ -187,3 +187,16 @@ it.each(['500ms', '1500ms', '3500ms'] as const)(
     expect(await t.until(products(t, 2).getMany(KEYS))).toEqual(VALUES)
   }
 )
+
+it('a member that leaves takes the time that its values need', async () => {
+  const t = await filled(9802, '80kb')
+  await t.until(mesh(t, 0).leave())
+  expect(await t.until(products(t, 1).size())).toBe(KEYS.length)
+  expect(mesh(t, 0).memberStats().warnings).toEqual([])
+})
+
+it('a member that leaves warns if its deadline was too short', async () => {
+  const t = await filled(9803, '80kb')
+  await t.until(mesh(t, 0).leave({ deadline: '1s' }))
+  expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_LEAVE_LATE' }])
+})

@@ -53,6 +53,7 @@ export type ThreadAnswers = {
 
 export interface ThreadNews {
   readonly health?: Health
+  readonly storedBytes?: number
   readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
@@ -60,6 +61,7 @@ export class ThreadedMember extends LocalMember {
   readonly #thread: Thread<ThreadAnswers>
   /** Undefined until the thread has joined, and after it has left. */
   #threadHealth: Health | undefined
+  #threadBytes = 0
   #silentChecks = 0
   #isLeaving = false
 
@@ -98,14 +100,19 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, line }: ThreadNews): void {
+  hear({ health = this.#threadHealth, storedBytes = this.#threadBytes, line }: ThreadNews): void {
     this.#silentChecks = 0
     this.#threadHealth = health
+    this.#threadBytes = storedBytes
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
   }
 
   override get state(): Mesh['state'] {
     return this.#isLeaving && super.state === 'ready' ? 'leaving' : super.state
+  }
+
+  protected override get storedBytes(): number {
+    return this.#threadBytes
   }
 
   override health(): Health {

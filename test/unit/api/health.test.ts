@@ -3,7 +3,7 @@ import { type HealthFacts, healthOf } from '../../../lib/api/health.ts'
 
 const WELL: HealthFacts = {
   ...{ state: 'ready', members: 3, dataMembers: 3, minMembers: 2, refusedBy: 0, clockRefusal: undefined },
-  ...{ partitionsWithoutBackup: 0, viewUncertain: 0, storesPending: 0, records: 10, diskBytes: 0 }
+  ...{ partitionsWithoutBackup: 0, viewUncertain: 0, storesPending: 0, records: 10, diskBytes: 0, diskLagMs: 0 }
 }
 const OK = { ok: true, reasons: [] }
 
@@ -18,6 +18,7 @@ it.each([
   ['ready', { refusedBy: 2 }, 'refused by 2 members: another secret'],
   ['ready', { viewUncertain: 1 }, 'was away'],
   ['safeToStop', { partitionsWithoutBackup: 4 }, 'Some of its values'],
+  ['safeToStop', { dataMembers: 1, diskBytes: 1, diskLagMs: 9_000 }, 'changes of the last 9 s'],
   ['safeToStop', { storesPending: 2 }, '2 written values'],
   ['safeToStop', { dataMembers: 1 }, 'No other member can hold its 10 values']
 ] as const)('objects to %s with %j, and says why', (verdict, facts, reason) => {
