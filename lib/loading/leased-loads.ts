@@ -6,6 +6,7 @@
  * The load goes on when they give up, because callers of other members may wait at the primary (PROTOCOL F5).
  */
 import { pause, within } from '../base/async.ts'
+import { BusyMap } from '../base/busy-map.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import { roughBytes } from '../rpc/frame.ts'
@@ -14,7 +15,7 @@ import { BULK_FROM_BYTES } from '../rpc/outbox.ts'
 import type { Context } from '../topology/context.ts'
 import { emitFill } from './load-results.ts'
 import type { Loads } from './loads.ts'
-import type { Origin, OriginRun } from './origin.ts'
+import type { Origin, OriginRun, Running } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
 
 /** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
@@ -43,24 +44,26 @@ export interface LeasedResult {
 
 export class LeasedLoads {
   readonly #deps: LeasedLoadsDeps
-  #running = 0
+  /** By the name of their lease. */
+  readonly #running = new BusyMap<string, Running>()
 
   constructor(deps: LeasedLoadsDeps) {
     this.#deps = deps
+    deps.loads.leaseAwaited.on(lease => this.#running.get(nameOf(lease))?.promote())
   }
 
   /** Loads that wait at the gate or run. */
   get size(): number {
-    return this.#running
+    return this.#running.size
   }
 
   /** With `waitsForPrimary`, it resolves when the primary has answered the result, or has failed to. */
   begin({ primary, lease, instanceId }: Lease, run: OriginRun, waitsForPrimary: boolean): Promise<LeasedResult> {
     const { origin, clock, cacheEvents } = this.#deps
-    const { done } = origin.begin(run)
-    this.#running++
-    return done.then(async result => {
-      this.#running--
+    const [name, running] = [nameOf({ lease, instanceId }), origin.begin(run)]
+    this.#running.set(name, running)
+    return running.done.then(async result => {
+      this.#running.delete(name)
       const { code, bytes, failure, ttlMs, negative, keep, backups } = result
       const target = { namespace: run.definition.namespace, key: run.encodedKey, lease, instanceId }
       const kept = { ttlMs, negative, keep, backups }
@@ -107,4 +110,8 @@ export class LeasedLoads {
       await pause(clock, AGAIN_MS)
     }
   }
+}
+
+function nameOf({ instanceId, lease }: Omit<Lease, 'primary'>): string {
+  return `${instanceId} ${lease}`
 }

@@ -13,6 +13,7 @@
  * `load-results.ts` stores the result and answers the waiters.
  */
 
+import { Signal } from '../base/signal.ts'
 import { decodeKey } from '../codec/keys.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -44,11 +45,13 @@ interface LocalLoadRequest {
 
 export interface LoadsDeps
   extends LoadResultsDeps,
-    Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'catalog'> {
+    Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
   readonly origin: Origin
 }
 
 export class Loads {
+  /** A caller waits for a load that this member runs in the background, under this lease. */
+  readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadsDeps
   readonly #results: LoadResults
   /** Begins a new read of a key. */
@@ -61,6 +64,7 @@ export class Loads {
     // The result is accepted even if the key has moved, because callers may still wait here for it.
     deps.server.answer('finishLoad', (peer, request) => this.leasedLoadDone(peer, request))
     deps.links.listen(['releaseLease'], (peer, notice) => this.leaseReleased(peer, notice))
+    deps.links.listen(['leaseAwaited'], (_, notice) => this.leaseAwaited.emit(notice))
   }
 
   /** Waits for the load of a key, and begins one if none runs. The returned function ends the wait. */
@@ -293,7 +297,16 @@ export class Loads {
     // The load may wait at the gate for as long as it may run.
     const loadMs = 2 * (catalog.definition(namespace)?.loadTimeoutMs ?? LOAD_MS_MAX)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
+    load.promote = reason === 'miss' ? doNothing : () => this.#tellAwaited(holder, load.stamp)
     return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
+  }
+
+  /** Each caller causes a notice, because the first one may overtake a lease that comes with a large value. */
+  #tellAwaited(holder: PeerId, lease: number): void {
+    const { self, instanceId, outbox } = this.#deps
+    const notice = { type: 'leaseAwaited', lease, instanceId } as const
+    if (holder === self) this.leaseAwaited.emit(notice)
+    else outbox.post(holder, 0, notice)
   }
 
   #leaseEnded(load: PendingLoad): void {

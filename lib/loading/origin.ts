@@ -44,7 +44,7 @@ export interface OriginRun extends LoadRun {
 }
 
 /** A load that waits at the gate or runs. */
-interface Running {
+export interface Running {
   /** Never rejects. */
   readonly done: Promise<LoadResult>
   /** No caller waits for the load any more. */

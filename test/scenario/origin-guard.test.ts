@@ -383,3 +383,19 @@ it('a member with few loads gets permits, although the questions of others fill 
   }
   expect(await t.until(Promise.all(rare))).toContain('row')
 })
+
+it.each([0, 1])('a caller of getOrSet waits for no other refresh than that of its key (primary %i)', async primary => {
+  const t = await withProducts(2, 9801, { loadConcurrency: 2, staleWhileRevalidate: '2s' })
+  const keys = keysOf(t, primary, 80)
+  const read = (key: string) => products(t, 0).getOrSet(key, () => t.sleep('200ms').then(() => 'new'))
+  await t.until(
+    products(t, 0).setMany(
+      keys.map(key => [key, 'old']),
+      { ttl: '1s' }
+    )
+  )
+  await t.run('1100ms')
+  await t.until(Promise.all(keys.map(read)))
+  await t.run('2100ms')
+  expect(await t.until(read(keys.at(-1) as string), '1s')).toBe('new')
+})
