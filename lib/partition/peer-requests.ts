@@ -7,6 +7,7 @@ import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
+import type { FullBackups } from './full-backups.ts'
 import { completed } from './grown-records.ts'
 import { isRelease, type Receipt, withPartition } from './state/entries.ts'
 import { isSameEpoch } from './state/history.ts'
@@ -19,6 +20,7 @@ const PAGE_BYTES_MAX = 512 * 1024
 
 export interface PeerRequestsDeps extends Pick<Context, 'server' | 'stats' | 'topology'> {
   readonly store: Store
+  readonly fullBackups: FullBackups
   readonly writeLog: WriteLog
   readonly tombstoneNews: TombstoneNews
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
@@ -46,6 +48,7 @@ export class PeerRequests {
       return {
         type: 'followed',
         receipts: parts.map(part => this.#follow(peer, part)),
+        partitionBytesIfFull: deps.fullBackups.partitionBytesIfFull,
         lastEpoch: this.#deps.takeovers.lastEpochStamp,
         tombstones: this.#deps.tombstoneNews.answerTo(peer)
       }

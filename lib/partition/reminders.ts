@@ -15,8 +15,11 @@ import type { TombstoneNews } from './tombstone-news.ts'
 
 /** So many members hear of new range tombstones in one tick. */
 const TOLD_PER_TICK_MAX = 16
+/** In a deploy, a full member may lack room for some seconds. */
+const NO_ROOM_WARN_MS = 60_000
+const NO_ROOM_QUIET_MS = 3_600_000
 
-export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology'> {
+export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
   readonly store: Store
   readonly streams: FollowerStreams
   readonly tombstoneNews: TombstoneNews
@@ -28,6 +31,8 @@ export class Reminders {
   /** The bytes of each partition that was given up, until there is room for them again. */
   readonly #bytesGivenUp = new Map<number, number>()
   #ticks = 0
+  /** The last time at which this member had room for all of its copies. */
+  #hadRoomMs = 0
 
   constructor(deps: RemindersDeps) {
     this.#deps = deps
@@ -40,6 +45,7 @@ export class Reminders {
   tick(): void {
     this.#tellOfSurplus()
     this.#tellOfRoom()
+    this.#warnOfNoRoom()
     this.#tellOfTombstones(this.#nextInTurn())
   }
 
@@ -98,6 +104,17 @@ export class Reminders {
       fitting.push(number)
     }
     this.#tellPrimaries('roomAgain', fitting)
+  }
+
+  #warnOfNoRoom(): void {
+    const { clock, throttledLog } = this.#deps
+    const { size } = this.#bytesGivenUp
+    if (size === 0) this.#hadRoomMs = clock.monotonic()
+    else if (clock.monotonic() - this.#hadRoomMs > NO_ROOM_WARN_MS)
+      throttledLog.warn(
+        { err: 'no room', type: 'copies', code: 'CACHEMESH_NO_ROOM', quietMs: NO_ROOM_QUIET_MS },
+        `this member has no room for the copies of ${size} partitions, so their values lack a backup: raise its memory, or give each host the same number of processes`
+      )
   }
 
   #tellPrimaries(type: 'surplus' | 'roomAgain', numbers: readonly number[]): void {

@@ -81,14 +81,14 @@ export class Store {
   readonly #evictor: Evictor
   readonly #tombstones: RangeTombstones
   readonly #sweep: Sweep
-  readonly #bytesMax: number
+  readonly bytesMax: number
   // Parts of the index, for direct access by reads.
   readonly #records: RecordIndex['records']
   readonly #rows: RecordIndex['records']['rows']
   readonly #usages: RecordIndex['usages']
 
   constructor({ bytesMax, stats, random, tombstoneTtlMs = TOMBSTONE_TTL_MS }: StoreOptions) {
-    this.#bytesMax = bytesMax
+    this.bytesMax = bytesMax
     this.tombstoneTtlMs = tombstoneTtlMs
     this.#index = new RecordIndex(random)
     this.#evictor = new Evictor({ index: this.#index, bytesMax, stats, tombstoneTtlMs })
@@ -167,6 +167,12 @@ export class Store {
     usage.isDeclared = true
     usage.bytesMax = bytesMax
     this.#evictor.enforceLimit(usage)
+    this.#finish()
+  }
+
+  /** See `Evictor.evictOwn`. */
+  evictOwn(bytes: number): void {
+    this.#evictor.evictOwn(bytes)
     this.#finish()
   }
 
@@ -459,7 +465,7 @@ export class Store {
 
   /** A large value counts like many small ones. So a lap ends before an eighth of the memory is written. */
   #rowsToSweepFor({ bytes }: StoredRecord): number {
-    const weight = Math.max(1, Math.ceil((this.#rows.end * bytes.length) / this.#bytesMax))
+    const weight = Math.max(1, Math.ceil((this.#rows.end * bytes.length) / this.bytesMax))
     return Math.min(ROWS_SWEPT_PER_PUT * weight, ROWS_SWEPT_PER_EXPIRE)
   }
 
@@ -470,7 +476,7 @@ export class Store {
   }
 
   #recordBytesMax(usage: CacheUsage | undefined): number {
-    return Math.min(this.#bytesMax, usage?.bytesMax ?? this.#bytesMax)
+    return Math.min(this.bytesMax, usage?.bytesMax ?? this.bytesMax)
   }
 
   /** Looks at this record, and at all that follow it in its log. Returns the number of the dropped ones. */

@@ -3,7 +3,9 @@
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
-import { formed, keysOf, mesh, products, times } from './story.ts'
+import type { MeshOptions } from '../../lib/index.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { formed, keysOf, mesh, products, times, withProducts } from './story.ts'
 
 it.each([1, 2, 3])(
   'members with a full cache may be stopped 20 s after the last write (seed %i)',
@@ -117,4 +119,44 @@ it('a backup that stays full gets these partitions too, in place of its own valu
   t.crash(1)
   await t.run('1s')
   expect(await t.until(mesh(t, 0).cache('carts').hasMany(carts))).not.toContain(false)
+})
+
+const SESSIONS = times(300, i => [`session-${i}`, i] as const)
+
+/** Each member has 1 MB by default, and the pages would need several times as much. */
+async function overfilled(
+  size: number,
+  backups: number,
+  options: (index: number) => Partial<MeshOptions>
+): Promise<Cluster> {
+  const t = await withProducts(size, 1, { backups }, { options: index => ({ memory: '1mb', ...options(index) }) })
+  await t.until(mesh(t, 0).cache('sessions', { ttl: '1h' }).setMany(SESSIONS))
+  for (let from = 0; from < 3_000; from += 10) {
+    await t.until(products(t, 0).setMany(times(10, i => [`page-${from + i}`, 'x'.repeat(2_000)])))
+    await t.run(20)
+  }
+  return t
+}
+
+it.each([
+  { what: 'three members on two hosts', size: 3, backups: 1, options: (i: number) => ({ host: `host-${i % 2}` }) },
+  {
+    what: 'a member with a little less memory',
+    size: 2,
+    backups: 1,
+    options: (i: number) => ({ memory: 9e5 + i * 1e5 })
+  },
+  { what: 'three backups', size: 4, backups: 3, options: () => ({}) }
+])('a full cache costs the sessions no backup, with $what', async ({ size, backups, options }) => {
+  const t = await overfilled(size, backups, options)
+  const records = t.meshes.reduce((sum, member) => sum + member.cache('sessions', { ttl: '1h' }).stats().records, 0)
+  expect(records).toBe(2 * SESSIONS.length)
+  expect(await t.until(products(t, 0).size())).toBeGreaterThan(350)
+})
+
+it('a member with far too little memory warns, and does not empty the other one', async () => {
+  const t = await overfilled(2, 1, index => (index === 1 ? { memory: '256kb' } : {}))
+  await t.run('70s')
+  expect(mesh(t, 0).stats().memoryBytes).toBeGreaterThan(900_000)
+  expect(mesh(t, 1).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_NO_ROOM' }])
 })

@@ -9,6 +9,7 @@
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
  * - `--departures` plays a deploy, or one departure and one short fault, in which no call may fail (`departures.ts`).
+ * - `--full` plays a cache that fills the memory, beside sessions that must stay (`full.ts`).
  *
  * A failure prints the command that replays it. `all traces` is one hash of everything that happened. It is the same on
  * every machine, in every Node, and for any number of jobs.
@@ -19,6 +20,7 @@ import { once } from 'node:events'
 import { commandLine, refuse } from '../command-line.ts'
 import { type DepartureKnobs, runDepartures } from './departures.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
+import { type FullKnobs, runFull } from './full.ts'
 import type { Knobs } from './knobs.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
@@ -33,7 +35,8 @@ const HISTORIES = {
   deploys: runDeploys,
   splits: runSplits,
   stalls: runStalls,
-  departures: runDepartures
+  departures: runDepartures,
+  full: runFull
 }
 const KINDS = Object.keys(HISTORIES) as (keyof typeof HISTORIES)[]
 const CHOICES = `[--knobs '{}'] [${KINDS.map(kind => `--${kind}`).join(' | ')}]`
@@ -46,7 +49,9 @@ interface Outcome {
   readonly failures: readonly string[]
 }
 
-type AnyKnobs = Partial<Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs>
+type AnyKnobs = Partial<
+  Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs & FullKnobs
+>
 
 type Judge = (seed: number) => Promise<Outcome>
 
@@ -162,7 +167,8 @@ const args = commandLine(
     deploys: { type: 'boolean', default: false },
     splits: { type: 'boolean', default: false },
     stalls: { type: 'boolean', default: false },
-    departures: { type: 'boolean', default: false }
+    departures: { type: 'boolean', default: false },
+    full: { type: 'boolean', default: false }
   },
   USAGE
 )
