@@ -24,7 +24,7 @@ const NO_VALUE = { type: 'regionValue', value: undefined } as const
 type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs' | 'versions'> {
-  readonly store: Pick<Store, 'namesIn' | 'stampOf' | 'isUntold' | 'lastPosition'>
+  readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   /** Whether this region has heard of all changes in the others, except for one of them. */
@@ -114,8 +114,9 @@ export class Gateway {
   }
 
   #changePart(region: string, part: Part): Promise<boolean> {
-    const { store, partitions, changes: foreign } = this.#deps
+    const { store, partitions, changes: foreign, meshClock } = this.#deps
     const { partition, changes } = part
+    const unknown = { stamp: meshClock.stamp(), value: undefined }
     let backups = 0
     let isHeld = true
     const make = (change: ForeignChange): void => {
@@ -123,9 +124,7 @@ export class Gateway {
       isHeld &&= needed !== undefined
       backups = Math.max(backups, needed ?? 0)
     }
-    // The tombstone covers only the record that is here. A newer value may come with a later part.
-    for (const { namespace, key } of this.#doubtfulIn(part))
-      make({ namespace, key, stamp: store.stampOf(namespace, key) + 1, value: undefined })
+    for (const { namespace, key } of this.#doubtfulIn(part)) make({ ...unknown, namespace, key })
     for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
     foreign.accepted(partition, region)

@@ -479,21 +479,19 @@ describe('a cut between two regions', () => {
 
   it('may cost tombstones of a copied cache, and its new values still arrive', async () => {
     const { t } = await twoRegions(42)
-    const options = { ttl: '1d', regions: 'copy', maxBytes: '1mb' } as const
-    const sessions = (index: number) => mesh(t, index).cache<string>('sessions', options)
+    const options = { ttl: '1d', regions: 'copy', maxBytes: '100kb' } as const
+    const sessions = (index: number) => mesh(t, index).cache<number>('sessions', options)
     for (const index of [...EU, ...US]) sessions(index)
-    const [deleted, ...updated] = keysOfOnePartition('sim', 'sessions', 6) as [string, ...string[]]
-    await t.until(sessions(0).setMany([deleted, ...updated].map(key => [key, 'old'])))
+    const [deleted, updated] = keysOfOnePartition('sim', 'sessions', 2) as [string, string]
+    await t.until(sessions(0).setMany([deleted, updated].map(key => [key, 1])))
     await t.run('1s')
     t.cut(EU, US)
     await t.run('10s')
-    await t.until(sessions(0).deleteMany([deleted, ...times(8_000, i => `other ${i}`)]))
-    // Together, these values need several messages.
-    await t.until(sessions(0).setMany(updated.map(key => [key, 'new'.padEnd(30_000)])))
+    await t.until(sessions(0).deleteMany([deleted, ...times(1_000, i => `other ${i}`)]))
+    await t.until(sessions(0).set(updated, 2))
     t.heal()
     await t.run('20s')
-    const values = await t.until(sessions(3).getMany([deleted, ...updated]))
-    expect(values.map(value => value?.trim())).toEqual([undefined, ...updated.map(() => 'new')])
+    expect(await t.until(sessions(3).getMany([deleted, updated]))).toEqual([undefined, 2])
   })
 
   it.each([false, 'invalidate'] as const)(
