@@ -8,7 +8,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
-import { hasCallers } from '../base/async.ts'
+import { hasCallers, isPromise } from '../base/async.ts'
 import { errorText } from '../base/errors.ts'
 import { printable } from '../base/printable.ts'
 import { TIMER_MS_MAX } from '../base/units.ts'
@@ -169,7 +169,7 @@ export function safeLog(log: Logger): Logger {
     }
     try {
       const result: unknown = log[level](o, message)
-      if (result !== undefined) Promise.resolve(result).catch(failed)
+      if (isPromise(result)) result.catch(failed)
     } catch (error) {
       failed(error)
     }

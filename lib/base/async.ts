@@ -32,6 +32,11 @@ export function disregard(value: unknown): void {
   if (value instanceof Promise) value.catch(() => {})
 }
 
+/** Also true for a promise of another realm. False for a query builder, whose `then` would run its query. */
+export function isPromise(value: unknown): value is Promise<unknown> {
+  return (value as Promise<unknown> | null | undefined)?.[Symbol.toStringTag] === 'Promise'
+}
+
 /** Asks every few milliseconds, until it is so or the time of the monotonic clock is `untilMs`. */
 export async function waitUntil(clock: Timers, untilMs: number, isSo: () => boolean): Promise<void> {
   while (!isSo() && clock.monotonic() < untilMs)

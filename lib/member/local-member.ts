@@ -212,7 +212,7 @@ export class LocalMember implements Mesh {
     if (records > 0)
       this.warn(
         'CACHEMESH_LEAVE_LATE',
-        `this member could not hand over ${records} records within ${Math.round(deadlineMs)} ms, and those without a backup are lost: raise the deadline of leave, or transferRate`
+        `this member could not hand over ${records} records within ${Math.round(deadlineMs)} ms, and those without a backup are lost: if the others can be reached, raise the deadline of leave, or transferRate`
       )
     await this.close()
     return handedOver

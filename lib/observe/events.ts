@@ -2,6 +2,7 @@
  * Delivers the events of a member to the application. There is no `error` event. If a listener throws, the error is
  * logged and the other listeners go on. So a listener can neither end the process nor block the mesh.
  */
+import { isPromise } from '../base/async.ts'
 import { errorText } from '../base/errors.ts'
 import type { ThrottledLog } from './log.ts'
 
@@ -48,7 +49,7 @@ export function guarded<T>(log: Log, event: string, listener: (value: T) => unkn
     try {
       const result = listener(value)
       // The listener may be async. A rejection that nobody handles would end the process.
-      if (typeof result === 'object') Promise.resolve(result).catch(report)
+      if (isPromise(result)) result.catch(report)
     } catch (error) {
       report(error)
     }

@@ -66,6 +66,7 @@ export class FollowerStreams {
   /** The table has changed. All members have much to do now, and reads should find their new primary first. */
   rest(): void {
     this.#copyFromMs = this.#deps.clock.monotonic() + REST_MS
+    this.#deps.fullBackups.tableChanged()
   }
 
   /** See `FollowerStream.isLate`. A member without a stream gets nothing, so it is late too. */

@@ -5,65 +5,79 @@
  * In the end it must give up whole partitions, with the copies of all caches. That needs little: three processes on two
  * hosts, or two processes of which one holds a few more bytes.
  *
- *   a batch of writes ─▶ the backup answers that it is nearly full of copies ─▶ the primary evicts more than it has sent
+ *   a batch ─▶ the backup answers that it is nearly full of copies ─▶ the primary evicts more than it has sent
  *
- * So the primaries shrink only while they get writes, and only until their copies fit.
+ * So the primaries shrink only until their copies fit.
  */
-import { PARTITIONS } from '../placement/hash.ts'
-import type { PartitionTable } from '../placement/partition-table.ts'
+import type { PeerId } from '../ports/transport.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 
 /** A backup is full if further copies may take less than this part of its memory. */
 const ROOM_SHARE_MIN = 1 / 32
-/** A primary helps only if it can keep own values in this part of its memory. Usually they take half of it. */
-const KEPT_SHARE_MIN = 0.3
+/** While a member restarts, its neighbour is full only for some seconds. That must not cost the values of others. */
+const SETTLED_MS = 30_000
+/** A primary helps only if it can still use this part of its memory. A backup that is far too small must not empty it. */
+const KEPT_SHARE_MIN = 0.45
+/** If the backup would be filled only so far by primaries like this one, the other primaries must make the room. */
+const FAIR_FILL = 0.8
 /** Other backups have some of the evicted values. So the primary evicts so many times more than it has sent. */
 const EXTRA_FACTOR = 3
 /** This keeps the turn short. */
 const EXTRA_BYTES_MAX = 256 * 1024
 
-export interface FullBackupsDeps extends Pick<Context, 'self' | 'topology'> {
-  readonly store: Pick<Store, 'bytesMax' | 'copyRoom' | 'evictOwn'>
-}
-
-/** The partitions that a member is primary of, and first backup of. */
-interface Counts {
-  readonly table: PartitionTable
-  readonly own: number
-  readonly copied: number
+export interface FullBackupsDeps extends Pick<Context, 'self' | 'clock' | 'topology' | 'versions'> {
+  readonly store: Pick<Store, 'bytesMax' | 'copyRoom' | 'namespaces' | 'ownBytesOf' | 'evictOwn'>
 }
 
 export class FullBackups {
   readonly #deps: FullBackupsDeps
-  #counts: Counts | undefined
+  #settledAtMs = 0
 
   constructor(deps: FullBackupsDeps) {
     this.#deps = deps
   }
 
-  /** The memory of this member for each of its partitions. 0 if it has room, or has no partitions yet. */
-  get partitionBytesIfFull(): number {
+  /** The memory limit of this member, or 0 if it has room for copies. */
+  get memoryIfFull(): number {
     const { bytesMax, copyRoom } = this.#deps.store
-    if (copyRoom >= bytesMax * ROOM_SHARE_MIN) return 0
-    const { own, copied } = this.#count()
-    return own === 0 ? 0 : Math.ceil(bytesMax / (own + copied))
+    return copyRoom < bytesMax * ROOM_SHARE_MIN ? bytesMax : 0
   }
 
-  /** A full backup has got writes. One that is far too small must not empty the other members. */
-  makeRoom(partitionBytes: number, sentBytes: number): void {
-    const { store } = this.#deps
-    if (partitionBytes * this.#count().own < store.bytesMax * KEPT_SHARE_MIN) return
-    store.evictOwn(sentBytes + Math.min(sentBytes * EXTRA_FACTOR, EXTRA_BYTES_MAX))
+  tableChanged(): void {
+    this.#settledAtMs = this.#deps.clock.monotonic() + SETTLED_MS
   }
 
-  #count(): Counts {
-    const { topology, self } = this.#deps
+  /** A full backup has got a batch. The cache that takes most of its memory makes room. */
+  makeRoom(backup: PeerId, memoryBytes: number, sentBytes: number): void {
+    const { store, clock, self } = this.#deps
+    if (clock.monotonic() < this.#settledAtMs) return
+    const needs = this.#needsOf(backup)
+    const fill = sumOf(needs) / memoryBytes
+    const ownFill = sumOf(this.#needsOf(self)) / store.bytesMax
+    if (fill < FAIR_FILL || ownFill / fill < KEPT_SHARE_MIN) return
+    const largest = needs.reduce((one, other) => (other.bytes > one.bytes ? other : one))
+    store.evictOwn(largest.namespace, sentBytes + Math.min(sentBytes * EXTRA_FACTOR, EXTRA_BYTES_MAX))
+  }
+
+  /** The bytes that a member needs for each cache with backups, if all partitions are as large as those of this primary. */
+  #needsOf(member: PeerId): Need[] {
+    const { store, topology, versions, self } = this.#deps
     const table = topology.table()
-    if (this.#counts?.table === table) return this.#counts
-    let copied = 0
-    for (let partition = 0; partition < PARTITIONS; partition++) if (table.replicaAt(partition, 1) === self) copied++
-    this.#counts = { table, own: table.partitionsOf(self).length, copied }
-    return this.#counts
+    const ownPartitions = table.countUpTo(self, 0)
+    return store.namespaces().map(namespace => {
+      const backups = versions.declared(namespace)?.backups ?? 1
+      const factor = backups > 0 && ownPartitions > 0 ? table.countUpTo(member, backups) / ownPartitions : 0
+      return { namespace, bytes: store.ownBytesOf(namespace) * factor }
+    })
   }
+}
+
+interface Need {
+  readonly namespace: string
+  readonly bytes: number
+}
+
+function sumOf(needs: readonly Need[]): number {
+  return needs.reduce((sum, { bytes }) => sum + bytes, 0)
 }

@@ -48,7 +48,7 @@ export class PeerRequests {
       return {
         type: 'followed',
         receipts: parts.map(part => this.#follow(peer, part)),
-        partitionBytesIfFull: deps.fullBackups.partitionBytesIfFull,
+        memoryIfFull: deps.fullBackups.memoryIfFull,
         lastEpoch: this.#deps.takeovers.lastEpochStamp,
         tombstones: this.#deps.tombstoneNews.answerTo(peer)
       }

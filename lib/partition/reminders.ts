@@ -15,8 +15,8 @@ import type { TombstoneNews } from './tombstone-news.ts'
 
 /** So many members hear of new range tombstones in one tick. */
 const TOLD_PER_TICK_MAX = 16
-/** In a deploy, a full member may lack room for some seconds. */
-const NO_ROOM_WARN_MS = 60_000
+/** In a deploy, a full member may lack room for about a minute (`full-backups.ts`). */
+const NO_ROOM_WARN_MS = 120_000
 const NO_ROOM_QUIET_MS = 3_600_000
 
 export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {

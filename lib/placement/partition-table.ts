@@ -47,6 +47,8 @@ export class PartitionTable {
   readonly #rows: Uint16Array
   readonly #indexOf: ReadonlyMap<string, number>
   readonly #replicaIds = new Array<readonly string[] | undefined>(PARTITIONS)
+  /** The results of `countUpTo`, by member and rank. */
+  readonly #counts = new Map<number, number>()
 
   /** Use `buildTable` instead. `rows` has `ranks` member indices for each partition. */
   constructor(members: readonly Placed[], ranks: number, rows: Uint16Array) {
@@ -107,6 +109,17 @@ export class PartitionTable {
     for (let partition = 0, at = 0; at < rows.length; partition++, at += ranks)
       if (rows[at] === index) partitions.push(partition)
     return partitions
+  }
+
+  /** The number of partitions in which the member is the primary, or a backup up to this rank. */
+  countUpTo(id: string, rankMax: number): number {
+    const index = this.#indexOf.get(id)
+    if (index === undefined) return 0
+    const key = index * this.ranks + Math.min(rankMax, this.ranks - 1)
+    const isCounted = (member: number, at: number): boolean => member === index && at % this.ranks <= rankMax
+    const count = this.#counts.get(key) ?? this.#rows.filter(isCounted).length
+    this.#counts.set(key, count)
+    return count
   }
 
   /**

@@ -202,8 +202,8 @@ export const REPLICA_LAYOUTS = {
   /** An answer for each part. */
   followed: {
     receipts: listOf(oneOf('held', 'refused', 'behind', 'room'), PARTITIONS_MAX, 'receipts'),
-    /** If the follower is nearly full of copies: its memory for each of its partitions (PROTOCOL P7). Otherwise 0. */
-    partitionBytesIfFull: real,
+    /** If the follower is nearly full of copies: its memory limit (PROTOCOL P7). Otherwise 0. */
+    memoryIfFull: real,
     lastEpoch: real,
     tombstones: listOf(tombstone, TOMBSTONES_MAX, 'tombstones')
   },

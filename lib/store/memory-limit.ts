@@ -38,8 +38,6 @@ import type { RecordKey } from './scan.ts'
 const TOMBSTONE_SHARE_MAX = 1 / 8
 /** When own values are no more than this part of all values, copies are evicted instead. */
 const OWN_SHARE_MIN = 1 / 4
-/** Own values in this part of the memory never make room for another member. */
-const KEPT_SHARE_MIN = 1 / 5
 /** A member asks for dropped copies until they take this part. It drops them only at 75 %, so they stay. */
 const ASKED_COPY_SHARE_MAX = 0.7
 /** With `hasHeadroom`, the records may exceed the limit by this part. */
@@ -164,15 +162,9 @@ export class Evictor {
     }
   }
 
-  /** Evicts own values of so many bytes, because their copies lack room in another member. */
-  evictOwn(bytes: number): void {
-    const keptBytes = Math.max(this.#ownBytes - bytes, this.#bytesMax * KEPT_SHARE_MIN)
-    while (this.#ownBytes > keptBytes) this.#evictFrom(this.#mostValues.get())
-  }
-
-  get #ownBytes(): number {
-    const { bytes, tombstoneBytes, copyBytes } = this.#index
-    return bytes - tombstoneBytes - copyBytes
+  evictOwn(usage: CacheUsage, bytes: number): void {
+    const keptBytes = Math.max(0, usage.valueBytes - bytes)
+    while (usage.valueBytes > keptBytes) this.#evictFrom(usage)
   }
 
   /** A record counts as evicted if one with fewer backups replaces it. Otherwise the other backups would keep the value. */
@@ -244,8 +236,8 @@ export class Evictor {
   }
 
   #freeAny(sparedPartition: number | undefined): boolean {
-    const { copyBytes, usages } = this.#index
-    if (copyBytes > 0 && isOwnShareLow(this.#ownBytes, copyBytes))
+    const { bytes, tombstoneBytes, copyBytes, usages } = this.#index
+    if (copyBytes > 0 && isOwnShareLow(bytes - tombstoneBytes - copyBytes, copyBytes))
       return this.#evictPartition(
         usages.largestBy(one => one.copyBytes),
         sparedPartition

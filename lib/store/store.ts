@@ -170,9 +170,15 @@ export class Store {
     this.#finish()
   }
 
-  /** See `Evictor.evictOwn`. */
-  evictOwn(bytes: number): void {
-    this.#evictor.evictOwn(bytes)
+  /** The bytes of the values of a cache that this member is primary of. */
+  ownBytesOf(namespace: string): number {
+    return this.#usages.get(namespace)?.valueBytes ?? 0
+  }
+
+  /** Evicts so many of these bytes, because their copies lack room in another member. */
+  evictOwn(namespace: string, bytes: number): void {
+    const usage = this.#usages.get(namespace)
+    if (usage !== undefined) this.#evictor.evictOwn(usage, bytes)
     this.#finish()
   }
 

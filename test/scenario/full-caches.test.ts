@@ -130,6 +130,7 @@ async function overfilled(
   options: (index: number) => Partial<MeshOptions>
 ): Promise<Cluster> {
   const t = await withProducts(size, 1, { backups }, { options: index => ({ memory: '1mb', ...options(index) }) })
+  await t.run('30s')
   await t.until(mesh(t, 0).cache('sessions', { ttl: '1h' }).setMany(SESSIONS))
   for (let from = 0; from < 3_000; from += 10) {
     await t.until(products(t, 0).setMany(times(10, i => [`page-${from + i}`, 'x'.repeat(2_000)])))
@@ -156,7 +157,24 @@ it.each([
 
 it('a member with far too little memory warns, and does not empty the other one', async () => {
   const t = await overfilled(2, 1, index => (index === 1 ? { memory: '256kb' } : {}))
-  await t.run('70s')
+  await t.world.run(130_000)
   expect(mesh(t, 0).stats().memoryBytes).toBeGreaterThan(900_000)
   expect(mesh(t, 1).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_NO_ROOM' }])
+})
+
+it('primaries evict for the last member of a host only if its neighbour stays away', async () => {
+  const t = await overfilled(4, 1, index => ({ host: `host-${index % 2}` }))
+  const sessionsIn = (index: number): number => mesh(t, index).cache('sessions', { ttl: '1h' }).stats().records
+  const writeFor = async (seconds: number): Promise<void> => {
+    for (let i = 0; i < seconds * 10; i++) {
+      await t.until(products(t, 0).set(`hot-${i % 20}`, 'x'.repeat(2_000)))
+      await t.run(100)
+    }
+  }
+  await t.until(mesh(t, 3).leave())
+  await writeFor(20)
+  expect(mesh(t, 0).stats().memoryBytes).toBeGreaterThan(500_000)
+  expect(sessionsIn(1)).toBeLessThan(SESSIONS.length)
+  await writeFor(40)
+  expect(sessionsIn(1)).toBe(SESSIONS.length)
 })

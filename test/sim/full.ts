@@ -22,7 +22,9 @@ const SESSIONS = times(400, i => `session-${i}`)
 const MEMORY_BYTES = 4_000_000
 const MEMBERS_MAX = 8
 const CALLS_EVERY_MS = 100
-const SETTLED_MS = 10_000
+/** Primaries make room for a full backup only 30 s after a change of the members. */
+const SETTLED_MS = 30_000
+const CALLS_AFTER_MS = 5_000
 
 export interface FullKnobs {
   readonly members: number
@@ -94,7 +96,9 @@ class FullHistory implements History {
       await this.#judge(`before '${event}'`)
       this.#t.world.note(`event ${event}`)
       await this.#events[event](this.#pick(this.#serving.slice(1)))
-      await this.#callFor(SETTLED_MS)
+      await this.#callFor(CALLS_AFTER_MS)
+      await this.#t.run(SETTLED_MS)
+      await this.#callFor(CALLS_AFTER_MS)
       await this.#judge(`after '${event}'`)
     }
   }

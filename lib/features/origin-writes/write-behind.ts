@@ -8,8 +8,8 @@
  * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
  * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
  *
- * A load would bring back the old value of the origin. So it waits until the write is stored, and that write goes
- * before all others. When a partition moves, its waiting writes are stored at once. The new primary knows of them
+ * A load would bring back the old value of the origin. So it waits until the write is stored, and that write skips
+ * the queue. When a partition moves, its waiting writes are stored at once. The new primary knows of them
  * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
  * After a stall, another primary may have stored a later write. So this member first hears the others.
@@ -62,6 +62,7 @@ class QueuedWrite {
   /** The versions of the last call of `store`, and of the last successful one. */
   triedStamp = 0
   storedStamp = 0
+  #hasSkippedPause = false
   disarm: Cancel = () => {}
   call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
@@ -72,6 +73,14 @@ class QueuedWrite {
     this.write = write
     this.queuedAtMs = queuedAtMs
   }
+
+  /** The origin may have refused only the value before. So a new one may end a pause, but only once: it may be down. */
+  skipsPause(): boolean {
+    const isPaused = this.state === 'waiting' && this.failures > 0
+    if (!isPaused || this.#hasSkippedPause || this.write.stamp === this.triedStamp) return false
+    this.#hasSkippedPause = true
+    return true
+  }
 }
 
 /** The queued writes of one cache. */
@@ -79,10 +88,11 @@ interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
   /** In the order in which they are stored. */
   readonly due: Set<QueuedWrite>
-  /** The due writes that loads wait for. They go first. */
+  /** The due writes that loads wait for. They get every second call, so that the others go on too. */
   readonly awaited: Set<QueuedWrite>
   bytes: number
   storing: number
+  calls: number
 }
 
 export class WriteBehind {
@@ -169,9 +179,8 @@ export class WriteBehind {
     const onEnd = (): void => onStored()
     if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
-    // The origin may have refused only the value before. So a new one ends the pause after a failure too.
-    const isUntried = queued.state === 'waiting' && queued.write.stamp !== queued.triedStamp
-    if (isUntried || queued.state === 'due') this.#makeDue(queued)
+    if (queued.state === 'due' || queued.skipsPause()) this.#makeDue(queued)
+    else this.#storeSoon(queued)
     return () => queued.readers.delete(onEnd)
   }
 
@@ -204,6 +213,7 @@ export class WriteBehind {
       queued.call?.abort()
       release(queued.readers)
     }
+    for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
     this.#size = 0
   }
@@ -223,7 +233,7 @@ export class WriteBehind {
   #queueOf(namespace: string): CacheQueue {
     const known = this.#queues.get(namespace)
     if (known !== undefined) return known
-    const queue: CacheQueue = { byKey: new Map(), due: new Set(), awaited: new Set(), bytes: 0, storing: 0 }
+    const queue: CacheQueue = { byKey: new Map(), due: new Set(), awaited: new Set(), bytes: 0, storing: 0, calls: 0 }
     this.#queues.set(namespace, queue)
     return queue
   }
@@ -247,19 +257,14 @@ export class WriteBehind {
   }
 
   #storeNext(queue: CacheQueue): void {
-    if (this.#isStopped) return
-    this.#storeFrom(queue, queue.awaited)
-    this.#storeFrom(queue, queue.due)
-  }
-
-  #storeFrom(queue: CacheQueue, writes: ReadonlySet<QueuedWrite>): void {
-    for (const queued of writes) {
+    for (const queued of inTurn(queue)) {
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
       queue.awaited.delete(queued)
       if (this.#waitForOlder(queued) || this.#waitForLater(queued)) continue
       queue.storing++
+      queue.calls++
       void this.#store(queued, definition)
     }
   }
@@ -360,6 +365,15 @@ export class WriteBehind {
     const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
     throttledLog.warn(line, `${why}: the origin does not have them`)
   }
+}
+
+/** The due writes in the order of their calls. The caller removes each one, or stops. */
+function* inTurn(queue: CacheQueue): Generator<QueuedWrite> {
+  for (const oldest of queue.due)
+    while (queue.due.has(oldest)) {
+      const [awaited = oldest] = queue.awaited
+      yield queue.calls % 2 === 0 ? awaited : oldest
+    }
 }
 
 /** `failed` never rejects. It is undefined if the origin has stored the write. */

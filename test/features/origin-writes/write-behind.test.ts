@@ -545,6 +545,30 @@ describe('a member with pending writes', () => {
     expect(await t.until(products(t, 0).get('lamp'), '200ms')).toBeUndefined()
   })
 
+  it('stores other writes too while reads wait for many', async () => {
+    const { t, origin } = await startMesh(3063, { members: 1 })
+    origin.beforeMs = () => 200
+    const cache = products(t, 0)
+    await t.until(cache.set('lamp', 1))
+    const deleteAndRead = async (key: string): Promise<void> => {
+      for (let round = 0; round < 20; round++) await cache.delete(key).then(() => cache.get(key))
+    }
+    for (let i = 0; i < 30; i++) watch(t, deleteAndRead(`k${i}`))
+    await t.run('2s')
+    expect(origin.rows.get('lamp')).toBe(1)
+  })
+
+  it('spares an origin that is down, although reads wait for ever new values', async () => {
+    const store = vi.fn(() => Promise.reject(new Error('down')))
+    const { t } = await startMesh(3064, { members: 1, store })
+    for (let i = 0; i < 100; i++) {
+      await t.until(products(t, 0).delete('lamp'))
+      watch(t, products(t, 0).get('lamp'))
+      await t.run(50)
+    }
+    expect(store.mock.calls.length).toBeLessThan(10)
+  })
+
   it('counts no stored value as lost, and warns once, if the next primary hangs', async () => {
     const { t, origin, warnings } = await startMesh(3062)
     origin.beforeMs = () => 200

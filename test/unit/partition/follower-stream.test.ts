@@ -32,7 +32,7 @@ function openStream(clock = new ManualClock()): Open {
       transfer(_: string, { parts }: MessageOf<'follow'>, onEnd: (reply: object) => void) {
         sent.push(parts.map(({ partition }) => partition))
         sentMs.push(clock.nowMs - 1_000)
-        onEnd({ type: 'followed', receipts: ['held'], partitionBytesIfFull: 0, lastEpoch: 0, tombstones: [] })
+        onEnd({ type: 'followed', receipts: ['held'], memoryIfFull: 0, lastEpoch: 0, tombstones: [] })
       }
     }
   } as unknown as FollowerStreamDeps)
