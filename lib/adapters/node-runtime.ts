@@ -184,7 +184,7 @@ function warn(o: object, message: string, detail?: string): void {
   process.emitWarning(message, { type: WARNING_TYPE, ...(code && { code }), ...(detail && { detail }) })
 }
 
-/** An error is a bug, so its report needs the stack. A thread sends that as a text. No line of it can pose as a warning. */
+/** A thread sends the stack as a text. The lines are indented, so none looks like a separate warning. */
 function stackOf({ err }: { readonly err?: unknown }): string | undefined {
   const stack = err instanceof Error ? err.stack : err
   if (typeof stack !== 'string') return undefined

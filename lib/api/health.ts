@@ -71,7 +71,7 @@ export function healthOf(facts: HealthFacts): Health {
         dataMembers > 1 && partitionsWithoutBackup > 0,
         'Some of its values do not have all their backups yet. The backups follow within seconds.'
       ],
-      // It is primary of nothing by then, so the other rules miss its records.
+      // A member that leaves is soon no primary, so the other rules miss its records.
       [state === 'leaving' && records > 0, `It leaves, and has not handed over ${records} records yet.`],
       [storesPending > 0, `${storesPending} written values still wait for the database.`]
     ])

@@ -20,7 +20,7 @@ import type { LoadResult } from './run-loader.ts'
 
 /** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
 const RESULT_MS_MAX = 3_000
-/** Silence is counted in parts, one in a turn. So a blocked process does not blame the primary for its own delay. */
+/** The wait is split into so many timers. So a blocked process does not blame the primary for its own delay. */
 const SILENT_PARTS_MAX = 4
 const AGAIN_MS = 50
 
@@ -77,7 +77,7 @@ export class LeasedLoads {
     })
   }
 
-  /** Many large results take long together. But a primary that hangs must not delay the callers. */
+  /** Sending many large results can take long. But a primary that hangs must not delay the callers. */
   async #unlessSilent(primary: PeerId, sent: Promise<void>): Promise<void> {
     const { clock, client } = this.#deps
     const isSent = sent.then(() => true)

@@ -2,12 +2,10 @@
  * Lets a primary make room for a full backup (PROTOCOL P7).
  *
  * A member evicts only its own values. If a backup is full before its primaries are, their copies push these values out.
- * In the end it must give up whole partitions, with the copies of all caches. That needs little: three processes on two
+ * In the end it must give up whole partitions, with the copies of all caches. This happens easily: three processes on two
  * hosts, or two processes of which one holds a few more bytes.
  *
  *   a batch ─▶ the backup answers that it is nearly full of copies ─▶ the primary evicts more than it has sent
- *
- * So the primaries shrink only until their copies fit.
  */
 import type { PeerId } from '../ports/transport.ts'
 import type { Store } from '../store/store.ts'
@@ -19,7 +17,7 @@ const ROOM_SHARE_MIN = 1 / 32
 const SETTLED_MS = 30_000
 /** A primary helps only if it can still use this part of its memory. A backup that is far too small must not empty it. */
 const KEPT_SHARE_MIN = 0.45
-/** If the backup would be filled only so far by primaries like this one, the other primaries must make the room. */
+/** A primary evicts nothing if it uses less than this part of its share of the backup. */
 const FAIR_FILL = 0.8
 /** Other backups have some of the evicted values. So the primary evicts so many times more than it has sent. */
 const EXTRA_FACTOR = 3

@@ -8,6 +8,8 @@
  * 3. The other own values go when there are no copies left.
  * 4. Own tombstones go last.
  *
+ * Own values also go if their backup is full (`partition/full-backups.ts`).
+ *
  * A record whose role has changed is not evicted by its old order. It moves to its new one, and then the next step decides
  * anew.
  *

@@ -175,7 +175,7 @@ export class Store {
     return this.#usages.get(namespace)?.valueBytes ?? 0
   }
 
-  /** Evicts so many of these bytes, because their copies lack room in another member. */
+  /** Evicts own values of the cache with at least so many bytes, because their copies lack room in another member. */
   evictOwn(namespace: string, bytes: number): void {
     const usage = this.#usages.get(namespace)
     if (usage !== undefined) this.#evictor.evictOwn(usage, bytes)

@@ -28,7 +28,7 @@ export interface Entry<V> {
   readonly version: Version
   /**
    * The end of its freshness, comparable with `Date.now()` on this machine. `Infinity` means never. A value that is not
-   * stored has expired already. But if the caller's process has loaded it for another primary, it does not wait to hear that.
+   * stored has expired already. But a value that this process has just loaded for another primary shows its full TTL.
    */
   readonly expiresAt: number
   /** True if the value is past its TTL, and a stale window still allows it. */

@@ -8,8 +8,8 @@
  * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
  * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
  *
- * A load would bring back the old value of the origin. So it waits until the write is stored, and that write skips
- * the queue. When a partition moves, its waiting writes are stored at once. The new primary knows of them
+ * A load would bring back the old value of the origin. So it waits until the write is stored, and such writes get
+ * every second call. When a partition moves, its waiting writes are stored at once. The new primary knows of them
  * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
  * After a stall, another primary may have stored a later write. So this member first hears the others.
@@ -74,7 +74,7 @@ class QueuedWrite {
     this.queuedAtMs = queuedAtMs
   }
 
-  /** The origin may have refused only the value before. So a new one may end a pause, but only once: it may be down. */
+  /** The origin may accept a newer value, so that one is tried at once. This happens only once, because the origin may be down. */
   skipsPause(): boolean {
     const isPaused = this.state === 'waiting' && this.failures > 0
     if (!isPaused || this.#hasSkippedPause || this.write.stamp === this.triedStamp) return false
