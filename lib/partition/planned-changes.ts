@@ -9,7 +9,7 @@
  */
 import { pause } from '../base/async.ts'
 import type { MemberRecord } from '../membership/view.ts'
-import type { PartitionTable } from '../placement/partition-table.ts'
+import { type PartitionTable, siteNamesOf } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
@@ -69,7 +69,10 @@ export class PlannedChanges {
     const { clock, topology } = this.#deps
     let isOver = false
     const needsCopies = (): boolean =>
-      !isOver && (weight === 0 ? topology.nextTable().ids.length > 0 : !(hasReturned && topology.isServed()))
+      !isOver &&
+      (weight === 0
+        ? topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
+        : !(hasReturned && topology.isServed()))
     const watch = async (): Promise<void> => {
       while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)
     }
@@ -82,6 +85,21 @@ export class PlannedChanges {
     await Promise.race([ask(), watch()]).finally(() => {
       isOver = true
     })
+  }
+
+  /**
+   * All members of this host or zone leave, and one has given up its partitions. The last one to do so would be a replica
+   * of everything meanwhile, and evict records.
+   */
+  #isSiteLeaving(): boolean {
+    const { topology, self } = this.#deps
+    const members = topology.members().filter(({ weight, nextWeight }) => weight + nextWeight > 0)
+    const sites = siteNamesOf(members.map(member => ({ ...member, zone: member.zone || undefined })))
+    const ownSite = sites[members.findIndex(({ id }) => id === self)]
+    const neighbours = members.filter((_, index) => sites[index] === ownSite)
+    return (
+      neighbours.every(({ nextWeight }) => nextWeight === 0) && neighbours.some(({ status }) => status === 'leaving')
+    )
   }
 
   /**

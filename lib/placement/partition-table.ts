@@ -209,7 +209,7 @@ function rankedMembersOf(placed: readonly Placed[], salt: Salt): RankedMembers {
 }
 
 /** The zone of each member, or its host if it names no zone. If all are in one zone, only hosts tell them apart. */
-function siteNamesOf(placed: readonly Placed[]): string[] {
+export function siteNamesOf(placed: readonly Placed[]): string[] {
   const isOneZone = new Set(placed.map(({ zone }) => zone)).size === 1
   return placed.map(({ zone, host }) => (isOneZone || zone === undefined ? `host ${host}` : `zone ${zone}`))
 }

@@ -1,6 +1,7 @@
 /** The simulated machines: members may share one, and it can lose its power or be busy. */
 import { describe, expect, it } from 'vitest'
-import { keyOf, mesh, products, withProducts } from './story.ts'
+import type { Cluster } from '../../lib/testing.ts'
+import { keyOf, mesh, products, times, withProducts } from './story.ts'
 
 const HOSTS = ['left', 'left', 'right', 'right']
 
@@ -50,5 +51,39 @@ describe('a machine', () => {
     t.slow(1, 0)
     expect(slowMs).toBeGreaterThan(quickMs + 5)
     expect(await readMs()).toBeLessThan(5)
+  })
+})
+
+describe('the members of one machine', () => {
+  const COUNT = 1_800
+  const RIGHT = [4, 5, 6, 7]
+
+  /** Eight members on two machines. The values and their backups would just fit into one of them. */
+  async function filled(seed: number): Promise<Cluster> {
+    const options = (index: number) =>
+      ({ host: index < 4 ? 'left' : 'right', memory: '4mb', transferRate: '512kb' }) as const
+    const t = await withProducts(8, seed, {}, { options })
+    await t.until(products(t, 0).setMany(times(COUNT, i => [`key-${i}`, new Uint8Array(4_000)])))
+    await t.run('10s')
+    return t
+  }
+
+  it('lose no value if they crash one after the other', async () => {
+    const t = await filled(8410)
+    for (const index of RIGHT) {
+      t.crash(index)
+      await t.run('400ms')
+    }
+    await t.run('10s')
+    expect(await t.until(products(t, 0).size())).toBe(COUNT)
+  })
+
+  it('give up their partitions together if all of them leave, so that none becomes a replica of everything', async () => {
+    const t = await filled(8411)
+    for (const index of RIGHT) void mesh(t, index).leave({ deadline: index === 4 ? '1s' : '20s' })
+    await t.run('700ms')
+    expect(RIGHT.map(index => mesh(t, index).stats().primaryPartitions)).toEqual([0, 0, 0, 0])
+    await t.run('20s')
+    expect(await t.until(products(t, 0).size())).toBe(COUNT)
   })
 })

@@ -266,12 +266,20 @@ export class OtherLogs<P extends NewPrimary> {
  * The member whose log shares most with the others. In a tie, it prefers the log that lacks least, then the longest one,
  * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
  * log is better than the own one.
+ *
+ * An empty log loses each tie. If the primary began with it, the backup would drop its copy and get all of it again.
  */
 function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
   const states = [own, ...others.map(({ state }) => state as LogState)]
   const sharedBy = (log: LogState): number =>
     states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
-  const ranking = (log: LogState): number[] => [sharedBy(log), -log.depth, log.upTo, lastEpoch(log.history).stamp]
+  const ranking = (log: LogState): number[] => [
+    sharedBy(log),
+    Math.sign(log.upTo),
+    -log.depth,
+    log.upTo,
+    lastEpoch(log.history).stamp
+  ]
   let [base, best]: [Other | undefined, number[]] = [undefined, ranking(own)]
   for (const other of others) {
     const state = other.state as LogState
