@@ -266,8 +266,6 @@ export class OtherLogs<P extends NewPrimary> {
  * The member whose log shares most with the others. In a tie, it prefers the log that lacks least, then the longest one,
  * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
  * log is better than the own one.
- *
- * An empty log loses each tie. If the primary began with it, the backup would drop its copy and get all of it again.
  */
 function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
   const states = [own, ...others.map(({ state }) => state as LogState)]
@@ -275,8 +273,7 @@ function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
     states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
   const ranking = (log: LogState): number[] => [
     sharedBy(log),
-    Math.sign(log.upTo),
-    -log.depth,
+    -rankedDepth(log),
     log.upTo,
     lastEpoch(log.history).stamp
   ]
@@ -289,6 +286,11 @@ function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
     if (!wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
   }
   return base
+}
+
+/** An empty log is no better than that of a first backup. Otherwise that backup would drop its copy, and get it again. */
+function rankedDepth({ depth, upTo, last }: LogState): number {
+  return upTo === 0 && last === 0 ? Math.max(1, depth) : depth
 }
 
 /** Compares the first numbers that differ. */
