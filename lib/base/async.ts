@@ -29,12 +29,12 @@ export function within<T>(clock: { after(ms: number, fn: () => void): () => void
 
 /** A promise is no value, and the error says so. Nobody awaits it then, and its rejection would end the process. */
 export function disregard(value: unknown): void {
-  if (value instanceof Promise) value.catch(() => {})
+  if (isPromise(value)) value.catch(() => {})
 }
 
 /** Also true for a promise of another realm. False for a query builder, whose `then` would run its query. */
 export function isPromise(value: unknown): value is Promise<unknown> {
-  return (value as Promise<unknown> | null | undefined)?.[Symbol.toStringTag] === 'Promise'
+  return value instanceof Promise || (value as Promise<unknown> | null | undefined)?.[Symbol.toStringTag] === 'Promise'
 }
 
 /** Asks every few milliseconds, until it is so or the time of the monotonic clock is `untilMs`. */

@@ -64,7 +64,7 @@ import {
 
 /** After this many times `timeout`, a read makes no further attempt. A write has the same limit. */
 export const TIMEOUT_FACTOR = 2.5
-/** A caller that joins a read has at least this many times `timeout`. */
+/** A caller joins a read only if this many times `timeout` are left until its deadline. */
 const JOINED_FACTOR_MIN = 2
 /** A read waits no longer than this for two views to become equal. */
 const VIEW_SYNC_MS_MAX = 20

@@ -20,7 +20,7 @@ import type { LoadResult } from './run-loader.ts'
 
 /** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
 const RESULT_MS_MAX = 3_000
-/** The wait is split into so many timers. So a blocked process does not blame the primary for its own delay. */
+/** A primary is silent after so many timers without its bytes. A single timer would also end when this process blocks. */
 const SILENT_PARTS_MAX = 4
 const AGAIN_MS = 50
 

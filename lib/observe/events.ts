@@ -6,7 +6,7 @@ import { isPromise } from '../base/async.ts'
 import { errorText } from '../base/errors.ts'
 import type { ThrottledLog } from './log.ts'
 
-/** A broken listener throws for each event. One that listens to warnings would also be called again without end. */
+/** The log is throttled, because a broken listener throws for each event, even for the warning about itself. */
 type Log = Pick<ThrottledLog, 'warn'>
 
 export class Emitter<Map extends object> {

@@ -68,11 +68,11 @@ export class PlannedChanges {
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps
     let isOver = false
-    const needsCopies = (): boolean =>
-      !isOver &&
-      (weight === 0
-        ? topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
-        : !(hasReturned && topology.isServed()))
+    const needsCopies = (): boolean => {
+      if (isOver) return false
+      if (weight === 0) return topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
+      return !(hasReturned && topology.isServed())
+    }
     const watch = async (): Promise<void> => {
       while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)
     }

@@ -74,8 +74,8 @@ class QueuedWrite {
     this.queuedAtMs = queuedAtMs
   }
 
-  /** The origin may accept a newer value, so that one is tried at once. This happens only once, because the origin may be down. */
-  skipsPause(): boolean {
+  /** The origin may accept a newer value, so it may skip the pause. Only one may, because the origin may be down. */
+  trySkipPause(): boolean {
     const isPaused = this.state === 'waiting' && this.failures > 0
     if (!isPaused || this.#hasSkippedPause || this.write.stamp === this.triedStamp) return false
     this.#hasSkippedPause = true
@@ -179,7 +179,7 @@ export class WriteBehind {
     const onEnd = (): void => onStored()
     if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
-    if (queued.state === 'due' || queued.skipsPause()) this.#makeDue(queued)
+    if (queued.state === 'due' || queued.trySkipPause()) this.#makeDue(queued)
     else this.#storeSoon(queued)
     return () => queued.readers.delete(onEnd)
   }

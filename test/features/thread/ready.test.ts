@@ -1,5 +1,5 @@
 /** `ready` and `leave` of an application with `thread: true`. The first member of a cluster plays its thread. */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { MeshError } from '../../../lib/base/errors.ts'
 import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread/threaded-member.ts'
 import type { DiscoverySource } from '../../../lib/ports/discovery.ts'
@@ -63,6 +63,15 @@ it('leaves although its thread cannot end, because its disk hangs', async () => 
   const leaving = watch(t, member.leave({ deadline: '1s' }))
   await t.run('5s')
   expect(leaving.state).toBe('fulfilled')
+})
+
+it('gives its thread the time that the values there need to move', async () => {
+  const t = await formed(2, { seed: 9 })
+  const leave = vi.spyOn(mesh(t, 0), 'leave')
+  const member = await application(t, () => [THREAD_ADDRESS])
+  member.hear({ storedBytes: 256 * 1024 ** 2 })
+  await t.until(member.leave())
+  expect(leave).toHaveBeenCalledWith({ deadline: expect.closeTo(16_000) })
 })
 
 it('is safe to stop after it has left, whatever its thread has told before', async () => {
