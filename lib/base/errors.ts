@@ -248,9 +248,3 @@ export function got(value: unknown): string {
   if (Array.isArray(value)) return `an array of ${value.length}`
   return typeof value === 'object' ? `an object (${value.constructor?.name ?? 'no prototype'})` : `a ${typeof value}`
 }
-
-/** The text of anything that was thrown. */
-export function errorText(error: unknown): string {
-  const text = (error as { message?: unknown } | null | undefined)?.message ?? error
-  return typeof text === 'string' ? text : got(error)
-}

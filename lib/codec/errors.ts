@@ -6,10 +6,10 @@
  * leaves the process. It keeps its name, message, code, three causes, and its own fields that are text, number or
  * boolean. Objects in fields stay here: drivers keep requests with passwords there, and errors end up in logs.
  *
- * Encoding trusts no part of an error, because applications and drivers write them. Getters may throw, and a message
- * may be a whole page. Decoding accepts any text, because it may come from another process.
+ * Encoding trusts no part of an error. Decoding accepts any text, because it may come from another process.
  */
-import { cutText } from './text.ts'
+import { cutText } from '../base/cut-text.ts'
+import { attempt, errorText, fieldOf, isObject, NAME_UNITS_MAX, TEXT_UNITS_MAX, textOr } from '../base/thrown.ts'
 
 /** The largest encoded failure, in bytes of UTF-8. A longer one is reduced to name, code and a part of the message. */
 export const FAILURE_BYTES_MAX = 8 * 1024
@@ -20,9 +20,6 @@ export type LoadFailure = Error & Record<string, unknown>
 const CAUSES_MAX = 3
 const FIELDS_MAX = 50
 const STACK_LINES_MAX = 4
-const NAME_UNITS_MAX = 100
-/** The longest message, field or stack. */
-const TEXT_UNITS_MAX = 2_000
 /** It fits into a failure, even if each unit needs six bytes in JSON. */
 const SHORT_MESSAGE_UNITS_MAX = 1_000
 
@@ -51,25 +48,16 @@ export function decodeFailure(text: string): LoadFailure {
   return rebuild(isObject(encoded) ? encoded : { message: 'the loader failed; how is not known' }, CAUSES_MAX)
 }
 
-/** A short text for anything that a function of the application has thrown. */
-export function messageOf(thrown: unknown, thrower: string): string {
-  if (!isObject(thrown))
-    return cutText(typeof thrown === 'string' ? thrown : `${thrower} threw ${String(thrown)}`, TEXT_UNITS_MAX)
-  // Node gives no message if all addresses of a host refuse a connection.
-  const instead = textOr(`${thrower} threw a value without a message`, read(thrown, 'code'), NAME_UNITS_MAX)
-  return textOr(instead, read(thrown, 'message'), TEXT_UNITS_MAX)
-}
-
 function describe(thrown: unknown, causesLeft: number): Encoded & { readonly message: string } {
-  const message = messageOf(thrown, 'the loader')
+  const message = errorText(thrown, 'the loader')
   if (!isObject(thrown)) return { name: 'Error', message }
-  const cause = read(thrown, 'cause')
+  const cause = fieldOf(thrown, 'cause')
   return {
     ...fieldsOf(thrown),
-    name: textOr('Error', read(thrown, 'name'), NAME_UNITS_MAX),
+    name: textOr('Error', fieldOf(thrown, 'name'), NAME_UNITS_MAX),
     message,
-    code: flat(read(thrown, 'code'), NAME_UNITS_MAX),
-    stack: stackFrames(read(thrown, 'stack')),
+    code: flat(fieldOf(thrown, 'code'), NAME_UNITS_MAX),
+    stack: stackFrames(fieldOf(thrown, 'stack')),
     cause: cause === undefined || causesLeft === 0 ? undefined : describe(cause, causesLeft - 1)
   }
 }
@@ -86,7 +74,7 @@ function stackFrames(stack: unknown): string | undefined {
 
 function fieldsOf(object: object): Record<string, unknown> {
   const names = attempt(() => Object.keys(object).slice(0, FIELDS_MAX).filter(isFieldName)) ?? []
-  return Object.fromEntries(names.map(name => [name, flat(read(object, name), TEXT_UNITS_MAX)]))
+  return Object.fromEntries(names.map(name => [name, flat(fieldOf(object, name), TEXT_UNITS_MAX)]))
 }
 
 function rebuild(encoded: Encoded, causesLeft: number): LoadFailure {
@@ -106,33 +94,12 @@ function isFieldName(name: string): boolean {
   return !RESERVED_FIELDS.has(name) && !(name in Error.prototype) && name.length <= NAME_UNITS_MAX
 }
 
-function read(object: object, name: string): unknown {
-  return attempt(() => (object as Record<string, unknown>)[name])
-}
-
-/** Undefined if it throws, as a getter, a proxy or a damaged text may. */
-function attempt<T>(work: () => T): T | undefined {
-  try {
-    return work()
-  } catch {
-    return undefined
-  }
-}
-
 /** A text, number or boolean, and undefined for any other value. */
 function flat(value: unknown, unitsMax: number): unknown {
   if (typeof value === 'string') return cutText(value, unitsMax)
   return typeof value === 'boolean' || Number.isFinite(value) ? value : undefined
 }
 
-function textOr(fallback: string, text: unknown, unitsMax: number): string {
-  return typeof text === 'string' && text !== '' ? cutText(text, unitsMax) : fallback
-}
-
 function setHidden(error: LoadFailure, name: string, value: unknown): void {
   Object.defineProperty(error, name, { value, enumerable: false, writable: true, configurable: true })
-}
-
-function isObject(value: unknown): value is object {
-  return (typeof value === 'object' && value !== null) || typeof value === 'function'
 }

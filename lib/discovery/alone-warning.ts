@@ -2,7 +2,7 @@
  * Warns the operator if discovery names addresses and no member answers there, and says why. A mesh of one member works
  * like any other. Without the warning, a wrong secret would show only in the load of the origin.
  */
-import { errorText } from '../base/errors.ts'
+import { errorText } from '../base/thrown.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'

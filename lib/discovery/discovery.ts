@@ -7,6 +7,7 @@
  * another one.
  */
 import { within } from '../base/async.ts'
+import { errorText } from '../base/thrown.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { DiscoverySource } from '../ports/discovery.ts'
@@ -15,7 +16,7 @@ import { type Address, NoAnswer, type PeerId, type Transport } from '../ports/tr
 import { AloneWarning } from './alone-warning.ts'
 import { KnownAddresses } from './known-addresses.ts'
 import { Refusals, refusalsIn } from './refusals.ts'
-import { expandEach, FIND_MS_MAX, findInTime, reasonOf } from './sources.ts'
+import { expandEach, FIND_MS_MAX, findInTime } from './sources.ts'
 
 /** Rounds are frequent while the mesh forms, and rare later. */
 const EARLY_ROUND_EVERY_MS = 1_000
@@ -200,7 +201,7 @@ export class Discovery {
     } catch (error) {
       // Nobody or a stranger is there. The next round tries again.
       failed.set(address, error)
-      this.#deps.log.debug({ address, reason: reasonOf(error) }, 'a discovered address did not answer')
+      this.#deps.log.debug({ address, reason: errorText(error) }, 'a discovered address did not answer')
     }
   }
 
@@ -230,7 +231,7 @@ export class Discovery {
         ...{ type: `discovery ${what}, ${others === 0 ? 'alone' : 'linked'}` },
         quietMs: others === 0 ? ALONE_QUIET_MS : LINKED_QUIET_MS
       },
-      `discovery '${what}' failed and will be asked again: ${reasonOf(error).replace(/\.$/, '')}. ${effect}. If it goes on, check that source, and how busy this machine is.`
+      `discovery '${what}' failed and will be asked again: ${errorText(error).replace(/\.$/, '')}. ${effect}. If it goes on, check that source, and how busy this machine is.`
     )
   }
 }

@@ -6,7 +6,6 @@
  */
 import { orAborted, whenAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
-import { messageOf } from '../codec/errors.ts'
 import { type Discovery, type DiscoverySource, remakeable } from '../ports/discovery.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { Address } from '../ports/transport.ts'
@@ -97,9 +96,4 @@ export function expandEach(named: readonly Address[], onWrong: (error: unknown) 
     }
   })
   return ranked.sort((a, b) => a.rank - b.rank).map(({ one }) => one)
-}
-
-/** A source of the application may throw anything. */
-export function reasonOf(error: unknown): string {
-  return messageOf(error, 'it')
 }

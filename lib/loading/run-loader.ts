@@ -6,12 +6,12 @@
  * only for keys that are loaded where the caller is.
  */
 import { NO_BYTES } from '../base/bytes.ts'
+import { cutText } from '../base/cut-text.ts'
 import { got, isMeshError, LoadError, MeshError } from '../base/errors.ts'
 import { ttlMs } from '../base/units.ts'
 import { decodeFailure, encodeFailure } from '../codec/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import { decodeTags } from '../codec/tags.ts'
-import { cutText } from '../codec/text.ts'
 import { Undecodable, VALUE_BYTES_MAX } from '../codec/values.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../rpc/messages.ts'

@@ -3,8 +3,9 @@
  * This file has the dials, the gossip and the ticks. Each has a deadline, and none of them can block the others.
  */
 import { pause, within } from '../base/async.ts'
-import { errorText, MeshError } from '../base/errors.ts'
+import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
+import { errorText } from '../base/thrown.ts'
 import { Discovery } from '../discovery/discovery.ts'
 import { warnOfBrokenPath } from '../discovery/path-warning.ts'
 import { BusyWarning } from '../observe/busy-warning.ts'

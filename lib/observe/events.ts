@@ -3,7 +3,7 @@
  * logged and the other listeners go on. So a listener can neither end the process nor block the mesh.
  */
 import { isPromise } from '../base/async.ts'
-import { errorText } from '../base/errors.ts'
+import { errorText } from '../base/thrown.ts'
 import type { ThrottledLog } from './log.ts'
 
 /** The log is throttled, because a broken listener throws for each event, even for the warning about itself. */

@@ -8,6 +8,7 @@
  * hide that the database is down. Gossip does not name its sender, so all gossip counts as one peer.
  */
 import { printable } from '../base/printable.ts'
+import { fieldOf, isObject } from '../base/thrown.ts'
 import type { Clock, Logger } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Stats } from './stats.ts'
@@ -66,8 +67,9 @@ export class ThrottledLog {
 
 function kindOf(err: unknown): string {
   if (typeof err === 'string') return err
-  if (typeof err !== 'object' || err === null) return typeof err
-  return 'code' in err ? String(err.code) : String((err as { name?: unknown }).name)
+  if (!isObject(err)) return typeof err
+  const kind = fieldOf(err, 'code') ?? fieldOf(err, 'name')
+  return isObject(kind) ? typeof kind : String(kind)
 }
 
 /**

@@ -5,7 +5,7 @@
  * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
  */
 import { disregard } from '../base/async.ts'
-import { errorText } from '../base/errors.ts'
+import { errorText } from '../base/thrown.ts'
 import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../codec/tags.ts'
 import { VALUE_BYTES_MAX } from '../codec/values.ts'
 import { hash52 } from '../placement/hash.ts'

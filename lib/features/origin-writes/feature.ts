@@ -4,7 +4,7 @@
  *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
  *                                                                         └─ behind: `write-behind.ts` ────┘
  */
-import { errorText } from '../../base/errors.ts'
+import { errorText } from '../../base/thrown.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { freshUntil } from '../../store/lifetime.ts'

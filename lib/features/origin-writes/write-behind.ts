@@ -20,7 +20,7 @@
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
 import { MeshError } from '../../base/errors.ts'
-import { messageOf } from '../../codec/errors.ts'
+import { errorText } from '../../base/thrown.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { traced } from '../../ports/tracing.ts'
@@ -451,6 +451,6 @@ function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
 }
 
 function failedError({ name }: CacheDefinition, cause: unknown): MeshError {
-  const reason = messageOf(cause, 'it')
+  const reason = errorText(cause)
   return new MeshError('ERR_MESH_STORE', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
 }

@@ -10,7 +10,7 @@
  */
 
 import { pause } from '../../base/async.ts'
-import { errorText } from '../../base/errors.ts'
+import { errorText } from '../../base/thrown.ts'
 import { type Disk, FilesTaken } from '../../ports/disk.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'

@@ -6,7 +6,9 @@
  * Contacts are in no view. Nobody pings them, and gossip does not reach them. So a bad path between two regions changes
  * nothing inside of them.
  */
-import { expandEach, findInTime, reasonOf } from '../../discovery/sources.ts'
+
+import { errorText } from '../../base/thrown.ts'
+import { expandEach, findInTime } from '../../discovery/sources.ts'
 import type { DiscoverySource } from '../../ports/discovery.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { type Address, NobodyListens, type PeerId, type Transport } from '../../ports/transport.ts'
@@ -114,7 +116,7 @@ export class Contacts {
         return void (await transport.connect(address, { anew: true }))
       } catch (err) {
         // The next tick tries again, and `regions.ts` warns if it takes long.
-        this.#failures.set(region, `${address}: ${reasonOf(err)}`)
+        this.#failures.set(region, `${address}: ${errorText(err)}`)
         log.debug({ err, region }, 'this member has no link to another region')
         // Most ports of a range are free, and a region that starts waits only 5 s for a contact.
         if (!(err instanceof NobodyListens)) return
@@ -129,7 +131,7 @@ export class Contacts {
       const failed = (err: unknown): Address[] => {
         const what = `discovery '${source.name}' of the region '${region}'`
         const line = { err, type: what, code: 'CACHEMESH_DISCOVERY', quietMs: QUIET_MS }
-        const message = `${what} failed and will be asked again: ${reasonOf(err)}. If it goes on, check that source.`
+        const message = `${what} failed and will be asked again: ${errorText(err)}. If it goes on, check that source.`
         if (this.#isRunning) throttledLog.warn(line, message)
         return []
       }

@@ -1,7 +1,9 @@
 import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
+import type { Mesh } from '../../../lib/api/mesh.ts'
 import { Emitter } from '../../../lib/observe/events.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
+import { cluster } from '../../../lib/testing.ts'
 
 function setup() {
   const errors: unknown[] = []
@@ -34,6 +36,19 @@ describe('events', () => {
     events.emit('join', 1)
     expect(seen).toEqual([1])
     expect(errors).toMatchObject([{ code: 'CACHEMESH_LISTENER', type: "the event 'join'" }])
+  })
+
+  it('reach the other listeners if the error of one cannot be read', () => {
+    const mesh = cluster(1, { seed: 1, options: () => ({ log: false }) }).meshes[0] as Mesh
+    const seen: string[] = []
+    const { proxy, revoke } = Proxy.revocable({}, {})
+    revoke()
+    mesh.on('warning', () => {
+      throw proxy
+    })
+    mesh.on('warning', ({ code }) => seen.push(code))
+    mesh.warn('LATE', 'It is late.')
+    expect(seen).toEqual(['CACHEMESH_LISTENER', 'LATE'])
   })
 
   it('do not end the process if a listener rejects, even in another realm', async () => {

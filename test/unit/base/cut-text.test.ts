@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { cutText } from '../../../lib/codec/text.ts'
+import { cutText } from '../../../lib/base/cut-text.ts'
 
 describe('text', () => {
   it('cuts between characters', () => {
