@@ -121,7 +121,7 @@ export class FlushTracker {
     for (const [i, [name, primary, writes]] of asked.entries()) {
       // Another flush may have confirmed and removed the primary meanwhile. Then its hand-over goes unnoticed.
       const answer = answers[i] ?? confirmedAnswer(primary, wanted) ?? null
-      if (answer !== null) acked = Math.min(acked, answer.acked)
+      acked = Math.min(acked, answer?.acked ?? 0)
       if (answer === null) departed.push(primary.id)
       else if (answer.acked < answer.wanted) {
         lacking.push(primary.id)

@@ -258,7 +258,11 @@ describe('flush', () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     await t.until(mesh(t, 1).leave({ deadline: 1 }))
-    expect(await errorOf(t, products(t, 0).flush())).toMatchObject({ outcome: 'unknown', missing: ['member-1'] })
+    expect(await errorOf(t, products(t, 0).flush())).toMatchObject({
+      outcome: 'unknown',
+      acked: 0,
+      missing: ['member-1']
+    })
   })
 
   it('reports an unknown outcome once after a primary has crashed', async () => {

@@ -1,5 +1,5 @@
 /** Commands about the connection and the server. Libraries send most of them by themselves. */
-import { isMeshError } from '../../index.ts'
+import { type BackupsError, isMeshError } from '../../index.ts'
 import { OK, type Protocol, Refusal, type Reply, Status } from './replies.ts'
 import { type Database, integerOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
@@ -120,16 +120,17 @@ export function quit(session: Session): Reply {
 }
 
 /** Waits until backups have the writes of this process. Returns how many backups have all of them. */
-export async function wait({ cache }: Session, [, count, timeoutMs]: Request): Promise<Reply> {
+export async function wait({ cache, databases, unconfirmed }: Session, [, count, timeoutMs]: Request): Promise<Reply> {
   const [wanted, ms] = [integerOf(count), integerOf(timeoutMs, 'ERR timeout is not an integer or out of range')]
   if (ms < 0) throw new Refusal('ERR timeout is negative')
-  try {
-    const { acked } = await cache.flush({ backupAcks: wanted > 0 ? 'all' : 0, ...(ms > 0 && { timeout: ms }) })
-    return acked
-  } catch (error) {
-    if (isMeshError(error, 'ERR_MESH_BACKUPS')) return (error as { acked?: number }).acked ?? 0
-    throw error
-  }
+  if (wanted <= 0) return 0
+  const { acked } = await cache.flush(ms > 0 ? { timeout: ms } : {}).catch((error: unknown) => {
+    if (!isMeshError(error, 'ERR_MESH_BACKUPS')) throw error
+    // `flush` reports a crashed primary only once, and each client may have written to it.
+    if (error.outcome === 'unknown') for (const client of databases.clients) client.unconfirmed.add(cache)
+    return error as BackupsError
+  })
+  return unconfirmed.delete(cache) ? 0 : acked
 }
 
 /** Some libraries wait with their first command until `loading` is 0. */

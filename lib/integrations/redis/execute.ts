@@ -39,6 +39,7 @@ export class ClientSession implements Session {
   batch: Session['batch']
   isBatchBroken = false
   watched: Session['watched']
+  readonly unconfirmed: Session['unconfirmed'] = new Set()
   isLeaving = false
   readonly channels: Session['channels'] = new Set()
   readonly patterns: Session['patterns'] = new Map()

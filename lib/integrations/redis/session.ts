@@ -63,6 +63,8 @@ export interface Session {
   isBatchBroken: boolean
   /** Since `WATCH`. */
   watched: Watched | undefined
+  /** The databases that may have lost writes of this client since its last `WAIT`. */
+  readonly unconfirmed: Set<Database>
   /** The connection ends behind the next reply. */
   isLeaving: boolean
   /** The names that the client has subscribed to, in Latin-1. */
