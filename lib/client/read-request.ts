@@ -25,7 +25,7 @@ export interface ReadRequest {
   /** False if the caller only asks whether there is a value. */
   readonly needsBytes?: false | undefined
   /** A slow primary is no reason to ask a backup, because the backup may lag behind. */
-  readonly isExact?: true
+  readonly isExact?: true | undefined
   /** The mesh is not asked. Either its value cannot be decoded here, or it has just given no answer. */
   readonly isLocal?: true
   /** Given if the answer may be kept near (`messages.ts`). */
@@ -33,7 +33,7 @@ export interface ReadRequest {
 }
 
 /** The part of a request that does not depend on the key. */
-export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'loader' | 'needsBytes'>
+export type ReadOptions = Pick<ReadRequest, 'mode' | 'freshness' | 'loader' | 'needsBytes' | 'isExact'>
 
 /** Answers with the stored value and loads nothing. */
 export const STORED: ReadOptions = { mode: 'stored', freshness: 'usual', loader: undefined }

@@ -429,3 +429,20 @@ it('a backup gets a large batch that takes longer than the timeout to arrive', a
   await t.until(cache.set(keyOf(t, 0), new Uint8Array(8_000_000)))
   await t.until(cache.flush({ timeout: '500ms' }))
 })
+
+it('an update that would write nothing does not trust a backup that lags behind', async () => {
+  const t = await startCluster(8290, 3)
+  const [key] = keysHeldBy(t, 1, 1, 2) as [string]
+  await t.until(products(t, 1).set(key, 0))
+  for (let i = 0; i < 50; i++) await t.until(products(t, 0).get(key))
+  await t.until(
+    products(t, 1)
+      .set(key, 1)
+      .then(() => t.pause(1))
+  )
+  const reset = products(t, 0).update(key, now => (now === 0 ? undefined : 0))
+  await t.run('1s')
+  t.resume(1)
+  await t.until(reset)
+  expect(await t.until(products(t, 1).get(key))).toBe(0)
+})
