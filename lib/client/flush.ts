@@ -106,7 +106,7 @@ export class FlushTracker {
     const wanted = backupAcks === ACKS_ALL ? cache.backups : backupAcks
     const primaries = this.#primaries.get(cache.namespace)
     if (wanted === 0 || cache.backups === 0) return 0
-    if (primaries === undefined) return wanted
+    if (primaries === undefined) return this.#possible(wanted)
     const { clock } = this.#deps
     const endMs = clock.monotonic() + timeoutMs
     const asked = [...primaries].map(([name, primary]) => [name, primary, primary.writes] as const)
@@ -137,7 +137,12 @@ export class FlushTracker {
     if (departed.length > 0)
       throw membersDeparted(this.#deps.topology, cache, { acked, wanted, missing: departed.slice(0, NAMED_MAX) })
     if (lacking.length > 0) throw notAllCopied(this.#deps.topology, cache, { acked, wanted, missing: lacking })
-    return acked
+    return this.#possible(acked)
+  }
+
+  /** An earlier flush may have confirmed the writes with fewer backups, because there are no more members. */
+  #possible(backups: number): number {
+    return Math.min(backups, Math.max(0, this.#deps.topology.dataMembers().length - 1))
   }
 
   /** Waits for a lost link to come back, because the process still has its writes. Null: it has departed. */

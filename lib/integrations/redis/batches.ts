@@ -84,8 +84,10 @@ export async function watch(session: Session, [, ...names]: Request): Promise<Re
   if (session.batch !== undefined) throw new Refusal('ERR WATCH inside MULTI is not allowed')
   const name = session.watched?.name ?? (names[0] as Buffer)
   if (!names.every(other => other.equals(name))) throw new Refusal(SEVERAL_KEYS)
-  const { cache } = session
-  session.watched ??= { cache, name: Buffer.from(name), version: (await cache.getEntry(keyOf(name)))?.version }
+  if (session.watched !== undefined) return OK
+  const unread = { cache: session.cache, name: Buffer.from(name), version: null }
+  session.watched = unread
+  session.watched = { ...unread, version: (await unread.cache.getEntry(keyOf(name)))?.version }
   return OK
 }
 

@@ -20,15 +20,16 @@ import {
   unite
 } from './combined-sets.ts'
 import { findCommonText } from './common-text.ts'
-import { combineBits, copy, rename } from './copies.ts'
+import { combineBits, copy } from './copies.ts'
 import * as geography from './geography.ts'
 import * as keyspace from './keyspace.ts'
+import { moveItem, moveMember, rename } from './moves.ts'
 import { Refusal, type Reply, Status } from './replies.ts'
 import { evaluate, manageScripts } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, wordOf } from './session.ts'
 import { sort } from './sorting.ts'
 import * as strings from './strings.ts'
-import { moveItem, moveMember, popFirst, popItems, scanParts } from './structures.ts'
+import { popFirst, popItems, scanParts } from './structures.ts'
 
 /** The name is in capital letters, and also the first word of the request. */
 type Run = (session: Session, request: Request, name: string) => Answer

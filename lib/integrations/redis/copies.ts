@@ -4,13 +4,13 @@
  */
 import { databaseOf } from './clients.ts'
 import { bytesOf, keyOf, valuesOf } from './keys.ts'
-import { OK, Refusal, type Reply } from './replies.ts'
+import { Refusal, type Reply } from './replies.ts'
 import { type Database, optionsIn, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
 type Entry = NonNullable<Awaited<ReturnType<Database['getEntry']>>>
 
 /** Returns false if the key must be free, and is not. */
-async function write(cache: Database, name: Buffer, { value, expiresAt }: Entry, mustBeFree: boolean) {
+export async function write(cache: Database, name: Buffer, { value, expiresAt }: Entry, mustBeFree: boolean) {
   const key = keyOf(name)
   if (mustBeFree) return (await cache.compareAndSet(key, null, value, { expiresAt })) !== false
   await cache.set(key, value, { expiresAt })
@@ -26,19 +26,6 @@ export async function copy(session: Session, request: Request): Promise<Reply> {
     throw new Refusal('ERR source and destination objects are the same')
   const entry = await session.cache.getEntry(keyOf(source))
   return Number(entry !== undefined && (await write(cache, target, entry, !options.has('REPLACE'))))
-}
-
-/** `RENAME`, and `RENAMENX` for a new name that is free. For a moment, the value has both names. */
-export async function rename({ cache }: Session, request: Request, command: string): Promise<Reply> {
-  const [source, target] = request.slice(1) as [Buffer, Buffer]
-  const mustBeFree = command === 'RENAMENX'
-  const entry = await cache.getEntry(keyOf(source))
-  if (entry === undefined) throw new Refusal('ERR no such key')
-  if (source.equals(target)) return mustBeFree ? 0 : OK
-  if (!(await write(cache, target, entry, mustBeFree))) return 0
-  // Another client may have written a new value to the old name. That one stays.
-  await cache.compareAndSet(keyOf(source), entry.version, null, { expiresAt: 0 })
-  return mustBeFree ? 1 : OK
 }
 
 const OPERATIONS: ReadonlyMap<string, (a: number, b: number) => number> = new Map([

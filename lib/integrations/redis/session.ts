@@ -43,8 +43,8 @@ export type Answer = Reply | Promise<Reply>
 export interface Watched {
   readonly cache: Database
   readonly name: Buffer
-  /** Undefined if there was no value. */
-  readonly version: Version | undefined
+  /** Undefined if there was no value. Null if the key could not be read, so it counts as changed. */
+  readonly version: Version | undefined | null
 }
 
 export interface Session {

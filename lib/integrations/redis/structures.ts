@@ -1,10 +1,10 @@
 /** Commands on hashes, sets, sorted sets and lists that `apply` does not make. */
-import { type CommandName, isMeshError } from '../../index.ts'
+import type { CommandName } from '../../index.ts'
 import { chosenFrom } from '../door/turns.ts'
 import { keyOf } from './keys.ts'
 import { cursorOf, scanOptionsOf } from './keyspace.ts'
 import { NO_LIST, plain, Refusal, type Reply } from './replies.ts'
-import { countAtLeast, type Database, keysBehind, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
+import { countAtLeast, keysBehind, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 import { change, replyFrom } from './strings.ts'
 
 /** `LPOP` and `RPOP`. With a count, no value is no list. */
@@ -31,57 +31,6 @@ export function popFirst(ends: Readonly<Record<string, CommandName>>) {
     }
     return NO_LIST
   }
-}
-
-/**
- * `LMOVE` and `RPOPLPUSH`. The item leaves one list before it is in the other one, so no two clients get it. It is lost
- * if this process crashes in between.
- */
-export async function moveItem({ cache }: Session, request: Request, command: string): Promise<Reply> {
-  const [source, target, ...ends] = request.slice(1) as [Buffer, Buffer, ...Buffer[]]
-  const [from, to] = command === 'RPOPLPUSH' ? ['RIGHT', 'LEFT'] : ends.map(wordOf)
-  if (![from, to].every(end => end === 'LEFT' || end === 'RIGHT')) throw new Refusal(SYNTAX_ERROR)
-  const [pop, push] = [from === 'LEFT' ? 'LPOP' : 'RPOP', to === 'LEFT' ? 'LPUSH' : 'RPUSH'] as const
-  if (source.equals(target))
-    return cache.transaction(keyOf(source), run => {
-      const item = run('LINDEX', from === 'LEFT' ? 0 : -1)
-      if (item === null) return null
-      // An empty list would lose its time.
-      run(push, item)
-      return run(pop) as Buffer
-    })
-  if (!(await mayMove(cache, source, target, 'LLEN'))) return null
-  const item = (await cache.apply(keyOf(source), pop)) as Buffer | null
-  const back = from === 'LEFT' ? 'LPUSH' : 'RPUSH'
-  if (item !== null) await orUndo(cache.apply(keyOf(target), push, item), () => cache.apply(keyOf(source), back, item))
-  return item
-}
-
-/** `SMOVE`, in the same two steps. */
-export async function moveMember({ cache }: Session, request: Request): Promise<Reply> {
-  const [source, target, member] = request.slice(1) as [Buffer, Buffer, Buffer]
-  if (!(await mayMove(cache, source, target, 'SCARD'))) return 0
-  const isMember = await cache.apply(keyOf(source), source.equals(target) ? 'SISMEMBER' : 'SREM', member)
-  const addTo = (name: Buffer) => cache.apply(keyOf(name), 'SADD', member)
-  if (isMember === 1) await orUndo(addTo(target), () => addTo(source))
-  return isMember
-}
-
-/** A part goes back if its target has refused it. After other errors, the target may have it. */
-async function orUndo(adding: Promise<unknown>, undo: () => Promise<unknown>): Promise<void> {
-  try {
-    await adding
-  } catch (error) {
-    if (isMeshError(error) && error.outcome === undefined && error.code !== 'ERR_MESH_BACKUPS') await undo()
-    throw error
-  }
-}
-
-/** Refuses values of another type before a part is taken. */
-async function mayMove(cache: Database, source: Buffer, target: Buffer, count: 'LLEN' | 'SCARD'): Promise<boolean> {
-  if ((await cache.apply(keyOf(source), count)) === 0) return false
-  await cache.apply(keyOf(target), count)
-  return true
 }
 
 /** `HSCAN` and its relatives return all parts at once, and the cursor 0. */
