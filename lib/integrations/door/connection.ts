@@ -8,6 +8,7 @@
 import type { Socket } from 'node:net'
 import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
+import type { Subscriber } from './subscribers.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
@@ -40,7 +41,7 @@ export interface Output {
   write(part: string | Uint8Array): void
 }
 
-export class Connection<Command, Reply> implements Client, Output, Receiver<Reply> {
+export class Connection<Command, Reply> implements Client, Output, Receiver<Reply>, Subscriber {
   readonly #socket: Socket
   readonly #conversation: Conversation<Command, Reply>
   readonly #pipeline: Pipeline<Command, Reply>
@@ -118,9 +119,16 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   /** Sends a message of a channel. A client that does not read them is cut off, because others go on publishing. */
   push(message: Reply): void {
-    const bytes = this.#socket.writableLength + this.#pipeline.replyBytes
-    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.#socket.destroy()
+    if (this.unheardBytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff()
     this.#pipeline.push(message)
+  }
+
+  get unheardBytes(): number {
+    return this.#socket.destroyed ? 0 : this.#socket.writableLength + this.#pipeline.replyBytes
+  }
+
+  cutOff(): void {
+    this.#socket.destroy()
   }
 
   send(reply: Reply): void {

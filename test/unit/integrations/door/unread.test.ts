@@ -5,6 +5,7 @@ import { connect, Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setImmediate as nextTurn } from 'node:timers/promises'
+import { Redis } from 'ioredis'
 import { afterAll, afterEach, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
 import type { Door } from '../../../../lib/integrations/door/listen.ts'
@@ -70,4 +71,19 @@ it.each([
   expect(socket.timeout).toBe(60_000)
   await once(socket.setTimeout(1), 'timeout')
   expect(socket.destroyed).toBe(isCutOff)
+})
+
+it('subscribers that do not read share one limit, and one that reads gets all messages', async () => {
+  const [reader, publisher] = [new Redis(redis.address), new Redis(redis.address)]
+  const idle = Array.from({ length: 20 }, () => connect(redis.address).on('error', () => {}))
+  onTestFinished(() => {
+    for (const client of [reader, publisher]) client.disconnect()
+    for (const client of idle) client.destroy()
+  })
+  for (const client of idle) client.write('SUBSCRIBE news\r\n')
+  await Promise.all([reader.subscribe('news'), ...idle.map(client => once(client, 'readable'))])
+  // Each gets 12 MB, so 128 MB are enough for about half of them.
+  for (let i = 0; i < 250; i++)
+    await Promise.all([once(reader, 'message'), publisher.publish('news', 'x'.repeat(50_000))])
+  expect(await publisher.publish('news', 'last')).toBeOneOf([11, 12, 13])
 })
