@@ -27,6 +27,9 @@ import type { LoggedWrite } from '../rpc/partition-messages.ts'
 
 /** The writes of all writers, with those that this member has as a backup. */
 const TOTAL_MAX = 131_072
+/** One slow write keeps all later replies of its writer. Beyond this limit, the oldest large replies lose their bytes. */
+const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
+const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / TOTAL_MAX
 const SWEEP_EVERY_MS = 10_000
 
 const EXPIRED = { type: 'writeExpired' } as const
@@ -40,7 +43,7 @@ export interface WrittenRecord {
 }
 
 interface LogEntry {
-  readonly reply: ChangeResult
+  reply: ChangeResult
   readonly id: WriteId
   readonly record: WrittenRecord
   /** Neither this entry nor an earlier one has a higher position. So a search for the latest writes ends early. */
@@ -63,6 +66,9 @@ export class WriteLog {
   readonly #writers = new Map<number, Writer>()
   /** The latest entry of each partition. */
   readonly #latest = new Array<LogEntry | undefined>(PARTITIONS).fill(undefined)
+  /** The entries with large replies, the oldest first. */
+  readonly #large = new Set<LogEntry>()
+  #largeBytes = 0
   #size = 0
   #sweptMs = 0
 
@@ -94,6 +100,24 @@ export class WriteLog {
     writer.replies.set(number, entry)
     this.#size++
     writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
+    if (bytesIn(reply) > LARGE_REPLY_BYTES) this.#addLarge(entry)
+  }
+
+  #addLarge(entry: LogEntry): void {
+    this.#large.add(entry)
+    this.#largeBytes += bytesIn(entry.reply)
+    if (this.#largeBytes <= LARGE_REPLIES_BYTES_MAX) return
+    for (const oldest of this.#large) {
+      this.#dropLarge(oldest)
+      // A new loop over a `Set` passes its deleted entries again, so each loop makes room for many replies.
+      if (this.#largeBytes <= LARGE_REPLIES_BYTES_MAX * 0.9) return
+    }
+  }
+
+  #dropLarge(entry: LogEntry): void {
+    this.#large.delete(entry)
+    this.#largeBytes -= bytesIn(entry.reply)
+    entry.reply = withoutBytes(entry.reply)
   }
 
   /** The write with this reply did not last. It may be made again, unless that has happened already. */
@@ -129,10 +153,10 @@ export class WriteLog {
       if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
       if (!hasChangedKey(reply)) continue
       if (found.length === WRITES_OF_RECORD_MAX) break
-      const length = reply.type === 'applied' ? reply.reply.length : 0
+      const length = bytesIn(reply)
       const fits = bytes + length <= bytesMax
       if (fits) bytes += length
-      found.push({ id, reply: fits || reply.type !== 'applied' ? reply : { ...reply, reply: NO_BYTES } })
+      found.push({ id, reply: fits ? reply : withoutBytes(reply) })
     }
     return found.reverse()
   }
@@ -185,6 +209,7 @@ export class WriteLog {
     if (entry === undefined) return
     writer.replies.delete(number)
     this.#size--
+    if (bytesIn(entry.reply) > LARGE_REPLY_BYTES) this.#dropLarge(entry)
     const { earlier, later, record } = entry
     if (earlier !== undefined) earlier.later = later
     if (later !== undefined) later.earlier = earlier
@@ -208,6 +233,14 @@ export class WriteLog {
       if (writer.lastDeadlineMs < nowMs && writer.replies.size === 0) this.#writers.delete(instanceId)
     }
   }
+}
+
+function bytesIn(reply: ChangeResult): number {
+  return reply.type === 'applied' ? reply.reply.length : 0
+}
+
+function withoutBytes<R extends ChangeResult>(reply: R): R {
+  return reply.type === 'applied' ? { ...reply, reply: NO_BYTES } : reply
 }
 
 /** The reply as this member keeps it. Its bytes are copied, because the transport may overwrite their frame. */

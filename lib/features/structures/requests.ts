@@ -76,11 +76,11 @@ export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint
   )
 }
 
-/** The next primary knows the write, but its reply was too large to travel with the record (PROTOCOL Q1). */
+/** The primary knows the write, but its reply was too large to keep, or to travel with the record (PROTOCOL Q1). */
 export function lostReply({ name }: CacheDefinition, key: Key, command: string): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',
-    `${command} has changed the value in cache '${name}', but its large reply was lost when the primary changed. Read the key before you try again.`,
+    `${command} has run in cache '${name}', but its large reply was lost with a link or a primary. Read the key before you try again.`,
     { cache: name, key: String(key), outcome: 'unknown', retryable: false }
   )
 }

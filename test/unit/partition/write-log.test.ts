@@ -1,6 +1,8 @@
 import { expect, it } from 'vitest'
 import { WriteLog } from '../../../lib/partition/write-log.ts'
 
+const MB = 1024 ** 2
+
 it('keeps the reply of another member when its frame is overwritten', () => {
   const log = new WriteLog()
   const id = { instanceId: 1, number: 1, openFrom: 1, untilMs: 1_000 }
@@ -55,4 +57,17 @@ it('keeps the writes that one writer has under way to several primaries, up to i
   for (let position = 1; position <= 131_073; position++)
     log.remember(idOf(position), { type: 'written', stamp: 1 }, 0, { partition: 0, namespace: 'n', key: 'k', position })
   expect([1, 2].map(number => log.replyTo(idOf(number), 0)?.type)).toEqual(['writeExpired', 'written'])
+})
+
+it.each([
+  ['keeps the bytes of only the latest large replies, and all ids', 100, [0, 0, MB]],
+  ['does not count the bytes of closed writes', 20, ['writeExpired', 'writeExpired', MB]]
+])('%s', (_, open, expected) => {
+  const log = new WriteLog()
+  const reply = { type: 'applied', effect: 'written', stamp: 1, reply: new Uint8Array(MB), refusal: '' } as const
+  const idOf = (number: number) => ({ instanceId: 1, number, openFrom: number - open, untilMs: 1_000 })
+  for (let number = 1; number <= 100; number++)
+    log.remember(idOf(number), reply, 0, { partition: 0, namespace: 'n', key: 'k', position: number })
+  const replies = [1, 60, 80].map(number => log.replyTo(idOf(number), 0))
+  expect(replies.map(one => (one?.type === 'applied' ? one.reply.length : one?.type))).toEqual(expected)
 })
