@@ -56,7 +56,7 @@ export const addToField: Command = ([field, given], held) => {
   const fields = partsOf('hash', held)
   const before = valueIn(fields, field)
   const sum = exactSum(before === null ? 0 : integerOf(before, 'ERR hash value is not an integer'), by)
-  return { reply: sum, ...edited('hash', held, [[nameOf(field), Buffer.from(String(sum))]]) }
+  return { reply: sum, ...edited('hash', held, [[nameOf(field), copied(Buffer.from(String(sum)))]]) }
 }
 
 export const addDecimalToField: Command = ([field, given], held) => {
@@ -65,5 +65,5 @@ export const addDecimalToField: Command = ([field, given], held) => {
   const fields = partsOf('hash', held)
   const before = valueIn(fields, field)
   const sum = Buffer.from(sumOf(before === null ? '0' : textOf(before), by, 'ERR hash value is not a float'))
-  return { reply: sum, ...edited('hash', held, [[nameOf(field), sum]]) }
+  return { reply: sum, ...edited('hash', held, [[nameOf(field), copied(sum)]]) }
 }

@@ -109,9 +109,11 @@ export function hasName(kind: Named): Command {
   return ([name], held) => ({ reply: Number(partsOf(kind, held).has(nameOf(name))) })
 }
 
-/** An argument is a part of a message, and would hold all of it. */
+/** A part needs memory of its own. An argument would hold its whole message, and `Buffer.from` 8 KB of Node's pool. */
 export function copied(given: Buffer | undefined): Buffer {
-  return Buffer.from(given as Buffer)
+  const part = Buffer.allocUnsafeSlow((given as Buffer).length)
+  part.set(given as Buffer)
+  return part
 }
 
 /** False if `changeParts` will not throw. No edit adds more parts than it has itself. */

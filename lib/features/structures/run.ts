@@ -57,8 +57,11 @@ interface EncodedOutcome {
   readonly workedBytes: number
 }
 
-/** When the edits are half as long as the value, all of it is encoded again. */
-const EDITS_SHARE = 1 / 2
+/**
+ * The room for edits, as a share of the value. When it is used up, all of the value is encoded again. The room does not
+ * count as memory of the cache, so only a value that has used it up gets more.
+ */
+const ROOM_SHARE = { first: 1 / 16, later: 1 / 2 } as const
 const AT = { cache: 'commands', key: '' }
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
@@ -128,20 +131,26 @@ function written(
   live: LiveValue | undefined,
   { bytesMax }: Terms
 ): Pick<EncodedOutcome, 'change' | 'live'> {
-  if (value !== undefined) return whole(value, defaultCodec.encode(value, AT), lifetime)
+  if (value !== undefined) return whole(value, defaultCodec.encode(value, AT), lifetime, 'first')
   const { bytes } = held as HeldBytes
   if (edits === undefined) return { change: { bytes, lifetime }, live }
   const { value: edited, growing } = live as LiveValue
   changeInPlace(edited, edits)
   if (isEmpty(edited)) return { change: 'delete' }
   const grown = growing && grownBy(growing, encodeEdits(edits))
-  if (grown === undefined || grown.length > bytesMax) return whole(edited, encodeEdited(edited), lifetime)
+  if (grown === undefined || grown.length > bytesMax)
+    return whole(edited, encodeEdited(edited), lifetime, growing === undefined ? 'first' : 'later')
   return { change: { bytes: grown, lifetime }, live: { value: edited, growing: grown } }
 }
 
-function whole(value: unknown, bytes: Uint8Array, lifetime: Lifetime): Pick<EncodedOutcome, 'change' | 'live'> {
+function whole(
+  value: unknown,
+  bytes: Uint8Array,
+  lifetime: Lifetime,
+  room: keyof typeof ROOM_SHARE
+): Pick<EncodedOutcome, 'change' | 'live'> {
   if (kindOf(value) === 'string') return { change: { bytes, lifetime } }
-  const growing = withRoom(bytes, bytes.length * EDITS_SHARE)
+  const growing = withRoom(bytes, bytes.length * ROOM_SHARE[room])
   beginEdits(growing)
   return { change: { bytes: growing, lifetime }, live: { value, growing } }
 }

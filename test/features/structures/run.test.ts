@@ -106,3 +106,16 @@ it.each([
   for (let i = 1; i <= count; i++) values.keep(placeOf(i), 1, live, bytes)
   expect([1, count].map(i => values.take(placeOf(i)) === live)).toEqual([false, true])
 })
+
+const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }
+
+it.each(['RPUSH', 'HSET', 'HINCRBY', 'HINCRBYFLOAT'])('a part of %s holds no memory but its own', command => {
+  const { live } = run(command, [Buffer.from('1'), Buffer.from('2')], undefined, TERMS)
+  const [part] = ((live as LiveValue).value as Buffer[]).values()
+  expect(part?.buffer.byteLength).toBe(1)
+})
+
+it('a new structure has little room to grow, because that room is not counted', () => {
+  const { live } = run('RPUSH', [Buffer.alloc(20_000)], undefined, TERMS)
+  expect(live?.growing?.buffer.byteLength).toBeLessThan(22_000)
+})
