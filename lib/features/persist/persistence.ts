@@ -29,7 +29,9 @@ const OPEN_MS_MAX = 3_500
 const OTHERS_MS_MAX = 5_000
 const DISK_MS_MAX = 10_000
 
-export interface PersistenceDeps extends ReplayDeps, Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'log'> {
+export interface PersistenceDeps
+  extends Omit<ReplayDeps, 'isVoid'>,
+    Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'log'> {
   readonly disk: Disk
   readonly settings: { readonly minMembers: number }
 }
@@ -121,8 +123,10 @@ export class Persistence {
 
   /** Undefined if the files do not count. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
-    const { disk, log } = this.#deps
-    const replay = new Replay(this.#deps)
+    const { disk, log, topology } = this.#deps
+    // The files are from before the cache got `persist: false`, and no disk has its deletes since then.
+    const isVoid = (namespace: string): boolean => this.#isPersisted(namespace) === false && topology.isServed()
+    const replay = new Replay({ ...this.#deps, isVoid })
     try {
       const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
       if (restored !== undefined && !this.#isTooLate(restored.last)) {

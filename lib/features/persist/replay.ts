@@ -16,7 +16,10 @@ const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
 
-export type ReplayDeps = Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'>
+export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
+  /** The records of this cache must not come back. That may become true while the files are read. */
+  readonly isVoid: (namespace: string) => boolean
+}
 
 export class Replay {
   readonly namespaces = new Set<string>()
@@ -88,9 +91,10 @@ export class Replay {
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
-    const { store, writeLog } = this.#deps
+    const { store, writeLog, isVoid } = this.#deps
     const { partition, namespace } = record
     this.namespaces.add(namespace)
+    if (isVoid(namespace)) return void store.drop(namespace, record.key)
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)

@@ -26,7 +26,13 @@ function afterClears(): { store: Store; replay: Replay } {
     store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false })
   const partitions = { givenUp: new Signal(), ended: new Signal() }
   const clock = { after: (_: number, fn: () => void) => fn() }
-  const replay = new Replay({ store, partitions, clock, meshClock: { now: () => 1e6 } } as unknown as ReplayDeps)
+  const replay = new Replay({
+    isVoid: () => false,
+    store,
+    partitions,
+    clock,
+    meshClock: { now: () => 1e6 }
+  } as unknown as ReplayDeps)
   for (let i = 0; i < CLEARS; i++)
     replay.apply(frameOf([{ kind: 'prefix', namespace: 'n', text: `s${(i % 2) * 15_000 + i}.`, stamp: 2, atMs: 100 }]))
   expect(store.size).toBeGreaterThan(RECORDS - CLEARS)

@@ -704,6 +704,22 @@ it.each([
   expect(await countOf(t, undefined)).toBe(KEYS.length)
 })
 
+it('files from before persist: false bring no deleted value into a mesh that serves', async () => {
+  let persist = true
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', persist })
+  const t = await formed(2, { seed: 9488, start, options: { persist: 'cache' } })
+  await write(t, 'secret')
+  await t.run('2s')
+  t.crash(1)
+  persist = false
+  await startAll(t, [0])
+  await t.until(products(t, 0).deleteMany(KEYS))
+  await t.run('40s')
+  await startAll(t, [0])
+  await startAll(t, [1])
+  expect(await countOf(t, undefined)).toBe(KEYS.length)
+})
+
 it('a cache with persist: false is not written once a process with other options has left', async () => {
   const start = (member: Mesh, index: number): unknown =>
     index > 0 && member.cache('products', { ttl: '1h', persist: index === 2 })
