@@ -156,7 +156,10 @@ export const CACHE_OPTIONS = {
   values: option(undefined as 'copy' | 'frozen' | undefined, (given, what, { options }) => ({
     isFrozen: isFrozen(given, what, typeof options.near === 'object')
   })),
-  /** Members that keep a copy of each value besides its primary, if there are so many. From 0 to 3. Default 1. */
+  /**
+   * Members that keep a copy of each value besides its primary, if there are so many. From 0 to 3. A new number holds from
+   * the next write of a value. Default 1.
+   */
   backups: option(1, (given, what) => ({
     backups: wholeNumber(given, what, 0, BACKUPS_MAX, '1 survives the death of one member.')
   })),
