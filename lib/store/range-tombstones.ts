@@ -30,7 +30,9 @@ const OVERHEAD_BYTES = 32
 type Scope = keyof typeof BYTES_MAX
 type Measure = 'size' | 'bytes'
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
-const LATEST_MAX = 1_024
+const LATEST_BYTES_MAX = 2 * 1024 ** 2
+/** Missed tombstones may have expired or replaced each other. If the table is shorter by more than this, the peer gets that. */
+const OUTDATED_MAX = 1_024
 
 /** The text of a tombstone for a whole cache, or for all of its tagged records. */
 const ALL = ''
@@ -92,7 +94,8 @@ export class RangeTombstones {
   readonly #onAdded: (tombstone: RangeTombstone) => void
   /** By namespace. */
   readonly #groups = { prefix: new Map<string, Group>(), tag: new Map<string, Group>() }
-  #latest: RangeTombstone[] = []
+  readonly #latest: RangeTombstone[] = []
+  #latestBytes = 0
   #addedTotal = 0
   /** No tombstone covers a record with this stamp or a higher one. */
   highestStamp = 0
@@ -156,10 +159,16 @@ export class RangeTombstones {
     const added = this.#store(scope, tombstone)
     while (this.#sumOf(scope, 'bytes') > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
     while (this.#sumOf(scope, 'size') > TOMBSTONES_MAX) added.push(...this.#widenOldest(scope, 'size'))
+    this.#remember(added)
+    for (const one of added) this.#onAdded(one)
+  }
+
+  #remember(added: readonly RangeTombstone[]): void {
     this.#addedTotal += added.length
     this.#latest.push(...added)
-    if (this.#latest.length > 2 * LATEST_MAX) this.#latest = this.#latest.slice(-LATEST_MAX)
-    for (const one of added) this.#onAdded(one)
+    this.#latestBytes += bytesOfTombstones(added)
+    while (this.#latestBytes > LATEST_BYTES_MAX)
+      this.#latestBytes -= bytesOfTombstones(this.#latest.splice(0, Math.ceil(this.#latest.length / 2)))
   }
 
   /** The number of tombstones ever added. */
@@ -171,9 +180,8 @@ export class RangeTombstones {
   since(addedTotal = Number.NEGATIVE_INFINITY): readonly RangeTombstone[] {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []
-    const latest = missed <= this.#latest.length ? this.#latest.slice(-missed) : undefined
-    // Many long ones may have replaced each other, so together they might fit into no message.
-    if (latest !== undefined && bytesOfTombstones(latest) <= BYTES_MAX.prefix) return latest
+    const size = this.#sumOf('prefix', 'size') + this.#sumOf('tag', 'size')
+    if (missed <= Math.min(this.#latest.length, size + OUTDATED_MAX)) return this.#latest.slice(-missed)
     const groups = [...this.#groups.prefix.values(), ...this.#groups.tag.values()]
     return groups.flatMap(({ byText }) => [...byText.values()])
   }

@@ -122,15 +122,12 @@ function meshNameOf({ options, env }: Call): string {
   )
 }
 
-/**
- * A secret on the command line would be visible to all users of the machine. So it comes from elsewhere. While the secret
- * changes, there are two.
- */
-function secretOf({ options, env }: Call): string[] | undefined {
+/** A secret on the command line would be visible to all users of the machine. So it comes from elsewhere. */
+function secretOf({ options, env }: Call): string | undefined {
   const path = options['secret-file']
-  if (path === undefined) return env.CACHEMESH_SECRET === '' ? undefined : env.CACHEMESH_SECRET?.split(',')
+  if (path === undefined) return env.CACHEMESH_SECRET === '' ? undefined : env.CACHEMESH_SECRET
   try {
-    return readFileSync(path, 'utf8').trim().split(/\r?\n/)
+    return readFileSync(path, 'utf8').trim()
   } catch (error) {
     const { code } = error as NodeJS.ErrnoException
     throw new WrongUsage(`Expected --secret-file to name a file with the secret, but ${path} cannot be read (${code}).`)

@@ -131,6 +131,16 @@ describe('a tag tombstone', () => {
     expect(added.map(({ stamp }) => stamp)).toEqual([9])
   })
 
+  it.each([
+    ['only a burst of tags, and not the older ones', (i: number) => `new${i}`, 5_000],
+    ['the table instead of many repeats of one tag', () => 'same', 101]
+  ])('a peer that lags behind gets %s', (_, tagOf, expected) => {
+    for (let i = 0; i < 100; i++) store.addRangeTombstone(tombstone(`old${i}`, 1))
+    const { laid } = store.rangeTombstonesSince()
+    for (let i = 0; i < 5_000; i++) store.addRangeTombstone(tombstone(tagOf(i), 2 + i))
+    expect(store.rangeTombstonesSince(laid).tombstones.length).toBe(expected)
+  })
+
   it('ends after its time, and not before', () => {
     store.addRangeTombstone(tombstone('a', 9))
     store.expire(NOW_MS + 999)
