@@ -184,7 +184,7 @@ function unpack(bytes: Uint8Array, at: ValueLocation | undefined, restore: (plai
 function unpackEdited(bytes: Uint8Array, at: ValueLocation | undefined): unknown {
   return decoded(bytes, at, body => {
     const [value, ...edits] = (packr.unpackMultiple(body) as unknown[]).map(fromPlain)
-    for (const each of edits) edit(value, each as readonly Edit[])
+    edit(value, edits.flat() as Edit[])
     return value
   })
 }
