@@ -189,13 +189,10 @@ describe('cachemesh', () => {
     expect(await run(...args)).toMatchObject({ code: 1, err: saying(/another secret, or none/) })
   })
 
-  it('takes two secrets, from a file or a variable', async () => {
+  it('takes the old secret beside the new one', async () => {
     const member = await processes.member({ name: 'rotating', secret: SECRET })
-    const [file, secrets] = [join(processes.dir, 'secrets'), [`new ${SECRET}`, SECRET]]
-    writeFileSync(file, secrets.join('\n'))
     const args = ['members', '--mesh', 'rotating', '--seeds', await addressOf(member)]
-    expect(await done(...args, '--secret-file', file)).toContain(`[${member.pid}]`)
-    const env = { ...environment(), CACHEMESH_SECRET: secrets.join() }
+    const env = { ...environment(), CACHEMESH_SECRET: `new ${SECRET}`, CACHEMESH_OLD_SECRET: SECRET }
     const { stdout } = spawn(process.execPath, [PROGRAM, ...args], { env })
     expect((await stdout.toArray()).join('')).toContain(`[${member.pid}]`)
   })

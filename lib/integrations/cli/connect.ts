@@ -27,7 +27,7 @@ export async function withMesh(call: Call, work: (mesh: Mesh) => Promise<void>):
 
 /** Makes this process a member of the mesh that the call names. */
 export async function joinMesh(call: Call, options: Omit<MeshOptions, 'name' | 'secret' | 'insecure'>): Promise<Mesh> {
-  const secret = secretOf(call)
+  const secret = secretsOf(call)
   const { insecure } = call.options
   try {
     return await createMesh({ name: meshNameOf(call), secret, insecure, ...options })
@@ -120,6 +120,12 @@ function meshNameOf({ options, env }: Call): string {
   throw new WrongUsage(
     'The mesh has no name yet. Add --mesh <name>, or set CACHEMESH_NAME. It is the name in createMesh.'
   )
+}
+
+/** While the secret of the mesh changes, a member needs the old one too. */
+function secretsOf(call: Call): string[] | undefined {
+  const secrets = [secretOf(call), call.env.CACHEMESH_OLD_SECRET || undefined].filter(secret => secret !== undefined)
+  return secrets.length > 0 ? secrets : undefined
 }
 
 /** A secret on the command line would be visible to all users of the machine. So it comes from elsewhere. */
