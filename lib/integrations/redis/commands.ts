@@ -23,7 +23,7 @@ import { findCommonText } from './common-text.ts'
 import { combineBits, copy } from './copies.ts'
 import * as geography from './geography.ts'
 import * as keyspace from './keyspace.ts'
-import { moveItem, moveMember, rename } from './moves.ts'
+import { moveItem, moveMember, rename, renameIfFree } from './moves.ts'
 import { Refusal, type Reply, Status } from './replies.ts'
 import { evaluate, manageScripts } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, wordOf } from './session.ts'
@@ -227,7 +227,7 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
     PERSIST: writes('key', 2, strings.change),
     COPY: alone(writes('key target [DB number] [REPLACE]', -3, copy, TWO_KEYS)),
     RENAME: alone(writes('key target', 3, rename, TWO_KEYS)),
-    RENAMENX: alone(writes('key target', 3, rename, TWO_KEYS)),
+    RENAMENX: alone(writes('key target', 3, renameIfFree, TWO_KEYS)),
     SORT: plain(`key ${SORT} [STORE target]`, -2, sort),
     SORT_RO: plain(`key ${SORT}`, -2, sort),
     KEYS: plain('pattern', 2, keyspace.listKeys),

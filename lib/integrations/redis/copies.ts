@@ -10,7 +10,7 @@ import { type Database, optionsIn, type Request, type Session, SYNTAX_ERROR, wor
 type Entry = NonNullable<Awaited<ReturnType<Database['getEntry']>>>
 
 /** Returns false if the key must be free, and is not. */
-export async function write(cache: Database, name: Buffer, { value, expiresAt }: Entry, mustBeFree: boolean) {
+async function write(cache: Database, name: Buffer, { value, expiresAt }: Entry, mustBeFree: boolean) {
   const key = keyOf(name)
   if (mustBeFree) return (await cache.compareAndSet(key, null, value, { expiresAt })) !== false
   await cache.set(key, value, { expiresAt })

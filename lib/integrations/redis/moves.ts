@@ -3,34 +3,57 @@
  *
  *   take it from the source ─▶ give it to the target ─▶ refused? give it back
  *
- * In this order, no two clients get the same thing. It is lost if this process crashes between the steps.
+ * In this order, no two clients get the same thing. It is lost if this process crashes or is cut off between the steps.
  */
-import { isMeshError } from '../../index.ts'
+import { type Entry, isMeshError, type Version } from '../../index.ts'
 import { unlessWritten } from '../unless-written.ts'
-import { write } from './copies.ts'
 import { keyOf } from './keys.ts'
 import { OK, Refusal, type Reply } from './replies.ts'
-import { type Database, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
+import { type Database, type Request, type Session, type StoredKey, SYNTAX_ERROR, wordOf } from './session.ts'
 
 const RENAME_TRIES_MAX = 32
 
-/** `RENAME`, and `RENAMENX` for a new name that is free. */
-export async function rename({ cache }: Session, request: Request, command: string): Promise<Reply> {
+export async function rename({ cache }: Session, request: Request): Promise<Reply> {
   const [source, target] = request.slice(1) as [Buffer, Buffer]
-  const mustBeFree = command === 'RENAMENX'
-  const isTaken = mustBeFree && (await cache.has(keyOf(target)))
+  // The source keeps its value while the primary of the target does not answer.
+  await cache.apply(keyOf(target), 'PTTL')
+  for await (const { value, version, expiresAt } of triesWith(cache, keyOf(source))) {
+    if (source.equals(target)) break
+    if (!(await deleteIfSame(cache, keyOf(source), version))) continue
+    await cache.set(keyOf(target), value, { expiresAt }).catch(async error => {
+      // If the outcome is unknown, two names are better than none.
+      if (!isMeshError(error, 'ERR_MESH_BACKUPS')) await cache.compareAndSet(keyOf(source), null, value, { expiresAt })
+      throw error
+    })
+    break
+  }
+  return OK
+}
+
+/** `RENAMENX` writes the target first. It may be taken, and a source that others have written since could not go back. */
+export async function renameIfFree({ cache }: Session, request: Request): Promise<Reply> {
+  const [source, target] = request.slice(1).map(keyOf) as [StoredKey, StoredKey]
+  for await (const { value, version, expiresAt } of triesWith(cache, source)) {
+    const written = await cache.compareAndSet(target, null, value, { expiresAt })
+    if (written === false) return 0
+    if (await deleteIfSame(cache, source, version)) break
+    await deleteIfSame(cache, target, written)
+  }
+  return 1
+}
+
+/** The present entry of a key, for each try to rename it. After the last try, it throws. */
+async function* triesWith(cache: Database, key: StoredKey): AsyncIterable<Entry<unknown>> {
   for (let tries = 0; tries < RENAME_TRIES_MAX; tries++) {
-    const entry = await cache.getEntry(keyOf(source))
+    const entry = await cache.getEntry(key)
     if (entry === undefined) throw new Refusal('ERR no such key')
-    if (isTaken || source.equals(target)) return mustBeFree ? 0 : OK
-    const deleting = cache.compareAndSet(keyOf(source), entry.version, null, { expiresAt: 0 })
-    if ((await deleting.catch(unlessWritten)) === false) continue
-    const giveBack = () => write(cache, source, entry, true)
-    if (await orUndo(write(cache, target, entry, mustBeFree), giveBack)) return mustBeFree ? 1 : OK
-    await giveBack()
-    return 0
+    yield entry
   }
   throw new Refusal(`TRYAGAIN other clients changed the key in all ${RENAME_TRIES_MAX} tries, and it keeps its name`)
+}
+
+async function deleteIfSame(cache: Database, key: StoredKey, version: Version): Promise<boolean> {
+  return (await cache.compareAndSet(key, version, null, { expiresAt: 0 }).catch(unlessWritten)) !== false
 }
 
 /** `LMOVE` and `RPOPLPUSH`. */
@@ -66,9 +89,9 @@ export async function moveMember({ cache }: Session, request: Request): Promise<
 }
 
 /** Undoes the first step if the target has refused the second one. After other errors, the target may have changed. */
-async function orUndo<T>(adding: Promise<T>, undo: () => Promise<unknown>): Promise<T> {
+async function orUndo(adding: Promise<unknown>, undo: () => Promise<unknown>): Promise<void> {
   try {
-    return await adding
+    await adding
   } catch (error) {
     if (isMeshError(error) && error.outcome === undefined && error.code !== 'ERR_MESH_BACKUPS') await undo()
     throw error

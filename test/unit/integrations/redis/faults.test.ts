@@ -81,6 +81,29 @@ describe('RENAME', () => {
     expect(sum).toBe(100)
   })
 
+  it('keeps the old name if the primary of the new one does not answer', async () => {
+    const t = await formed(3, { seed: 9, options: () => ({ timeout: '1s' }) })
+    const send = doorAt(t, 0)()
+    const [[source], [target]] = [keysHeldBy(t, 1, 0, 1), keysHeldBy(t, 1, 2)]
+    await send(`SET ${source} 1`)
+    t.losePower(2)
+    expect(await send(`RENAME ${source} ${target}`)).toBeInstanceOf(Refusal)
+    expect(await send(`EXISTS ${source}`)).toBe(1)
+  })
+
+  it('with NX loses no item, whenever others write both keys', async () => {
+    const { t, connect } = await doorOfThree(10)
+    const [send, other] = [connect(), doorAt(t, 2)()]
+    const [source, target] = keysHeldBy(t, 2, 1)
+    for (let ms = 0; ms < 5; ms += 0.1) {
+      await send(`DEL ${source} ${target}`)
+      await send(`RPUSH ${source} a b`)
+      const pushes = [source, target].map(key => t.sleep(ms).then(() => other.begin(`RPUSH ${key} c`)))
+      await t.until(Promise.all([send.begin(`RENAMENX ${source} ${target}`), ...pushes]))
+      expect(Number(await send(`LLEN ${source}`)) + Number(await send(`LLEN ${target}`))).toBeGreaterThanOrEqual(4)
+    }
+  })
+
   it('keeps the old name if the new one is refused, or another client takes it first', async () => {
     const { t, connect } = await doorOfThree(6)
     const [one, other] = [connect(), connect()]
