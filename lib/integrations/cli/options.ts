@@ -19,7 +19,7 @@ export const OPTIONS = {
   'secret-file': {
     type: 'string',
     value: '<path>',
-    help: 'A file with the secret of the mesh. Default: the secret in CACHEMESH_SECRET. CACHEMESH_OLD_SECRET adds a second one.'
+    help: 'A file with the secret. Default: CACHEMESH_SECRET. CACHEMESH_OLD_SECRET adds a second one.'
   },
   insecure: {
     type: 'boolean',
