@@ -34,5 +34,8 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
       "Expected the Memcached door to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...DOOR_CACHE, ...cacheOptions })
-  return openDoor({ path, port, host }, socket => new Connection(socket, new MemcachedConversation(cache)))
+  return openDoor(
+    { path, port, host },
+    (socket, backlog) => new Connection(socket, new MemcachedConversation(cache), backlog)
+  )
 }

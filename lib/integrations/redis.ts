@@ -13,7 +13,6 @@ import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
 import { checkAddress, type Door, type DoorAddress, openDoor } from './door/listen.ts'
-import { Subscribers } from './door/subscribers.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
@@ -49,8 +48,7 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
     scripts,
     channels: new Channels(mesh.topic<ChannelMessage>(name))
   }
-  const subscribers = new Subscribers()
-  const door = await openDoor(address, (socket, admit) => serve(socket, databases, subscribers, admit))
+  const door = await openDoor(address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
     await door.close()
     await scripts.close()

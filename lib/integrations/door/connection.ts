@@ -6,9 +6,9 @@
  * Many clients write a whole pipeline before they read. So the door reads ahead while their replies wait, up to a limit.
  */
 import type { Socket } from 'node:net'
+import type { Backlog, Reader } from './backlog.ts'
 import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
-import type { Subscriber } from './subscribers.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
@@ -41,7 +41,9 @@ export interface Output {
   write(part: string | Uint8Array): void
 }
 
-export class Connection<Command, Reply> implements Client, Output, Receiver<Reply>, Subscriber {
+export class Connection<Command, Reply> implements Client, Output, Receiver<Reply>, Reader {
+  isSubscriber = false
+  readonly #backlog: Backlog
   readonly #socket: Socket
   readonly #conversation: Conversation<Command, Reply>
   readonly #pipeline: Pipeline<Command, Reply>
@@ -54,7 +56,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   /** Bytes that have come since `serve` began. */
   #aheadBytes = 0
 
-  constructor(socket: Socket, conversation: Conversation<Command, Reply>) {
+  constructor(socket: Socket, conversation: Conversation<Command, Reply>, backlog: Backlog) {
+    this.#backlog = backlog
     this.#socket = socket
     this.#conversation = conversation
     this.#pipeline = new Pipeline(conversation, this)
@@ -105,8 +108,9 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     try {
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
+        if (this.#backlog.isFull) await this.#backlog.untilRoom()
         this.#hasNewBytes = false
-        await this.#pipeline.take(() => (this.#isEnding ? undefined : this.#conversation.next()))
+        await this.#pipeline.take(() => this.#nextCommand())
       }
     } catch (error) {
       this.#isUnreadable = true
@@ -117,14 +121,31 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#flushSoon()
   }
 
+  /** While the backlog is full, `serve` has to come back for the remaining bytes. */
+  #nextCommand(): Command | undefined {
+    if (this.#isEnding) return undefined
+    if (!this.#backlog.isFull) return this.#conversation.next()
+    this.#hasNewBytes = true
+    return undefined
+  }
+
   /** Sends a message of a channel. A client that does not read them is cut off, because others go on publishing. */
   push(message: Reply): void {
-    if (this.unheardBytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff()
+    this.isSubscriber = true
+    const bytes = this.#socket.writableLength + this.#pipeline.replyBytes
+    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff()
     this.#pipeline.push(message)
   }
 
-  get unheardBytes(): number {
-    return this.#socket.destroyed ? 0 : this.#socket.writableLength + this.#pipeline.replyBytes
+  get unreadBytes(): number {
+    const { destroyed, writableLength } = this.#socket
+    return destroyed || writableLength === 0 ? 0 : writableLength + this.#pipeline.replyBytes
+  }
+
+  mayHold(bytes: number): boolean {
+    if (!this.isBehind) return true
+    this.#backlog.grew(this, bytes)
+    return !this.#backlog.isFull
   }
 
   cutOff(): void {
@@ -140,7 +161,13 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     const isText = typeof part === 'string'
     if (isText) this.#unsent += part
     if (!isText || this.#unsent.length >= PIECE_BYTES) this.#flush()
-    if (!isText && this.#socket.writable) this.#socket.write(part)
+    if (!isText) this.#toSocket(part)
+  }
+
+  #toSocket(part: string | Uint8Array): void {
+    if (!this.#socket.writable) return
+    this.#socket.write(part, 'latin1')
+    if (this.#socket.writableLength > 0) this.#backlog.grew(this, part.length)
   }
 
   /**
@@ -159,7 +186,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   }
 
   #flush(): void {
-    if (this.#unsent !== '' && this.#socket.writable) this.#socket.write(this.#unsent, 'latin1')
+    if (this.#unsent !== '') this.#toSocket(this.#unsent)
     this.#unsent = ''
   }
 

@@ -54,7 +54,7 @@ export class Input {
   /** Takes the line that `lineEnd` has found, in Latin-1. */
   line(end: number): string {
     const text = this.bytes.toString('latin1', this.at, this.bytes[end - 1] === RETURN ? end - 1 : end)
-    this.at = end + 1
+    this.#moveTo(end + 1)
     return text
   }
 
@@ -62,10 +62,14 @@ export class Input {
   block(length: number, behind = 0): Buffer | undefined {
     if (!this.has(length + behind)) return undefined
     const block = this.bytes.subarray(this.at, this.at + length)
-    this.at += length + behind
-    // An idle client would keep its last value in memory.
-    if (this.at === this.bytes.length) this.#beginWith(NOTHING)
+    this.#moveTo(this.at + length + behind)
     return block
+  }
+
+  #moveTo(at: number): void {
+    this.at = at
+    // An idle client would keep its last request in memory.
+    if (at === this.bytes.length) this.#beginWith(NOTHING)
   }
 
   /** Drops the next bytes, also those that have not arrived yet. */

@@ -7,6 +7,7 @@ import { lstat, unlink } from 'node:fs/promises'
 import { type AddressInfo, connect, createServer, type ListenOptions, type Server, type Socket } from 'node:net'
 import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
 import { MeshError } from '../../index.ts'
+import { Backlog } from './backlog.ts'
 import { Strangers } from './strangers.ts'
 
 export interface DoorAddress {
@@ -76,10 +77,11 @@ export interface Client {
 /** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
 export async function openDoor(
   address: DoorAddress,
-  onSocket: (socket: Socket, admit: () => void) => Client
+  onSocket: (socket: Socket, backlog: Backlog, admit: () => void) => Client
 ): Promise<Door> {
   const sockets = new Set<Socket>()
   const clients = new Set<Client>()
+  const backlog = new Backlog()
   const strangers = new Strangers()
   const server = createServerFor(address)
   // With TLS, a client is a stranger before it has said a word that the door can read.
@@ -96,7 +98,7 @@ export async function openDoor(
     socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
-    const client = onSocket(socket, () => strangers.admit(socket))
+    const client = onSocket(socket, backlog, () => strangers.admit(socket))
     clients.add(client)
     socket.on('close', () => clients.delete(client))
     // A handshake of TLS may end while the door closes.

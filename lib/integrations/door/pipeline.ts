@@ -40,6 +40,8 @@ export interface Runner<Command, Reply> {
 export interface Receiver<Reply> {
   /** While this is true, no reply is sent and no waiting command begins. The receiver calls `advance` when it has room again. */
   readonly isBehind: boolean
+  /** The reply of a read has to wait. False if the replies of other clients leave no room for it. */
+  mayHold?(bytes: number): boolean
   send(reply: Reply): void
 }
 
@@ -179,7 +181,7 @@ export class Pipeline<Command, Reply> {
   /** A read whose reply finds no room runs again when it is the first step. */
   #end(step: Step<Command, Reply>, reply: Reply): void {
     const bytes = this.#runner.bytesIn(reply)
-    const isKept = step.use.isWrite || step === this.#steps[0] || this.#hasRoomFor(bytes)
+    const isKept = step.use.isWrite || step === this.#steps[0] || this.#mayHold(bytes)
     step.state = isKept ? 'done' : 'due'
     if (!isKept) return
     step.reply = reply
@@ -190,6 +192,10 @@ export class Pipeline<Command, Reply> {
       later.state = 'due'
       this.#due.push(later)
     }
+  }
+
+  #mayHold(bytes: number): boolean {
+    return this.#hasRoomFor(bytes) && this.#receiver.mayHold?.(bytes) !== false
   }
 
   #hasRoomFor(bytes: number): boolean {

@@ -62,7 +62,8 @@ function checkedName(name: Buffer): Buffer | undefined {
   if (name.some(byte => byte < 0x21 || byte > 0x7e)) {
     throw new Refusal('ERR Client names cannot contain spaces, newlines or special characters.')
   }
-  return name.length === 0 ? undefined : name
+  // An argument would keep all bytes that came with it.
+  return name.length === 0 ? undefined : Buffer.from(name)
 }
 
 export function client(session: Session, [, action, ...more]: Request): Reply {

@@ -1,9 +1,9 @@
 /** The talk with one client in the protocol of Redis: its bytes become requests, and replies become bytes. */
 import type { Socket } from 'node:net'
+import type { Backlog } from '../door/backlog.ts'
 import { Connection, type Conversation, type Output, PIECE_BYTES } from '../door/connection.ts'
 import type { Client } from '../door/listen.ts'
 import type { Use } from '../door/pipeline.ts'
-import type { Subscribers } from '../door/subscribers.ts'
 import { ClientSession } from './execute.ts'
 import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
@@ -15,16 +15,12 @@ const KNOWN: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, 
 const STRANGER: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
 
 /** Serves a new client. `admit` is called when it has given the password. */
-export function serve(socket: Socket, databases: Databases, subscribers: Subscribers, admit: () => void): Client {
+export function serve(socket: Socket, databases: Databases, backlog: Backlog, admit: () => void): Client {
   const address = `${socket.remoteAddress ?? 'unix'}:${socket.remotePort ?? 0}`
-  const session: Session = new ClientSession(databases, address, message => {
-    connection.push(message)
-    subscribers.pushed(connection, bytesIn(message))
-  })
-  const connection = new Connection(socket, new RedisConversation(session, admit))
+  const session: Session = new ClientSession(databases, address, message => connection.push(message))
+  const connection = new Connection(socket, new RedisConversation(session, admit), backlog)
   databases.clients.add(session)
   socket.on('close', () => {
-    subscribers.closed(connection)
     databases.clients.delete(session)
     databases.channels.update(session, session.channels)
   })

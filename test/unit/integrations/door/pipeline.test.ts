@@ -67,6 +67,16 @@ it.each([
   expect([rounds, sent]).toEqual([expected, commands])
 })
 
+it('runs a read again if the door had no room for its reply, but no write', async () => {
+  const commands = [read(1), read(2), write(3)]
+  const { receiver, running, sent, end } = piped(commands)
+  Object.assign(receiver, { mayHold: () => false })
+  await end(commands.toReversed())
+  expect([...running.keys()]).toEqual([read(2)])
+  await end()
+  expect(sent).toEqual(commands)
+})
+
 it('begins no waiting command while the client is behind', async () => {
   const { pipeline, receiver, running, end } = piped([write(1), write(1)])
   receiver.isBehind = true

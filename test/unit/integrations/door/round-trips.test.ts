@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { Duplex } from 'node:stream'
 import { afterAll, afterEach, expect, it, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
+import { Backlog } from '../../../../lib/integrations/door/backlog.ts'
 import { Connection } from '../../../../lib/integrations/door/connection.ts'
 import { Turns } from '../../../../lib/integrations/door/turns.ts'
 import { MemcachedConversation } from '../../../../lib/integrations/memcached/conversation.ts'
@@ -66,7 +67,7 @@ it('runs the commands of all pieces that a socket emits in one turn', async () =
   const socket = new Duplex({ read: () => {}, write: (_, __, done) => done() })
   const closed = new Promise(destroySoon => Object.assign(socket, { destroySoon, setTimeout: () => socket }))
   const cache = mesh.cache<unknown, StoredKey>('redis')
-  new Connection(socket as Socket, new MemcachedConversation(cache))
+  new Connection(socket as Socket, new MemcachedConversation(cache), new Backlog())
   for (const key of ['first', 'last']) socket.emit('data', Buffer.from(`set ${key} 0 0 1\r\nx\r\n`))
   socket.push(null)
   await closed

@@ -8,6 +8,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Redis } from 'ioredis'
 import { afterAll, afterEach, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
+import { Input } from '../../../../lib/integrations/door/input.ts'
 import type { Door } from '../../../../lib/integrations/door/listen.ts'
 import { memcachedDoor } from '../../../../lib/integrations/memcached.ts'
 import { redisDoor } from '../../../../lib/integrations/redis.ts'
@@ -86,4 +87,32 @@ it('subscribers that do not read share one limit, and one that reads gets all me
   for (let i = 0; i < 250; i++)
     await Promise.all([once(reader, 'message'), publisher.publish('news', 'x'.repeat(50_000))])
   expect(await publisher.publish('news', 'last')).toBeOneOf([11, 12, 13])
+})
+
+it.each([
+  ['MGET', redis],
+  ['get', memcached]
+])(
+  'clients that do not read the replies to %s share one limit, and others are served after them',
+  async (command, door) => {
+    const accepted = vi.spyOn(Socket.prototype, 'setKeepAlive')
+    const idle = Array.from({ length: 16 }, () => connect(door.address).on('error', () => {}))
+    onTestFinished(() => {
+      for (const client of idle) client.destroy()
+    })
+    for (const client of idle) client.write(`${command}${' large'.repeat(5)}\r\n`)
+    await Promise.all(idle.map(client => once(client, 'readable')))
+    expect((await connect(door.address).end(`get ${KEY}\r\n`).toArray()).join('')).toContain('!')
+    const open = (accepted.mock.contexts as Socket[]).filter(({ destroyed }) => !destroyed)
+    const unreadBytes = open.reduce((sum, { writableLength }) => sum + writableLength, 0)
+    expect(unreadBytes).toBeLessThanOrEqual(128 * MB)
+    expect(unreadBytes).toBeGreaterThan(50 * MB)
+  }
+)
+
+it('an idle client does not keep the bytes of its last request', () => {
+  const input = new Input()
+  input.push(Buffer.from('value\r\nget k\r\n'))
+  input.block(5, 2)
+  expect([input.line(input.lineEnd(MB, Error) as number), input.bytes.length]).toEqual(['get k', 0])
 })

@@ -1,0 +1,77 @@
+/**
+ * Limits the unread bytes of all clients of a door together. Each client has limits of its own, but a few dozen that stop
+ * reading would use up the memory of the application.
+ *
+ *   too many replies ──▶ the door begins no commands ─▶ no room after 2 s ─▶ it cuts off those that are furthest behind
+ *   too many messages ─▶ it does so at once, because other processes go on publishing
+ */
+/** For replies, and as many for the messages of subscribers. */
+const BYTES_MAX = 128 * 1024 ** 2
+const FULL_MS_MAX = 2_000
+const CHECK_EVERY_BYTES = 4 * 1024 ** 2
+const CHECK_EVERY_MS = 250
+const CHECK_EVERY_MS_IF_FULL = 10
+
+export interface Reader {
+  /** 0 if its socket has taken everything, or has ended. */
+  readonly unreadBytes: number
+  readonly isSubscriber: boolean
+  cutOff(): void
+}
+
+export class Backlog {
+  readonly #behind = new Set<Reader>()
+  readonly #waiting: (() => void)[] = []
+  #uncheckedBytes = 0
+  #fullSinceMs: number | undefined
+  #timer: NodeJS.Timeout | undefined
+
+  get isFull(): boolean {
+    return this.#fullSinceMs !== undefined
+  }
+
+  untilRoom(): Promise<void> {
+    return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
+  }
+
+  /** So many more bytes wait for this reader. */
+  grew(reader: Reader, bytes: number): void {
+    this.#behind.add(reader)
+    this.#uncheckedBytes += bytes
+    if (this.#uncheckedBytes >= CHECK_EVERY_BYTES || this.#timer === undefined) this.#check()
+  }
+
+  #check(): void {
+    this.#uncheckedBytes = 0
+    for (const reader of this.#behind) if (reader.unreadBytes === 0) this.#behind.delete(reader)
+    const readers = [...this.#behind]
+    const subscribers = readers.filter(({ isSubscriber }) => isSubscriber)
+    for (const subscriber of beyond(BYTES_MAX, subscribers)) subscriber.cutOff()
+    this.#limitReplies(readers.filter(({ isSubscriber }) => !isSubscriber))
+    clearTimeout(this.#timer)
+    const waitMs = this.isFull ? CHECK_EVERY_MS_IF_FULL : CHECK_EVERY_MS
+    this.#timer = readers.length > 0 ? setTimeout(() => this.#check(), waitMs).unref() : undefined
+  }
+
+  #limitReplies(readers: readonly Reader[]): void {
+    if (beyond(BYTES_MAX, readers).length > 0) {
+      this.#fullSinceMs ??= performance.now()
+      if (performance.now() - this.#fullSinceMs < FULL_MS_MAX) return
+      // With less room, the next large reply would stop the door again.
+      for (const reader of beyond(BYTES_MAX / 2, readers)) reader.cutOff()
+    }
+    this.#fullSinceMs = undefined
+    for (const resolve of this.#waiting.splice(0)) resolve()
+  }
+}
+
+/** The readers that are furthest behind. Without them, the others are within the limit. */
+function beyond(bytesMax: number, readers: readonly Reader[]): Reader[] {
+  let bytes = 0
+  return readers
+    .toSorted((a, b) => a.unreadBytes - b.unreadBytes)
+    .filter(({ unreadBytes }) => {
+      bytes += unreadBytes
+      return bytes > bytesMax
+    })
+}
