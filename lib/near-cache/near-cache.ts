@@ -12,6 +12,7 @@
  */
 
 import { LRUCache } from 'lru-cache'
+import { interned } from '../base/strings.ts'
 import type { Key } from '../codec/keys.ts'
 import { NO_TAGS } from '../codec/tags.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
@@ -153,10 +154,11 @@ export class NearCache {
       isShared: false,
       value: undefined,
       // Copies, because the frame is freed or used again.
-      tags: new Uint8Array(fetched.tags),
+      tags: fetched.tags.length === 0 ? NO_TAGS : new Uint8Array(fetched.tags),
       bytes: new Uint8Array(fetched.bytes),
       key: encodedKey,
-      text: typeof key === 'string' ? key : undefined,
+      // A key that was cut from a long text would keep all of that text.
+      text: typeof key === 'string' ? interned(key) : undefined,
       negative,
       stamp,
       expiresAtMs,

@@ -240,7 +240,8 @@ export class WriteBehind {
 
   #schedule(queued: QueuedWrite, ms: number): void {
     queued.state = 'waiting'
-    queued.disarm = this.#deps.clock.after(ms, () => this.#makeDue(queued))
+    // The timer would keep the async context of the writer, with its whole request, until the value is stored.
+    queued.disarm = this.#deps.detach(() => this.#deps.clock.after(ms, () => this.#makeDue(queued)))
   }
 
   /** Ends the delay of a write. A pause after a failure stays, to spare an origin that is down. */
