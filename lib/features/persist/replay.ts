@@ -80,7 +80,8 @@ export class Replay {
     }
     if (!this.#logs.has(partition)) return
     for (const { namespace, key } of dropped) store.drop(namespace, key)
-    for (const entry of withPartition(entries, partition)) this.#follow(entry, atMs)
+    // After an entry without room, the later deletes of the partition are skipped. So no further value may stay.
+    for (const entry of withPartition(entries, partition)) if (this.#logs.has(partition)) this.#follow(entry, atMs)
     const before = this.#logs.get(partition)
     // There has been no room.
     if (before === undefined) return

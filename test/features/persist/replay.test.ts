@@ -1,9 +1,10 @@
-/** Files with a stream of invalidations, in a store that needs several sweeps for a lap. */
+/** Files with a stream of invalidations, or with more values than the store has room for. */
 import { expect, it } from 'vitest'
 import { Signal } from '../../../lib/base/signal.ts'
 import type { DiskFrame } from '../../../lib/features/persist/frame.ts'
 import { Replay, type ReplayDeps } from '../../../lib/features/persist/replay.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
+import { WriteLog } from '../../../lib/partition/write-log.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { Store } from '../../../lib/store/store.ts'
 
@@ -49,4 +50,28 @@ it('no cleared record is left at the end of the files', async () => {
   const { store, replay } = afterClears()
   await replay.end(100)
   expect(store.size).toBe(RECORDS - CLEARS)
+})
+
+it('no deleted value comes back from a partition that has found no room', () => {
+  const store = new Store({ bytesMax: 100_000, stats: new Stats(), random: seededRandom(1) })
+  store.setRole(0, false)
+  const partitions = { givenUp: new Signal(), ended: new Signal() }
+  const replay = new Replay({
+    isVoid: () => false,
+    store,
+    partitions,
+    writeLog: new WriteLog()
+  } as unknown as ReplayDeps)
+  let position = 0
+  const entryOf = (key: string, length: number, kind = 'value') => {
+    const record = { namespace: 'n', partition: 0, key, kind, stamp: ++position, backups: 1, expiresAtMs: 1e9 }
+    return { position, record: { ...record, bytes: new Uint8Array(length) }, writes: [] }
+  }
+  const values = [...Array.from({ length: 12 }, (_, i) => entryOf(`large ${i}`, 10_000)), entryOf('deleted', 1)]
+  const parts = [
+    { partition: 0, isWhole: true, isComplete: true, dropped: [], entries: values },
+    { partition: 0, isWhole: false, isComplete: true, dropped: [], entries: [entryOf('deleted', 0, 'tombstone')] }
+  ]
+  replay.apply({ ...frameOf([]), parts } as unknown as DiskFrame)
+  expect(store.size).toBe(0)
 })
