@@ -50,7 +50,8 @@ export class GoneRecords {
   list({ namespace, key, stamp }: EvictedRecord, sent: readonly number[]): void {
     const { position } = this.last
     this.#listedFrom = Math.max(this.#listedFrom, Math.min(position, ...sent))
-    if (this.#listed.length === LISTED_MAX) this.#listedFrom = (this.#listed[0] as Evicted).position
+    if (this.#listed.length === LISTED_MAX)
+      this.#listedFrom = Math.max(this.#listedFrom, (this.#listed[0] as Evicted).position)
     const listed = this.listedSince(this.#listedFrom)
     const last = { namespace, key, stamp, position }
     if (position <= this.#listedFrom) this.#listed = listed

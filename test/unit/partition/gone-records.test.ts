@@ -20,3 +20,16 @@ it.each([
   gone.followed(goneOf({ namespace: 'n', stamp }, position), 10)
   expect(gone.takeCleared().caches.map(loss => loss.stamp)).toEqual(remembered)
 })
+
+it('a full list of evictions does not hide a loss that is not listed', () => {
+  const gone = new GoneRecords()
+  const evict = (position: number): void => {
+    const record = { namespace: 'n', key: `k${position}`, stamp: position }
+    gone.note(goneOf(record), position)
+    gone.list(record, [0])
+  }
+  for (let position = 1; position <= 100; position++) evict(position)
+  gone.ended(101, { namespace: 'n', stamp: 101 })
+  evict(102)
+  expect([100, 101].map(position => gone.isListedSince(position))).toEqual([false, true])
+})
