@@ -91,7 +91,7 @@ const WRITE_BEHIND_OPTIONS = {
   maxPendingBytes: part('64mb' as Bytes, (given, what) => ({ pendingBytesMax: byteCount(given, what) })),
   /** Calls of `store` that one member makes at once. Default 8. */
   concurrency: part(8, (given, what) => ({ atOnce: wholeNumber(given, what, 1, WHOLE_MAX, '8 is the default.') })),
-  /** After this time without success a value is given up, with a warning. Default '5m'. */
+  /** After this time without success a value is given up, with a warning. It stays in the cache. Default '5m'. */
   retryFor: part('5m' as Duration, (given, what) => ({ retryForMs: durationMs(given, what, 'zero') }))
 }
 export type WriteBehindOptions = GivenOptions<typeof WRITE_BEHIND_OPTIONS>

@@ -22,15 +22,11 @@ const LATE_MS = 5_000
 export function originWrites(modules: Modules): Feature {
   const { random, topology } = modules
   const moved = new MovedWrites(modules)
-  const onStored = (write: OpenWrite) => tellStored(modules, write)
+  const later = laterWrites(modules)
+  const onStored = (write: PendingWrite) =>
+    tellStored(modules, write, later.wasAwaySince(write) && !later.isReplaced(write))
   const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
-  const behind = new WriteBehind({
-    ...modules,
-    random: random.fork('behind'),
-    moved,
-    onStored,
-    ...laterWrites(modules)
-  })
+  const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
   return {
@@ -61,14 +57,19 @@ export function originWrites(modules: Modules): Feature {
   }
 }
 
+interface LaterWrites extends Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplaced'> {
+  wasAwaySince(write: OpenWrite): boolean
+}
+
 /** Others go on without a member that they have declared dead. It learns their writes when it takes its keys again (M7). */
-function laterWrites(modules: Modules): Pick<WriteBehindDeps, 'mayBeReplaced' | 'isReplaced'> {
+function laterWrites(modules: Modules): LaterWrites {
   const { membership, meshClock, topology, partitions, store, versions } = modules
   let backStamp = 0
   membership.declaredDead.on(() => {
     backStamp = stampOf(meshClock.now())
   })
   return {
+    wasAwaySince: ({ stamp }) => stamp < backStamp,
     mayBeReplaced: ({ partition, stamp }) =>
       !topology.isCertain() || (stamp < backStamp && partitions.isSyncing(partition)),
     isReplaced: write =>
@@ -102,16 +103,17 @@ function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | unde
 
 /**
  * Tells the primary of a value that was stored, because the old row may have been loaded meanwhile.
- * Undefined if no other member is primary, and no other region may have loaded it.
+ * Undefined if no other member has been primary since the write, and no other region may have loaded it.
  */
 function tellStored(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, throttledLog }: Modules,
-  { namespace, key, partition, stamp }: OpenWrite
+  { namespace, key, partition, stamp }: OpenWrite,
+  wasAway = false
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
   const mustTellRegions = isLate && settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
   const primary = topology.primaryOf(partition) ?? topology.self
-  if (primary === topology.self && !mustTellRegions) return undefined
+  if (primary === topology.self && !wasAway && !mustTellRegions) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},

@@ -339,7 +339,8 @@ export class WriteBehind {
     queued.failures++
     throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
     const { retryForMs } = definition.writeBehind as BehindTerms
-    if (clock.monotonic() - queued.queuedAtMs < retryForMs)
+    const isUntried = queued.write.stamp !== queued.triedStamp
+    if (isUntried || clock.monotonic() - queued.queuedAtMs < retryForMs)
       return this.#schedule(queued, this.#pauseMs(queued.failures))
     this.#remove(queued)
     this.#lost(1, `values of cache '${definition.name}' were given up after retryFor`)

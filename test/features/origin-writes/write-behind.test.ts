@@ -835,3 +835,27 @@ describe('a cache with write-behind', () => {
     spy.mockRestore()
   })
 })
+
+it('a primary that stores a write after a stall drops the old row that others have loaded meanwhile', async () => {
+  const { t, origin } = await startMesh(3090, { backups: 0 })
+  const key = keyOf(t, 1)
+  await t.until(products(t, 0).set(key, 'old'))
+  await t.run('1s')
+  await t.until(products(t, 0).set(key, 'new'))
+  t.pause(1)
+  await t.run('9s')
+  expect(await t.until(products(t, 0).get(key))).toBe('old')
+  t.resume(1)
+  await t.run('10s')
+  expect([origin.stored.at(-1)?.value, await t.until(products(t, 0).get(key))]).toEqual(['new', 'new'])
+})
+
+it('a value gets its own try, even if the call for the value before it outlasts retryFor', async () => {
+  const store = vi.fn((_: string, value: unknown) => (value === 1 ? new Promise<void>(() => {}) : undefined))
+  const { t } = await startMesh(3091, { members: 1, store, writeBehind: { retryFor: '5s' } })
+  await t.until(products(t, 0).set('lamp', 1))
+  await t.run('1s')
+  await t.until(products(t, 0).set('lamp', 2))
+  await t.run('1m')
+  expect([store.mock.calls.map(([, value]) => value), stats(t, 0).storesLostTotal]).toEqual([[1, 2], 0])
+})
