@@ -60,8 +60,17 @@ export class Backlog {
       // With less room, the next large reply would stop the door again.
       for (const reader of beyond(BYTES_MAX / 2, readers)) reader.cutOff()
     }
+    if (this.isFull) this.#resumeNext()
     this.#fullSinceMs = undefined
-    for (const resolve of this.#waiting.splice(0)) resolve()
+  }
+
+  /** One client goes on in each turn. Otherwise all would make their replies before the first one is counted. */
+  #resumeNext(): void {
+    setImmediate(() => {
+      if (this.isFull || this.#waiting.length === 0) return
+      this.#waiting.shift()?.()
+      this.#resumeNext()
+    })
   }
 }
 
