@@ -24,7 +24,9 @@ export function originWrites(modules: Modules): Feature {
   const moved = new MovedWrites(modules)
   const later = laterWrites(modules)
   const onStored = (write: PendingWrite) =>
-    tellStored(modules, write, later.wasAwaySince(write) && !later.isReplaced(write))
+    later.wasAwaySince(write) && !later.isReplaced(write)
+      ? tellStored(modules, asCached(modules, write), 'self too')
+      : tellStored(modules, write)
   const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
   const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
@@ -94,6 +96,13 @@ function changesRow(found: StoredRecord, { namespace, bytes }: PendingWrite): bo
   return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
 }
 
+/** A `touch` may have given the same value a later version. The primary must not take that for an old row. */
+function asCached({ store }: Modules, write: PendingWrite): OpenWrite {
+  const found = store.record(write.namespace, write.key)
+  const isSame = found?.kind === 'value' && write.bytes !== undefined && Buffer.compare(write.bytes, found.bytes) === 0
+  return isSame ? { ...write, stamp: found.stamp } : write
+}
+
 /** A primary needs no request for this. It could be refused, because the writer has died (`minMembers`). */
 function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
   const { namespace, key, partition, stamp } = write
@@ -108,12 +117,12 @@ function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | unde
 function tellStored(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, throttledLog }: Modules,
   { namespace, key, partition, stamp }: OpenWrite,
-  wasAway = false
+  whom: 'others' | 'self too' = 'others'
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
   const mustTellRegions = isLate && settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
   const primary = topology.primaryOf(partition) ?? topology.self
-  if (primary === topology.self && !wasAway && !mustTellRegions) return undefined
+  if (primary === topology.self && whom === 'others' && !mustTellRegions) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
   return writeClient.run({ name: namespace }, notice, timeoutMs).then(
     () => {},

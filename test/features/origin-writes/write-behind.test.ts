@@ -850,6 +850,19 @@ it('a primary that stores a write after a stall drops the old row that others ha
   expect([origin.stored.at(-1)?.value, await t.until(products(t, 0).get(key))]).toEqual(['new', 'new'])
 })
 
+it('a primary that stores a write after a stall keeps the value if others have only touched it', async () => {
+  const { t } = await startMesh(3092)
+  const key = keyOf(t, 1)
+  await t.until(products(t, 0).set(key, 'new'))
+  await t.run(100)
+  t.pause(1)
+  await t.run('9s')
+  await t.until(products(t, 0).touch(key, '10m'))
+  t.resume(1)
+  await t.run('10s')
+  expect(await t.until(products(t, 0).has(key))).toBe(true)
+})
+
 it('a value gets its own try, even if the call for the value before it outlasts retryFor', async () => {
   const store = vi.fn((_: string, value: unknown) => (value === 1 ? new Promise<void>(() => {}) : undefined))
   const { t } = await startMesh(3091, { members: 1, store, writeBehind: { retryFor: '5s' } })
