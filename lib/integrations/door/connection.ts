@@ -90,7 +90,9 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   /** The client does not read as fast as it asks. One that is cut off stays behind, because it repeats its commands elsewhere. */
   get isBehind(): boolean {
-    return this.#socket.destroyed ? this.#isCutOff : this.#socket.writableLength > UNREAD_BYTES_MAX
+    if (this.#socket.destroyed) return this.#isCutOff
+    // Strangers must not fill the backlog that all clients share.
+    return this.#socket.writableLength > (this.#conversation.isStranger ? PIECE_BYTES : UNREAD_BYTES_MAX)
   }
 
   /** The door has ended the connection. If the client has, the commands that were read still run. */
@@ -103,6 +105,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   }
 
   async #serve(): Promise<void> {
+    // The client may have unsubscribed.
+    if (this.isSubscriber && this.unreadBytes === 0) this.isSubscriber = false
     this.#aheadBytes = 0
     this.#isServing = true
     try {

@@ -38,7 +38,7 @@ async function stuck(door: Door, text: string): Promise<Socket> {
   onTestFinished(() => void client.destroy())
   client.write(text)
   const socket = await vi.waitUntil(
-    () => (accepted.mock.contexts as Socket[]).find(each => each.writableLength > MB),
+    () => (accepted.mock.contexts as Socket[]).find(each => each.writableLength > (door === locked ? 0 : MB)),
     600_000
   )
   // The door would run the remaining commands of a client that goes by itself.
@@ -72,6 +72,11 @@ it.each([
   expect(socket.timeout).toBe(60_000)
   await once(socket.setTimeout(1), 'timeout')
   expect(socket.destroyed).toBe(isCutOff)
+})
+
+it('the door holds few replies for a stranger', async () => {
+  const socket = await stuck(locked, 'GET large\r\n'.repeat(MB))
+  expect(socket.writableLength).toBeLessThan(MB / 4)
 })
 
 it('subscribers that do not read share one limit, and one that reads gets all messages', async () => {
