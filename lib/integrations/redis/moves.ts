@@ -16,7 +16,10 @@ const RENAME_TRIES_MAX = 32
 export async function rename({ cache }: Session, request: Request): Promise<Reply> {
   const [source, target] = request.slice(1) as [Buffer, Buffer]
   // The source keeps its value while the primary of the target does not answer.
-  await cache.apply(keyOf(target), 'PTTL')
+  await cache.apply(keyOf(target), 'PTTL').catch(error => {
+    // The old value of the target may be unknown (PROTOCOL Q8), and is not needed.
+    if (!isMeshError(error, 'ERR_MESH_UNAVAILABLE')) throw error
+  })
   for await (const { value, version, expiresAt } of triesWith(cache, keyOf(source))) {
     if (source.equals(target)) break
     if (!(await deleteIfSame(cache, keyOf(source), version))) continue
@@ -30,14 +33,18 @@ export async function rename({ cache }: Session, request: Request): Promise<Repl
   return OK
 }
 
-/** `RENAMENX` writes the target first. It may be taken, and a source that others have written since could not go back. */
+/** `RENAMENX` takes its steps in the other order, because the source must stay as it is if the target exists. */
 export async function renameIfFree({ cache }: Session, request: Request): Promise<Reply> {
   const [source, target] = request.slice(1).map(keyOf) as [StoredKey, StoredKey]
   for await (const { value, version, expiresAt } of triesWith(cache, source)) {
-    const written = await cache.compareAndSet(target, null, value, { expiresAt })
+    const written = await cache.compareAndSet(target, null, value, { expiresAt }).catch(async error => {
+      if (isMeshError(error, 'ERR_MESH_BACKUPS')) await deleteIfSame(cache, source, version)
+      throw error
+    })
     if (written === false) return 0
     if (await deleteIfSame(cache, source, version)) break
-    await deleteIfSame(cache, target, written)
+    if (!(await deleteIfSame(cache, target, written)))
+      throw new Refusal('ERR other clients changed both keys meanwhile, so the value was copied and not moved')
   }
   return 1
 }
