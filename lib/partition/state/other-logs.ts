@@ -43,6 +43,7 @@ import type { OwnLog } from './own-log.ts'
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
 export interface NewPrimary extends Primary {
   readonly followers: Followers<Primary>
+  readonly isDoubted: boolean
   begin(lacked: number): number
   changed(record: Entry['record']): void
   evicted(record: EvictedRecord): void
@@ -179,7 +180,7 @@ export class OtherLogs<P extends NewPrimary> {
     const hasMissedEpoch = isBefore(followed, this.#lastForeign)
     this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
     const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
-    for (const other of followers.all) other.wasAhead = other.state !== undefined && isAhead(other.state, own)
+    for (const other of followers.all) other.wasAhead = other.state !== undefined && this.#isAhead(other.state)
     const lacksBelow = this.#primary.begin(leftover.lacked)
     this.#mergeAll(leftover.entries, leftover.terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
@@ -192,6 +193,12 @@ export class OtherLogs<P extends NewPrimary> {
     for (const other of followers.all) if (other.phase === 'heard') this.#bringIn(other)
     followers.callReplicas()
     followers.progressed()
+  }
+
+  /** After a restart or a stall, a later epoch counts too. Its primary may have begun without any of this log. */
+  #isAhead(state: LogState): boolean {
+    if (isAhead(state, this.#own)) return true
+    return this.#primary.isDoubted && isBefore(lastEpoch(this.#own.history), lastEpoch(state.history))
   }
 
   // ── the logs to merge ──
