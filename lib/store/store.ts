@@ -457,7 +457,8 @@ export class Store {
     if (!isNew && position === undefined) this.#evictor.replacing(usage, existing, record)
     // A detached record cannot be evicted while there is made room for its new value.
     if (!isNew) this.#index.detach(usage, existing)
-    const hasRoom = this.#makeRoom(usage, record)
+    // The limit of a cache may have been lowered. If it refused an entry of a log, the whole partition would be given up.
+    const hasRoom = this.#makeRoom(usage, record, position === undefined ? this.#recordBytesMax(usage) : this.bytesMax)
     if (hasRoom) {
       if (!isNew) this.#records.change(existing, record)
       this.#index.attach(usage, isNew ? this.#records.add(usage.id, record, hash) : existing, position)
@@ -475,9 +476,9 @@ export class Store {
     return Math.min(ROWS_SWEPT_PER_PUT * weight, ROWS_SWEPT_PER_EXPIRE)
   }
 
-  #makeRoom(usage: CacheUsage, record: StoredRecord): boolean {
+  #makeRoom(usage: CacheUsage, record: StoredRecord, recordBytesMax: number): boolean {
     const cost = entryBytes(record)
-    const canFit = cost <= this.#recordBytesMax(usage) && record.key.length <= KEY_UNITS_MAX
+    const canFit = cost <= recordBytesMax && record.key.length <= KEY_UNITS_MAX
     return canFit && this.#evictor.makeRoom(usage, cost, record)
   }
 
