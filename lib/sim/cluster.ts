@@ -314,7 +314,8 @@ export class Cluster {
       },
       secretsFor: async (purpose: string) => [`the secret of this cluster for ${purpose}`]
     }
-    const persist = settings.persist === undefined ? [] : [persistOn(this.#diskOf(name).usedBy(process))]
+    const hasFiles = settings.persist !== undefined && settings.weight > 0
+    const persist = hasFiles ? [persistOn(this.#diskOf(name).usedBy(process))] : []
     const mesh = new LocalMember(ports, settings, [...persist, ...FEATURES])
     mesh.on('join', member => this.world.note(`${name} sees ${member.id} join`))
     mesh.on('leave', member => this.world.note(`${name} sees ${member.id} leave`))

@@ -123,10 +123,8 @@ export class Persistence {
 
   /** Undefined if the files do not count. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
-    const { disk, log, topology } = this.#deps
-    // The files are from before the cache got `persist: false`, and no disk has its deletes since then.
-    const isVoid = (namespace: string): boolean => this.#isPersisted(namespace) === false && topology.isServed()
-    const replay = new Replay({ ...this.#deps, isVoid })
+    const { disk, log } = this.#deps
+    const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
     try {
       const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
       if (restored !== undefined && !this.#isTooLate(restored.last)) {
@@ -148,6 +146,16 @@ export class Persistence {
       )
     }
     return undefined
+  }
+
+  /** A mesh serves, and keeps no deletes of this cache or version on its disks (PROTOCOL D2). */
+  #isVoid(namespace: string): boolean {
+    const { topology, versions, self } = this.#deps
+    if (!topology.isServed()) return false
+    if (this.#isPersisted(namespace) === false) return true
+    const isOfPeer = (version: string): boolean => versions.membersThat(version, () => true).some(id => id !== self)
+    topology.learnVersion(namespace)
+    return versions.othersOf(namespace).some(isOfPeer) && !isOfPeer(namespace)
   }
 
   /** Older files may be large, and only their end may show that they are void. Primaries wait while they are read (D3). */

@@ -720,6 +720,53 @@ it('files from before persist: false bring no deleted value into a mesh that ser
   expect(await countOf(t, undefined)).toBe(KEYS.length)
 })
 
+it('spare files bring no deleted value back when a deploy returns to their version', async () => {
+  let version = 1
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', version })
+  const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' } })
+  await write(t, 'old')
+  await t.run('2s')
+  t.crash(2)
+  version = 2
+  for (const indices of [[0], [1], [0], [1], [0, 1]]) await startAll(t, indices)
+  await t.until(products(t, 0).deleteMany(KEYS))
+  version = 1
+  await startAll(t, [2])
+  expect((await t.until(products(t, 2).getMany(KEYS))).filter(Boolean)).toEqual([])
+})
+
+it('the first reads after a restart see the changes of a member that has served alone in between', async () => {
+  const t = await onDisks(3, 9491)
+  await write(t, 'old')
+  await t.run('3s')
+  killAll(t)
+  await startAll(t, [0])
+  await write(t, 'new')
+  await t.run('3s')
+  for (const index of t.meshes.keys()) t.restart(index)
+  await t.until(Promise.all(t.meshes.map(member => member.ready())))
+  expect(await countOf(t, 'new')).toBe(KEYS.length)
+})
+
+it('a maxBytes below the stored values of one cache costs no value of another one', async () => {
+  let maxBytes = 1e9
+  const start = (member: Mesh): unknown => [
+    member.cache('products', { ttl: '1h' }),
+    member.cache('pages', { ttl: '1h', maxBytes })
+  ]
+  const t = await formed(1, { seed: 9492, start, options: { persist: 'cache' } })
+  await write(t, 'kept')
+  await t.until(
+    mesh(t, 0)
+      .cache('pages')
+      .setMany(KEYS.map(key => [key, 'x'.repeat(5_000)]))
+  )
+  await t.run('3s')
+  maxBytes = 4_000
+  await startAll(t)
+  expect(await countOf(t, 'kept')).toBe(KEYS.length)
+})
+
 it('a cache with persist: false is not written once a process with other options has left', async () => {
   const start = (member: Mesh, index: number): unknown =>
     index > 0 && member.cache('products', { ttl: '1h', persist: index === 2 })
