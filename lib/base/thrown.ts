@@ -1,4 +1,4 @@
-/** Reads what an application or a driver has thrown. It may be any value: getters may throw, and a message may be a page. */
+/** Reads the errors of applications and drivers. Any value may be thrown, getters may throw, and a message may be very long. */
 import { cutText } from './cut-text.ts'
 
 /** The longest name or code. */
