@@ -31,7 +31,7 @@ type Scope = keyof typeof BYTES_MAX
 type Measure = 'size' | 'bytes'
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_BYTES_MAX = 2 * 1024 ** 2
-/** Missed tombstones may have expired or replaced each other. If the table has so many fewer, the peer gets the table. */
+/** Missed tombstones may be outdated. If they outnumber the table by more than this, the peer gets the table instead. */
 const OUTDATED_MAX = 1_024
 
 /** The text of a tombstone for a whole cache, or for all of its tagged records. */

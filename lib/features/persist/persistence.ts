@@ -154,6 +154,7 @@ export class Persistence {
     if (!topology.isServed()) return false
     if (this.#isPersisted(namespace) === false) return true
     const isOfPeer = (version: string): boolean => versions.membersThat(version, () => true).some(id => id !== self)
+    // Only the files may know this version, and `othersOf` needs it.
     topology.learnVersion(namespace)
     return versions.othersOf(namespace).some(isOfPeer) && !isOfPeer(namespace)
   }

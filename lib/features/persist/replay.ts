@@ -80,7 +80,7 @@ export class Replay {
     }
     if (!this.#logs.has(partition)) return
     for (const { namespace, key } of dropped) store.drop(namespace, key)
-    // After an entry without room, the later deletes of the partition are skipped. So no further value may stay.
+    // If an entry finds no room, the partition is given up. Its remaining values would miss their later deletes.
     for (const entry of withPartition(entries, partition)) if (this.#logs.has(partition)) this.#follow(entry, atMs)
     const before = this.#logs.get(partition)
     // There has been no room.
