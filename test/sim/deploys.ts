@@ -1,6 +1,7 @@
 /**
  * Random histories of deploys that change the options of a cache: `backups`, `version` and `persist`. A deploy may stop
  * halfway, so faults also meet members with different options. A second cache in the same partitions is at its `maxBytes`.
+ * A spare machine keeps the files of a process that has left, and joins again after a restart of all.
  *
  * One change follows the other, and waits for its backups. So each read must return the last value of its version, and
  * never an older one. A value may be missing only in these cases:
@@ -21,7 +22,7 @@ import { WRITTEN_MS } from './restarts.ts'
 import { type History, played, type Run } from './run.ts'
 import { SHORT_TOMBSTONE_MS } from './trouble.ts'
 
-const MEMBERS = [0, 1, 2, 3]
+const MEMBER_COUNT = 4
 const VERSIONS = [1, 2, 3]
 const KEY_COUNT = 48
 /** All keys lie in so few partitions that records with different options share a log. */
@@ -49,6 +50,8 @@ export interface DeployKnobs {
   /** Tombstones end within a round, and members forget the declarations of old versions as soon. */
   readonly shortTombstones: boolean
   readonly newIds: boolean
+  /** A fifth machine takes part now and then. */
+  readonly spare: boolean
 }
 
 /** The options of the caches in one process. */
@@ -83,7 +86,9 @@ class DeployHistory implements History {
   readonly #rows: Row[] = KEYS.map(key => ({ key, byVersion: new Map(), inOrigin: 0 }))
   readonly #releases: Release[] = []
   /** These members get calls. */
-  readonly #serving = new Set(MEMBERS)
+  readonly #serving: Set<number>
+  /** The machine that has files and no process. */
+  #spare: number | undefined
   /** The releases of all processes so far. */
   readonly #past: Release[] = []
   /** Some replicas may have brought values of these versions back from their files, and others not. */
@@ -105,15 +110,21 @@ class DeployHistory implements History {
       loads: !often(),
       newIds: often(),
       shortTombstones: !often(),
+      spare: seed % 2 === 0,
       ...knobs
     }
     this.#release = this.#nextRelease()
-    this.#t = cluster(MEMBERS.length, {
+    this.#t = cluster(MEMBER_COUNT + (this.#knobs.spare ? 1 : 0), {
       seed,
       start: (mesh, index) => this.#declare(mesh, index),
       options: { persist: 'cache', ...(this.#knobs.shortTombstones && { tombstoneTtl: SHORT_TOMBSTONE_MS }) },
       newIds: this.#knobs.newIds
     })
+    this.#serving = new Set(this.#members)
+  }
+
+  get #members(): number[] {
+    return [...this.#t.meshes.keys()].filter(member => member !== this.#spare)
   }
 
   get summary(): History['summary'] {
@@ -126,12 +137,14 @@ class DeployHistory implements History {
     await this.#t.run('3s')
     for (let round = 0; round < this.#knobs.rounds; round++) {
       await this.#call(150)
+      if (this.#members.length > MEMBER_COUNT) await this.#scaleDown()
       await this.#deploy()
       await this.#call(40)
       if (this.#random.float() < 0.5) await this.#settle()
-      await this.#pick([() => this.#crash(1), () => this.#crash(2), () => this.#cutOff(), () => this.#endAll()])()
+      const faults = [() => this.#crash(1), () => this.#crash(2), () => this.#cutOff(), () => this.#endAll()]
+      await (this.#knobs.spare && this.#random.float() < 0.5 ? this.#endAll() : this.#pick(faults)())
       await this.#settle()
-      await this.#t.until(Promise.all(this.#rows.flatMap(row => MEMBERS.map(member => this.#read(row, member)))))
+      await this.#t.until(Promise.all(this.#rows.flatMap(row => this.#members.map(member => this.#read(row, member)))))
     }
   }
 
@@ -173,6 +186,29 @@ class DeployHistory implements History {
     }
   }
 
+  async #scaleDown(): Promise<void> {
+    this.#spare = this.#pick(this.#members)
+    this.#serving.delete(this.#spare)
+    await this.#callDuring(this.#meshOf(this.#spare).leave())
+    this.#t.crash(this.#spare)
+    await this.#call(150)
+    await this.#t.run(this.#pick(['1s', '70s'] as const))
+  }
+
+  /** The spare machine starts together with the others, or when they serve. */
+  async #scaleUp(spare: number): Promise<void> {
+    if (this.#random.float() < 0.5) {
+      await this.#t.run(SETTLED_MS)
+      await this.#call(40)
+      if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
+    }
+    // The guide tells operators to delete such files, because later ones may lack the deletes of that version.
+    const { version } = this.#release
+    if (this.#past.some(release => release.version !== version || !release.persist)) this.#t.diskOf(spare).removeFiles()
+    this.#spare = undefined
+    await this.#start([spare])
+  }
+
   async #crash(count: number): Promise<void> {
     const members = this.#some(count)
     for (const member of members) {
@@ -187,7 +223,7 @@ class DeployHistory implements History {
 
   /** The member gets no calls, and comes back with old records. */
   async #cutOff(): Promise<void> {
-    const member = this.#pick(MEMBERS)
+    const member = this.#pick(this.#members)
     this.#serving.delete(member)
     this.#t.cut([member], [...this.#serving])
     this.#mayLose(({ backups }) => backups === 0)
@@ -201,9 +237,9 @@ class DeployHistory implements History {
   async #endAll(): Promise<void> {
     await this.#call(40)
     await this.#t.run(WRITTEN_MS)
-    for (const member of MEMBERS) this.#t.crash(member)
+    for (const member of this.#members) this.#t.crash(member)
     for (const { version, persist } of this.#past) if (!persist) this.#partlyBack.add(version)
-    const before = [...this.#releases]
+    const before = this.#members.map(member => this.#releases[member] as Release)
     for (const version of VERSIONS)
       if (before.every(release => release.version === version && !release.persist))
         for (const { byVersion } of this.#rows) byVersion.delete(version)
@@ -213,7 +249,8 @@ class DeployHistory implements History {
         before.some(release => release.version !== version || !release.persist) ||
         (this.#release.version === version && !this.#release.persist)
     )
-    await this.#start(this.#some(MEMBERS.length))
+    await this.#start(this.#some(MEMBER_COUNT))
+    if (this.#spare !== undefined && this.#random.float() < 0.6) await this.#scaleUp(this.#spare)
   }
 
   async #start(members: readonly number[]): Promise<void> {
@@ -302,7 +339,7 @@ class DeployHistory implements History {
   /** Also judges versions that no process has now, because a deploy may go back to them. */
   #judgeStored(version: number): void {
     // Tombstones do not count. A backup that is no longer needed may keep one, which does no harm.
-    const storedKeys = storedKeysOf(this.#t, MEMBERS, { safe: KEYS }, version).map(stored => ({
+    const storedKeys = storedKeysOf(this.#t, this.#members, { safe: KEYS }, version).map(stored => ({
       ...stored,
       records: new Map([...stored.records].filter(([, { kind }]) => kind === 'value'))
     }))
@@ -328,8 +365,8 @@ class DeployHistory implements History {
 
   /** Different members in random order. */
   #some(count: number): number[] {
-    const remaining = [...MEMBERS]
-    return MEMBERS.slice(0, count).flatMap(() => remaining.splice(this.#random.integer(remaining.length), 1))
+    const remaining = this.#members
+    return this.#members.slice(0, count).flatMap(() => remaining.splice(this.#random.integer(remaining.length), 1))
   }
 
   #pick<T>(list: readonly T[]): T {
