@@ -37,10 +37,10 @@ export function isPromise(value: unknown): value is Promise<unknown> {
   return value instanceof Promise || (value as Promise<unknown> | null | undefined)?.[Symbol.toStringTag] === 'Promise'
 }
 
-/** Asks every few milliseconds, until it is so or the time of the monotonic clock is `untilMs`. */
+/** Asks until it is so, or the time of the monotonic clock is `untilMs`. Many waits end with one round trip, so it asks soon. */
 export async function waitUntil(clock: Timers, untilMs: number, isSo: () => boolean): Promise<void> {
-  while (!isSo() && clock.monotonic() < untilMs)
-    await pause(clock, Math.min(CHECK_EVERY_MS, untilMs - clock.monotonic()))
+  for (let ms = 1; !isSo() && clock.monotonic() < untilMs; ms = Math.min(2 * ms, CHECK_EVERY_MS))
+    await pause(clock, Math.min(ms, untilMs - clock.monotonic()))
 }
 
 const CHECK_EVERY_MS = 10

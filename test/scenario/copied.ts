@@ -28,7 +28,7 @@ export function withoutStreams(): void {
     vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
     vi.spyOn(Partitions.prototype, 'isCopyUsable').mockReturnValue(true)
     vi.spyOn(WriteAcks.prototype, 'begin').mockImplementation((_, { backupAcks }, _ms, onEnd) =>
-      onEnd({ end: 'done', acked: backupAcks, wanted: backupAcks, missing: [] })
+      onEnd({ end: 'done' })
     )
   })
   afterEach(() => {
