@@ -38,6 +38,11 @@ export class EvictionOrder {
     this.#newcomers++
   }
 
+  /** See `LinkedRows.relink`. */
+  relink(id: number): void {
+    this.#queues.relink(id)
+  }
+
   remove(id: number): void {
     this.#queues.unlink(id)
     const flags = this.#rows.get(id, FLAGS)

@@ -68,6 +68,11 @@ export class LinkedRows {
     this.#linkBetween(this.#previous(sentinel), id, sentinel)
   }
 
+  /** This row has the links of another one, and takes its place. */
+  relink(id: number): void {
+    this.#linkBetween(this.#previous(id), id, this.#next(id))
+  }
+
   unlink(id: number): void {
     const words = this.#rows.wordsOf(id)
     const start = this.#rows.startOf(id)

@@ -218,6 +218,16 @@ export class RecordIndex {
     this.#enter(usage, id)
   }
 
+  /** Moves the record to a low free row. It keeps its places in the log and in the order of eviction. */
+  move(id: number): void {
+    const { copies, tombstones, values } = this.usageOf(id)
+    const ownOrder = this.isTombstone(id) ? tombstones : values
+    const order = this.#rows.hasFlag(id, FLAG.copy) ? copies : ownOrder
+    const moved = this.records.move(id)
+    this.#partitions.relink(moved)
+    order.relink(moved)
+  }
+
   advance(nowMs: number): void {
     this.nowMs = Math.max(this.nowMs, nowMs)
   }

@@ -131,6 +131,19 @@ export class Records implements CellDirectory {
     this.rows.remove(id)
   }
 
+  /** Moves the record to a low free row, and returns its new id. The caller mends its lists. */
+  move(id: number): number {
+    const moved = this.rows.copyOf(id)
+    this.#index.remove(id)
+    this.#index.add(moved)
+    const cell = this.rows.get(id, CELL)
+    this.#slab.wordsOf(cell)[cell & OFFSET_MASK] = moved
+    const largeValue = this.#largeValues.get(id)
+    if (largeValue !== undefined) this.#largeValues.set(moved, largeValue).delete(id)
+    this.rows.remove(id)
+    return moved
+  }
+
   /** With `copy`, the caller decides where the value lies, and how long it is valid. */
   read(id: number, namespace: string, key: string, copy?: Copy): StoredRecord {
     const { rows } = this

@@ -20,14 +20,14 @@
  * columns they would cost one each.
  *
  * Rows lie in chunks of 1,024. Growth adds a chunk and copies nothing, so it causes no pause. New records take the
- * lowest chunk with a free row. So after many records are gone, the last chunks become empty with time, and go back to
- * the system.
+ * lowest chunk with a free row. After many records are gone, the sweep moves the others there too. So the last chunks
+ * become empty, and go back to the system.
  *
  * Words are signed. A number of 2³¹ or more would become an object on the heap with every function call.
  *
  * Another field needs a wider row: change `ROW_WORDS` and add a name below.
  *
- * A record keeps its id until it is removed. Code outside this folder must not hold an id across a call.
+ * A record keeps its id until it is removed or moved. Code outside this folder must not hold an id across a call.
  */
 const ROW_WORDS = 16
 const ROW_BYTES = ROW_WORDS * 4
@@ -154,6 +154,13 @@ export class RowTable {
     ;(this.#words[chunk] as Int32Array).fill(0, from, from + ROW_WORDS)
     this.set(id, FLAGS, FLAG.inUse)
     return id
+  }
+
+  /** Returns a new row with the same words. */
+  copyOf(id: number): number {
+    const copy = this.add()
+    for (let word = 0; word < ROW_WORDS; word++) this.set(copy, word, this.get(id, word))
+    return copy
   }
 
   remove(id: number): void {

@@ -1,6 +1,7 @@
 /**
  * Frees the memory of records that nobody can read any more. They have expired, or a range tombstone covers them. The
  * sweep also moves records to another eviction order, if this member has become primary of their partition, or is no more.
+ * And it moves records to lower rows, because a single one would keep all free rows below it in memory.
  *
  * No record needs a timer, and no tombstone a scan. The sweep looks at one row after the other, and begins again at the
  * end. It looks at a few rows for each new key, so that a fast writer does not fill the store with expired values. The rest
@@ -26,6 +27,9 @@ import { RowTarget } from './scan.ts'
 const DEAD_SHARE_MIN = 1 / 16
 /** Each row is seen within two laps. So a lap may take this part of the lifetime of a tombstone. */
 const LAP_SHARE_MAX = 1 / 4
+/** The table may have so many more rows than records. */
+const SPARE_ROWS_SHARE = 1 / 8
+const SPARE_ROWS_MIN = 2_048
 
 export class Sweep {
   readonly #index: RecordIndex
@@ -100,6 +104,7 @@ export class Sweep {
     if (rows.end === 0) this.#lapsLeft = 0
     let [expired, covered, reordered] = [0, 0, 0]
     const count = Math.min(countMax, rows.end)
+    const lastKeptRow = records.size * (1 + SPARE_ROWS_SHARE) + SPARE_ROWS_MIN
     for (let left = count; left > 0; left--) {
       if (++this.#row >= rows.end) {
         this.#row = 0
@@ -113,6 +118,7 @@ export class Sweep {
         expired++
       } else if (this.dropIfCovered(this.#row) === NO_RECORD) covered++
       else if (this.#index.reorder(this.#row)) reordered++
+      else if (this.#row > lastKeptRow) this.#index.move(this.#row)
     }
     this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)
     this.#isFinding = expired + covered > count * DEAD_SHARE_MIN || reordered > 0

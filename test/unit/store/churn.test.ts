@@ -113,3 +113,32 @@ describe('a store in use', () => {
     expect([store.size, store.bytes]).toEqual([0, 0])
   })
 })
+
+it('a few survivors of many small records keep no free rows, and all stay in their order', () => {
+  const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(6) })
+  const [own, copied, removed] = [0, 1, 2]
+  store.setRole(copied, false)
+  const survivors: StoredRecord[] = []
+  for (let n = 0; n < 100_000; n++) {
+    const partition = Math.min(n % 1_000, removed)
+    const bytes = new Uint8Array(n % 10_000 === 0 ? 9_000 : 4).fill(n)
+    const kind = n % 3 === 0 ? 'tombstone' : 'value'
+    const terms = { expiresAtMs: START_MS + 1, negative: false, isNews: false, backups: 1 }
+    const record: StoredRecord = { namespace: 'free', key: `s${n}`, partition, stamp: n + 1, kind, bytes, ...terms }
+    store.put(record)
+    if (partition !== removed) survivors.push(record)
+  }
+  store.cut(removed, 0)
+  for (let i = 0; i < 100; i++) store.expire(START_MS)
+  expect(store.heldBytes).toBeLessThan(1.5e6)
+  for (const record of survivors) check(isSame(store.record('free', record.key), record), 'is intact')
+  const keysOf = (partition: number): string[] =>
+    survivors.filter(record => record.partition === partition && record.kind === 'value').map(({ key }) => key)
+  expect([...store.keysIn('free', copied, '', START_MS)]).toEqual(keysOf(copied))
+  const evicted: string[] = []
+  store.removalHooks.evicted = ({ key }) => evicted.push(key)
+  store.evictOwn('free', Number.POSITIVE_INFINITY)
+  expect(evicted).toEqual(keysOf(own))
+  store.expire(START_MS + 1)
+  expect([store.size, store.bytes]).toEqual([0, 0])
+})
