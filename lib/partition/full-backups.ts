@@ -46,15 +46,18 @@ export class FullBackups {
     this.#settledAtMs = this.#deps.clock.monotonic() + SETTLED_MS
   }
 
-  /** A full backup has got a batch. The cache that takes most of its memory makes room. */
+  /** A full backup has got a batch. A replaced version makes room, or else the cache that takes most of its memory. */
   makeRoom(backup: PeerId, memoryBytes: number, sentBytes: number): void {
-    const { store, clock, self } = this.#deps
+    const { store, clock, versions, self } = this.#deps
     if (clock.monotonic() < this.#settledAtMs) return
     const needs = this.#needsOf(backup)
     const fill = sumOf(needs) / memoryBytes
     const ownFill = sumOf(this.#needsOf(self)) / store.bytesMax
     if (fill < FAIR_FILL || ownFill / fill < KEPT_SHARE_MIN) return
-    const largest = needs.reduce((one, other) => (other.bytes > one.bytes ? other : one))
+    const replaced = needs.filter(({ namespace, bytes }) => bytes > 0 && versions.isReplaced(namespace))
+    const largest = (replaced.length > 0 ? replaced : needs).reduce((one, other) =>
+      other.bytes > one.bytes ? other : one
+    )
     store.evictOwn(largest.namespace, sentBytes + Math.min(sentBytes * EXTRA_FACTOR, EXTRA_BYTES_MAX))
   }
 

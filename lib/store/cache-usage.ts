@@ -68,10 +68,15 @@ export class CacheUsages {
     this.#maybeUnused = []
   }
 
-  largestBy(amount: (usage: CacheUsage) => number): CacheUsage {
+  largestBy(amountOf: (usage: CacheUsage) => number): CacheUsage {
     let largest: CacheUsage | undefined
-    for (const usage of this.#byName.values())
-      if (largest === undefined || amount(usage) > amount(largest)) largest = usage
+    let largestAmount = Number.NEGATIVE_INFINITY
+    for (const usage of this.#byName.values()) {
+      const amount = amountOf(usage)
+      if (amount <= largestAmount) continue
+      largest = usage
+      largestAmount = amount
+    }
     assert(largest !== undefined, 'a store that is full knows a cache')
     return largest
   }

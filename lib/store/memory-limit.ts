@@ -3,7 +3,8 @@
  *
  * Expired records go by themselves (`sweep.ts`). The others are evicted in this order:
  *
- * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values.
+ * 1. Own values go in the order of their cache (`eviction.ts`), until they are a quarter of all values. Versions that a
+ *    deploy has replaced come first, and then the largest cache.
  * 2. Copies go, a whole partition at a time.
  * 3. The other own values go when there are no copies left.
  * 4. Own tombstones go last.
@@ -79,6 +80,8 @@ export interface RemovalHooks {
   givenUp: ((partition: number, bytes: number) => void) | undefined
   /** The next primary may lack changes of this log, so each loss must be noted. The hook must not use the store. */
   isUnread: ((partition: number) => boolean) | undefined
+  /** A deploy has replaced this version of a cache. The hook must not use the store. */
+  isReplaced: ((namespace: string) => boolean) | undefined
   /** A value was evicted or has expired. The application may listen to this. */
   cacheEvents: CacheEventBus | undefined
 }
@@ -109,6 +112,7 @@ export class Evictor {
     vanished: undefined,
     givenUp: undefined,
     isUnread: undefined,
+    isReplaced: undefined,
     cacheEvents: undefined
   }
   newsReader: NewsReader | undefined
@@ -129,7 +133,9 @@ export class Evictor {
     this.#bytesMax = bytesMax
     this.#stats = stats
     this.#tombstoneTtlMs = tombstoneTtlMs
-    this.#mostValues = new LargestCache(index.usages, ({ valueBytes }) => valueBytes)
+    this.#mostValues = new LargestCache(index.usages, ({ name, valueBytes }) =>
+      valueBytes > 0 && this.hooks.isReplaced?.(name) === true ? Number.POSITIVE_INFINITY : valueBytes
+    )
     this.#mostTombstones = new LargestCache(index.usages, ({ tombstoneBytes }) => tombstoneBytes)
   }
 

@@ -76,6 +76,11 @@ export class CacheVersions {
     return version !== undefined && !this.#isOver(version)
   }
 
+  /** A deploy has replaced this version, so nobody reads its values. */
+  isReplaced(namespace: string): boolean {
+    return !this.isInUse(namespace) && this.othersOf(namespace).some(version => this.isInUse(version))
+  }
+
   /** A member has declared the cache with a loader or a `store`, in whatever version. */
   isLoadable(namespace: string): boolean {
     return this.#deps.topology.versionsOf(namespace).some(version => this.#declared.get(version)?.isLoadable)
