@@ -417,6 +417,7 @@ export class Membership {
       if (graceMs > 0 && this.#others > 0) this.#busyWarning.starved()
       this.#noticeLapse()
       this.tickedWallMs = clock.wall()
+      this.#deps.meshClock.steer(nowMs, this.tickedWallMs)
       this.#stepHeard(sinceMs)
       this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
       if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)

@@ -9,6 +9,9 @@
  * higher clock raises the receiver's. So the clock is never below a version that this member has made or received. Wall
  * clocks of different machines are never compared.
  *
+ * The highest of several clocks gains each time that another one is the fastest, and newcomers inherit that lead. So a
+ * mesh clock that is ahead of its wall clock runs a little slower.
+ *
  * Not promised: real time. The mesh clock follows the fastest clock in the mesh, but only so far. `rpc/clock-vote.ts`
  * decides what happens beyond that.
  */
@@ -29,6 +32,9 @@ export const CLOCK_LEAD_MS_MAX = 60_000
 const TOLERANCE_MS = 1_000
 /** A time service corrects a clock by letting it run up to a tenth faster. Others may follow it for as long as that takes. */
 const DRIFT_SHARE = 0.1
+/** With more lead over the wall clock, the mesh clock runs at the slow rate. That takes 9 s a day from the lead. */
+const WALL_LEAD_MS_MAX = 1_000
+const SLOW_RATE = 0.9999
 /** The clocks of two linked regions differ by less. */
 export const CLOCKS_APART_STAMPS = 1_000 * COUNTS_PER_MS
 
@@ -72,6 +78,7 @@ export class MeshClock {
   readonly wentBack = new Signal<void>()
   readonly #clock: Clock
   #offsetMs: number
+  #rate = 1
   #lastStamp = 0
   /** Records have stamps of this clock, so it must not go back. */
   #hasVersions = false
@@ -96,12 +103,12 @@ export class MeshClock {
 
   /** The same for a caller that has just read the monotonic clock. */
   at(monotonicMs: number): number {
-    return Math.max(monotonicMs + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
+    return Math.max(monotonicMs * this.#rate + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
   }
 
   /** The same, but it may be the time of an earlier moment of this turn (`Clock.turnMs`). */
   turnMs(): number {
-    return Math.max(this.#clock.turnMs() + this.#offsetMs, this.#lastStamp / COUNTS_PER_MS)
+    return this.at(this.#clock.turnMs())
   }
 
   /**
@@ -131,6 +138,13 @@ export class MeshClock {
     return stampMs(stamp) <= this.now()
   }
 
+  /** Chooses the rate by these readings of both clocks. The time itself stays as it is. */
+  steer(monotonicMs: number, wallMs: number): void {
+    const rate = this.at(monotonicMs) - (wallMs - EPOCH_MS) > WALL_LEAD_MS_MAX ? SLOW_RATE : 1
+    this.#offsetMs += monotonicMs * (this.#rate - rate)
+    this.#rate = rate
+  }
+
   /** Moves the clock on by a time in which the monotonic clock stood still. All members of the mesh must do the same. */
   slept(ms: number): void {
     this.#offsetMs += ms
@@ -149,7 +163,7 @@ export class MeshClock {
   hear(peerMs: number, isJoining = false, isFirst = false): boolean {
     const isBehindFiles = peerMs < this.filesUntilMs
     const isFree = !this.#isBound && !this.#hasVersions && !isBehindFiles
-    const aheadMs = peerMs - this.#clock.monotonic() - this.#offsetMs
+    const aheadMs = peerMs - this.#clock.monotonic() * this.#rate - this.#offsetMs
     if (isFree && (isJoining || (aheadMs > 0 && !isFirst))) {
       const isValid = this.takeOver(peerMs)
       if (isValid) this.#lastStamp = 0
@@ -164,7 +178,7 @@ export class MeshClock {
   /** From now on, this clock shows the time of a peer, however far that is. Returns false if that time is invalid. */
   takeOver(peerMs: number): boolean {
     if (!(peerMs >= 0 && peerMs <= CLOCK_MS_MAX)) return false
-    this.#offsetMs = peerMs - this.#clock.monotonic()
+    this.#offsetMs = peerMs - this.#clock.monotonic() * this.#rate
     this.#movedMs = 0
     return true
   }

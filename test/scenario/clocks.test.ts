@@ -396,3 +396,12 @@ describe('a process that has run apart, with a wrong clock', () => {
     expect(Math.max(...clocks) - Math.min(...clocks)).toBeLessThan(1_000)
   })
 })
+
+it('a mesh that is ahead of all its wall clocks loses that lead with time', async () => {
+  const t = await formed(3, { seed: 5_260, start })
+  for (const process of processes.values()) process.wallSkewMs -= MINUTE_MS
+  const leadMs = (): number => t.partsOf(0).meshClock.now() - t.now
+  const beforeMs = leadMs()
+  await t.world.run(100_000)
+  expect(beforeMs - leadMs()).toBeCloseTo(10, 0)
+})

@@ -166,3 +166,26 @@ describe('a time of the mesh clock', () => {
     expect(mesh.wallOf(Number.POSITIVE_INFINITY)).toBe(Number.POSITIVE_INFINITY)
   })
 })
+
+it('the highest of ten unsteady clocks stays near the real time for three months, and never goes back', () => {
+  const members = Array.from({ length: 10 }, clocks)
+  const latestMs = (): number => Math.max(...members.map(({ mesh }) => mesh.now()))
+  const [startMs, start] = [latestMs(), new ManualClock()]
+  const endMs = 90 * 86_400_000
+  let backMs = 0
+  for (const { mesh } of members) mesh.stamp()
+  for (let realMs = 0; realMs <= endMs; realMs += 300_000) {
+    for (const [i, { clock, mesh }] of members.entries()) {
+      // A time service keeps each machine within 5 ms.
+      const passedMs = realMs + 5 * Math.sin(i + realMs / (600_000 + 30_000 * i))
+      Object.assign(clock, { nowMs: start.nowMs + passedMs, wallMs: start.wallMs + passedMs })
+      const beforeMs = mesh.now()
+      mesh.steer(clock.nowMs, clock.wallMs)
+      backMs = Math.max(backMs, beforeMs - mesh.now())
+    }
+    const heardMs = latestMs()
+    for (const { mesh } of members) mesh.hear(heardMs)
+  }
+  expect(Math.abs(latestMs() - startMs - endMs)).toBeLessThan(2_000)
+  expect(backMs).toBeCloseTo(0, 3)
+})
