@@ -27,7 +27,7 @@ export function withoutStreams(): void {
   beforeEach(() => {
     vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
     vi.spyOn(Partitions.prototype, 'isCopyUsable').mockReturnValue(true)
-    vi.spyOn(WriteAcks.prototype, 'begin').mockImplementation((_, { backupAcks }, _ms, onEnd) => onEnd({ end: 'done' }))
+    vi.spyOn(WriteAcks.prototype, 'begin').mockImplementation((_, _write, _ms, onEnd) => onEnd({ end: 'done' }))
   })
   afterEach(() => {
     vi.restoreAllMocks()
