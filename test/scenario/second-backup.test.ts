@@ -238,3 +238,23 @@ it('its invalidation lasts if a process that has started alone merges its log', 
   await t.run('10s')
   expect(await t.until(cache('one').get(DELETED))).toBeUndefined()
 })
+
+it('the losses that it has heard of cost no value of its own side, if its log is merged first', async () => {
+  const t = await formed(4, { seed: 15, start })
+  const [loner, primary, first, second] = ranksOf(t)
+  const cache = (name: string) => mesh(t, second).cache<string>(name)
+  await t.until(cache('two').set(COPIED_TWICE, 'old'))
+  await t.until(cache('one').set(DELETED, 'old'))
+  await cutOff(t, [loner])
+  await t.until(cache('one').set(KEPT, 'new'))
+  await t.until(cache('one').set(DELETED, 'new', { tags: ['sale'] }))
+  await t.until(cache('one').invalidateTag('sale'))
+  await t.run('3s')
+  // The loner takes its partition back, and reaches only the second backup at first.
+  t.heal()
+  t.cut([loner], [primary, first])
+  await t.run('3s')
+  t.heal()
+  await t.run('15s')
+  expect(await t.until(cache('one').getMany([KEPT, DELETED]))).toEqual(['new', undefined])
+})

@@ -8,7 +8,8 @@
  * Followers hear of the last evictions by name. One that lags further gets the prints of all records, and drops the others.
  */
 import type { Loss } from '../../store/memory-limit.ts'
-import { type EvictedRecord, type Gone, NOTHING_GONE } from './entries.ts'
+import { type EvictedRecord, type Gone, type LogState, NOTHING_GONE } from './entries.ts'
+import { type Course, knownUpTo } from './history.ts'
 
 const LISTED_MAX = 64
 /** Beyond that, the caches with the oldest losses share one version. */
@@ -26,6 +27,8 @@ export class GoneRecords {
    * hands, before the primary sweeps.
    */
   #cleared = NOTHING_GONE
+  /** The last log whose losses a merge has noted, and what `last` would be without them. */
+  #merged: { readonly log: LogState; without: Gone } | undefined
   #listed: readonly Evicted[] = NONE
   /** All losses behind this position are listed. */
   #listedFrom = 0
@@ -40,10 +43,33 @@ export class GoneRecords {
     return this.#listedFrom <= position
   }
 
-  /** These losses happen at this position, even if another log has had them at an earlier one. */
-  note({ caches, stamp }: Gone, position: number): void {
+  /**
+   * The losses that may count against the records of this log. Those of a merged log do not, if it has them too. The merged
+   * one may be its backup, which hears of all losses, and lacks the records with fewer backups.
+   */
+  against(other: Course): Gone {
+    if (this.#merged === undefined) return this.last
+    const { log, without } = this.#merged
+    return log.gone.position <= knownUpTo(other, log) ? without : this.last
+  }
+
+  /** These losses happen at this position, even if the log that they come `from` has had them at an earlier one. */
+  note({ caches, stamp }: Gone, position: number, from?: LogState): void {
     const moved = { position, caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })), stamp }
+    if (from === undefined) return this.#add(moved)
+    this.#merged = { log: from, without: this.against(from) }
     this.last = joined(this.last, moved)
+  }
+
+  #add(gone: Gone): void {
+    this.last = joined(this.last, gone)
+    if (this.#merged !== undefined) this.#merged.without = joined(this.#merged.without, gone)
+  }
+
+  /** This member goes on with another log, which has these losses. */
+  adopt(gone: Gone): void {
+    this.last = gone
+    this.#merged = undefined
   }
 
   /** Lists the last loss by its name. It forgets the names that all followers have got, as their positions tell. */
@@ -66,7 +92,7 @@ export class GoneRecords {
 
   /** The record at this position is gone, and is not listed. */
   ended(position: number, loss: Loss): void {
-    this.last = joined(this.last, goneOf(loss, position))
+    this.#add(goneOf(loss, position))
     this.#listedFrom = Math.max(position, this.#listedFrom)
   }
 
@@ -88,18 +114,19 @@ export class GoneRecords {
   /** The primary has told what is gone. This log had followed it up to `upTo`. */
   followed(gone: Gone, upTo: number): void {
     if (gone.position > upTo && covers(gone, this.#cleared)) this.forgetCleared()
-    if (gone.position > 0) this.last = joined(this.last, gone)
+    if (gone.position > 0) this.#add(gone)
   }
 
   /** Another log goes on from this fork, and uses the later positions anew. Its primary has heard of these losses. */
   cut(fork: number): void {
+    this.#merged = undefined
     if (this.last.position <= fork) return
     const caches = this.last.caches.map(loss => ({ ...loss, position: Math.min(loss.position, fork) }))
     this.last = { ...this.last, position: fork, caches }
   }
 
   forget(): void {
-    this.last = NOTHING_GONE
+    this.adopt(NOTHING_GONE)
     this.forgetCleared()
   }
 }

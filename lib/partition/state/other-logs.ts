@@ -47,7 +47,7 @@ export interface NewPrimary extends Primary {
   begin(lacked: number): number
   changed(record: Entry['record']): void
   evicted(record: EvictedRecord): void
-  noteGone(gone: Gone): void
+  noteGone(gone: Gone, from?: LogState): void
 }
 
 export interface OtherLogsDeps<P> {
@@ -160,7 +160,7 @@ export class OtherLogs<P extends NewPrimary> {
     const { log } = this.#deps
     const { number, epoch } = this.#primary
     // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
-    const gone = goneSince(before.gone, knownUpTo(state, before))
+    const gone = goneSince(this.#own.gone.against(state), knownUpTo(state, before))
     const ownPrints = gone.position > 0 ? log.printsIn(number, 0) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
@@ -228,17 +228,17 @@ export class OtherLogs<P extends NewPrimary> {
     // A later primary may have changed an older record without backups (PROTOCOL P6).
     const isLast = this.#isFromLastPrimary(state as LogState)
     const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
-    this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) })
+    this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) }, state)
   }
 
-  #mergeAll(entries: readonly Entry[], terms: Terms): void {
+  #mergeAll(entries: readonly Entry[], terms: Terms, from?: Course): void {
     if (entries.length === 0) return
     const { gone } = this.#own
     const withLosses = {
       ...terms,
       // A record whose tag is dead may go only when the merge looks for it.
       get gone() {
-        return goneSince(gone.last, terms.since)
+        return goneSince(from === undefined ? gone.last : gone.against(from), terms.since)
       }
     }
     for (const entry of entries) {
@@ -256,7 +256,7 @@ export class OtherLogs<P extends NewPrimary> {
       const gone = goneSince(state.gone, other.known)
       for (const evicted of this.#dropMissing(other, prints, gone)) this.#primary.evicted(evicted)
       // A third log may have records that this one lacks, and the other log is about to be cut.
-      this.#primary.noteGone(gone)
+      this.#primary.noteGone(gone, state)
     }
     this.#followers.callReplicas()
     this.#followers.giveRole(other)

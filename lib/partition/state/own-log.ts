@@ -101,7 +101,7 @@ export class OwnLog implements Course {
     this.#depth = depth
     // The files also tell of partitions that were given away. Records that their replay has cleared would end those of others.
     if (history.length === 0 && store.lastEntry(this.#number) === 0) this.gone.forgetCleared()
-    this.gone.last = gone
+    this.gone.adopt(gone)
     this.#stamp = stamp
     store.raisePosition(this.#number, upTo)
   }
@@ -130,7 +130,7 @@ export class OwnLog implements Course {
     log.cut(this.#number, fork)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.#number, depth)
-    this.gone.last = gone
+    this.gone.adopt(gone)
     // A merge gives followers the newer record of this member, or a tombstone.
     const outdated = entries.filter(entry => !log.adopt(this.#number, entry))
     this.#history = history
@@ -194,10 +194,10 @@ export class OwnLog implements Course {
   }
 
   /** The loss of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
-  noteGone(gone: Gone): void {
+  noteGone(gone: Gone, from?: LogState): void {
     const position = this.lastPosition + 1
     this.#deps.store.raisePosition(this.#number, position)
-    this.gone.note(gone, position)
+    this.gone.note(gone, position, from)
   }
 
   // ── following ──

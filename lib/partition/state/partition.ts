@@ -200,9 +200,9 @@ export class Partition {
     this.followers.tellAll()
   }
 
-  /** Records of this primary are gone without a tombstone. */
-  noteGone(gone: Gone): void {
-    this.log.noteGone(gone)
+  /** Records of this primary are gone without a tombstone. `from`: the merged log that has lost them. */
+  noteGone(gone: Gone, from?: LogState): void {
+    this.log.noteGone(gone, from)
     this.followers.tellAll()
   }
 
