@@ -76,6 +76,11 @@ export class ByteWriter {
     this.#length += 4 + written
   }
 
+  /** Takes back the bytes behind this length. */
+  cut(length: number): void {
+    this.#length = length
+  }
+
   /** Replaces a number that was written as a placeholder. */
   patchU32(at: number, value: number): void {
     this.#view.setUint32(at, value, true)

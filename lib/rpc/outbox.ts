@@ -100,7 +100,7 @@ export class Outbox {
     this.#lanes.delete(peer)
   }
 
-  /** Returns undefined if the message was refused, because there is no link or too much waits already. */
+  /** Returns undefined if the message was refused, because there is no link, it is too large, or too much waits. */
   post(peer: PeerId, call: number, message: Message): Departure | undefined {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined) return undefined
@@ -112,7 +112,8 @@ export class Outbox {
       return undefined
     const frame = this.#openFrame(queue, size)
     const before = frame.builder.bytes
-    frame.builder.add(call, message)
+    // `size` is only an estimate.
+    const isAdded = frame.builder.add(call, message)
     this.#countQueued(queue, frame.builder.bytes - before)
     if (message.type === 'changed') {
       frame.answerBytes += size
@@ -120,7 +121,7 @@ export class Outbox {
     }
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
-    return frame.departure
+    return isAdded ? frame.departure : undefined
   }
 
   /** True if an answer of any size would find room. Other messages cannot take that. */

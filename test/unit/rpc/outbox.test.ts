@@ -200,3 +200,15 @@ describe('an outbox', () => {
     expect(peers.map(({ peer }) => peer).sort()).toEqual(['a', 'c', 'peer'])
   })
 })
+
+it('an outbox refuses a message that fits into no frame, even if its estimate is small', () => {
+  const { clock, transport, outbox } = setup()
+  const tombstone = { kind: 'tag', namespace: '', text: 'x'.repeat(1_000), stamp: 1, atMs: 1 } as const
+  outbox.post('peer', 1, { type: 'absent' })
+  expect(
+    outbox.post('peer', 2, { type: 'follow', parts: [], tombstones: Array(17_000).fill(tombstone) })
+  ).toBeUndefined()
+  outbox.post('peer', 3, { type: 'waiting' })
+  clock.endTurn()
+  expect(transport.kinds('data')).toEqual([['absent', 'waiting']])
+})
