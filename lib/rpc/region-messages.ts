@@ -41,7 +41,7 @@ const start = { region: regionName, sinceMs: real }
 /** The application has changed this key in the region of the sender. If the regions keep copies, its value comes along. */
 const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 
-/** Caches of which the sender has forgotten changes. None of their values in the partition can be trusted. */
+/** Caches of which the sender has forgotten changes, or `ALL_CACHES`. None of their values in the partition can be trusted. */
 const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
 
 export const REGION_LAYOUTS = {

@@ -94,7 +94,7 @@ export interface NewsReader {
   /** The reader may not have heard of the change at this position. */
   isUntold(namespace: string, partition: number, position: number): boolean
   /** Such a change was dropped, because there was no room for its tombstone. */
-  forgotten(namespace: string, partition: number): void
+  forgotten(namespace: string, partition: number, position: number): void
 }
 
 interface EvictorDeps {
@@ -279,7 +279,8 @@ export class Evictor {
 
   /** Removes a record, and leaves no tombstone. The hooks and the `NewsReader` hear of the loss. */
   #lose(usage: CacheUsage, id: number): void {
-    if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, this.#index.records.partitionOf(id))
+    const { records } = this.#index
+    if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, records.partitionOf(id), records.rows.positionOf(id))
     this.#addPending(usage, id)
     this.#index.remove(usage, id)
   }

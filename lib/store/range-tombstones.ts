@@ -37,7 +37,7 @@ const OUTDATED_MAX = 1_024
 /** The text of a tombstone for a whole cache, or for all of its tagged records. */
 const ALL = ''
 
-/** Stands for all caches in the tombstone of a tag. */
+/** Stands for all caches, for example in the tombstone of a tag. */
 export const ALL_CACHES = ''
 
 /** It covers the records in its range that have a lower stamp. */

@@ -10,6 +10,8 @@ import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
+import type { RegionMode } from '../../rpc/region-messages.ts'
+import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
@@ -27,6 +29,7 @@ export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeou
   readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
+  readonly modeOf: (namespace: string) => RegionMode | undefined
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }
@@ -104,12 +107,14 @@ export class Gateway {
    */
   #doubtfulIn({ partition, forgotten, changes }: Part): readonly RecordKey[] {
     if (forgotten.length === 0) return []
-    const { store, topology } = this.#deps
+    const { store, topology, modeOf } = this.#deps
     const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
+    const isForgotten = (namespace: string): boolean =>
+      namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(namespace) !== 'none')
     const copied = new Set(changes.flatMap(({ namespace, key, value }) => (value ? [recordName(namespace, key)] : [])))
     return store
       .namesIn(partition, 0)
-      .filter(({ namespace, key }) => namespaces.has(namespace) && !key.startsWith(ASIDE))
+      .filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
       .filter(({ namespace, key }) => !store.isUntold(namespace, key) && !copied.has(recordName(namespace, key)))
   }
 

@@ -22,7 +22,7 @@ import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
-import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
+import { ALL_CACHES, type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import { NO_END, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
@@ -44,6 +44,8 @@ const RETRY_MS = 200
 const ONE_START_MS = 1_000
 /** A member with files has written a change by then (`persist`). */
 const UNWRITTEN_MS_MAX = 2_000
+/** With more or longer names in one partition, all caches count as forgotten there. */
+const FORGOTTEN_UNITS_MAX = 4_096
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 type Position = MessageOf<'regionPositions'>['positions'][number]
@@ -228,11 +230,18 @@ export class RegionFollower {
   }
 
   #addForgotten(partition: number, namespaces: readonly string[]): void {
-    this.#forgotten.set(partition, [...new Set([...this.#forgottenIn(partition), ...namespaces])])
+    const names = [...new Set([...this.#forgottenIn(partition), ...namespaces])]
+    const isAll = names.includes(ALL_CACHES) || names.reduce((sum, name) => sum + name.length, 0) > FORGOTTEN_UNITS_MAX
+    this.#forgotten.set(partition, isAll ? [ALL_CACHES] : names)
   }
 
   #forgottenIn(partition: number): readonly string[] {
     return this.#forgotten.get(partition) ?? NO_CACHES
+  }
+
+  /** The region has not confirmed the change at this position, or it may have been passed over. */
+  mayLack(partition: number, position: number): boolean {
+    return this.awaitsCaches || this.isUntold(partition, position)
   }
 
   isUntold(partition: number, position: number): boolean {

@@ -32,6 +32,8 @@ import { RegionStart } from './region-start.ts'
 const TICK_MS = 1_000
 /** After a crash, the next primary tells the changes of this time again. */
 const ANNOUNCE_TICKS = 5
+/** So many positions fit into a message, even with all their forgotten caches. */
+const POSITIONS_MAX = 1_024
 /** A shorter break is nothing that an operator has to know. */
 const LAG_MS_MAX = 30_000
 /** An application declares its caches this soon after its start. */
@@ -43,7 +45,7 @@ const LAST_MS_MAX = 5_000
 
 export interface RegionsDeps
   extends ContactsDeps,
-    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut'>,
+    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut' | 'modeOf'>,
     Context {
   /** The names of all other regions. A member without keys has no `sources` for them. */
   readonly others: readonly string[]
@@ -81,9 +83,9 @@ export class Regions implements NewsReader {
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
       deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
-    new Gateway({ ...deps, knowsAllBut, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
-    const contacts = new Contacts(deps)
     const modeOf = (namespace: string): RegionMode | undefined => this.#modeOf(namespace)
+    new Gateway({ ...deps, knowsAllBut, modeOf, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
+    const contacts = new Contacts(deps)
     this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
       region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf, isStarting })
@@ -130,11 +132,12 @@ export class Regions implements NewsReader {
 
   isUntold(namespace: string, partition: number, position: number): boolean {
     if (this.#modeOf(namespace) === 'none') return false
-    return this.#followers.some(follower => follower.awaitsCaches || follower.isUntold(partition, position))
+    return this.#followers.some(follower => follower.mayLack(partition, position))
   }
 
-  forgotten(namespace: string, partition: number): void {
-    for (const follower of this.#followers) follower.forgotten(partition, [namespace])
+  forgotten(namespace: string, partition: number, position: number): void {
+    for (const follower of this.#followers)
+      if (follower.mayLack(partition, position)) follower.forgotten(partition, [namespace])
     // Only this member knows of it, so the others hear the positions with the next tick.
     this.#ticks = 0
   }
@@ -265,13 +268,16 @@ export class Regions implements NewsReader {
   }
 
   #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
+    const { outbox } = this.#deps
     for (const follower of this.#followers) {
       const positions = follower.positions(areNewcomers)
       const tombstones = areNewcomers ? follower.clears.slice(0, CHANGES_MAX) : []
-      if (positions.length + tombstones.length === 0) continue
-      const { region, sinceMs } = follower
-      const message = { type: 'regionPositions', region, sinceMs, positions, tombstones } as const
-      for (const peer of peers) this.#deps.outbox.post(peer, 0, message)
+      const notice = { type: 'regionPositions', region: follower.region, sinceMs: follower.sinceMs } as const
+      for (const peer of peers) {
+        if (tombstones.length > 0) outbox.post(peer, 0, { ...notice, positions: [], tombstones })
+        for (let from = 0; from < positions.length; from += POSITIONS_MAX)
+          outbox.post(peer, 0, { ...notice, positions: positions.slice(from, from + POSITIONS_MAX), tombstones: [] })
+      }
     }
   }
 

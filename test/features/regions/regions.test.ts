@@ -1396,3 +1396,39 @@ it('a mesh without regions has no contacts and sends nothing', async () => {
   const { regionChangesSentTotal, regionLagMs, regionPartitionsWaiting } = mesh(t, 0).stats()
   expect([regionChangesSentTotal, regionLagMs, regionPartitionsWaiting]).toEqual([0, 0, 0])
 })
+
+describe('tombstones that find no room during a cut', () => {
+  const options = (index: number) => ({ region: `region-${index}` })
+
+  it('cost no value in a third region that has heard of them', async () => {
+    const terms = { ttl: '1d', regions: 'copy', maxBytes: '20kb' } as const
+    const t = await formed(3, { seed: 70, options, start: member => member.cache('products', terms) })
+    const [kept, deleted] = keysOfOnePartition('sim', 'products', 2) as [string, string]
+    await t.until(products(t, 0).set(kept, 'kept'))
+    await t.run('10s')
+    t.cut([0, 1], [2])
+    for (const key of [deleted, ...KEYS]) {
+      await t.until(products(t, 0).delete(key))
+      await t.run(NEWS_MS)
+    }
+    expect(mesh(t, 0).stats().tombstonesEvictedTotal).toBeGreaterThan(0)
+    expect(await t.until(products(t, 1).get(kept))).toBe('kept')
+  })
+
+  it('count for all shared caches of a partition if they belong to very many', async () => {
+    const t = await formed(2, { seed: 71, options })
+    const cache = (index: number, name: string) =>
+      mesh(t, index).cache(name, { ttl: '1d', maxBytes: '4kb', regions: name !== 'local' && 'copy' })
+    const keyIn = (name: string): string => keysOfOnePartition('sim', name, 1)[0] as string
+    const tenants = times(40, i => `${i}`.padEnd(120, 'x'))
+    const names = ['local', 'unchanged', ...tenants]
+    for (const name of names) await t.until(cache(1, name).set(keyIn(name), 'old'))
+    await t.run('10s')
+    t.cut([0], [1])
+    for (const name of tenants) await t.until(cache(0, name).deleteMany([keyIn(name), ...KEYS.slice(0, 10)]))
+    t.heal()
+    await t.run('20s')
+    const values = await t.until(Promise.all(names.map(name => cache(1, name).get(keyIn(name)))))
+    expect(names.filter((_, place) => values[place] === 'old')).toEqual(['local'])
+  })
+})
