@@ -29,6 +29,7 @@ const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
 const OVERHEAD_BYTES = 32
 type Scope = keyof typeof BYTES_MAX
 type Measure = 'size' | 'bytes'
+type Sums = Record<Measure, number>
 /** The latest tombstones are remembered in the order of their arrival. A peer that lacks more of them gets all. */
 const LATEST_BYTES_MAX = 2 * 1024 ** 2
 /** Missed tombstones may be outdated. If they outnumber the table by more than this, the peer gets the table instead. */
@@ -65,16 +66,29 @@ export interface TombstoneTarget {
 /** Tombstones by their text, and the sum of their bytes. Delete a text before you set it again. */
 class ByText extends Map<string, RangeTombstone> {
   bytes = 0
+  readonly #ofAllCaches: Sums
+
+  constructor(ofAllCaches: Sums) {
+    super()
+    this.#ofAllCaches = ofAllCaches
+  }
 
   override set(text: string, tombstone: RangeTombstone): this {
-    this.bytes += bytesOf(tombstone)
+    this.#count(tombstone, 1)
     return super.set(text, tombstone)
   }
 
   override delete(text: string): boolean {
     const known = this.get(text)
-    if (known !== undefined) this.bytes -= bytesOf(known)
+    if (known !== undefined) this.#count(known, -1)
     return super.delete(text)
+  }
+
+  #count(tombstone: RangeTombstone, by: 1 | -1): void {
+    const bytes = bytesOf(tombstone) * by
+    this.bytes += bytes
+    this.#ofAllCaches.bytes += bytes
+    this.#ofAllCaches.size += by
   }
 }
 
@@ -94,6 +108,7 @@ export class RangeTombstones {
   readonly #onAdded: (tombstone: RangeTombstone) => void
   /** By namespace. */
   readonly #groups = { prefix: new Map<string, Group>(), tag: new Map<string, Group>() }
+  readonly #sums = { prefix: { size: 0, bytes: 0 }, tag: { size: 0, bytes: 0 } }
   readonly #latest: RangeTombstone[] = []
   #latestBytes = 0
   #addedTotal = 0
@@ -157,8 +172,8 @@ export class RangeTombstones {
     if (tombstone.atMs + this.ttlMs <= nowMs) return
     const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
     const added = this.#store(scope, tombstone)
-    while (this.#sumOf(scope, 'bytes') > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
-    while (this.#sumOf(scope, 'size') > TOMBSTONES_MAX) added.push(...this.#widenOldest(scope, 'size'))
+    while (this.#sums[scope].bytes > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
+    while (this.#sums[scope].size > TOMBSTONES_MAX) added.push(...this.#widenOldest(scope, 'size'))
     this.#remember(added)
     for (const one of added) this.#onAdded(one)
   }
@@ -180,7 +195,7 @@ export class RangeTombstones {
   since(addedTotal = Number.NEGATIVE_INFINITY): readonly RangeTombstone[] {
     const missed = this.#addedTotal - addedTotal
     if (missed === 0) return []
-    const size = this.#sumOf('prefix', 'size') + this.#sumOf('tag', 'size')
+    const size = this.#sums.prefix.size + this.#sums.tag.size
     if (missed <= Math.min(this.#latest.length, size + OUTDATED_MAX)) return this.#latest.slice(-missed)
     const groups = [...this.#groups.prefix.values(), ...this.#groups.tag.values()]
     return groups.flatMap(({ byText }) => [...byText.values()])
@@ -197,16 +212,10 @@ export class RangeTombstones {
     if (prefix.size + tag.size === 0) this.highestStamp = 0
   }
 
-  #sumOf(scope: Scope, measure: Measure): number {
-    let sum = 0
-    for (const { byText } of this.#groups[scope].values()) sum += byText[measure]
-    return sum
-  }
-
   /** Returns the tombstone, unless it covers nothing new. It may still last longer than the one before. */
   #store(scope: Scope, tombstone: RangeTombstone): RangeTombstone[] {
     const { namespace, text, stamp, atMs } = tombstone
-    const group = this.#groups[scope].get(namespace) ?? emptyGroup()
+    const group = this.#groups[scope].get(namespace) ?? emptyGroup(this.#sums[scope])
     const { byText } = group
     const [known, whole] = [byText.get(text), byText.get(ALL)]
     if ([known, whole].some(one => one !== undefined && covers(one, tombstone))) return []
@@ -244,8 +253,8 @@ export function bytesOfTombstones(tombstones: readonly RangeTombstone[]): number
   return tombstones.reduce((bytes, tombstone) => bytes + bytesOf(tombstone), 0)
 }
 
-function emptyGroup(): Group {
-  return { byText: new ByText(), lengths: new Set(), highestStamp: 0 }
+function emptyGroup(ofAllCaches: Sums): Group {
+  return { byText: new ByText(ofAllCaches), lengths: new Set(), highestStamp: 0 }
 }
 
 /** Removes the first tombstones, up to one that stays. */
