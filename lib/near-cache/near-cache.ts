@@ -75,6 +75,8 @@ export class NearCache {
   /** Only hot keys are kept. */
   readonly isForHot: boolean
   readonly #entries: LRUCache<string, NearEntry>
+  /** As its `max`, the `LRUCache` would allocate room for all entries at once. */
+  readonly #entriesMax: number
   /** Entries by the text of their key. To encode and hash a key takes longer than the rest of a near read. */
   readonly #byText = new Map<string, NearEntry>()
   /** Entries that are kept only for their count of reads. */
@@ -86,8 +88,8 @@ export class NearCache {
     this.#counts = deps.counters.reads
     this.#tombstones = deps.tombstones
     this.isForHot = terms.isForHot
+    this.#entriesMax = terms.maxEntries
     this.#entries = new LRUCache({
-      max: terms.maxEntries,
       maxSize: terms.maxBytes,
       dispose: entry => this.#removed(entry),
       sizeCalculation: bytesOf
@@ -167,6 +169,7 @@ export class NearCache {
       from: 'near'
     }
     this.#entries.set(encodedKey, entry)
+    if (this.#entries.size > this.#entriesMax) this.#entries.pop()
     if (entry.text !== undefined && this.#entries.has(encodedKey)) this.#byText.set(entry.text, entry)
   }
 
