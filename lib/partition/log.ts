@@ -287,7 +287,7 @@ function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined
 }
 
 /** A partition may have a hundred thousand records, and a message must have room for all of them. */
-function printOf({ namespace, key }: RecordKey): number {
+export function printOf({ namespace, key }: RecordKey): number {
   return hash52(`${namespace}\n${key}`)
 }
 

@@ -80,7 +80,7 @@ const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, 
 /** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`partition/log.ts`). */
-const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
+export const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
 /** The epochs of a log (`partition/state/history.ts`). */
 const history = listOf(
   object({ stamp: real, member: peerText, apartFrom: real, from: real, lacksBelow: backups }),
@@ -126,7 +126,8 @@ export const tombstone: Field<RangeTombstone> = object({
   text: keyText,
   stamp: real,
   atMs: real,
-  foreignStamp: optional(real)
+  foreignStamp: optional(real),
+  isFolded: optional(flag)
 })
 
 export const REPLICA_LAYOUTS = {

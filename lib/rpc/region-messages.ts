@@ -20,11 +20,16 @@ import {
   regionName,
   valueBytes
 } from './fields.ts'
-import { tombstone } from './partition-messages.ts'
+import { prints, tombstone } from './partition-messages.ts'
 
 /** How much other regions have to do with a cache. */
 export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
 export type RegionMode = (typeof REGION_MODES)[number]
+
+/** Nobody loads a cache that is not declared yet. So it can take the values that come. */
+export function isCopied(mode: RegionMode | undefined): boolean {
+  return (mode ?? 'copy') === 'copy'
+}
 
 const REGIONS_MAX = 256
 const PARTS_MAX = 4_096
@@ -41,7 +46,7 @@ const start = { region: regionName, sinceMs: real }
 /** The application has changed this key in the region of the sender. If the regions keep copies, its value comes along. */
 const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 
-/** Caches of which the sender has forgotten changes, or `ALL_CACHES`. None of their values in the partition can be trusted. */
+/** Caches of which the sender has forgotten changes, or `ALL_CACHES`. Their values in the partition may be old. */
 const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
 
 export const REGION_LAYOUTS = {
@@ -53,6 +58,8 @@ export const REGION_LAYOUTS = {
       object({
         partition: count,
         forgotten,
+        /** With forgotten caches: the copied values that the sender has in the partition. It has not deleted these. */
+        prints,
         changes: listOf(change, CHANGES_MAX, 'changes')
       }),
       PARTS_MAX,

@@ -54,6 +54,8 @@ export interface RangeTombstone {
   readonly atMs: number
   /** Its version in the region that it came from. */
   readonly foreignStamp?: number | undefined
+  /** It stands for narrower ones that found no room. */
+  readonly isFolded?: boolean | undefined
 }
 
 /** The fields of a record that decide whether a tombstone covers it. */
@@ -241,7 +243,7 @@ export class RangeTombstones {
     byText.delete(oldest.text)
     if (byText.size === 0) groups.delete(namespace)
     if (oldest.text === ALL) return []
-    return this.#store(scope, { ...oldest, kind: scope === 'tag' ? 'tagged' : 'prefix', text: ALL })
+    return this.#store(scope, { ...oldest, kind: scope === 'tag' ? 'tagged' : 'prefix', text: ALL, isFolded: true })
   }
 }
 

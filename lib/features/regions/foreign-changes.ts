@@ -9,6 +9,7 @@ import { WAY_MS_MAX } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { Primary } from '../../primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
+import { isCopied } from '../../rpc/region-messages.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
@@ -34,7 +35,7 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   readonly awaitsCaches: () => boolean
   readonly followerOf: (
     region: string
-  ) => Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted'> | undefined
+  ) => Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted' | 'sent' | 'hasSent'> | undefined
 }
 
 export class ForeignChanges {
@@ -64,7 +65,7 @@ export class ForeignChanges {
       if (region < this.#deps.region && this.#deps.followerOf(region)?.mustWait(own.partition)) return undefined
       if (this.#merge(own, change)) return backups
     }
-    this.#copy(change, own, backups)
+    this.#copy(change, own, backups, region)
     return backups
   }
 
@@ -73,16 +74,23 @@ export class ForeignChanges {
     this.#deps.followerOf(region)?.accepted(partition)
   }
 
-  /** Nobody loads a cache that is not declared yet. So it can take what comes. */
   #isCopied(namespace: string): boolean {
-    return (this.#deps.versions.regionsOf(namespace) ?? 'copy') === 'copy'
+    return isCopied(this.#deps.versions.regionsOf(namespace))
   }
 
   /** Both regions have written a value, and neither knew of the other one. */
   #isToMerge(own: StoredRecord, change: ForeignChange, region: string): boolean {
-    const { catalog, store, followerOf } = this.#deps
+    const { catalog } = this.#deps
     if (catalog.definition(change.namespace)?.merge === undefined || !this.#isOtherValue(own, change)) return false
-    return followerOf(region)?.isUntold(own.partition, store.positionOf(own.namespace, own.key)) === true
+    return this.#isUnknownIn(region, own)
+  }
+
+  /** That region has not heard of this change. The store only knows whether any region lacks it. */
+  #isUnknownIn(region: string, own: StoredRecord | undefined): boolean {
+    const follower = this.#deps.followerOf(region)
+    if (follower === undefined || own?.isNews !== true) return false
+    const position = this.#deps.store.positionOf(own.namespace, own.key)
+    return follower.isUntold(own.partition, position) && !follower.hasSent(own, position)
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
@@ -113,7 +121,7 @@ export class ForeignChanges {
     if (isLater && all.every(version => store.record(version, key)?.kind !== 'value'))
       for (const version of all) primary.loads.changed(version, key)
     else {
-      const isUntold = store.isUntold(namespace, key) || store.isUntold(namespace, ASIDE + key)
+      const isUntold = this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.
       primary.perform(removeOf(namespace, key, backups), { note: isUntold ? this.#deps.region : region, isNews: false })
     }
@@ -121,8 +129,9 @@ export class ForeignChanges {
   }
 
   /** The later version stays, also that of a copy in another version of the cache. */
-  #copy({ namespace, key, stamp, value }: ForeignChange, own: StoredRecord | undefined, backups: number): void {
-    const { store, versions, primary } = this.#deps
+  #copy(change: ForeignChange, own: StoredRecord | undefined, backups: number, region: string): void {
+    const { store, versions, primary, followerOf } = this.#deps
+    const { namespace, key, stamp, value } = change
     const order = own === undefined ? -1 : own.stamp - stamp || orderOf(own, value)
     if (order > 0) return
     // A touched value has the same version, and a later expiry.
@@ -138,6 +147,7 @@ export class ForeignChanges {
     const keep = keepTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
     if (primary.perform(write, mark, others).type === 'tooLarge') remove()
+    else if (mark.isNews) followerOf(region)?.sent(change, store.positionOf(namespace, key))
   }
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {

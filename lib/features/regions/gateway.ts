@@ -4,13 +4,13 @@
  * with it, and never sent again. A clear is answered when all data members have it.
  */
 
-import { recordName } from '../../base/bytes.ts'
+import { printOf } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import type { RegionMode } from '../../rpc/region-messages.ts'
+import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
@@ -102,20 +102,21 @@ export class Gateway {
   }
 
   /**
-   * The other region has forgotten some changes, so these records may be old. Only two kinds are known to be new: those
-   * that this region has written meanwhile, and those whose value comes with the part.
+   * The other region has forgotten some changes, so these records may be old. Two kinds stay: those that this region has
+   * written meanwhile, and the copies that the other region still has. If it has changed such a copy, it tells that.
    */
-  #doubtfulIn({ partition, forgotten, changes }: Part): readonly RecordKey[] {
+  #doubtfulIn({ partition, forgotten, prints }: Part): readonly RecordKey[] {
     if (forgotten.length === 0) return []
     const { store, topology, modeOf } = this.#deps
     const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
     const isForgotten = (namespace: string): boolean =>
       namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(namespace) !== 'none')
-    const copied = new Set(changes.flatMap(({ namespace, key, value }) => (value ? [recordName(namespace, key)] : [])))
+    const held = new Set(prints)
+    const isHeldCopy = (name: RecordKey): boolean => isCopied(modeOf(name.namespace)) && held.has(printOf(name))
     return store
       .namesIn(partition, 0)
       .filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
-      .filter(({ namespace, key }) => !store.isUntold(namespace, key) && !copied.has(recordName(namespace, key)))
+      .filter(({ namespace, key }) => !store.isUntold(namespace, key) && !isHeldCopy({ namespace, key }))
   }
 
   #changePart(region: string, part: Part): Promise<boolean> {

@@ -12,7 +12,11 @@
  * Only the primary tells the region. It also tells the other members its positions, so the next primary goes on from there
  * (PROTOCOL R2). Records that are no news are passed over: they were loaded, or came from another region.
  */
+
+import { LRUCache } from 'lru-cache'
+import { recordName } from '../../base/bytes.ts'
 import { NO_TAGS } from '../../codec/tags.ts'
+import { printOf } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { forkOf, type History, lastEpoch } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
@@ -20,11 +24,11 @@ import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
 import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import type { RegionMode } from '../../rpc/region-messages.ts'
+import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { ALL_CACHES, type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
-import { NO_END, pageBytesMax } from '../../store/scan.ts'
+import { NO_END, type PositionedRecord, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Context } from '../../topology/context.ts'
@@ -44,11 +48,14 @@ const RETRY_MS = 200
 const ONE_START_MS = 1_000
 /** A member with files has written a change by then (`persist`). */
 const UNWRITTEN_MS_MAX = 2_000
+/** So many copies may come before the next batch has passed them over. */
+const SENT_MAX = 4_096
 /** With more or longer names in one partition, all caches count as forgotten there. */
 const FORGOTTEN_UNITS_MAX = 4_096
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 type Position = MessageOf<'regionPositions'>['positions'][number]
+type Version = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
 /** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not end. */
 interface Clears {
@@ -74,7 +81,7 @@ export interface RegionFollowerDeps
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
-  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince'>
+  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'record'>
   readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
@@ -102,6 +109,8 @@ export class RegionFollower {
   readonly #handedOver = new Set<number>()
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
+  /** The latest copies from the region that are news for a third one. If they went back, each would look like a conflict. */
+  readonly #sent = new LRUCache<string, { readonly stamp: number; readonly position: number }>({ max: SENT_MAX })
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
   #sinceMs = 0
   /** Caches whose changes were passed over, because no member has declared them yet. */
@@ -154,6 +163,7 @@ export class RegionFollower {
 
   #tellAgain(): void {
     this.#resets++
+    this.#sent.clear()
     this.#positions.fill(0)
     this.#histories.fill(undefined)
     this.look()
@@ -164,7 +174,7 @@ export class RegionFollower {
     const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
-    this.#addClears(lost)
+    this.#addClears(lost.filter(mayBeTold))
   }
 
   /** Partitions with changes that the region has not confirmed. */
@@ -251,6 +261,16 @@ export class RegionFollower {
     const own = { history: this.#deps.partitions.historyOf(partition), upTo }
     const history = this.#histories[partition] ?? own.history
     return history !== own.history && position > forkOf(own, { history, upTo })
+  }
+
+  /** This record has come from the region. */
+  sent({ namespace, key, stamp }: Version, position: number): void {
+    this.#sent.set(recordName(namespace, key), { stamp, position })
+  }
+
+  hasSent({ namespace, key, stamp }: Version, position: number): boolean {
+    const sent = this.#sent.size === 0 ? undefined : this.#sent.peek(recordName(namespace, key))
+    return sent?.stamp === stamp && sent.position === position
   }
 
   /**
@@ -489,8 +509,9 @@ export class RegionFollower {
     const last = store.lastPosition(partition)
     if (!isComplete) this.#paged.set(partition, { position: this.#completeUpTo(partition), end: Math.min(end, last) })
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
-    const changes = all.filter(({ record }) => this.#isToTell(record)).map(({ record }) => this.#changeOf(record))
-    const part = { partition, forgotten: this.#forgottenIn(partition), changes }
+    const changes = all.filter(entry => this.#isToTell(entry)).map(({ record }) => this.#changeOf(record))
+    const forgotten = this.#forgottenIn(partition)
+    const part = { partition, forgotten, prints: forgotten.length > 0 ? this.#copiesIn(partition) : undefined, changes }
     if (changes.length + part.forgotten.length > 0)
       return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
     this.#setPosition(partition, position)
@@ -499,7 +520,23 @@ export class RegionFollower {
     return undefined
   }
 
-  #isToTell({ namespace, stamp, isNews }: StoredRecord): boolean {
+  /** The prints of the values that the region should have too. */
+  #copiesIn(partition: number): number[] {
+    const { store, modeOf, meshClock } = this.#deps
+    const nowMs = meshClock.now()
+    const hasValue = ({ namespace, key }: RecordKey): boolean => {
+      const record = store.record(namespace, key)
+      return record?.kind === 'value' && !record.negative && freshUntil(record) > nowMs
+    }
+    return store
+      .namesIn(partition, 0)
+      .filter(name => isCopied(modeOf(name.namespace)) && hasValue(name))
+      .map(printOf)
+  }
+
+  #isToTell({ record, position }: PositionedRecord): boolean {
+    const { namespace, stamp, isNews } = record
+    if (this.hasSent(record, position)) return false
     const mode = this.#deps.modeOf(namespace)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost = mode === 'copy' && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
@@ -515,9 +552,14 @@ export class RegionFollower {
 
   #changeOf(record: StoredRecord): Part['changes'][number] {
     const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
-    const isCopied = kind === 'value' && !negative && this.#deps.modeOf(namespace) === 'copy'
-    const ttlMs = isCopied ? freshUntil(record) - this.#deps.meshClock.now() : 0
+    const hasCopy = kind === 'value' && !negative && this.#deps.modeOf(namespace) === 'copy'
+    const ttlMs = hasCopy ? freshUntil(record) - this.#deps.meshClock.now() : 0
     const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }
   }
+}
+
+/** A tombstone that was folded for this region covers more than was cleared. Other regions have heard the exact ones. */
+export function mayBeTold({ foreignStamp, isFolded }: RangeTombstone): boolean {
+  return foreignStamp === undefined || isFolded !== true
 }

@@ -26,7 +26,7 @@ import { Contacts, type ContactsDeps } from './contacts.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
-import { RegionFollower } from './region-follower.ts'
+import { mayBeTold, RegionFollower } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
 
 const TICK_MS = 1_000
@@ -126,7 +126,7 @@ export class Regions implements NewsReader {
     const isNews =
       foreignStamp === undefined ||
       (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > this.#deps.tombstoneTtlMs / 2)
-    if (!isNews || this.#modeOf(namespace) === 'none') return
+    if (!isNews || !mayBeTold(tombstone) || this.#modeOf(namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared({ ...tombstone, stamp: foreignStamp ?? stamp })
   }
 

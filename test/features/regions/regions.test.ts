@@ -1401,10 +1401,10 @@ describe('tombstones that find no room during a cut', () => {
   const options = (index: number) => ({ region: `region-${index}` })
 
   it('cost no value in a third region that has heard of them', async () => {
-    const terms = { ttl: '1d', regions: 'copy', maxBytes: '20kb' } as const
+    const terms = { ttl: '1d', maxBytes: '20kb' } as const
     const t = await formed(3, { seed: 70, options, start: member => member.cache('products', terms) })
     const [kept, deleted] = keysOfOnePartition('sim', 'products', 2) as [string, string]
-    await t.until(products(t, 0).set(kept, 'kept'))
+    await t.until(products(t, 1).set(kept, 'kept'))
     await t.run('10s')
     t.cut([0, 1], [2])
     for (const key of [deleted, ...KEYS]) {
@@ -1417,11 +1417,12 @@ describe('tombstones that find no room during a cut', () => {
 
   it('count for all shared caches of a partition if they belong to very many', async () => {
     const t = await formed(2, { seed: 71, options })
+    const modes: Record<string, false | 'invalidate'> = { local: false, loaded: 'invalidate' }
     const cache = (index: number, name: string) =>
-      mesh(t, index).cache(name, { ttl: '1d', maxBytes: '4kb', regions: name !== 'local' && 'copy' })
+      mesh(t, index).cache(name, { ttl: '1d', maxBytes: '4kb', regions: modes[name] ?? 'copy' })
     const keyIn = (name: string): string => keysOfOnePartition('sim', name, 1)[0] as string
     const tenants = times(40, i => `${i}`.padEnd(120, 'x'))
-    const names = ['local', 'unchanged', ...tenants]
+    const names = ['local', 'loaded', 'copied', ...tenants]
     for (const name of names) await t.until(cache(1, name).set(keyIn(name), 'old'))
     await t.run('10s')
     t.cut([0], [1])
@@ -1429,6 +1430,57 @@ describe('tombstones that find no room during a cut', () => {
     t.heal()
     await t.run('20s')
     const values = await t.until(Promise.all(names.map(name => cache(1, name).get(keyIn(name)))))
-    expect(names.filter((_, place) => values[place] === 'old')).toEqual(['local'])
+    expect(names.filter((_, place) => values[place] === 'old')).toEqual(['local', 'copied'])
+  })
+})
+
+describe('a third region that is down', () => {
+  async function withoutThird(seed: number, terms: Partial<CacheOptions<string[], string>>) {
+    const t = await formed(3, {
+      seed,
+      options: index => ({ region: `region-${index}`, tombstoneTtl: '20s' }),
+      faults: { betweenRegionsMs: 80 },
+      start: member => member.cache('carts', { ttl: '1d', ...terms } as never)
+    })
+    await t.run('10s')
+    t.cut([0, 1], [2])
+    return { t, carts: (index: number) => mesh(t, index).cache<string[]>('carts') }
+  }
+
+  it.each([0, 1])('makes no conflict of two quick writes in region %i', async writer => {
+    const merge = vi.fn(() => ['merged'])
+    const { t, carts } = await withoutThird(72, { regions: 'copy', merge })
+    await t.until(carts(1 - writer).set('ada', ['lamp']))
+    await t.run('5s')
+    await t.until(carts(writer).set('ada', ['lamp', 'chair']))
+    await t.run(50)
+    await t.until(carts(writer).set('ada', ['chair']))
+    await t.run('5s')
+    expect(merge).not.toHaveBeenCalled()
+    expect(await t.until(carts(1 - writer).get('ada'))).toEqual(['chair'])
+  })
+
+  it('does not keep a region from asking the one that has changed a row', async () => {
+    const { t, carts } = await withoutThird(73, {})
+    for (const [index, row] of ['new', 'lagging'].entries())
+      mesh(t, index).cache('carts', { ttl: '1d', load: () => [row] })
+    await t.until(carts(1).delete('ada'))
+    await t.run('15s')
+    await t.until(carts(0).delete('ada'))
+    await t.run('1s')
+    expect(await t.until(carts(1).get('ada'))).toEqual(['new'])
+  })
+
+  it('passes on no clear that was folded for it', async () => {
+    const { t, carts } = await withoutThird(74, { regions: 'copy' })
+    await t.until(carts(0).set('ada', ['lamp']))
+    // The table of a store never fills, but that of the cut does.
+    for (let round = 0; round < 5; round++) {
+      await t.until(Promise.all(times(500, i => carts(0).clear({ prefix: `${round} ${i}`.padEnd(1_000) }))))
+      await t.run('25s')
+    }
+    t.heal()
+    await t.run('30s')
+    expect(await t.until(Promise.all([0, 1].map(index => carts(index).get('ada'))))).toEqual([['lamp'], ['lamp']])
   })
 })
