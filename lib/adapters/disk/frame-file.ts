@@ -44,6 +44,9 @@ export class FrameFile {
   }
 
   async append(frame: Uint8Array): Promise<void> {
+    // A reader would take such a frame for the end of the file, and miss all later changes.
+    if (frame.length > FRAME_BYTES_MAX)
+      throw new Error(`a frame has ${frame.length} bytes, and at most ${FRAME_BYTES_MAX} fit`)
     const header = Buffer.allocUnsafe(FRAME_HEADER_BYTES)
     header.writeUInt32LE(MARK, 0)
     header.writeUInt32LE(frame.length, 4)

@@ -20,6 +20,7 @@ import { bytesOfEntry } from '../../partition/state/entries.ts'
 import { forkOf } from '../../partition/state/history.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
+import { namesBytes } from '../../rpc/frame.ts'
 import { IN_PLACE } from '../../store/record.ts'
 import { NO_END, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
@@ -139,7 +140,7 @@ export class DiskFollower {
       if (!isWanted(partition)) continue
       const part = this.#partOf(partition, FRAME_BYTES_MAX - bytes)
       parts.push(part)
-      bytes += part.entries.reduce((sum, entry) => sum + bytesOfEntry(entry), 0)
+      bytes += part.entries.reduce((sum, entry) => sum + bytesOfEntry(entry), namesBytes(part.dropped))
     }
     return parts
   }

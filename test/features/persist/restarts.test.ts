@@ -3,8 +3,11 @@ import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import { DiskFollower } from '../../../lib/features/persist/disk-follower.ts'
+import type { DiskPart } from '../../../lib/features/persist/frame.ts'
 import type { Disk } from '../../../lib/ports/disk.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
+import { FrameBuilder } from '../../../lib/rpc/frame.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'
 import { Store } from '../../../lib/store/store.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
@@ -1006,4 +1009,23 @@ it('full members drop no partition for the writes that have waited for their res
   await writeMany(20)
   await t.run('3s')
   expect(t.meshes.map(member => member.stats().backupPartitionsDroppedTotal)).toEqual([0, 0, 0, 0])
+})
+
+it('the long keys of many evicted records reach a backup and the disk in small frames', async () => {
+  const t = await onDisks(2, 9530)
+  await write(
+    t,
+    'old',
+    times(2_000, i => `${i}`.padEnd(1_000))
+  )
+  await t.run('2s')
+  const [toDisk, toPeer] = [vi.spyOn(DiskFollower.prototype, 'changes'), vi.spyOn(FrameBuilder.prototype, 'finish')]
+  for (const member of t.meshes) member.cache('products', { ttl: '1h', maxBytes: '10kb' })
+  await t.run('2s')
+  const dropped = toDisk.mock.results.map(
+    ({ value }) => value?.parts.flatMap((part: DiskPart) => part.dropped).length ?? 0
+  )
+  expect(mesh(t, 0).stats().records).toBeLessThan(20)
+  expect(Math.max(...dropped)).toBeLessThan(200)
+  expect(Math.max(...toPeer.mock.contexts.map(frame => (frame as FrameBuilder).bytes))).toBeLessThan(400_000)
 })
