@@ -240,3 +240,12 @@ describe('files on a real disk', () => {
     await expect(nextProcess(folder).begin()).rejects.toThrow(`${mesh} belongs to another user`)
   })
 })
+
+it('a real disk refuses a frame that it could not read again', async () => {
+  const path = await mkdtemp(join(tmpdir(), 'cachemesh-disk-'))
+  onTestFinished(() => rm(path, { recursive: true }))
+  const disk = nextProcess(path)
+  await disk.begin()
+  await expect(disk.append(new Uint8Array(33 * 1024 ** 2))).rejects.toThrow('at most 33554432 fit')
+  await disk.close()
+})

@@ -1012,7 +1012,8 @@ it('full members drop no partition for the writes that have waited for their res
 })
 
 it('the long keys of many evicted records reach a backup and the disk in small frames', async () => {
-  const t = await onDisks(2, 9530)
+  const t = await formed(3, { seed: 9530, options: index => (index === 0 ? { weight: 0 } : { persist: 'cache' }) })
+  mesh(t, 0).cache('products', { ttl: '1h' })
   await write(
     t,
     'old',
@@ -1020,12 +1021,13 @@ it('the long keys of many evicted records reach a backup and the disk in small f
   )
   await t.run('2s')
   const [toDisk, toPeer] = [vi.spyOn(DiskFollower.prototype, 'changes'), vi.spyOn(FrameBuilder.prototype, 'finish')]
-  for (const member of t.meshes) member.cache('products', { ttl: '1h', maxBytes: '10kb' })
+  t.restart(0)
+  mesh(t, 0).cache('products', { ttl: '1h', maxBytes: '10kb' })
   await t.run('2s')
   const dropped = toDisk.mock.results.map(
     ({ value }) => value?.parts.flatMap((part: DiskPart) => part.dropped).length ?? 0
   )
-  expect(mesh(t, 0).stats().records).toBeLessThan(20)
+  expect(mesh(t, 1).stats().records).toBeLessThan(20)
   expect(Math.max(...dropped)).toBeLessThan(200)
   expect(Math.max(...toPeer.mock.contexts.map(frame => (frame as FrameBuilder).bytes))).toBeLessThan(400_000)
 })

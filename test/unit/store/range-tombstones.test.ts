@@ -99,7 +99,7 @@ describe('a range tombstone', () => {
     store.addRangeTombstone(tombstone('s99999', 50_000))
     expect(store.rangeTombstonesSince().tombstones.length).toBe(PREFIXES_MAX)
     expect(stats.rangeTombstonesFoldedTotal).toBe(2)
-    expect(store.rangeTombstonesSince().tombstones).toContainEqual(tombstone('', 11))
+    expect(store.rangeTombstonesSince().tombstones).toContainEqual({ ...tombstone('', 11), isFolded: true })
     store.expire(100)
     expect([store.size, store.put(record('other', 10)), store.put(record('other', 11))]).toEqual([0, false, true])
   })
