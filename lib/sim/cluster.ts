@@ -235,7 +235,7 @@ export class Cluster {
 
   /**
    * Moves the member's wall clock, as an operator or a time service does. A negative number moves it back. The
-   * monotonic clock does not change, so no decision of the mesh may change either.
+   * monotonic clock does not change, so the mesh clock does not jump.
    */
   jumpClock(index: number, ms: number): void {
     this.world.note(`jump clock ${index} by ${ms}`)

@@ -11,7 +11,7 @@
  * A cache over its own limit evicts its own records. When the whole store is full, the cache with the most values evicts.
  * So a small cache is safe from one that grows without end, and large caches end up with equal shares. Reads are not
  * compared between caches. A cache that nobody reads keeps its share until its values expire, or until it gets a limit.
- * Copies are evicted by partition (`memory-limit.ts`).
+ * Versions that a deploy has replaced go first, and copies are evicted by partition (`memory-limit.ts`).
  *
  * Tombstones keep old values from coming back, so values are evicted first. But deletes alone must not empty a cache.
  * Beyond an eighth of a limit, the oldest tombstones are evicted and counted.

@@ -10,7 +10,7 @@
  * clocks of different machines are never compared.
  *
  * The highest of several clocks gains each time that another one is the fastest, and newcomers inherit that lead. So a
- * mesh clock that is ahead of its wall clock runs a little slower.
+ * mesh clock that is far ahead of its wall clock runs a little slower.
  *
  * Not promised: real time. The mesh clock follows the fastest clock in the mesh, but only so far. `rpc/clock-vote.ts`
  * decides what happens beyond that.
@@ -32,8 +32,9 @@ export const CLOCK_LEAD_MS_MAX = 60_000
 const TOLERANCE_MS = 1_000
 /** A time service corrects a clock by letting it run up to a tenth faster. Others may follow it for as long as that takes. */
 const DRIFT_SHARE = 0.1
-/** With more lead over the wall clock, the mesh clock runs at the slow rate. That takes 9 s a day from the lead. */
-const WALL_LEAD_MS_MAX = 1_000
+/** Wall clocks mostly differ by less. Otherwise only one side of a split would slow down. */
+const WALL_LEAD_MS_MAX = 15_000
+/** With more lead, the mesh clock loses 9 s a day. */
 const SLOW_RATE = 0.9999
 /** The clocks of two linked regions differ by less. */
 export const CLOCKS_APART_STAMPS = 1_000 * COUNTS_PER_MS

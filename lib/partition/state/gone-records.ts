@@ -9,7 +9,7 @@
  */
 import type { Loss } from '../../store/memory-limit.ts'
 import { type EvictedRecord, type Gone, type LogState, NOTHING_GONE } from './entries.ts'
-import { type Course, knownUpTo } from './history.ts'
+import { knownUpTo } from './history.ts'
 
 const LISTED_MAX = 64
 /** Beyond that, the caches with the oldest losses share one version. */
@@ -47,10 +47,11 @@ export class GoneRecords {
    * The losses that may count against the records of this log. Those of a merged log do not, if it has them too. The merged
    * one may be its backup, which hears of all losses, and lacks the records with fewer backups.
    */
-  against(other: Course): Gone {
+  against(other: LogState): Gone {
     if (this.#merged === undefined) return this.last
     const { log, without } = this.#merged
-    return log.gone.position <= knownUpTo(other, log) ? without : this.last
+    // A follower that has cleared a record ahead of its primary notes the loss at a position that both logs have.
+    return log.gone.position <= knownUpTo(other, log) && covers(other.gone, log.gone) ? without : this.last
   }
 
   /** These losses happen at this position, even if the log that they come `from` has had them at an earlier one. */

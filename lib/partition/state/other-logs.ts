@@ -231,7 +231,7 @@ export class OtherLogs<P extends NewPrimary> {
     this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) }, state)
   }
 
-  #mergeAll(entries: readonly Entry[], terms: Terms, from?: Course): void {
+  #mergeAll(entries: readonly Entry[], terms: Terms, from?: LogState): void {
     if (entries.length === 0) return
     const { gone } = this.#own
     const withLosses = {

@@ -20,7 +20,9 @@ function openStream(clock = new ManualClock()): Open {
   const sent: number[][] = []
   let isAwaited = false
   const partitionOf = (partition: number, isLevel: boolean) =>
-    ({ followers: { isLevelAt: () => isLevel, partFor: () => ({ partition, entries: [] }) } }) as unknown as Partition
+    ({
+      followers: { isLevelAt: () => isLevel, partFor: () => ({ partition, entries: [], evicted: [] }) }
+    }) as unknown as Partition
   const stream = new FollowerStream('b', {
     ...{ clock, timeoutMs: 1_000, stats: {}, pace: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} } },
     tombstoneNews: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },

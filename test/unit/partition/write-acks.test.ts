@@ -20,5 +20,5 @@ it('a write from the smaller side of a split is confirmed only when the returned
 
   partition.isComplete = true
   acks.changed()
-  expect(onEnd).toHaveBeenCalledWith(expect.objectContaining({ end: 'done', acked: 1 }))
+  expect(onEnd).toHaveBeenCalledWith({ end: 'done' })
 })

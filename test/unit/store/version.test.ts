@@ -186,6 +186,6 @@ it('the highest of ten unsteady clocks stays near the real time for three months
     const heardMs = latestMs()
     for (const { mesh } of members) mesh.hear(heardMs)
   }
-  expect(Math.abs(latestMs() - startMs - endMs)).toBeLessThan(2_000)
+  expect(Math.abs(latestMs() - startMs - endMs)).toBeLessThan(16_000)
   expect(backMs).toBeCloseTo(0, 3)
 })
