@@ -10,7 +10,7 @@ import { StoreLog } from '../../lib/partition/log.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
-import { formed, mesh, times, watch, withProducts } from './story.ts'
+import { formed, mesh, products, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(60, i => `key-${i}`)
 const memberCounts = (t: Cluster): number[] => t.meshes.map(({ members }) => members.length)
@@ -287,4 +287,22 @@ describe('after a split longer than `tombstoneTtl`', () => {
     expect(kept).toBeGreaterThan(30)
     expect(after.slice(-2)).toEqual(['by the larger', 'by the smaller'])
   })
+})
+
+it('a clear lasts if only the backup of a value has heard of it before its tombstone ends', async () => {
+  const t = await withProducts(3, 2, {}, { options: { tombstoneTtl: '20s' } })
+  const keys = times(120, i => `k${i}`)
+  t.cut([0], [1, 2])
+  await t.run('20s')
+  await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'])))
+  await t.run('2s')
+  t.cut([1], [2])
+  await t.until(products(t, 0).clear())
+  await t.run(1_500)
+  t.heal()
+  t.cut([1], [0, 2])
+  await t.run('60s')
+  t.heal()
+  await t.run('40s')
+  expect(await t.until(products(t, 0).size())).toBe(0)
 })
