@@ -33,7 +33,7 @@ import {
 /** Records in one batch or page. The sender ends it earlier if they have many bytes. */
 const RECORDS_MAX = 4_096
 /** The records of one partition. So many prints have 8 MB. */
-const PRINTS_MAX = 2 ** 20
+export const PRINTS_MAX = 2 ** 20
 /** Partitions in one message. */
 const PARTITIONS_MAX = 4_096
 /** Writers that a member remembers: two for each process. */
@@ -80,7 +80,7 @@ const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, 
 /** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`partition/log.ts`). */
-export const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
+const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
 /** The epochs of a log (`partition/state/history.ts`). */
 const history = listOf(
   object({ stamp: real, member: peerText, apartFrom: real, from: real, lacksBelow: backups }),

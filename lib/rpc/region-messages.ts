@@ -20,7 +20,7 @@ import {
   regionName,
   valueBytes
 } from './fields.ts'
-import { prints, tombstone } from './partition-messages.ts'
+import { PRINTS_MAX, tombstone } from './partition-messages.ts'
 
 /** How much other regions have to do with a cache. */
 export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
@@ -48,6 +48,8 @@ const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 
 /** Caches of which the sender has forgotten changes, or `ALL_CACHES`. Their values in the partition may be old. */
 const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
+/** With forgotten caches: the copied records that the sender has in the partition. Only versions below `stamp` are old. */
+const copies = listOf(object({ print: real, stamp: real }), PRINTS_MAX, 'records')
 
 export const REGION_LAYOUTS = {
   /** The receiver passes each part on to the primary in its own region. */
@@ -58,8 +60,7 @@ export const REGION_LAYOUTS = {
       object({
         partition: count,
         forgotten,
-        /** With forgotten caches: the copied values that the sender has in the partition. It has not deleted these. */
-        prints,
+        copies,
         changes: listOf(change, CHANGES_MAX, 'changes')
       }),
       PARTS_MAX,

@@ -10,7 +10,7 @@ import { StoreLog } from '../../lib/partition/log.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { namespaceOf } from '../../lib/topology/cache-definition.ts'
 import { keysHeldBy } from './copied.ts'
-import { formed, mesh, products, times, watch, withProducts } from './story.ts'
+import { formed, mesh, times, watch, withProducts } from './story.ts'
 
 const KEYS = times(60, i => `key-${i}`)
 const memberCounts = (t: Cluster): number[] => t.meshes.map(({ members }) => members.length)

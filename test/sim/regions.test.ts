@@ -23,11 +23,16 @@ describe('regions', () => {
 
 /** The histories have two regions without files, and faults from the first round on. No region ends. */
 function expectFound(promise: RegExp, aimed: Partial<RegionKnobs> = {}): Promise<void> {
-  const knobs = { regions: 2, files: false, beginsCalm: false, ends: 0, ...aimed }
+  const knobs = { regions: 2, files: false, beginsCalm: false, ends: 0, floods: false, ...aimed }
   return expectFoundIn(seed => runRegions(seed, { knobs }), promise)
 }
 
 describe('random histories of regions find', { tags: ['long'] }, () => {
+  it('a tombstone that finds no room, and of which no other region hears', async () => {
+    plant(RegionFollower.prototype, 'forgotten', () => {})
+    await expectFound(/reads/, { floods: true })
+  })
+
   it('a new primary that takes unsent changes for told', async () => {
     const { heard } = RegionFollower.prototype
     plant(RegionFollower.prototype, 'heard', function (this: RegionFollower, peer, notice) {

@@ -26,6 +26,9 @@ const CALL_MS_MAX = 5_000
 const WRITTEN_MS = 1_300
 /** The order of two writes in the cache and in the database is the same if they are this far apart. */
 const WRITES_APART_MS = 500
+/** A flood reaches half of all partitions, and few of its tombstones fit. */
+const FLOOD_KEYS = Array.from({ length: 3_000 }, (_, i) => `x${i}`)
+const FLOODED_BYTES = 64_000
 
 export interface RegionKnobs {
   readonly regions: number
@@ -39,6 +42,8 @@ export interface RegionKnobs {
   readonly beginsCalm: boolean
   /** The share of the rounds with faults in which all members of a region end. */
   readonly ends: number
+  /** Bursts of deletes push tombstones out before other regions have heard of them. */
+  readonly floods: boolean
 }
 
 export function runRegions(seed: number, { knobs = {} }: { readonly knobs?: Partial<RegionKnobs> } = {}): Promise<Run> {
@@ -66,7 +71,7 @@ class RegionHistory implements History {
   constructor(seed: number, knobs: Partial<RegionKnobs>) {
     const chosen = cluster(1, { seed }).random.fork('regions')
     this.#ends = chosen.fork('ends')
-    this.#knobs = {
+    const drawn: Omit<RegionKnobs, 'floods'> = {
       regions: 2 + chosen.integer(2),
       distanceMs: 15 + chosen.integer(100),
       mode: chosen.integer(4) === 2 ? 'fetch' : 'invalidate',
@@ -74,6 +79,8 @@ class RegionHistory implements History {
       loss: chosen.float() < 0.3,
       ...{ rounds: 4, beginsCalm: true, ends: 0.6, ...knobs }
     }
+    // Other histories would meet known limits (README.md).
+    this.#knobs = { floods: drawn.regions === 2 && !drawn.files && seed % 3 > 0, ...drawn }
     const files = this.#knobs.files ? { persist: 'cache' } : {}
     const t: Cluster = cluster(this.#knobs.regions * MEMBERS, {
       seed,
@@ -99,7 +106,8 @@ class RegionHistory implements History {
 
   #declare(mesh: Mesh): void {
     RegionCarts.declare(mesh)
-    mesh.cache('notes', { ttl: '1d', backupAcks: 1, regions: 'copy' })
+    const limit = this.#knobs.floods ? { maxBytes: FLOODED_BYTES } : {}
+    mesh.cache('notes', { ...limit, ttl: '1d', backupAcks: 1, regions: 'copy' })
     const load = async (key: string): Promise<number | undefined> => {
       this.#loads++
       const row = this.#rows.get(key)
@@ -107,6 +115,7 @@ class RegionHistory implements History {
       return row
     }
     mesh.cache('rows', {
+      ...limit,
       ttl: '1d',
       backupAcks: 1,
       load,
@@ -211,6 +220,7 @@ class RegionHistory implements History {
   // ── faults ──
 
   async #makeFault(): Promise<void> {
+    if (this.#knobs.floods && this.#random.float() < 0.15) return this.#flood()
     const [a, b] = [this.#random.integer(this.#knobs.regions), this.#random.integer(this.#knobs.regions)]
     await this.#pick([
       () => a !== b && this.#t.cut(membersOf(a), membersOf(b)),
@@ -222,6 +232,13 @@ class RegionHistory implements History {
       () => this.#breakOne(a, index => this.#t.pause(index)),
       () => a !== b && this.#t.disconnect(this.#pick(membersOf(a)), this.#pick(membersOf(b)))
     ])()
+  }
+
+  async #flood(): Promise<void> {
+    const index = this.#pick(this.#live())
+    const cache = this.#pick([this.#notesAt(index), this.#rowsAt(index)])
+    // Errors are expected while members crash.
+    await this.#t.until(cache.deleteMany(FLOOD_KEYS).catch(() => {}))
   }
 
   async #breakOne(region: number, fault: (index: number) => unknown): Promise<void> {

@@ -13,6 +13,7 @@ import { isCopied } from '../../rpc/region-messages.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import { keepTermsOf } from '../../topology/cache-definition.ts'
@@ -67,6 +68,22 @@ export class ForeignChanges {
     }
     this.#copy(change, own, backups, region)
     return backups
+  }
+
+  /**
+   * The region may have changed this key, and has forgotten it. A copy stays if it is as new as `heldStamp`, the version
+   * there. Returns the number of backups that must hear of it.
+   */
+  doubt({ namespace, key }: RecordKey, heldStamp: number | undefined, region: string): number {
+    const { store, primary, meshClock } = this.#deps
+    if (!this.#isCopied(namespace))
+      return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
+    const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
+    const own = store.stampOf(namespace, key) <= stamp ? store.record(namespace, key) : undefined
+    if (own?.kind !== 'value') return 0
+    // This is only a guess. So it spares other versions of the cache, and its note keeps it from a region that starts anew.
+    primary.perform(removeOf(namespace, key, own.backups), { isNews: false, stamp, note: this.#deps.region }, [])
+    return own.backups
   }
 
   /** All changes of a part were made. */

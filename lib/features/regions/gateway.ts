@@ -10,14 +10,14 @@ import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
+import type { RegionMode } from '../../rpc/region-messages.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
-import type { ForeignChange, ForeignChanges } from './foreign-changes.ts'
+import type { ForeignChanges } from './foreign-changes.ts'
 
 /** A backup that has nothing by then is full or dead, and nobody waits for it. */
 const BACKUP_MS_MAX = 1_000
@@ -101,37 +101,40 @@ export class Gateway {
     )
   }
 
-  /**
-   * The other region has forgotten some changes, so these records may be old. Two kinds stay: those that this region has
-   * written meanwhile, and the copies that the other region still has. If it has changed such a copy, it tells that.
-   */
-  #doubtfulIn({ partition, forgotten, prints }: Part): readonly RecordKey[] {
-    if (forgotten.length === 0) return []
+  /** The other region has forgotten some changes, so these records may be old. Untold ones were written here meanwhile. */
+  #doubtfulIn({ partition, forgotten }: Part): readonly RecordKey[] {
     const { store, topology, modeOf } = this.#deps
     const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
     const isForgotten = (namespace: string): boolean =>
       namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(namespace) !== 'none')
-    const held = new Set(prints)
-    const isHeldCopy = (name: RecordKey): boolean => isCopied(modeOf(name.namespace)) && held.has(printOf(name))
     return store
       .namesIn(partition, 0)
       .filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
-      .filter(({ namespace, key }) => !store.isUntold(namespace, key) && !isHeldCopy({ namespace, key }))
+      .filter(({ namespace, key }) => !store.isUntold(namespace, key))
+  }
+
+  /** Returns the number of backups that must hear of it. */
+  #dropDoubtful(region: string, part: Part): number {
+    if (part.forgotten.length === 0) return 0
+    const stamps = new Map(part.copies.map(({ print, stamp }) => [print, stamp]))
+    let backups = 0
+    for (const name of this.#doubtfulIn(part))
+      backups = Math.max(backups, this.#deps.changes.doubt(name, stamps.get(printOf(name)), region))
+    return backups
   }
 
   #changePart(region: string, part: Part): Promise<boolean> {
     const { store, partitions, changes: foreign, meshClock } = this.#deps
     const { partition, changes } = part
-    const unknown = { stamp: meshClock.stamp(), value: undefined }
-    let backups = 0
+    // The records keep the versions of the other region, so this clock must not go back.
+    meshClock.stamp()
+    let backups = this.#dropDoubtful(region, part)
     let isHeld = true
-    const make = (change: ForeignChange): void => {
+    for (const change of changes) {
       const needed = foreign.make(change, region)
       isHeld &&= needed !== undefined
       backups = Math.max(backups, needed ?? 0)
     }
-    for (const { namespace, key } of this.#doubtfulIn(part)) make({ ...unknown, namespace, key })
-    for (const change of changes) make(change)
     if (!isHeld) return Promise.resolve(false)
     foreign.accepted(partition, region)
     const write = { namespace: '', key: '', backups, backupAcks: 1, position: store.lastPosition(partition) }

@@ -28,7 +28,7 @@ import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { ALL_CACHES, type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
-import { NO_END, type PositionedRecord, pageBytesMax, type RecordKey } from '../../store/scan.ts'
+import { NO_END, type PositionedRecord, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Context } from '../../topology/context.ts'
@@ -64,7 +64,7 @@ interface Clears {
   readonly tombstones: RangeTombstones
 }
 
-const NO_CACHES: readonly string[] = []
+const NONE: readonly never[] = []
 
 interface PartUnderWay {
   readonly part: Part
@@ -81,7 +81,10 @@ export interface RegionFollowerDeps
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
-  readonly store: Pick<Store, 'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'record'>
+  readonly store: Pick<
+    Store,
+    'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUntold'
+  >
   readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
@@ -246,7 +249,7 @@ export class RegionFollower {
   }
 
   #forgottenIn(partition: number): readonly string[] {
-    return this.#forgotten.get(partition) ?? NO_CACHES
+    return this.#forgotten.get(partition) ?? NONE
   }
 
   /** The region has not confirmed the change at this position, or it may have been passed over. */
@@ -511,7 +514,7 @@ export class RegionFollower {
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
     const changes = all.filter(entry => this.#isToTell(entry)).map(({ record }) => this.#changeOf(record))
     const forgotten = this.#forgottenIn(partition)
-    const part = { partition, forgotten, prints: forgotten.length > 0 ? this.#copiesIn(partition) : undefined, changes }
+    const part = { partition, forgotten, copies: forgotten.length > 0 ? this.#copiesIn(partition) : NONE, changes }
     if (changes.length + part.forgotten.length > 0)
       return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
     this.#setPosition(partition, position)
@@ -520,18 +523,14 @@ export class RegionFollower {
     return undefined
   }
 
-  /** The prints of the values that the region should have too. */
-  #copiesIn(partition: number): number[] {
-    const { store, modeOf, meshClock } = this.#deps
-    const nowMs = meshClock.now()
-    const hasValue = ({ namespace, key }: RecordKey): boolean => {
-      const record = store.record(namespace, key)
-      return record?.kind === 'value' && !record.negative && freshUntil(record) > nowMs
-    }
-    return store
-      .namesIn(partition, 0)
-      .filter(name => isCopied(modeOf(name.namespace)) && hasValue(name))
-      .map(printOf)
+  /** The region keeps these keys, although changes were forgotten. An untold change replaces its older value by itself. */
+  #copiesIn(partition: number): Part['copies'] {
+    const { store, modeOf } = this.#deps
+    const names = store.namesIn(partition, 0).filter(({ namespace }) => isCopied(modeOf(namespace)))
+    return names.map(({ namespace, key }) => ({
+      print: printOf({ namespace, key }),
+      stamp: store.isUntold(namespace, key) ? 0 : store.stampOf(namespace, key)
+    }))
   }
 
   #isToTell({ record, position }: PositionedRecord): boolean {
@@ -539,7 +538,8 @@ export class RegionFollower {
     if (this.hasSent(record, position)) return false
     const mode = this.#deps.modeOf(namespace)
     // The region may have had this copy before it started anew, and may have written it itself.
-    const isLost = mode === 'copy' && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
+    const isLost =
+      mode === 'copy' && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
     if (!isNews && !isLost) return false
     if (mode === undefined) this.#undeclared.add(namespace)
     return mode !== undefined && mode !== 'none'
@@ -562,4 +562,9 @@ export class RegionFollower {
 /** A tombstone that was folded for this region covers more than was cleared. Other regions have heard the exact ones. */
 export function mayBeTold({ foreignStamp, isFolded }: RangeTombstone): boolean {
   return foreignStamp === undefined || isFolded !== true
+}
+
+/** The region that has changed the key. Its tombstone here names it. */
+export function changedIn(record: StoredRecord | undefined): string | undefined {
+  return record?.kind === 'tombstone' && record.bytes.length > 0 ? new TextDecoder().decode(record.bytes) : undefined
 }

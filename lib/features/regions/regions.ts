@@ -26,7 +26,7 @@ import { Contacts, type ContactsDeps } from './contacts.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
-import { mayBeTold, RegionFollower } from './region-follower.ts'
+import { changedIn, mayBeTold, RegionFollower } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
 
 const TICK_MS = 1_000
@@ -303,9 +303,4 @@ export class Regions implements NewsReader {
   #modeOf(namespace: string): RegionMode | undefined {
     return isCounter(namespace) ? 'none' : this.#deps.versions.regionsOf(namespace)
   }
-}
-
-/** The region that has changed the key. Its tombstone here names it. */
-function changedIn(record: StoredRecord | undefined): string | undefined {
-  return record?.kind === 'tombstone' && record.bytes.length > 0 ? new TextDecoder().decode(record.bytes) : undefined
 }

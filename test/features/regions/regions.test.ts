@@ -1415,6 +1415,21 @@ describe('tombstones that find no room during a cut', () => {
     expect(await t.until(products(t, 1).get(kept))).toBe('kept')
   })
 
+  it('end the deleted copies, also under a loaded value, and no others', async () => {
+    const t = await formed(2, { seed: 75, options })
+    const cache = (index: number) => mesh(t, index).cache('products', { ttl: '1d', regions: 'copy', maxBytes: '20kb' })
+    const keys = keysOfOnePartition('sim', 'products', 3) as [kept: string, deleted: string, loaded: string]
+    cache(0)
+    await t.until(cache(1).setMany(keys.map(key => [key, 'old'])))
+    await t.run('10s')
+    t.cut([0], [1])
+    await t.until(cache(0).deleteMany([...keys.slice(1), ...KEYS]))
+    await t.until(cache(0).getOrSet(keys[2], () => 'loaded'))
+    t.heal()
+    await t.run('20s')
+    expect(await t.until(cache(1).getMany(keys))).toEqual(['old', undefined, undefined])
+  })
+
   it('count for all shared caches of a partition if they belong to very many', async () => {
     const t = await formed(2, { seed: 71, options })
     const modes: Record<string, false | 'invalidate'> = { local: false, loaded: 'invalidate' }
