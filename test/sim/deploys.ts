@@ -8,6 +8,7 @@
  *
  * - More members have crashed at once, or were cut off, than it has backups.
  * - All processes have ended, and not all of them had its version with `persist`.
+ * - All processes start in another version, and one without files may serve before the others have read theirs.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -201,6 +202,11 @@ class DeployHistory implements History {
       await this.#t.run(SETTLED_MS)
       await this.#call(40)
       if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
+    } else {
+      // Without files it serves at once. The others then skip the rest of their records of other versions (PROTOCOL D2).
+      const skipped = this.#past.map(({ version }) => version).filter(version => version !== this.#release.version)
+      for (const version of skipped) this.#partlyBack.add(version)
+      this.#mayLose((_, version) => skipped.includes(version))
     }
     // The guide tells operators to delete such files, because later ones may lack the deletes of that version.
     const { version } = this.#release
