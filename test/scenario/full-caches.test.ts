@@ -178,3 +178,26 @@ it('primaries evict for the last member of a host only if its neighbour stays aw
   await writeFor(40)
   expect(sessionsIn(1)).toBe(SESSIONS.length)
 })
+
+it.each([1, 2, 3])('a backup gets its copies at once if its news of room crosses a change (seed %i)', async seed => {
+  const t = await formed(2, {
+    seed,
+    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+    start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d', backupAcks: 0 }))
+  })
+  const [carts, pages] = [mesh(t, 1).cache('carts'), mesh(t, 0).cache('pages')]
+  const [cartKeys, pageKeys] = [keysOf(t, 1, 55, { cache: 'carts' }), keysOf(t, 0, 30, { cache: 'pages' })]
+  await t.until(carts.setMany(cartKeys.map(key => [key, 'x'.repeat(1_000)])))
+  await t.run('1s')
+  await t.until(pages.setMany(pageKeys.map(key => [key, 'x'.repeat(1_000)])))
+  expect(mesh(t, 0).stats().backupPartitionsDroppedTotal).toBeGreaterThan(0)
+  await t.until(pages.deleteMany(pageKeys))
+  // The backup wakes, tells of its room, and then refuses the changes of the copies that it has given up.
+  t.pause(0)
+  await t.run('1s')
+  await t.until(carts.setMany(cartKeys.map(key => [key, 'new'])))
+  await t.run(100)
+  t.resume(0)
+  await t.run('5s')
+  expect(mesh(t, 0).cache('carts').stats().records).toBe(cartKeys.length)
+})
