@@ -142,6 +142,14 @@ export function goneSince(gone: Gone, fork: number): Gone {
   return { ...gone, caches: gone.caches.filter(({ position }) => position > fork) }
 }
 
+/** The losses in the part that a log with this fork shares. */
+export function goneUpTo(gone: Gone, fork: number): Gone {
+  if (fork === 0) return NOTHING_GONE
+  if (gone.position <= fork) return gone
+  const caches = gone.caches.filter(({ position }) => position <= fork)
+  return { position: Math.max(0, ...caches.map(({ position }) => position)), caches, stamp: 0 }
+}
+
 /** False if the record is newer than all that are gone from its cache. */
 export function mayBeGone(gone: Gone, { namespace, stamp }: Loss): boolean {
   return stamp <= gone.stamp || gone.caches.some(loss => loss.namespace === namespace && stamp <= loss.stamp)

@@ -17,7 +17,7 @@ import {
   type Receipt,
   type Start
 } from './entries.ts'
-import { GoneRecords } from './gone-records.ts'
+import { GoneRecords, goneUpTo, joined } from './gone-records.ts'
 import { type Course, type History, isSameEpoch, lastEpoch, type NewEpoch, withEpoch } from './history.ts'
 
 export interface OwnLogDeps {
@@ -130,7 +130,8 @@ export class OwnLog implements Course {
     log.cut(this.#number, fork)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.#number, depth)
-    this.gone.adopt(gone)
+    // A backup may not have heard that a tombstone before the fork has ended, if it has never had that tombstone.
+    this.gone.adopt(joined(gone, goneUpTo(this.gone.last, fork)))
     // A merge gives followers the newer record of this member, or a tombstone.
     const outdated = entries.filter(entry => !log.adopt(this.#number, entry))
     this.#history = history
