@@ -36,7 +36,9 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   readonly awaitsCaches: () => boolean
   readonly followerOf: (
     region: string
-  ) => Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted' | 'sent' | 'hasSent'> | undefined
+  ) =>
+    | Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted' | 'received' | 'isFromRegion'>
+    | undefined
 }
 
 export class ForeignChanges {
@@ -107,7 +109,7 @@ export class ForeignChanges {
     const follower = this.#deps.followerOf(region)
     if (follower === undefined || own?.isNews !== true) return false
     const position = this.#deps.store.positionOf(own.namespace, own.key)
-    return follower.isUntold(own.partition, position) && !follower.hasSent(own, position)
+    return follower.isUntold(own.partition, position) && !follower.isFromRegion(own, position)
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
@@ -164,7 +166,7 @@ export class ForeignChanges {
     const keep = keepTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
     if (primary.perform(write, mark, others).type === 'tooLarge') remove()
-    else if (mark.isNews) followerOf(region)?.sent(change, store.positionOf(namespace, key))
+    else if (mark.isNews) followerOf(region)?.received(change, store.positionOf(namespace, key))
   }
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {

@@ -12,7 +12,6 @@
  * Only the primary tells the region. It also tells the other members its positions, so the next primary goes on from there
  * (PROTOCOL R2). Records that are no news are passed over: they were loaded, or came from another region.
  */
-
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
 import { NO_TAGS } from '../../codec/tags.ts'
@@ -49,7 +48,7 @@ const ONE_START_MS = 1_000
 /** A member with files has written a change by then (`persist`). */
 const UNWRITTEN_MS_MAX = 2_000
 /** So many copies may come before the next batch has passed them over. */
-const SENT_MAX = 4_096
+const RECEIVED_MAX = 4_096
 /** With more or longer names in one partition, all caches count as forgotten there. */
 const FORGOTTEN_UNITS_MAX = 4_096
 
@@ -113,7 +112,9 @@ export class RegionFollower {
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
   /** The latest copies from the region that are news for a third one. If they went back, each would look like a conflict. */
-  readonly #sent = new LRUCache<string, { readonly stamp: number; readonly position: number }>({ max: SENT_MAX })
+  readonly #received = new LRUCache<string, { readonly stamp: number; readonly position: number }>({
+    max: RECEIVED_MAX
+  })
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
   #sinceMs = 0
   /** Caches whose changes were passed over, because no member has declared them yet. */
@@ -166,7 +167,7 @@ export class RegionFollower {
 
   #tellAgain(): void {
     this.#resets++
-    this.#sent.clear()
+    this.#received.clear()
     this.#positions.fill(0)
     this.#histories.fill(undefined)
     this.look()
@@ -266,14 +267,14 @@ export class RegionFollower {
     return history !== own.history && position > forkOf(own, { history, upTo })
   }
 
-  /** This record has come from the region. */
-  sent({ namespace, key, stamp }: Version, position: number): void {
-    this.#sent.set(recordName(namespace, key), { stamp, position })
+  /** Notes that this record has come from the region. */
+  received({ namespace, key, stamp }: Version, position: number): void {
+    this.#received.set(recordName(namespace, key), { stamp, position })
   }
 
-  hasSent({ namespace, key, stamp }: Version, position: number): boolean {
-    const sent = this.#sent.size === 0 ? undefined : this.#sent.peek(recordName(namespace, key))
-    return sent?.stamp === stamp && sent.position === position
+  isFromRegion({ namespace, key, stamp }: Version, position: number): boolean {
+    const known = this.#received.size === 0 ? undefined : this.#received.peek(recordName(namespace, key))
+    return known?.stamp === stamp && known.position === position
   }
 
   /**
@@ -535,7 +536,7 @@ export class RegionFollower {
 
   #isToTell({ record, position }: PositionedRecord): boolean {
     const { namespace, stamp, isNews } = record
-    if (this.hasSent(record, position)) return false
+    if (this.isFromRegion(record, position)) return false
     const mode = this.#deps.modeOf(namespace)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost =
