@@ -203,8 +203,10 @@ class DeployHistory implements History {
       await this.#call(40)
       if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
     } else {
-      // Without files it serves at once. The others then skip the rest of their records of other versions (PROTOCOL D2).
-      const skipped = this.#past.map(({ version }) => version).filter(version => version !== this.#release.version)
+      // Without files it serves at once. The others then skip the rest of the records that no peer persists (PROTOCOL D2).
+      const skipped = this.#past
+        .map(({ version }) => version)
+        .filter(version => version !== this.#release.version || !this.#release.persist)
       for (const version of skipped) this.#partlyBack.add(version)
       this.#mayLose((_, version) => skipped.includes(version))
     }

@@ -30,7 +30,7 @@ function expectFound(promise: RegExp, aimed: Partial<RegionKnobs> = {}): Promise
 describe('random histories of regions find', { tags: ['long'] }, () => {
   it('a tombstone that finds no room, and of which no other region hears', async () => {
     plant(RegionFollower.prototype, 'forgotten', () => {})
-    await expectFound(/reads/, { floods: true })
+    await expectFound(/regions converge/, { floods: true })
   })
 
   it('a new primary that takes unsent changes for told', async () => {
