@@ -78,11 +78,13 @@ export class ForeignChanges {
    */
   doubt({ namespace, key }: RecordKey, heldStamp: number | undefined, region: string): number {
     const { store, primary, meshClock } = this.#deps
+    const own = store.record(namespace, key)
+    // This region has changed the key meanwhile. But the other one may have done so later, and a row can be loaded again.
+    if (store.isUntold(namespace, key) && (this.#isCopied(namespace) || own?.kind !== 'value')) return 0
     if (!this.#isCopied(namespace))
       return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
     const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
-    const own = store.stampOf(namespace, key) <= stamp ? store.record(namespace, key) : undefined
-    if (own?.kind !== 'value') return 0
+    if (own?.kind !== 'value' || own.stamp > stamp) return 0
     // This is only a guess. So it spares other versions of the cache, and its note keeps it from a region that starts anew.
     primary.perform(removeOf(namespace, key, own.backups), { isNews: false, stamp, note: this.#deps.region }, [])
     return own.backups

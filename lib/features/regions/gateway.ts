@@ -26,7 +26,7 @@ const NO_VALUE = { type: 'regionValue', value: undefined } as const
 type Part = MessageOf<'regionChanges'>['parts'][number]
 
 export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs' | 'versions'> {
-  readonly store: Pick<Store, 'namesIn' | 'isUntold' | 'lastPosition'>
+  readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
   readonly modeOf: (namespace: string) => RegionMode | undefined
@@ -101,16 +101,13 @@ export class Gateway {
     )
   }
 
-  /** The other region has forgotten some changes, so these records may be old. Untold ones were written here meanwhile. */
+  /** The other region has forgotten some changes, so these records may be old. */
   #doubtfulIn({ partition, forgotten }: Part): readonly RecordKey[] {
     const { store, topology, modeOf } = this.#deps
     const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
     const isForgotten = (namespace: string): boolean =>
       namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(namespace) !== 'none')
-    return store
-      .namesIn(partition, 0)
-      .filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
-      .filter(({ namespace, key }) => !store.isUntold(namespace, key))
+    return store.namesIn(partition, 0).filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
   }
 
   /** Returns the number of backups that must hear of it. */

@@ -1430,6 +1430,23 @@ describe('tombstones that find no room during a cut', () => {
     expect(await t.until(cache(1).getMany(keys))).toEqual(['old', undefined, undefined])
   })
 
+  it('end a row that the other region has written earlier in the cut', async () => {
+    const t = await formed(2, {
+      seed: 76,
+      options,
+      start: member => member.cache('products', { ttl: '1d', maxBytes: '20kb' }),
+      faults: { betweenRegionsMs: 80 }
+    })
+    await t.run('10s')
+    t.cut([0], [1])
+    await t.until(products(t, 1).set('row', 'old'))
+    await t.run('5s')
+    await t.until(products(t, 0).deleteMany(['row', ...KEYS]))
+    t.heal()
+    await t.run('20s')
+    expect(await t.until(products(t, 1).get('row'))).toBeUndefined()
+  })
+
   it('count for all shared caches of a partition if they belong to very many', async () => {
     const t = await formed(2, { seed: 71, options })
     const modes: Record<string, false | 'invalidate'> = { local: false, loaded: 'invalidate' }
