@@ -10,6 +10,7 @@ import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { orOurError } from '../scenario/story.ts'
 import { RegionCarts } from './region-carts.ts'
 import { type History, played, type Run } from './run.ts'
 
@@ -238,7 +239,7 @@ class RegionHistory implements History {
     const index = this.#pick(this.#live())
     const cache = this.#pick([this.#notesAt(index), this.#rowsAt(index)])
     // Errors are expected while members crash.
-    await this.#t.until(cache.deleteMany(FLOOD_KEYS).catch(() => {}))
+    await this.#t.until(orOurError(cache.deleteMany(FLOOD_KEYS)))
   }
 
   async #breakOne(region: number, fault: (index: number) => unknown): Promise<void> {

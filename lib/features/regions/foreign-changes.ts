@@ -85,7 +85,7 @@ export class ForeignChanges {
       return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
     const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
     if (own?.kind !== 'value' || own.stamp > stamp) return 0
-    // This is only a guess. So it spares other versions of the cache, and its note keeps it from a region that starts anew.
+    // The delete is a guess, so it spares other versions of the cache. No region is told of a tombstone with a note.
     primary.perform(removeOf(namespace, key, own.backups), { isNews: false, stamp, note: this.#deps.region }, [])
     return own.backups
   }
