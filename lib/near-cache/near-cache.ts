@@ -75,7 +75,7 @@ export class NearCache {
   /** Only hot keys are kept. */
   readonly isForHot: boolean
   readonly #entries: LRUCache<string, NearEntry>
-  /** As its `max`, the `LRUCache` would allocate room for all entries at once. */
+  /** The option `max` of `LRUCache` is not used, because it allocates room for all entries at once. */
   readonly #entriesMax: number
   /** Entries by the text of their key. To encode and hash a key takes longer than the rest of a near read. */
   readonly #byText = new Map<string, NearEntry>()

@@ -54,7 +54,7 @@ export interface RangeTombstone {
   readonly atMs: number
   /** Its version in the region that it came from. */
   readonly foreignStamp?: number | undefined
-  /** It stands for narrower ones that found no room. */
+  /** It was widened to replace narrower tombstones, because the table was full. */
   readonly isFolded?: boolean | undefined
 }
 

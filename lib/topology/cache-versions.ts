@@ -76,7 +76,7 @@ export class CacheVersions {
     return version !== undefined && !this.#isOver(version)
   }
 
-  /** A deploy has replaced this version, so nobody reads its values. */
+  /** This version is out of use, and another version of its cache is in use. */
   isReplaced(namespace: string): boolean {
     return !this.isInUse(namespace) && this.othersOf(namespace).some(version => this.isInUse(version))
   }

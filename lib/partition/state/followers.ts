@@ -302,7 +302,7 @@ export class Followers<P extends Primary> {
       // A record may have been written meanwhile that needs this member again.
       this.callReplicas()
     } else if (receipt === 'behind') this.askAgain(id, false)
-    // The answer is outdated if the follower begins anew. It may have told of room meanwhile, and does so only once.
+    // The answer is outdated if the follower begins anew. It may have sent `roomAgain` since, and sends that only once.
     else if (receipt === 'room') other.hasNoRoom = other.phase === 'following' && other.start === undefined
     else if (other.phase === 'following') {
       // An entry that the follower still lacks may have been at a lower position before its last change.
