@@ -95,6 +95,15 @@ export interface NewsReader {
   isUntold(namespace: string, partition: number, position: number): boolean
   /** Such a change was dropped, because there was no room for its tombstone. */
   forgotten(namespace: string, partition: number, position: number): void
+  /** How much the reader has heard, as bytes. A feature that keeps the records across a restart keeps these with them. */
+  readonly bookmarks?: {
+    /** Undefined if the earlier ones have everything. */
+    next(): Uint8Array | undefined
+    /** The next ones repeat everything, so the earlier ones may go. */
+    writeAllAgain(): void
+    /** Gets them in their order, before the member serves. Throws `Malformed`. */
+    read(bookmark: Uint8Array): void
+  }
 }
 
 interface EvictorDeps {

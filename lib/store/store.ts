@@ -135,6 +135,10 @@ export class Store {
     this.#evictor.newsReader = reader
   }
 
+  get newsReader(): NewsReader | undefined {
+    return this.#evictor.newsReader
+  }
+
   /** Lets `work` exceed the memory limit by an eighth. Later writes bring the store back to its limit. */
   withHeadroom(work: () => void): void {
     this.#evictor.hasHeadroom = true

@@ -97,6 +97,11 @@ export class MeshClock {
     this.#offsetMs = Math.max(0, clock.wall() - EPOCH_MS) - clock.monotonic()
   }
 
+  /** This member has come back with its files. */
+  get isFromFiles(): boolean {
+    return Number.isFinite(this.filesUntilMs)
+  }
+
   /** Milliseconds since 2020. Never below a version that this member has made or received. */
   now(): number {
     return this.at(this.#clock.monotonic())

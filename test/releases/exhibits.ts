@@ -7,6 +7,7 @@ import { ByteReader, ByteWriter } from '../../lib/base/bytes.ts'
 import { encodeKey } from '../../lib/codec/keys.ts'
 import { defaultCodec } from '../../lib/codec/values.ts'
 import { readDiskFrame, writeDiskFrame } from '../../lib/features/persist/frame.ts'
+import { readBookmark, writeBookmark } from '../../lib/features/regions/bookmarks.ts'
 import { run } from '../../lib/features/structures/run.ts'
 import { CHANGE_LAYOUTS, CHANGE_REPLY_LAYOUTS } from '../../lib/rpc/change-messages.ts'
 import { type Field, object, readWhole } from '../../lib/rpc/fields.ts'
@@ -46,6 +47,7 @@ const FORMATS: Readonly<Record<string, Format>> = {
   topic: formatOf(topicGossip),
   greeting: { read: decodeGreeting, write: encodeGreeting },
   file: { read: readDiskFrame, write: frame => writeDiskFrame(frame, new Uint8Array(1_024)) },
+  bookmark: { read: readBookmark, write: writeBookmark },
   value: {
     read: bytes => defaultCodec.decode(bytes),
     write: value => defaultCodec.encode(value, { cache: 'c', key: 'k' })
@@ -133,7 +135,12 @@ function files(): Sample[] {
       log: { ...log, gone: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6 }, stamp: 7 }
     }
   ]
-  return [['file', { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4, tombstones: [], parts }]]
+  const facts = { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4 }
+  const { type: _, ...progress } = fullMessage('regionPositions') as Message
+  return [
+    ['file', { ...facts, bookmarks: [Uint8Array.of(5)], tombstones: [], parts }],
+    ['bookmark', progress]
+  ]
 }
 
 /** Applications and commands have stored them, and a later release reads them. */

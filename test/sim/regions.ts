@@ -80,8 +80,8 @@ class RegionHistory implements History {
       loss: chosen.float() < 0.3,
       ...{ rounds: 4, beginsCalm: true, ends: 0.6, ...knobs }
     }
-    // Other histories would meet known limits (README.md).
-    this.#knobs = { floods: drawn.regions === 2 && !drawn.files && seed % 3 > 0, ...drawn }
+    // Three regions would meet a known limit (README.md).
+    this.#knobs = { floods: drawn.regions === 2 && seed % 3 > 0, ...drawn }
     const files = this.#knobs.files ? { persist: 'cache' } : {}
     const t: Cluster = cluster(this.#knobs.regions * MEMBERS, {
       seed,

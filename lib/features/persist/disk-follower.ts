@@ -25,7 +25,7 @@ import { IN_PLACE } from '../../store/record.ts'
 import { NO_END, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Topology } from '../../topology/topology.ts'
-import type { DiskFrame, DiskPart } from './frame.ts'
+import type { DiskChanges, DiskPart } from './frame.ts'
 
 /** The event loop is busy for a millisecond or two with so much. */
 const FRAME_BYTES_MAX = 96 * 1024
@@ -37,7 +37,7 @@ const IN_FILE = { nothing: 0, beginning: 1, all: 2 } as const
 const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
-  readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince'>
+  readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'newsReader'>
   readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped'>
   readonly writeLog: Pick<WriteLog, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
@@ -85,6 +85,7 @@ export class DiskFollower {
   fileBegan(): void {
     this.#inFile.fill(IN_FILE.nothing)
     this.#tombstones = Number.NEGATIVE_INFINITY
+    this.#deps.store.newsReader?.bookmarks?.writeAllAgain()
   }
 
   /** The files are gone, or have too much. */
@@ -94,7 +95,9 @@ export class DiskFollower {
   }
 
   /** The changes since the last call, as a view of the store. Undefined if there are none. */
-  changes(): Pick<DiskFrame, 'tombstones' | 'parts'> | undefined {
+  changes(): DiskChanges | undefined {
+    const { bookmarks, isFull } = this.#bookmarks()
+    if (isFull) return { bookmarks, tombstones: NONE, parts: NONE }
     const { tombstones: added, laid } = this.#deps.store.rangeTombstonesSince(this.#tombstones)
     this.#tombstones = laid
     // Their names may be as private as the values.
@@ -102,7 +105,19 @@ export class DiskFollower {
     const parts = this.#parts(this.#next, partition => this.#hasChanged(partition))
     // Each partition gets its turn.
     this.#next = (parts.at(-1)?.partition ?? -1) + 1
-    return parts.length + tombstones.length === 0 ? undefined : { tombstones, parts }
+    return bookmarks.length + tombstones.length + parts.length === 0 ? undefined : { bookmarks, tombstones, parts }
+  }
+
+  /** They come before the parts, because only a bookmark tells of a change that a part has dropped. */
+  #bookmarks(): { readonly bookmarks: readonly Uint8Array[]; readonly isFull: boolean } {
+    const bookmarks: Uint8Array[] = []
+    for (let bytes = 0; bytes < FRAME_BYTES_MAX; ) {
+      const bookmark = this.#deps.store.newsReader?.bookmarks?.next()
+      if (bookmark === undefined) return { bookmarks, isFull: false }
+      bookmarks.push(bookmark)
+      bytes += bookmark.length
+    }
+    return { bookmarks, isFull: true }
   }
 
   /** Partitions that need the older files, one after the other. Undefined if there are none. */

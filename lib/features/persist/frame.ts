@@ -1,13 +1,14 @@
 /**
  * The frames in the files of a member. Each one has what has changed since the one before.
  *
- *     wire version u8 · placement · mesh clock · seat · members · range tombstones · parts of logs
+ *     wire version u8 · placement · mesh clock · seat · members · bookmarks · range tombstones · parts of logs
  *
  * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
  */
 import { ByteReader, ByteWriter } from '../../base/bytes.ts'
 import {
+  bytes,
   count,
   type Fields,
   flag,
@@ -23,6 +24,7 @@ import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
 import { entry, logState, tombstone } from '../../rpc/partition-messages.ts'
 
 const LIST_MAX = 65_536
+const BOOKMARK_BYTES_MAX = 32 * 1024 * 1024
 
 const FRAME = {
   placement: real,
@@ -34,6 +36,8 @@ const FRAME = {
   seat: peerText,
   /** The number of members with files that the mesh had. */
   members: count,
+  /** How much the `NewsReader` has heard. */
+  bookmarks: listOf(bytes(BOOKMARK_BYTES_MAX, 'bookmark'), LIST_MAX, 'bookmarks'),
   tombstones: listOf(tombstone, LIST_MAX, 'tombstones'),
   parts: listOf(
     object({
@@ -54,6 +58,7 @@ const FRAME = {
 const FIELDS = object(FRAME)
 
 export type DiskFrame = Fields<typeof FRAME>
+export type DiskChanges = Pick<DiskFrame, 'bookmarks' | 'tombstones' | 'parts'>
 export type DiskPart = DiskFrame['parts'][number]
 
 /** `memory` is used if the frame fits into it. */

@@ -43,7 +43,8 @@ export class Replay {
 
   apply(frame: DiskFrame): void {
     const { store } = this.#deps
-    const { atMs, tombstones, parts } = frame
+    const { atMs, bookmarks, tombstones, parts } = frame
+    for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
     // The files go by partition, so a write may come before the eviction that has made room for it.
     store.withHeadroom(() => {
       for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
@@ -67,7 +68,9 @@ export class Replay {
     if (before === undefined) return [part]
     if (isComplete || !this.#logs.has(partition)) return [...before, part]
     // The disk reads the next frame into the same memory.
-    const copy = readDiskFrame(writeDiskFrame({ ...frame, tombstones: [], parts: [part] }, new Uint8Array(0)))
+    const copy = readDiskFrame(
+      writeDiskFrame({ ...frame, bookmarks: [], tombstones: [], parts: [part] }, new Uint8Array(0))
+    )
     this.unfinished.set(partition, [...before, ...copy.parts])
     return []
   }

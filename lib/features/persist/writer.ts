@@ -16,7 +16,7 @@ import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { countWithKeys } from '../../topology/recent-losses.ts'
 import type { DiskFollower } from './disk-follower.ts'
-import { type DiskFrame, writeDiskFrame } from './frame.ts'
+import { type DiskChanges, type DiskFrame, writeDiskFrame } from './frame.ts'
 
 const MB = 1024 * 1024
 /** Keys that change more often are written once in this time. */
@@ -45,7 +45,7 @@ const FRAME_COST_BYTES = 4 * 1024
 const MEMBERS_MS = 60_000
 /** A member that leaves waits so long before it gives its records away. The rest is written meanwhile. */
 const CLOSE_MS_MAX = 1_000
-const NO_CHANGES = { tombstones: [], parts: [] } as const
+const NO_CHANGES = { bookmarks: [], tombstones: [], parts: [] } as const
 
 export interface WriterDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology' | 'log'> {
   readonly store: Pick<Store, 'bytes'>
@@ -230,7 +230,7 @@ export class DiskWriter {
       if (topology.state === 'leaving' || this.#isClosing) return false
       const parts = follower.rest()
       if (parts === undefined) break
-      await this.#append({ tombstones: [], parts })
+      await this.#append({ ...NO_CHANGES, parts })
     }
     if (frames > 0) return true
     if (this.#olderBytes > 0) {
@@ -248,7 +248,7 @@ export class DiskWriter {
     return true
   }
 
-  async #append(changes: Pick<DiskFrame, 'tombstones' | 'parts'>): Promise<number> {
+  async #append(changes: DiskChanges): Promise<number> {
     const { placement, meshClock, clock, disk, topology } = this.#deps
     const times = { atMs: meshClock.now(), servesSinceMs: topology.servesSinceMs() }
     const facts = { placement, ...times, seat: this.#seat, members: this.#countMembers() }

@@ -36,9 +36,7 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   readonly awaitsCaches: () => boolean
   readonly followerOf: (
     region: string
-  ) =>
-    | Pick<RegionFollower, 'isUntold' | 'isCleared' | 'mustWait' | 'accepted' | 'received' | 'isFromRegion'>
-    | undefined
+  ) => Pick<RegionFollower, 'cursors' | 'isCleared' | 'mustWait' | 'accepted' | 'received' | 'isFromRegion'> | undefined
 }
 
 export class ForeignChanges {
@@ -111,7 +109,7 @@ export class ForeignChanges {
     const follower = this.#deps.followerOf(region)
     if (follower === undefined || own?.isNews !== true) return false
     const position = this.#deps.store.positionOf(own.namespace, own.key)
-    return follower.isUntold(own.partition, position) && !follower.isFromRegion(own, position)
+    return follower.cursors.isUntold(own.partition, position) && !follower.isFromRegion(own, position)
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {

@@ -9,15 +9,14 @@
  *                      ▲                              └─ refused, late or lost ─┐
  *                      └────────────────────────────────────────────────────────┘
  *
- * Only the primary tells the region. It also tells the other members its positions, so the next primary goes on from there
- * (PROTOCOL R2). Records that are no news are passed over: they were loaded, or came from another region.
+ * Only the primary tells the region, and `cursors.ts` has the positions. Records that are no news are passed over: they were
+ * loaded, or came from another region.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
 import { NO_TAGS } from '../../codec/tags.ts'
 import { printOf } from '../../partition/log.ts'
-import type { Partitions } from '../../partition/partitions.ts'
-import { forkOf, type History, lastEpoch } from '../../partition/state/history.ts'
+import type { History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
@@ -25,13 +24,14 @@ import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
-import { ALL_CACHES, type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
+import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
 import { NO_END, type PositionedRecord, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
 import type { Context } from '../../topology/context.ts'
 import type { Contacts } from './contacts.ts'
+import { Cursors, type CursorsDeps, type Progress } from './cursors.ts'
 
 /** A single change leaves at once. Further ones of this time share a message, which costs a system call at each end. */
 const GATHER_MS = 20
@@ -49,11 +49,8 @@ const ONE_START_MS = 1_000
 const UNWRITTEN_MS_MAX = 2_000
 /** So many copies may come before the next batch has passed them over. */
 const RECEIVED_MAX = 4_096
-/** With more or longer names in one partition, all caches count as forgotten there. */
-const FORGOTTEN_UNITS_MAX = 4_096
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
-type Position = MessageOf<'regionPositions'>['positions'][number]
 type Version = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
 /** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not end. */
@@ -76,7 +73,8 @@ interface PartUnderWay {
 }
 
 export interface RegionFollowerDeps
-  extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'topology' | 'stats' | 'log'> {
+  extends CursorsDeps,
+    Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'log'> {
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
@@ -84,7 +82,6 @@ export interface RegionFollowerDeps
     Store,
     'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUntold'
   >
-  readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
   /** The application has just started, and may still declare caches. */
@@ -92,23 +89,13 @@ export interface RegionFollowerDeps
 }
 
 export class RegionFollower {
+  readonly cursors: Cursors
   readonly #deps: RegionFollowerDeps
-  /** How far the region has each log, and the history of the log at that time. */
-  readonly #positions = new Float64Array(PARTITIONS)
-  readonly #histories = new Array<History | undefined>(PARTITIONS).fill(undefined)
   /** Partitions that may have changes for the region. */
   readonly #grown = new Set<number>()
   readonly #underWay = new Map<number, PartUnderWay>()
   /** For each of these partitions, the time of the oldest change that the region may lack. */
   readonly #untoldMs = new Float64Array(PARTITIONS)
-  /** Logs that the region gets in several parts: its position and the last one, when the first part left. */
-  readonly #paged = new Map<number, { readonly position: number; end: number }>()
-  /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
-  readonly #forgotten = new Map<number, readonly string[]>()
-  /** Partitions whose position the other members have not heard of. */
-  readonly #unannounced = new Set<number>()
-  /** Partitions that this member has given up, and whose next primary has told no position yet. */
-  readonly #handedOver = new Set<number>()
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
   /** The latest copies from the region that are news for a third one. If they went back, each would look like a conflict. */
@@ -123,7 +110,9 @@ export class RegionFollower {
   #heardMs: number
   #clears: Clears
   readonly #clearsUnderWay = new Set<Clears>()
-  /** How often the positions have gone back to 0. */
+  /** The files have the clears of this list up to this number. */
+  #savedClears: { readonly of: Clears; readonly added: number } | undefined
+  /** How often the positions have gone back. */
   #resets = 0
   #batches = 0
   #bytesUnderWay = 0
@@ -135,6 +124,7 @@ export class RegionFollower {
 
   constructor(deps: RegionFollowerDeps) {
     this.#deps = deps
+    this.cursors = new Cursors(deps)
     this.#levelMs = deps.clock.monotonic()
     this.#heardMs = deps.meshClock.now()
     this.#clears = this.#noClears()
@@ -162,14 +152,13 @@ export class RegionFollower {
       )
     this.#sinceMs = sinceMs
     this.#clearAgain()
+    this.#received.clear()
+    this.cursors.reset()
     this.#tellAgain()
   }
 
   #tellAgain(): void {
     this.#resets++
-    this.#received.clear()
-    this.#positions.fill(0)
-    this.#histories.fill(undefined)
     this.look()
   }
 
@@ -227,7 +216,19 @@ export class RegionFollower {
     return this.#allClears.flatMap(({ tombstones }) => tombstones.since())
   }
 
-  /** One of these clears covers the record. */
+  /** Those of them that the files may lack. */
+  saveClears(): readonly RangeTombstone[] {
+    const [saved, { tombstones }] = [this.#savedClears, this.#clears]
+    this.#savedClears = { of: this.#clears, added: tombstones.addedTotal }
+    return saved?.of === this.#clears ? tombstones.since(saved.added) : this.clears
+  }
+
+  saveAllAgain(): void {
+    this.#savedClears = undefined
+    this.cursors.saveAllAgain()
+  }
+
+  /** An unconfirmed clear covers the record. */
   isCleared(target: TombstoneTarget, stamp: number): boolean {
     return this.#allClears.some(({ tombstones }) => tombstones.tombstoneOver(target, stamp))
   }
@@ -238,33 +239,13 @@ export class RegionFollower {
   }
 
   forgotten(partition: number, namespaces: readonly string[]): void {
-    this.#addForgotten(partition, namespaces)
-    this.#unannounced.add(partition)
+    this.cursors.forget(partition, namespaces)
     this.grown(partition)
-  }
-
-  #addForgotten(partition: number, namespaces: readonly string[]): void {
-    const names = [...new Set([...this.#forgottenIn(partition), ...namespaces])]
-    const isAll = names.includes(ALL_CACHES) || names.reduce((sum, name) => sum + name.length, 0) > FORGOTTEN_UNITS_MAX
-    this.#forgotten.set(partition, isAll ? [ALL_CACHES] : names)
-  }
-
-  #forgottenIn(partition: number): readonly string[] {
-    return this.#forgotten.get(partition) ?? NONE
   }
 
   /** The region has not confirmed the change at this position, or it may have been passed over. */
   mayLack(partition: number, position: number): boolean {
-    return this.awaitsCaches || this.isUntold(partition, position)
-  }
-
-  isUntold(partition: number, position: number): boolean {
-    const upTo = this.#positionOf(partition)
-    if (position > upTo) return true
-    // A backup may have heard the position of another log, from the other side of a split.
-    const own = { history: this.#deps.partitions.historyOf(partition), upTo }
-    const history = this.#histories[partition] ?? own.history
-    return history !== own.history && position > forkOf(own, { history, upTo })
+    return this.awaitsCaches || this.cursors.isUntold(partition, position)
   }
 
   /** Notes that this record has come from the region. */
@@ -284,7 +265,7 @@ export class RegionFollower {
   mustWait(partition: number): boolean {
     const position = this.#refused.get(partition) ?? this.#deps.store.lastPosition(partition)
     this.#refused.set(partition, position)
-    return this.isUntold(partition, position)
+    return this.cursors.isUntold(partition, position)
   }
 
   /** No value of the region waits in this partition any more. */
@@ -300,7 +281,7 @@ export class RegionFollower {
   /** Whether the region has these positions of the logs, and all clears up to that time. */
   hasHeard(positions: ReadonlyMap<number, number>, atMs: number): boolean {
     for (const { sinceMs } of this.#allClears) if (sinceMs <= atMs) return false
-    for (const [partition, position] of positions) if (position > this.#completeUpTo(partition)) return false
+    for (const [partition, position] of positions) if (position > this.cursors.completeUpTo(partition)) return false
     return true
   }
 
@@ -308,89 +289,24 @@ export class RegionFollower {
   look(): void {
     const { topology, store } = this.#deps
     for (const partition of topology.table().partitionsOf(topology.self))
-      if (store.lastPosition(partition) > this.#completeUpTo(partition) || this.#forgotten.has(partition))
+      if (
+        store.lastPosition(partition) > this.cursors.completeUpTo(partition) ||
+        this.cursors.forgottenIn(partition).length > 0
+      )
         this.grown(partition)
     if (this.waiting > 0) this.#schedule()
   }
 
-  // ── positions ──
-
-  /** A new primary may have lost the end of the log, and given the same positions to other changes. */
-  #positionOf(partition: number): number {
-    const { partitions } = this.#deps
-    const history = this.#histories[partition]
-    if (history !== undefined && partitions.isTaken(partition) && history !== partitions.historyOf(partition)) {
-      const upTo = this.#positions[partition] as number
-      this.#setPosition(partition, forkOf(partitions.logOf(partition), { history, upTo }))
-    }
-    return this.#positions[partition] as number
-  }
-
-  /** Until the last part has come, the region may lack a key that had a lower position before its last change. */
-  #completeUpTo(partition: number): number {
-    return Math.min(this.#positionOf(partition), this.#paged.get(partition)?.position ?? NO_END)
-  }
-
-  #setPosition(partition: number, position: number, history = this.#deps.partitions.historyOf(partition)): void {
-    this.#positions[partition] = position
-    this.#histories[partition] = history
-    this.#unannounced.add(partition)
-  }
-
-  /** This member tells the positions of these partitions once more, because their next primary may have missed them. */
-  handedOver(partitions: readonly number[]): void {
-    for (const partition of partitions) {
-      this.#handedOver.add(partition)
-      this.#unannounced.add(partition)
-    }
-  }
-
-  /** The unannounced positions of the logs that this member has led last, or all of them. */
-  positions(isForNewcomer = false): readonly Position[] {
-    if (this.awaitsCaches) return []
-    const { partitions, topology } = this.#deps
-    const all = isForNewcomer ? this.#positions.keys() : this.#unannounced
-    const positions: Position[] = []
-    for (const partition of all) {
-      // A partition that moves has no primary for a while. So the previous primary tells, until it follows the next one.
-      if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) continue
-      // With an empty log, it may never follow. So it also stops when the next primary has told a position.
-      if (!topology.isPrimaryOf(partition) && !this.#handedOver.has(partition)) continue
-      const position = this.#completeUpTo(partition)
-      const forgotten = this.#forgottenIn(partition)
-      // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
-      const epoch = this.#histories[partition]?.findLast(({ from }) => from < position)
-      if (epoch !== undefined)
-        positions.push({ partition, epoch: epoch.stamp, member: epoch.member, position, forgotten })
-      else if (forgotten.length > 0) positions.push({ partition, epoch: 0, member: '', position: 0, forgotten })
-    }
-    if (!isForNewcomer) this.#unannounced.clear()
-    return positions
-  }
-
-  /** A primary or a previous one has told its positions. They count for the region that serves since `sinceMs`. */
-  heard(peer: PeerId, { sinceMs, positions, tombstones }: MessageOf<'regionPositions'>): void {
-    const { partitions, topology } = this.#deps
+  /** A member or the files have told their cursors. The positions count for the region that serves since `sinceMs`. */
+  heard(peer: PeerId, { sinceMs, positions, tombstones }: Progress): void {
     this.#addClears(tombstones)
     this.servesSince(sinceMs)
-    if (sinceMs < this.#sinceMs) return
-    for (const { partition, epoch: stamp, member, position, forgotten } of positions) {
+    for (const cursor of positions) {
+      const { partition, forgotten } = cursor
       if (partition >= PARTITIONS) continue
-      const history = [{ stamp, member, apartFrom: 0, from: 0, lacksBelow: 0 }]
-      if (partitions.isTaken(partition)) {
-        const known = forkOf(partitions.logOf(partition), { history, upTo: position })
-        if (known > this.#positionOf(partition)) this.#setPosition(partition, known)
-        if (forgotten.length > 0) this.forgotten(partition, forgotten)
-      } else {
-        this.#positions[partition] = position
-        this.#histories[partition] = history
-        // A previous primary does not know what its successor has forgotten.
-        if (topology.primaryOf(partition) === peer) {
-          this.#forgotten.delete(partition)
-          this.#handedOver.delete(partition)
-        }
-        if (forgotten.length > 0) this.#addForgotten(partition, forgotten)
-      }
+      if (sinceMs >= this.#sinceMs) this.cursors.heard(peer, cursor)
+      else if (forgotten.length > 0) this.cursors.forget(partition, forgotten)
+      if (forgotten.length > 0 && this.#deps.partitions.isTaken(partition)) this.grown(partition)
     }
   }
 
@@ -461,20 +377,20 @@ export class RegionFollower {
       const { partition } = part
       if (held[place] !== true) continue
       if (isComplete) {
-        this.#paged.delete(partition)
+        this.cursors.paged.delete(partition)
         this.#untoldMs[partition] = takenMs
       }
       this.#underWay.delete(partition)
-      this.#setPosition(partition, position, history)
-      if (this.#forgottenIn(partition) === part.forgotten) this.#forgotten.delete(partition)
-      const hasMore = !isComplete || this.isUntold(partition, this.#deps.store.lastPosition(partition))
-      if (hasMore || this.#forgotten.has(partition)) this.#grown.add(partition)
+      this.cursors.move(partition, position, history)
+      this.cursors.toldForgotten(partition, part.forgotten)
+      const hasMore = !isComplete || this.cursors.isUntold(partition, this.#deps.store.lastPosition(partition))
+      if (hasMore || this.cursors.forgottenIn(partition).length > 0) this.#grown.add(partition)
     }
     if (refused.length > 0)
       this.#deps.clock.after(RETRY_MS, () => {
         for (const { part } of refused) {
           // A last part may be too large for a slow path.
-          const paged = this.#paged.get(part.partition)
+          const paged = this.cursors.paged.get(part.partition)
           if (paged !== undefined) paged.end = NO_END
           this.#underWay.delete(part.partition)
           this.#grown.add(part.partition)
@@ -506,20 +422,21 @@ export class RegionFollower {
   #partOf(partition: number): PartUnderWay | undefined {
     const { store, partitions, clock } = this.#deps
     const history = partitions.historyOf(partition)
-    const after = this.#positionOf(partition)
+    const after = this.cursors.positionOf(partition)
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
-    const end = this.#paged.get(partition)?.end ?? NO_END
+    const end = this.cursors.paged.get(partition)?.end ?? NO_END
     const { changes: all, isComplete } = store.changesIn(query, pageBytesMax(after, end, BATCH_BYTES_MAX))
     const last = store.lastPosition(partition)
-    if (!isComplete) this.#paged.set(partition, { position: this.#completeUpTo(partition), end: Math.min(end, last) })
+    if (!isComplete)
+      this.cursors.paged.set(partition, { position: this.cursors.completeUpTo(partition), end: Math.min(end, last) })
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
     const changes = all.filter(entry => this.#isToTell(entry)).map(({ record }) => this.#changeOf(record))
-    const forgotten = this.#forgottenIn(partition)
+    const forgotten = this.cursors.forgottenIn(partition)
     const part = { partition, forgotten, copies: forgotten.length > 0 ? this.#copiesIn(partition) : NONE, changes }
     if (changes.length + part.forgotten.length > 0)
       return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
-    this.#setPosition(partition, position)
-    if (isComplete) this.#paged.delete(partition)
+    this.cursors.move(partition, position)
+    if (isComplete) this.cursors.paged.delete(partition)
     else this.#grown.add(partition)
     return undefined
   }
@@ -542,13 +459,17 @@ export class RegionFollower {
     const isLost =
       mode === 'copy' && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
     if (!isNews && !isLost) return false
-    if (mode === undefined) this.#undeclared.add(namespace)
-    return mode !== undefined && mode !== 'none'
+    if (mode !== undefined) return mode !== 'none'
+    this.#undeclared.add(namespace)
+    this.cursors.mark(record.partition)
+    return false
   }
 
   /** The files of this member had changes of the cache, and were read before the application declared it. */
   declared(namespace: string): void {
-    if (this.#undeclared.delete(namespace)) this.#tellAgain()
+    if (!this.#undeclared.delete(namespace)) return
+    this.cursors.backToMarks()
+    this.#tellAgain()
   }
 
   #changeOf(record: StoredRecord): Part['changes'][number] {

@@ -23,6 +23,8 @@ const TELL_MS_MAX = 2_000
 const ANSWER_MS_MAX = 3_000
 /** A region without a contact for so long cannot be reached. */
 const ALONE_MS = 5_000
+/** Forgotten changes are told by then, and all members have heard so. */
+const FORGOTTEN_MS_MAX = 10_000
 /** No write is refused for longer after the start, as after a loss of replicas (PROTOCOL Q8). */
 const UNTOLD_MS_MAX = 60_000
 
@@ -38,6 +40,8 @@ export class RegionStart {
   /** The regions that may have more to tell, and when this member last had a contact there. */
   readonly #untold = new Map<RegionFollower, number>()
   readonly #asked = new Set<RegionFollower>()
+  /** Since when this member has had a contact in each region. */
+  readonly #linkedMs = new Map<RegionFollower, number>()
 
   constructor(deps: RegionStartDeps) {
     this.#deps = deps
@@ -70,11 +74,23 @@ export class RegionStart {
     const { clock, contacts, topology } = this.#deps
     for (const follower of this.#untold.keys()) {
       const contact = contacts.in(follower.region)
-      if (contact === undefined) continue
+      if (contact === undefined) {
+        this.#linkedMs.delete(follower)
+        continue
+      }
       this.#untold.set(follower, clock.monotonic())
+      if (this.#mustTellFirst(follower)) continue
       const sinceMs = topology.servesSinceMs()
       if (Number.isFinite(sinceMs) && !this.#asked.has(follower)) void this.#ask(follower, contact, sinceMs)
     }
+  }
+
+  /** The other region would send all its copies again, also those whose deletes are forgotten here (PROTOCOL R9). */
+  #mustTellFirst(follower: RegionFollower): boolean {
+    const { clock, meshClock } = this.#deps
+    const linkedMs = this.#linkedMs.get(follower) ?? clock.monotonic()
+    this.#linkedMs.set(follower, linkedMs)
+    return meshClock.isFromFiles && follower.cursors.hasForgotten && clock.monotonic() - linkedMs < FORGOTTEN_MS_MAX
   }
 
   async #ask(follower: RegionFollower, contact: PeerId, sinceMs: number): Promise<void> {

@@ -22,7 +22,9 @@ import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
 import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { askInTurn, type ForeignValue, mustLoadAlone } from './ask.ts'
+import { Bookmarks, CURSORS_MAX } from './bookmarks.ts'
 import { Contacts, type ContactsDeps } from './contacts.ts'
+import type { Progress } from './cursors.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
@@ -32,8 +34,6 @@ import { RegionStart } from './region-start.ts'
 const TICK_MS = 1_000
 /** After a crash, the next primary tells the changes of this time again. */
 const ANNOUNCE_TICKS = 5
-/** So many positions fit into a message, even with all their forgotten caches. */
-const POSITIONS_MAX = 1_024
 /** A shorter break is nothing that an operator has to know. */
 const LAG_MS_MAX = 30_000
 /** An application declares its caches this soon after its start. */
@@ -61,12 +61,14 @@ export class Regions implements NewsReader {
   readonly #followers: readonly RegionFollower[]
   readonly flush: RegionFlush
   readonly #start: RegionStart
+  readonly bookmarks: Bookmarks
   /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (PROTOCOL R4). */
   readonly #softClears: RangeTombstones
   /** Regions that have lagged behind for so long that a warning was logged. */
   readonly #late = new Set<string>()
   /** The application has declared its caches by then. */
   #declaredByMs = Number.POSITIVE_INFINITY
+  #hasStarted = false
   #hasAwaitedCaches = false
   #tellsUntilMs: number | undefined
   #cancelTick: Cancel = () => {}
@@ -92,6 +94,7 @@ export class Regions implements NewsReader {
     )
     this.flush = new RegionFlush({ ...deps, followers: this.#followers })
     this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.flush })
+    this.bookmarks = new Bookmarks({ ...deps, followers: this.#followers })
     if (this.#followers.length > 0) this.#follow()
   }
 
@@ -136,6 +139,7 @@ export class Regions implements NewsReader {
   }
 
   forgotten(namespace: string, partition: number, position: number): void {
+    if (!this.#hasStarted) return this.bookmarks.dropped({ namespace, partition, position })
     for (const follower of this.#followers)
       if (follower.mayLack(partition, position)) follower.forgotten(partition, [namespace])
     // Only this member knows of it, so the others hear the positions with the next tick.
@@ -148,9 +152,23 @@ export class Regions implements NewsReader {
 
   /** Resolves when this member may take partitions. */
   start(): Promise<void> {
+    this.#resume()
     this.contacts.start()
     this.#tick()
     return this.#start.start()
+  }
+
+  /** Goes on from the bookmarks, if the files count. The other members hear them too, because they may have no files. */
+  #resume(): void {
+    const { self, links, meshClock } = this.#deps
+    const { regions, dropped } = this.bookmarks.take()
+    this.#hasStarted = true
+    if (!meshClock.isFromFiles) return
+    for (const progress of regions) {
+      this.#followerOf(progress.region)?.heard(self, progress)
+      this.#post(links.peers(), progress)
+    }
+    for (const { namespace, partition, position } of dropped) this.forgotten(namespace, partition, position)
   }
 
   stop(): void {
@@ -249,7 +267,7 @@ export class Regions implements NewsReader {
 
   /** Partitions have another primary. It must know how much of them the other regions have. */
   handedOver(lost: readonly number[]): void {
-    for (const follower of this.#followers) follower.handedOver(lost)
+    for (const follower of this.#followers) follower.cursors.handedOver(lost)
     this.#tellPositions(this.#deps.links.peers())
     this.#look()
   }
@@ -268,16 +286,20 @@ export class Regions implements NewsReader {
   }
 
   #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
-    const { outbox } = this.#deps
     for (const follower of this.#followers) {
-      const positions = follower.positions(areNewcomers)
+      const positions = follower.awaitsCaches ? [] : follower.cursors.announce(areNewcomers)
       const tombstones = areNewcomers ? follower.clears.slice(0, CHANGES_MAX) : []
-      const notice = { type: 'regionPositions', region: follower.region, sinceMs: follower.sinceMs } as const
-      for (const peer of peers) {
-        if (tombstones.length > 0) outbox.post(peer, 0, { ...notice, positions: [], tombstones })
-        for (let from = 0; from < positions.length; from += POSITIONS_MAX)
-          outbox.post(peer, 0, { ...notice, positions: positions.slice(from, from + POSITIONS_MAX), tombstones: [] })
-      }
+      this.#post(peers, { region: follower.region, sinceMs: follower.sinceMs, positions, tombstones })
+    }
+  }
+
+  #post(peers: readonly PeerId[], { region, sinceMs, positions, tombstones }: Progress): void {
+    const { outbox } = this.#deps
+    const notice = { type: 'regionPositions', region, sinceMs } as const
+    for (const peer of peers) {
+      if (tombstones.length > 0) outbox.post(peer, 0, { ...notice, positions: [], tombstones })
+      for (let from = 0; from < positions.length; from += CURSORS_MAX)
+        outbox.post(peer, 0, { ...notice, positions: positions.slice(from, from + CURSORS_MAX), tombstones: [] })
     }
   }
 

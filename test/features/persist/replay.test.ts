@@ -10,7 +10,8 @@ import { Store } from '../../../lib/store/store.ts'
 
 const RECORDS = 30_000
 const CLEARS = 20
-const frameOf = (tombstones: DiskFrame['tombstones']) => ({ atMs: 100, tombstones, parts: [] }) as unknown as DiskFrame
+const frameOf = (tombstones: DiskFrame['tombstones']) =>
+  ({ atMs: 100, bookmarks: [], tombstones, parts: [] }) as unknown as DiskFrame
 
 /** Each clear covers one record. */
 function afterClears(): { store: Store; replay: Replay } {

@@ -1,0 +1,104 @@
+/**
+ * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *bookmark* has the same cursors and clears
+ * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
+ *
+ *     wire version u8 · region · since when it serves · cursors that have changed · new untold clears
+ */
+import { ByteReader, ByteWriter } from '../../base/bytes.ts'
+import { object, readWhole } from '../../rpc/fields.ts'
+import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
+import { CHANGES_MAX, REGION_LAYOUTS } from '../../rpc/region-messages.ts'
+import type { Context } from '../../topology/context.ts'
+import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
+import type { RegionFollower } from './region-follower.ts'
+
+/** So many cursors fit into a message or a bookmark, even with all their forgotten caches. */
+export const CURSORS_MAX = 1_024
+
+const BOOKMARK = object(REGION_LAYOUTS.regionPositions)
+
+interface DroppedChange {
+  readonly namespace: string
+  readonly partition: number
+  readonly position: number
+}
+
+interface BookmarksDeps extends Pick<Context, 'versions'> {
+  readonly followers: readonly RegionFollower[]
+}
+
+export class Bookmarks {
+  readonly #deps: BookmarksDeps
+  /** The last cursors in the files, by region. They wait here, because the files may prove to be void. */
+  readonly #found = new Map<string, { readonly sinceMs: number; readonly cursors: Map<number, Cursor> }>()
+  /** The last one of each partition and cache. */
+  readonly #dropped = new Map<string, DroppedChange>()
+
+  constructor(deps: BookmarksDeps) {
+    this.#deps = deps
+  }
+
+  next(): Uint8Array | undefined {
+    const { followers, versions } = this.#deps
+    for (const follower of followers) {
+      const { region, sinceMs, cursors } = follower
+      const positions = cursors.save(CURSORS_MAX)
+      // Their names may be as private as the values.
+      const clears = follower.saveClears().filter(({ namespace }) => versions.declared(namespace)?.persist !== false)
+      if (positions.length + clears.length > 0)
+        return writeBookmark({ region, sinceMs, positions, tombstones: clears.slice(0, CHANGES_MAX) })
+    }
+    return undefined
+  }
+
+  writeAllAgain(): void {
+    for (const follower of this.#deps.followers) follower.saveAllAgain()
+  }
+
+  read(bookmark: Uint8Array): void {
+    const { region, sinceMs, positions, tombstones } = readBookmark(bookmark)
+    const follower = this.#deps.followers.find(follower => follower.region === region)
+    if (follower === undefined) return
+    for (const tombstone of tombstones) follower.cleared(tombstone)
+    const { cursors, sinceMs: knownMs } = this.#found.get(region) ?? { sinceMs, cursors: new Map<number, Cursor>() }
+    // The region has started anew, so only the forgotten caches still count.
+    if (sinceMs !== knownMs) for (const [partition, cursor] of cursors) cursors.set(partition, atStart(cursor))
+    for (const cursor of positions) cursors.set(cursor.partition, cursor)
+    this.#found.set(region, { sinceMs, cursors })
+  }
+
+  /** A change from the files has found no room. Only the last bookmark tells whether a region lacks it. */
+  dropped(change: DroppedChange): void {
+    const name = `${change.partition} ${change.namespace}`
+    if (change.position > (this.#dropped.get(name)?.position ?? 0)) this.#dropped.set(name, change)
+  }
+
+  /** Ends the reading, and returns its result. */
+  take(): { readonly regions: readonly Progress[]; readonly dropped: readonly DroppedChange[] } {
+    const regions = [...this.#found].map(([region, { sinceMs, cursors }]) => {
+      return { region, sinceMs, positions: [...cursors.values()].filter(isWorthTelling), tombstones: [] }
+    })
+    const dropped = [...this.#dropped.values()]
+    this.#found.clear()
+    this.#dropped.clear()
+    return { regions, dropped }
+  }
+}
+
+function atStart(cursor: Cursor): Cursor {
+  return { ...cursor, epoch: 0, member: '', position: 0 }
+}
+
+export function writeBookmark(progress: Progress): Uint8Array {
+  const to = new ByteWriter()
+  to.u8(WIRE_VERSION)
+  BOOKMARK.write(to, progress)
+  return to.finish()
+}
+
+/** Throws `Malformed`. */
+export function readBookmark(bytes: Uint8Array): Progress {
+  const from = new ByteReader(bytes)
+  readVersion(from, WIRE_VERSION_MIN)
+  return readWhole(BOOKMARK, from)
+}

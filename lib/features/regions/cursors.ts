@@ -1,0 +1,225 @@
+/**
+ * How far another region has each log, and of which caches it will never hear some changes (PROTOCOL R2, R3).
+ *
+ * The primary of a partition moves its cursor, and announces it to the other members. So the next primary goes on from
+ * there. A position names its epoch, so it counts for any other log only up to the fork.
+ */
+import type { Partitions } from '../../partition/partitions.ts'
+import {
+  type Course,
+  forkOf,
+  type History,
+  isBefore,
+  isSameEpoch,
+  lastEpoch,
+  NO_EPOCH
+} from '../../partition/state/history.ts'
+import { PARTITIONS } from '../../placement/hash.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
+import { ALL_CACHES } from '../../store/range-tombstones.ts'
+import { NO_END } from '../../store/scan.ts'
+import type { Context } from '../../topology/context.ts'
+
+/** With more or longer names in one partition, all caches count as forgotten there. */
+const FORGOTTEN_UNITS_MAX = 4_096
+const NONE: readonly never[] = []
+
+/** How much one region has heard. */
+export type Progress = Omit<MessageOf<'regionPositions'>, 'type'>
+export type Cursor = Progress['positions'][number]
+
+export interface CursorsDeps extends Pick<Context, 'topology'> {
+  readonly partitions: Pick<Partitions, 'isTaken' | 'historyOf' | 'logOf'>
+}
+
+export class Cursors {
+  /** Logs that the region gets in several parts: its position and the last one, when the first part left. */
+  readonly paged = new Map<number, { readonly position: number; end: number }>()
+  readonly #deps: CursorsDeps
+  /** How far the region has each log, and the history of the log at that time. */
+  readonly #positions = new Float64Array(PARTITIONS)
+  readonly #histories = new Array<History | undefined>(PARTITIONS).fill(undefined)
+  /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
+  readonly #forgotten = new Map<number, readonly string[]>()
+  /** Where each cursor was before it passed over the change of an undeclared cache. */
+  readonly #marks = new Map<number, Course>()
+  readonly #unannounced = new Set<number>()
+  /** Partitions whose cursor the files lack. They get a position when the other members do. */
+  readonly #unsaved = new Set<number>()
+  /** Partitions that this member has given up, and whose next primary has told no position yet. */
+  readonly #handedOver = new Set<number>()
+
+  constructor(deps: CursorsDeps) {
+    this.#deps = deps
+  }
+
+  /** A new primary may have lost the end of the log, and given the same positions to other changes. */
+  positionOf(partition: number): number {
+    const { partitions } = this.#deps
+    const history = this.#histories[partition]
+    if (history !== undefined && partitions.isTaken(partition) && history !== partitions.historyOf(partition)) {
+      const upTo = this.#positions[partition] as number
+      this.move(partition, forkOf(partitions.logOf(partition), { history, upTo }))
+    }
+    return this.#positions[partition] as number
+  }
+
+  /** Until the last part has come, the region may lack a key that had a lower position before its last change. */
+  completeUpTo(partition: number): number {
+    return Math.min(this.positionOf(partition), this.paged.get(partition)?.position ?? NO_END)
+  }
+
+  isUntold(partition: number, position: number): boolean {
+    const upTo = this.positionOf(partition)
+    if (position > upTo) return true
+    // A backup may have heard the position of another log, from the other side of a split.
+    const own = { history: this.#deps.partitions.historyOf(partition), upTo }
+    const history = this.#histories[partition] ?? own.history
+    return history !== own.history && position > forkOf(own, { history, upTo })
+  }
+
+  move(partition: number, position: number, history = this.#deps.partitions.historyOf(partition)): void {
+    this.#positions[partition] = position
+    this.#histories[partition] = history
+    this.#unannounced.add(partition)
+  }
+
+  reset(): void {
+    this.#positions.fill(0)
+    this.#histories.fill(undefined)
+    this.#marks.clear()
+  }
+
+  /** The cursor will pass over a change that may have to be told later. */
+  mark(partition: number): void {
+    if (!this.#marks.has(partition)) this.#marks.set(partition, this.#courseOf(partition))
+  }
+
+  backToMarks(): void {
+    for (const [partition, { upTo, history }] of this.#marks) this.move(partition, upTo, history)
+    this.#marks.clear()
+  }
+
+  #courseOf(partition: number): Course {
+    return { upTo: this.completeUpTo(partition), history: this.#histories[partition] ?? NONE }
+  }
+
+  // ── forgotten changes ──
+
+  get hasForgotten(): boolean {
+    return this.#forgotten.size > 0
+  }
+
+  forgottenIn(partition: number): readonly string[] {
+    return this.#forgotten.get(partition) ?? NONE
+  }
+
+  forget(partition: number, namespaces: readonly string[]): void {
+    this.#addForgotten(partition, namespaces)
+    this.#unannounced.add(partition)
+  }
+
+  /** The region has heard of this list. A later one stays. */
+  toldForgotten(partition: number, namespaces: readonly string[]): void {
+    if (this.forgottenIn(partition) === namespaces) this.#forgotten.delete(partition)
+  }
+
+  #addForgotten(partition: number, namespaces: readonly string[]): void {
+    const known = this.forgottenIn(partition)
+    const names = [...new Set([...known, ...namespaces])]
+    const isAll = names.includes(ALL_CACHES) || names.reduce((sum, name) => sum + name.length, 0) > FORGOTTEN_UNITS_MAX
+    this.#forgotten.set(partition, isAll ? [ALL_CACHES] : names)
+    if (names.length > known.length) this.#unsaved.add(partition)
+  }
+
+  // ── other members, and the files ──
+
+  /** This member tells the positions of these partitions once more, because their next primary may have missed them. */
+  handedOver(partitions: readonly number[]): void {
+    for (const partition of partitions) {
+      this.#handedOver.add(partition)
+      this.#unannounced.add(partition)
+    }
+  }
+
+  /** The unannounced cursors of the logs that this member has led last, or all of them. */
+  announce(isForNewcomer: boolean): readonly Cursor[] {
+    const cursors = [...(isForNewcomer ? this.#positions.keys() : this.#unannounced)]
+      .filter(partition => this.#announces(partition))
+      .map(partition => this.#cursorAt(partition))
+      .filter(isWorthTelling)
+    if (isForNewcomer) return cursors
+    for (const partition of this.#unannounced) this.#unsaved.add(partition)
+    this.#unannounced.clear()
+    return cursors
+  }
+
+  #announces(partition: number): boolean {
+    const { partitions, topology } = this.#deps
+    // A partition that moves has no primary for a while. So the previous primary tells, until it follows the next one.
+    if (lastEpoch(partitions.historyOf(partition)).member !== topology.self) return false
+    // With an empty log, it may never follow. So it also stops when the next primary has told a position.
+    return topology.isPrimaryOf(partition) || this.#handedOver.has(partition)
+  }
+
+  /** The next cursors for the files. */
+  save(countMax: number): readonly Cursor[] {
+    const partitions = [...this.#unsaved].slice(0, countMax)
+    for (const partition of partitions) this.#unsaved.delete(partition)
+    // The next process may declare a cache that this one has passed over.
+    return partitions.map(partition => this.#cursorAt(partition, this.#marks.get(partition)))
+  }
+
+  saveAllAgain(): void {
+    for (const partition of this.#positions.keys())
+      if (isWorthTelling(this.#cursorAt(partition))) this.#unsaved.add(partition)
+  }
+
+  #cursorAt(partition: number, { history, upTo } = this.#courseOf(partition)): Cursor {
+    // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
+    const epoch = history.findLast(({ from }) => from < upTo)
+    const { stamp, member } = epoch ?? NO_EPOCH
+    return {
+      partition,
+      epoch: stamp,
+      member,
+      position: epoch === undefined ? 0 : upTo,
+      forgotten: this.forgottenIn(partition)
+    }
+  }
+
+  heard(peer: PeerId, cursor: Cursor): void {
+    const { partitions, topology } = this.#deps
+    const { partition, epoch: stamp, member, position, forgotten } = cursor
+    const history = [{ stamp, member, apartFrom: 0, from: 0, lacksBelow: 0 }]
+    if (partitions.isTaken(partition)) {
+      const known = forkOf(partitions.logOf(partition), { history, upTo: position })
+      if (known > this.positionOf(partition)) this.move(partition, known)
+      if (forgotten.length > 0) this.forget(partition, forgotten)
+      return
+    }
+    // A previous primary and the files do not know what the present one has told or forgotten.
+    const isPrimary = topology.primaryOf(partition) === peer
+    if (isPrimary || !isBehind(cursor, this.#cursorAt(partition))) {
+      this.#positions[partition] = position
+      this.#histories[partition] = history
+    }
+    const hadForgotten = isPrimary && this.#forgotten.delete(partition)
+    if (isPrimary) this.#handedOver.delete(partition)
+    if (hadForgotten || partitions.historyOf(partition).length > 0) this.#unsaved.add(partition)
+    if (forgotten.length > 0) this.#addForgotten(partition, forgotten)
+  }
+}
+
+export function isWorthTelling({ position, forgotten }: Cursor): boolean {
+  return position > 0 || forgotten.length > 0
+}
+
+function isBehind(a: Cursor, b: Cursor): boolean {
+  const [first, second] = [
+    { stamp: a.epoch, member: a.member },
+    { stamp: b.epoch, member: b.member }
+  ]
+  return isSameEpoch(first, second) ? a.position < b.position : isBefore(first, second)
+}

@@ -1,0 +1,108 @@
+/** A region with files ends and comes back, while the other one goes on (PROTOCOL R9). */
+import { describe, expect, it } from 'vitest'
+import type { Cache } from '../../../lib/api/cache.ts'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import { formed, mesh, times } from '../../scenario/story.ts'
+
+const EU = [0, 1]
+const US = [2, 3]
+const KEYS = times(60, i => `k${i}`)
+const FLOOD = times(3_000, i => `x${i}`)
+
+async function twoRegions(seed: number) {
+  const origin = { row: 1, calls: 0 }
+  const declare = (member: Mesh): void => {
+    const options = { ttl: '1d', maxBytes: '64kb' } as const
+    member.cache<string[]>('carts', { ...options, regions: 'copy', merge: (a, b) => [...a.value, ...b.value] })
+    const load = (): number => {
+      origin.calls++
+      return origin.row
+    }
+    member.cache('rows', { ...options, load, tags: () => ['all'] })
+  }
+  const t = await formed(4, {
+    ...{ seed, newIds: true, faults: { betweenRegionsMs: 80 } },
+    start: member => void member.on('ready', () => declare(member)),
+    options: index => ({ region: EU.includes(index) ? 'eu' : 'us', persist: 'cache', tombstoneTtl: '20s' })
+  })
+  await t.run('7s')
+  const cache = (region: number[], name: string): Cache<unknown> => mesh(t, region[0] as number).cache(name)
+  const write = (region: number[], name: string, value: unknown, keys = KEYS) =>
+    t.until(cache(region, name).setMany(keys.map(key => [key, value])))
+  const read = (region: number[], name: string) => t.until(Promise.all(KEYS.map(key => cache(region, name).get(key))))
+  const end = async (region: number[], how: 'leave' | 'crash'): Promise<void> => {
+    if (how === 'leave') await t.until(Promise.all(region.map(index => mesh(t, index).leave())))
+    else await t.run('6s')
+    for (const index of region) t.crash(index)
+  }
+  /** The older files are gone after this. */
+  const start = async (region: number[]): Promise<void> => {
+    for (const index of region) t.restart(index)
+    await t.run('40s')
+  }
+  const heal = async (): Promise<void> => {
+    t.heal()
+    await t.run('20s')
+  }
+  return { t, origin, cache, write, read, end, start, heal }
+}
+
+describe.each(['leave', 'crash'] as const)('a region that comes back with its files after a %s', how => {
+  it('does not merge its old carts with the newer ones of the other region', async () => {
+    const { t, write, read, end, start } = await twoRegions(1)
+    await write(EU, 'carts', ['lamp'])
+    await t.run(500)
+    await end(EU, how)
+    await write(US, 'carts', [])
+    await start(EU)
+    for (const region of [EU, US]) expect(await read(region, 'carts')).toEqual(KEYS.map(() => []))
+  })
+
+  it('costs the other region no loads, also the second time', async () => {
+    const { t, origin, write, read, end, start } = await twoRegions(2)
+    await write(EU, 'rows', 1)
+    await t.run('11s')
+    await read(US, 'rows')
+    for (let round = 0; round < 2; round++) {
+      await end(EU, how)
+      await start(EU)
+    }
+    await read(US, 'rows')
+    expect(origin.calls).toBe(KEYS.length)
+  })
+})
+
+describe('a restart from the files during a cut', () => {
+  it.each([false, true])('keeps an invalidation that no store has any more, with soft: %s', async soft => {
+    const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
+    await read(US, 'rows')
+    t.cut(EU, US)
+    origin.row = 2
+    await t.until(cache(EU, 'rows').invalidateTag('all', { soft }))
+    await t.run('30s')
+    for (let round = 0; round < 2; round++) {
+      await end(EU, 'crash')
+      await start(EU)
+    }
+    await heal()
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
+  it.each([
+    ['sender', EU],
+    ['receiver', US]
+  ])('undoes no deletes whose tombstones have found no room, if the %s restarts', async (_, restarted) => {
+    const { t, cache, write, read, end, start, heal } = await twoRegions(4)
+    await write(US, 'carts', ['lamp'], [...KEYS, 'kept'])
+    await t.run('1s')
+    t.cut(EU, US)
+    for (const keys of [KEYS, FLOOD]) await t.until(cache(EU, 'carts').deleteMany(keys))
+    await end(restarted, 'crash')
+    await start(restarted)
+    await heal()
+    for (const region of [EU, US]) {
+      expect(await read(region, 'carts')).toEqual(KEYS.map(() => undefined))
+      expect(await t.until(cache(region, 'carts').get('kept'))).toEqual(['lamp'])
+    }
+  })
+})
