@@ -457,7 +457,7 @@ export class RegionFollower {
     const mode = this.#deps.modeOf(namespace)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost =
-      mode === 'copy' && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
+      isCopied(mode) && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
     if (!isNews && !isLost) return false
     if (mode !== undefined) return mode !== 'none'
     this.#undeclared.add(namespace)

@@ -99,10 +99,10 @@ export class Regions implements NewsReader {
   }
 
   #follow(): void {
-    const { store, partitions, links, versions, clears } = this.#deps
+    const { store, partitions, links, versions, topology, clears } = this.#deps
     const followers = this.#followers
     versions.learned.on(({ namespace }) => {
-      for (const follower of followers) follower.declared(namespace)
+      for (const version of topology.versionsOf(namespace)) for (const follower of followers) follower.declared(version)
     })
     store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
     clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
@@ -117,9 +117,10 @@ export class Regions implements NewsReader {
 
   /** The record that has won may be no news, such as a loaded value. With copies, some region tells it (PROTOCOL R3). */
   #lost(change: StoredRecord): void {
-    const { store, versions, primary } = this.#deps
+    const { store, primary } = this.#deps
     const { namespace, key, stamp } = change
-    if (this.#modeOf(namespace) === 'none' || versions.regionsOf(namespace) === 'copy' || key.startsWith(ASIDE)) return
+    const mode = this.#modeOf(namespace)
+    if (mode === 'none' || mode === 'copy' || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
 
@@ -322,7 +323,10 @@ export class Regions implements NewsReader {
     }
   }
 
+  /** A deploy may have replaced this version while its changes waited. Other regions may still use it. */
   #modeOf(namespace: string): RegionMode | undefined {
-    return isCounter(namespace) ? 'none' : this.#deps.versions.regionsOf(namespace)
+    const { versions } = this.#deps
+    if (isCounter(namespace)) return 'none'
+    return versions.regionsOf(namespace) ?? versions.regionsOf(versions.newestOf(namespace))
   }
 }

@@ -69,3 +69,44 @@ describe('regions with two versions of a cache', () => {
     expect(await t.until(products(t, 2).get('k'))).toBe('new')
   })
 })
+
+describe('a region with records of a cache that none of its members has declared', () => {
+  const options = (index: number) => ({ region: index < 2 ? 'eu' : 'us' })
+
+  it('tells the changes of a version that was replaced during a cut', async () => {
+    const now = { version: 1, row: 'old' }
+    const t = await formed(4, {
+      ...{ seed: 71, options },
+      start: member => member.cache('products', { ttl: '1d', version: now.version, load: () => now.row })
+    })
+    await t.until(products(t, 2).get('k'))
+    t.cut([0, 1], [2, 3])
+    Object.assign(now, { version: 2, row: 'new' })
+    await t.until(products(t, 0).delete('k'))
+    for (const index of [0, 1, 0, 1]) {
+      await t.until(mesh(t, index).leave())
+      t.restart(index)
+      await t.run('8s')
+    }
+    t.heal()
+    await t.run('6s')
+    expect(await t.until(products(t, 2).get('k'))).toBe('new')
+  })
+
+  it('gives the copies back to a region that has started anew, once the cache is declared', async () => {
+    const copied = { ttl: '1d', regions: 'copy' } as const
+    const t = await formed(4, {
+      seed: 72,
+      options,
+      start: (member, index) => index < 2 && member.cache('products', copied)
+    })
+    await t.until(products(t, 0).set('k', 'kept'))
+    await t.run('1s')
+    for (const index of [0, 1]) t.crash(index)
+    for (const index of [0, 1]) t.restart(index)
+    await t.run('20s')
+    mesh(t, 2).cache('products', copied)
+    await t.run('2s')
+    expect(await t.until(products(t, 0).get('k'))).toBe('kept')
+  })
+})
