@@ -76,8 +76,8 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
   const client = new Client({ ...runtime, outbox })
   const server = new Server({ ...runtime, outbox })
   const hello = (): MessageOf<'hello'> => helloOf(runtime, protocol)
-  const hasOtherRegions = settings.regions.size > 0
-  const links = new Links({ ...runtime, transport, outbox, client, server, hello, hasOtherRegions })
+  const otherRegions = [...settings.regions.keys()]
+  const links = new Links({ ...runtime, transport, outbox, client, server, hello, otherRegions })
 
   const membership = new Membership({ ...runtime, transport, random, outbox, links, sources }, protocol)
   const partitionMap = new PartitionMap({ ...runtime, minMembers, membership, tableOf })

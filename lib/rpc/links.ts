@@ -58,8 +58,8 @@ export interface LinksDeps {
   readonly log: Logger
   readonly throttledLog: ThrottledLog
   readonly hello: () => MessageOf<'hello'>
-  /** This member looks for other regions. There it may find a member without a region, which must not join this one. */
-  readonly hasOtherRegions?: boolean
+  /** The names in the option `regions`. */
+  readonly otherRegions?: readonly string[]
 }
 
 /** Messages without a reply. */
@@ -339,11 +339,20 @@ export class Links implements LinkEvents {
     if (hello.placement !== own.placement) return 'it places keys differently, as another release may'
     if (hello.record.speaks < WIRE_VERSION_MIN)
       return `it speaks wire versions up to ${hello.record.speaks}, this member from ${WIRE_VERSION_MIN} on`
-    // A client like `npx cachemesh` has no address, so it has dialled this region on purpose.
-    if (this.#deps.hasOtherRegions && hello.region === '' && hello.record.addresses.length > 0)
-      return 'it has no region. Give all members the option region first, and regions in a later deploy'
     if (hello.record.id !== peer)
       return `it calls itself ${JSON.stringify(hello.record.id)}, which is not the id it proved`
+    return this.#objectionToRegion(hello)
+  }
+
+  #objectionToRegion({ region, record }: MessageOf<'hello'>): string | undefined {
+    const { otherRegions = [] } = this.#deps
+    if (otherRegions.length === 0) return undefined
+    // A client like `npx cachemesh` has no address, so it has dialled this region on purpose.
+    if (region === '' && record.addresses.length > 0)
+      return 'it has no region. Give all members the option region first, and regions in a later deploy'
+    // Such a region hears of no delete, and would send its old copies.
+    if (!this.#isNear(region) && !otherRegions.includes(region))
+      return `it is in the region ${JSON.stringify(region)}, but the option regions names only ${otherRegions.join(', ')}. Add it there, or end its processes`
     return undefined
   }
 

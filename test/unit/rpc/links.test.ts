@@ -55,7 +55,7 @@ function setup(region = '') {
     ...{ transport, clock, outbox, client, server, stats, log, throttledLog },
     meshClock: new MeshClock(clock),
     hello: () => helloOf('self', { region }),
-    hasOtherRegions: region !== ''
+    otherRegions: region === '' ? [] : ['us']
   })
   links.up.on(({ peer }) => said.push(`up ${peer}`))
   links.down.on(peer => said.push(`down ${peer}`))
@@ -172,6 +172,15 @@ describe('a link', () => {
     links.onUp('peer')
     links.onFrame('peer', 'data', frame(helloOf('peer', { region: '' })))
     expect(transport.closed).toMatchObject([{ reason: expect.stringMatching(/has no region/) }])
+  })
+
+  it('is refused by a member whose other regions do not include that of the peer', () => {
+    const { links, transport } = setup('eu')
+    links.onUp('peer')
+    links.onFrame('peer', 'data', frame(helloOf('peer', { region: 'asia' })))
+    expect(transport.closed).toMatchObject([
+      { reason: expect.stringMatching(/"asia", but the option regions names only us/) }
+    ])
   })
 
   it('is up if the peer is of a later release, and refused if that one has dropped the wire version of this one', () => {
