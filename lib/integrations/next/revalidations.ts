@@ -37,12 +37,13 @@ export class Revalidations {
   #beginning: Promise<void> | undefined
 
   constructor(mesh: Mesh) {
-    this.#records = mesh.cache('next-revalidations', {
+    this.#records = mesh.cache<Revalidation>('next-revalidations', {
       ttl: 'forever',
       backups: 2,
       backupAcks: 1,
       near: false,
-      regions: 'copy'
+      regions: 'copy',
+      merge: (a, b) => joined(a.value, b.value)
     })
     this.#answers = mesh.cache('next-tags', {
       // After a split, an answer may be wrong for so long.
@@ -93,6 +94,12 @@ function revalidated(last: Revalidation, now: number, durations: Durations | und
   if (durations === undefined) return { ...last, expiredAt: now }
   const { expire = Number.POSITIVE_INFINITY } = durations
   return { staleAt: now, staleUntil: now + expire * 1_000, expiredAt: expiredAtOf(last, now) }
+}
+
+/** Two regions or the sides of a split have revalidated one tag. The later one may only have made its values stale. */
+function joined(a: Revalidation, b: Revalidation): Revalidation {
+  const [earlier, later] = a.staleAt <= b.staleAt ? [a, b] : [b, a]
+  return { ...later, expiredAt: Math.max(later.expiredAt, expiredAtOf(earlier, later.staleAt)) }
 }
 
 function expiredAtOf({ staleAt, staleUntil, expiredAt }: Revalidation, now: number): number {

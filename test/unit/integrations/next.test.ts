@@ -175,6 +175,17 @@ describe('a revalidation is not forgotten', () => {
     expect(await used()).toBe(0)
   })
 
+  it('if another region makes the same tag only stale during a cut', async () => {
+    const { t, all, first, used } = await site(2, index => ({ region: index === 0 ? 'eu' : 'us' }))
+    t.cut([0], [1])
+    await t.until(first.add(TAGS))
+    await t.run('6s')
+    await t.until((all[1] as Revalidations).add(TAGS, {}))
+    t.heal()
+    await t.run('10s')
+    expect(await used()).toBe(0)
+  })
+
   it('if its primary crashes right after it', async () => {
     const { t, all } = await site(6)
     const replicasOf = async (cache: string, tag: string) => {
