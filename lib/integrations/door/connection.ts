@@ -21,6 +21,8 @@ const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
 const UNHEARD_MAX = 2 ** 16
 /** So many bytes are worth a write of their own. */
 export const PIECE_BYTES = 64 * 1024
+/** Shorter texts wait for more while the socket is full, because each waiting write takes some hundred bytes. */
+const WAITING_BYTES_MIN = 4 * 1024
 
 /** The talk with one client, in the protocol of its door. */
 export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
@@ -73,7 +75,10 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     socket.setTimeout(STUCK_MS_MAX).on('timeout', () => {
       if (socket.writableLength > 0 && this.#isServing && this.#aheadBytes >= AHEAD_BYTES_MAX) socket.destroy()
     })
-    socket.on('drain', () => this.#pipeline.advance())
+    socket.on('drain', () => {
+      this.#flush()
+      this.#pipeline.advance()
+    })
     socket.on('end', () => this.#flushSoon())
     socket.on('close', () => this.#pipeline.advance())
   }
@@ -170,7 +175,9 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   #toSocket(part: string | Uint8Array): void {
     if (!this.#socket.writable) return
-    this.#socket.write(part, 'latin1')
+    // A joined text keeps all its pieces while it waits, and they take eight times its length.
+    const mustWait = typeof part === 'string' && this.#socket.writableLength > 0
+    this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
     if (this.#socket.writableLength > 0) this.#backlog.grew(this, part.length)
   }
 
@@ -183,7 +190,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#isFlushing = true
     setImmediate(() => {
       this.#isFlushing = false
-      this.#flush()
+      if (!this.#socket.writableNeedDrain || this.#unsent.length >= WAITING_BYTES_MIN) this.#flush()
       if (this.#readsAhead) this.#socket.resume()
       this.#closeIfDone()
     })
@@ -197,6 +204,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #closeIfDone(): void {
     const isOver = this.#isEnding || this.#socket.readableEnded
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
+    this.#flush()
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()

@@ -34,6 +34,7 @@ export interface Runner<Command, Reply> {
   /** Undefined if the command must run alone. */
   useOf(command: Command): Use | undefined
   refusalOf(error: unknown): Reply
+  /** The memory that a reply takes while it waits. */
   bytesIn(reply: Reply): number
 }
 

@@ -8,7 +8,7 @@
 
 import { runAll } from '../door/pipeline.ts'
 import { keyOf } from './keys.ts'
-import { bytesIn, limited, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from './replies.ts'
+import { bytesIn, limited, memoryOf, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from './replies.ts'
 import { callOn } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
@@ -37,7 +37,7 @@ async function runEach(session: Session, batch: readonly Request[], run: (reques
       run: ({ request }) => run(request),
       useOf: ({ request, group }) => session.useOf(request, group),
       refusalOf,
-      bytesIn
+      bytesIn: memoryOf
     },
     inGroups(batch),
     whole => {

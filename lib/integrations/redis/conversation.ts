@@ -5,7 +5,7 @@ import { Connection, type Conversation, type Output, PIECE_BYTES } from '../door
 import type { Client } from '../door/listen.ts'
 import type { Use } from '../door/pipeline.ts'
 import { ClientSession } from './execute.ts'
-import { bytesIn, limited, type Reply, refusalOf, wireOf } from './replies.ts'
+import { limited, memoryOf, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
@@ -30,7 +30,7 @@ export function serve(socket: Socket, databases: Databases, backlog: Backlog, ad
 class RedisConversation implements Conversation<Request, Reply> {
   readonly hasQuietCommands = false
   readonly refusalOf = refusalOf
-  readonly bytesIn = bytesIn
+  readonly bytesIn = memoryOf
   readonly #session: Session
   readonly #admit: () => void
   readonly #requests: RequestReader

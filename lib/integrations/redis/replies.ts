@@ -107,6 +107,8 @@ function flat(lists: Iterable<readonly Reply[]>): Reply[] {
 const REPLY_BYTES_MAX = 15 * 1024 ** 2
 /** The length of a part and its line ends. */
 const FRAME_BYTES = 16
+/** The objects of a part that waits to be written. */
+const PART_BYTES = 200
 
 /** The same reply, or the refusal of one that is too long. `before` are the bytes of others in the same list. */
 export function limited(reply: Reply, before = 0): Reply {
@@ -116,13 +118,22 @@ export function limited(reply: Reply, before = 0): Reply {
 
 /** About as many bytes as a client gets. */
 export function bytesIn(reply: Reply): number {
+  return sizeOf(reply, FRAME_BYTES)
+}
+
+/** About as many bytes as the reply takes in this process. */
+export function memoryOf(reply: Reply): number {
+  return sizeOf(reply, PART_BYTES)
+}
+
+function sizeOf(reply: Reply, partBytes: number): number {
   if (reply === null || typeof reply === 'number' || typeof reply === 'bigint') return FRAME_BYTES
-  if (typeof reply === 'string' || reply instanceof Uint8Array) return reply.length + FRAME_BYTES
-  if (reply instanceof Status || reply instanceof Score) return reply.text.length + FRAME_BYTES
-  if (reply instanceof Refusal) return reply.message.length + FRAME_BYTES
+  if (typeof reply === 'string' || reply instanceof Uint8Array) return reply.length + partBytes
+  if (reply instanceof Status || reply instanceof Score) return reply.text.length + partBytes
+  if (reply instanceof Refusal) return reply.message.length + partBytes
   const parts = reply instanceof Pairs ? reply.pairs : reply instanceof Push ? reply.messages : reply
   let bytes = FRAME_BYTES
-  for (const part of parts as Iterable<Reply>) bytes += bytesIn(part)
+  for (const part of parts as Iterable<Reply>) bytes += sizeOf(part, partBytes)
   return bytes
 }
 
