@@ -13,6 +13,7 @@
  * may join it (PROTOCOL Q5). If a call fails before that, the peer cannot have seen it.
  */
 import { release, SpareMemory } from '../base/memory.ts'
+import type { ThrottledLog } from '../observe/log.ts'
 import type { Stats } from '../observe/stats.ts'
 import type { Clock } from '../ports/runtime.ts'
 import { FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../ports/transport.ts'
@@ -50,6 +51,7 @@ export interface OutboxDeps {
   readonly transport: Transport
   readonly clock: Clock
   readonly stats: Stats
+  readonly throttledLog?: Pick<ThrottledLog, 'error'>
   readonly meshClock: Pick<MeshClock, 'now'>
 }
 
@@ -121,7 +123,15 @@ export class Outbox {
     }
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
-    return isAdded ? frame.departure : undefined
+    return isAdded ? frame.departure : this.#refuseOutgrown(message)
+  }
+
+  #refuseOutgrown({ type }: Message): undefined {
+    const err = new Error(`a message of the type ${type} has more than ${FRAME_BYTES_MAX} bytes`)
+    this.#deps.throttledLog?.error(
+      { err, type },
+      `${err.message}, and was not sent. This is a bug in cachemesh. Please report it.`
+    )
   }
 
   /** True if an answer of any size would find room. Other messages cannot take that. */

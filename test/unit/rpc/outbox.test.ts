@@ -10,12 +10,14 @@ function setup() {
   const transport = new ManualTransport()
   const stats = new Stats()
   let clockMs = 5
-  const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => clockMs++ } })
+  const errors: string[] = []
+  const throttledLog = { error: (_: unknown, message: string) => void errors.push(message) }
+  const outbox = new Outbox({ transport, clock, stats, throttledLog, meshClock: { now: () => clockMs++ } })
   outbox.viewHash = 7
   outbox.open('peer', { type: 'absent' })
   clock.endTurn()
   transport.taken.length = 0
-  return { clock, transport, stats, outbox }
+  return { clock, transport, stats, outbox, errors }
 }
 
 const value = (bytes: number): Message => ({
@@ -202,7 +204,7 @@ describe('an outbox', () => {
 })
 
 it('an outbox refuses a message that fits into no frame, even if its estimate is small', () => {
-  const { clock, transport, outbox } = setup()
+  const { clock, transport, outbox, errors } = setup()
   const tombstone = { kind: 'tag', namespace: '', text: 'x'.repeat(1_000), stamp: 1, atMs: 1 } as const
   outbox.post('peer', 1, { type: 'absent' })
   expect(
@@ -211,4 +213,5 @@ it('an outbox refuses a message that fits into no frame, even if its estimate is
   outbox.post('peer', 3, { type: 'waiting' })
   clock.endTurn()
   expect(transport.kinds('data')).toEqual([['absent', 'waiting']])
+  expect(errors).toEqual([expect.stringMatching(/was not sent/)])
 })
