@@ -136,8 +136,20 @@ export class LoadResults {
     const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
     const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
-    const [kind, isNews] = ['value', false] as const
-    const record = { namespace, key, partition, stamp, kind, bytes, expiresAtMs, negative, isNews, backups, lifetime }
+    const record = {
+      namespace,
+      key,
+      partition,
+      stamp,
+      kind: 'value' as const,
+      bytes,
+      expiresAtMs,
+      negative,
+      isNews: false,
+      regions: this.#deps.versions.regionsOf(namespace) ?? 'none',
+      backups,
+      lifetime
+    }
     if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
       // An empty record that is over at once ends the old value at the backups too.
       const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }

@@ -47,6 +47,8 @@ export interface Mark {
   /** The tombstone of a delete keeps this text. */
   readonly note?: string
   readonly isNews: boolean
+  /** It counts if no member has declared the cache. */
+  readonly regions?: StoredRecord['regions'] | undefined
   readonly negative?: boolean
   /** Undefined for a new one. */
   readonly stamp?: number | undefined
@@ -188,13 +190,14 @@ export class Changes {
     if (touched === undefined) return only({ type: 'touched', existed: false })
     const { found, expiry } = touched
     const reply = { type: 'touched', existed: true } as const
+    const regions = versions.regionsOf(request.namespace) ?? found.regions
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
-    const isNews = versions.regionsOf(request.namespace) === 'copy' || store.isUntold(request.namespace, request.key)
+    const isNews = regions === 'copy' || store.isUntold(request.namespace, request.key)
     if (expiry.expiresAtMs < found.expiresAtMs)
-      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews }) }
+      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews, regions }) }
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
     const backups = Math.max(found.backups, request.backups)
-    const record = store.shadowed({ ...found, ...expiry, isNews, backups }, found)
+    const record = store.shadowed({ ...found, ...expiry, isNews, regions, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
   }
 
@@ -262,9 +265,9 @@ export class Changes {
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
     expiry: Expiry,
-    { isNews, negative = false, stamp }: Mark = OWN_CHANGE
+    { isNews, regions = 'none', negative = false, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
-    const { catalog, meshClock, topology, loads, store } = this.#deps
+    const { catalog, meshClock, topology, versions, loads, store } = this.#deps
     loads.changed(namespace, key)
     if (!isNews) this.setAside(namespace, key)
     const { expiresAtMs, lifetime } = this.#shadowedInSplit(namespace, key, expiry)
@@ -278,6 +281,7 @@ export class Changes {
       expiresAtMs,
       negative,
       isNews,
+      regions: versions.regionsOf(namespace) ?? regions,
       backups: backups ?? catalog.definition(namespace)?.backups ?? BACKUPS_MAX,
       lifetime
     })

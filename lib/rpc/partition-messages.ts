@@ -4,7 +4,7 @@
  */
 import { TAGS_BYTES_MAX } from '../codec/tags.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
-import type { StoredRecord } from '../store/record.ts'
+import { REGION_MODES, type StoredRecord } from '../store/record.ts'
 import { MADE_LAYOUTS } from './change-messages.ts'
 import {
   anyOf,
@@ -60,6 +60,7 @@ const record: Field<StoredRecord> = object(
     kind: oneOf('value', 'tombstone'),
     negative: flag,
     isNews: flag,
+    regions: oneOf(...REGION_MODES),
     backups,
     expiresAtMs: real,
     bytes: valueBytes,

@@ -5,6 +5,7 @@
  * (`frame.ts`).
  */
 import { TAGS_BYTES_MAX } from '../codec/tags.ts'
+import type { RegionMode } from '../store/record.ts'
 import {
   backups,
   bytes,
@@ -21,10 +22,6 @@ import {
   valueBytes
 } from './fields.ts'
 import { PRINTS_MAX, tombstone } from './partition-messages.ts'
-
-/** How much other regions have to do with a cache. */
-export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
-export type RegionMode = (typeof REGION_MODES)[number]
 
 /** Nobody loads a cache that is not declared yet. So it can take the values that come. */
 export function isCopied(mode: RegionMode | undefined): boolean {

@@ -3,6 +3,10 @@ import { NO_BYTES } from '../base/bytes.ts'
 import { isWideKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, withShadow } from './lifetime.ts'
 
+/** How much other regions have to do with a cache. */
+export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
+export type RegionMode = (typeof REGION_MODES)[number]
+
 /** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
 export interface StoredRecord {
   readonly namespace: string
@@ -21,6 +25,8 @@ export interface StoredRecord {
   readonly negative: boolean
   /** Other regions must hear of the record, because the application has changed the key in this region. */
   readonly isNews: boolean
+  /** The mode of the cache at the write. It counts while no member declares the cache, as after a restart or a deploy. */
+  readonly regions: RegionMode
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
   readonly backups: number
   /** Undefined if the value is fresh until it expires, and has neither tags nor a shadow. A tombstone uses only the shadow. */

@@ -19,7 +19,16 @@ import { allocateBytes, release, retain } from '../base/memory.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
-import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
+import {
+  type Copy,
+  IN_PLACE,
+  keyBytes,
+  REGION_MODES,
+  type RegionMode,
+  recordCost,
+  SLAB_VALUE_BYTES_MAX,
+  type StoredRecord
+} from './record.ts'
 import {
   BACKUPS_MASK,
   BACKUPS_SHIFT,
@@ -33,6 +42,8 @@ import {
   LENGTHS,
   NO_RECORD,
   PARTITION_MASK,
+  REGIONS_MASK,
+  REGIONS_SHIFT,
   RowTable,
   STAMP
 } from './rows.ts'
@@ -52,6 +63,7 @@ const FLAGS_OF_RECORD =
   FLAG.largeValue |
   FLAG.hasLifetime |
   BACKUPS_MASK |
+  REGIONS_MASK |
   FLAG.news
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
@@ -168,6 +180,7 @@ export class Records implements CellDirectory {
       expiresAtMs: rows.getDouble(id, EXPIRES_AT),
       negative: (flags & FLAG.negative) !== 0,
       isNews: (flags & FLAG.news) !== 0,
+      regions: REGION_MODES[(flags & REGIONS_MASK) >>> REGIONS_SHIFT] as RegionMode,
       backups: (flags & BACKUPS_MASK) >>> BACKUPS_SHIFT,
       lifetime
     }
@@ -239,7 +252,7 @@ export class Records implements CellDirectory {
   }
 
   #writeRow(id: number, record: StoredRecord): void {
-    const { key, partition, kind, negative, isNews, backups, lifetime } = record
+    const { key, partition, kind, negative, isNews, regions, backups, lifetime } = record
     const length = lifetimeBytes(lifetime) + record.bytes.length
     const isLarge = length > SLAB_VALUE_BYTES_MAX
     const flags =
@@ -250,6 +263,7 @@ export class Records implements CellDirectory {
       (isWideKey(key) ? FLAG.wideKey : 0) |
       (isLarge ? FLAG.largeValue : 0) |
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |
+      (REGION_MODES.indexOf(regions) << REGIONS_SHIFT) |
       (backups << BACKUPS_SHIFT)
     this.rows.set(id, FLAGS, (this.rows.get(id, FLAGS) & ~FLAGS_OF_RECORD) | flags)
     this.rows.set(id, LENGTHS, (key.length << VALUE_BITS) | (isLarge ? lifetimeBytes(lifetime) : length))

@@ -54,7 +54,7 @@ export const CACHE = 13
 export const CELL = 14
 export const LENGTHS = 15
 
-/** The lower 16 bits of `FLAGS` are the partition. Bits 28 and 31 are free. */
+/** The lower 16 bits of `FLAGS` are the partition. Bits 30 and 31 are free. */
 export const PARTITION_MASK = 0xffff
 
 export const FLAG = {
@@ -80,6 +80,9 @@ export const FLAG = {
 /** The number of backups that the record has: two bits of `FLAGS`. */
 export const BACKUPS_SHIFT = 25
 export const BACKUPS_MASK = 3 << BACKUPS_SHIFT
+/** Its place in `REGION_MODES`: the next two bits. */
+export const REGIONS_SHIFT = 27
+export const REGIONS_MASK = 3 << REGIONS_SHIFT
 
 export class RowTable {
   /** For each chunk, two views of the same memory. */

@@ -15,8 +15,8 @@ import type { ValueCodec } from '../codec/values.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { LoadReason } from '../rpc/messages.ts'
-import type { RegionMode } from '../rpc/region-messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
+import type { RegionMode } from '../store/record.ts'
 
 export type May<T> = T | PromiseLike<T>
 

@@ -107,6 +107,7 @@ function storeCache(): Cache {
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 0
   } as const
   const recordOf = (key: string): StoredRecord => ({ ...rest, key, bytes: VALUE, expiresAtMs: 3_600_000 })

@@ -42,7 +42,13 @@ const entry = fc
     ttlMs: fc.oneof(fc.integer({ min: 1, max: 3_000 }), fc.constant(60_000), fc.constant(60_000)),
     shadowMs: fc.constantFrom(0, 0, 9_000)
   })
-  .map(one => ({ ...one, partition: KEYS.indexOf(one.key) % 4, negative: false, isNews: false }))
+  .map(one => ({
+    ...one,
+    partition: KEYS.indexOf(one.key) % 4,
+    negative: false,
+    isNews: false,
+    regions: 'none' as const
+  }))
 const tombstone = fc.record({
   target: fc.constantFrom('prefix n ', 'prefix n sa', 'prefix m sc1', 'tag  a', 'tag m b', 'tagged n '),
   stamp: fc.integer({ min: 1, max: 12 })

@@ -192,6 +192,7 @@ export class ModelLog implements Log {
       bytes: Buffer.from(writes.join()),
       negative: false,
       isNews: false,
+      regions: 'none',
       backups: backupsOf(key, this.#mode)
     } as const
     return {

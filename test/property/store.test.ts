@@ -42,6 +42,7 @@ const entry = fc
     ttlMs: fc.oneof(fc.nat(2_000), fc.nat(HOUR_MS), fc.constant(Number.POSITIVE_INFINITY)),
     negative: fc.boolean(),
     isNews: fc.boolean(),
+    regions: fc.constantFrom('none', 'invalidate', 'fetch', 'copy' as const),
     backups: fc.integer({ min: 0, max: 3 })
   })
   .map(({ recordKey: [namespace, key], ...rest }) => ({ namespace, key, ...rest }))

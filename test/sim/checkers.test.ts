@@ -269,6 +269,7 @@ describe('the checkers of stored records', () => {
     expiresAtMs: 1,
     negative: false,
     isNews: false,
+    regions: 'none',
     backups
   })
   const storedState = (records: Record<string, StoredRecord>): { storedKeys: StoredKey[] } => ({

@@ -8,6 +8,7 @@ import { ByteReader, ByteWriter } from '../../base/bytes.ts'
 import { object, readWhole } from '../../rpc/fields.ts'
 import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
 import { CHANGES_MAX, REGION_LAYOUTS } from '../../rpc/region-messages.ts'
+import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
 import type { RegionFollower } from './region-follower.ts'
@@ -24,6 +25,7 @@ interface DroppedChange {
 }
 
 interface BookmarksDeps extends Pick<Context, 'versions'> {
+  readonly store: Pick<Store, 'lastPosition'>
   readonly followers: readonly RegionFollower[]
 }
 
@@ -31,7 +33,7 @@ export class Bookmarks {
   readonly #deps: BookmarksDeps
   /** The last cursors in the files, by region. They wait here, because the files may prove to be void. */
   readonly #found = new Map<string, { readonly sinceMs: number; readonly cursors: Map<number, Cursor> }>()
-  /** The last one of each partition and cache. */
+  /** The last dropped change of each partition and cache. */
   readonly #dropped = new Map<string, DroppedChange>()
 
   constructor(deps: BookmarksDeps) {
@@ -42,13 +44,21 @@ export class Bookmarks {
     const { followers, versions } = this.#deps
     for (const follower of followers) {
       const { region, sinceMs, cursors } = follower
-      const positions = cursors.save(CURSORS_MAX)
+      const positions = cursors.takeUnsaved(CURSORS_MAX).map(cursor => this.#forFiles(cursor))
       // Their names may be as private as the values.
-      const clears = follower.saveClears().filter(({ namespace }) => versions.declared(namespace)?.persist !== false)
+      const clears = follower.takeUnsavedClears().filter(({ namespace }) => versions.isPersisted(namespace) !== false)
       if (positions.length + clears.length > 0)
         return writeBookmark({ region, sinceMs, positions, tombstones: clears.slice(0, CHANGES_MAX) })
     }
     return undefined
+  }
+
+  /** The files must have the copies of a forgotten cache, because the other region drops those that this one lacks. */
+  #forFiles(cursor: Cursor): Cursor {
+    const { versions } = this.#deps
+    const isKept = (namespace: string): boolean =>
+      versions.isPersisted(namespace) !== false || versions.regionsOf(namespace) !== 'copy'
+    return { ...cursor, forgotten: cursor.forgotten.filter(isKept) }
   }
 
   writeAllAgain(): void {
@@ -59,6 +69,7 @@ export class Bookmarks {
     const { region, sinceMs, positions, tombstones } = readBookmark(bookmark)
     const follower = this.#deps.followers.find(follower => follower.region === region)
     if (follower === undefined) return
+    // A clear has happened, even if the files prove to be void.
     for (const tombstone of tombstones) follower.cleared(tombstone)
     const { cursors, sinceMs: knownMs } = this.#found.get(region) ?? { sinceMs, cursors: new Map<number, Cursor>() }
     // The region has started anew, so only the forgotten caches still count.
@@ -73,10 +84,11 @@ export class Bookmarks {
     if (change.position > (this.#dropped.get(name)?.position ?? 0)) this.#dropped.set(name, change)
   }
 
-  /** Ends the reading, and returns its result. */
+  /** Ends the reading. A cursor counts only if its partition has come back too. */
   take(): { readonly regions: readonly Progress[]; readonly dropped: readonly DroppedChange[] } {
     const regions = [...this.#found].map(([region, { sinceMs, cursors }]) => {
-      return { region, sinceMs, positions: [...cursors.values()].filter(isWorthTelling), tombstones: [] }
+      const held = [...cursors.values()].filter(({ partition }) => this.#deps.store.lastPosition(partition) > 0)
+      return { region, sinceMs, positions: held.filter(isWorthTelling), tombstones: [] }
     })
     const dropped = [...this.#dropped.values()]
     this.#found.clear()

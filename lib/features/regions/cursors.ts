@@ -5,15 +5,7 @@
  * there. A position names its epoch, so it counts for any other log only up to the fork.
  */
 import type { Partitions } from '../../partition/partitions.ts'
-import {
-  type Course,
-  forkOf,
-  type History,
-  isBefore,
-  isSameEpoch,
-  lastEpoch,
-  NO_EPOCH
-} from '../../partition/state/history.ts'
+import { forkOf, type History, isBefore, isSameEpoch, lastEpoch, NO_EPOCH } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
@@ -42,8 +34,6 @@ export class Cursors {
   readonly #histories = new Array<History | undefined>(PARTITIONS).fill(undefined)
   /** For each partition, the caches of which a change was dropped. Each further drop makes a new list. */
   readonly #forgotten = new Map<number, readonly string[]>()
-  /** Where each cursor was before it passed over the change of an undeclared cache. */
-  readonly #marks = new Map<number, Course>()
   readonly #unannounced = new Set<number>()
   /** Partitions whose cursor the files lack. They get a position when the other members do. */
   readonly #unsaved = new Set<number>()
@@ -88,21 +78,6 @@ export class Cursors {
   reset(): void {
     this.#positions.fill(0)
     this.#histories.fill(undefined)
-    this.#marks.clear()
-  }
-
-  /** The cursor will pass over a change that may have to be told later. */
-  mark(partition: number): void {
-    if (!this.#marks.has(partition)) this.#marks.set(partition, this.#courseOf(partition))
-  }
-
-  backToMarks(): void {
-    for (const [partition, { upTo, history }] of this.#marks) this.move(partition, upTo, history)
-    this.#marks.clear()
-  }
-
-  #courseOf(partition: number): Course {
-    return { upTo: this.completeUpTo(partition), history: this.#histories[partition] ?? NONE }
   }
 
   // ── forgotten changes ──
@@ -115,7 +90,7 @@ export class Cursors {
     return this.#forgotten.get(partition) ?? NONE
   }
 
-  forget(partition: number, namespaces: readonly string[]): void {
+  noteForgotten(partition: number, namespaces: readonly string[]): void {
     this.#addForgotten(partition, namespaces)
     this.#unannounced.add(partition)
   }
@@ -164,11 +139,10 @@ export class Cursors {
   }
 
   /** The next cursors for the files. */
-  save(countMax: number): readonly Cursor[] {
-    const partitions = [...this.#unsaved].slice(0, countMax)
-    for (const partition of partitions) this.#unsaved.delete(partition)
-    // The next process may declare a cache that this one has passed over.
-    return partitions.map(partition => this.#cursorAt(partition, this.#marks.get(partition)))
+  takeUnsaved(countMax: number): readonly Cursor[] {
+    const taken = [...this.#unsaved].slice(0, countMax)
+    for (const partition of taken) this.#unsaved.delete(partition)
+    return taken.map(partition => this.#cursorAt(partition))
   }
 
   saveAllAgain(): void {
@@ -176,9 +150,10 @@ export class Cursors {
       if (isWorthTelling(this.#cursorAt(partition))) this.#unsaved.add(partition)
   }
 
-  #cursorAt(partition: number, { history, upTo } = this.#courseOf(partition)): Cursor {
+  #cursorAt(partition: number): Cursor {
+    const upTo = this.completeUpTo(partition)
     // The epoch that wrote this entry. Later ones may have written nothing, and leave the history again.
-    const epoch = history.findLast(({ from }) => from < upTo)
+    const epoch = this.#histories[partition]?.findLast(({ from }) => from < upTo)
     const { stamp, member } = epoch ?? NO_EPOCH
     return {
       partition,
@@ -196,7 +171,7 @@ export class Cursors {
     if (partitions.isTaken(partition)) {
       const known = forkOf(partitions.logOf(partition), { history, upTo: position })
       if (known > this.positionOf(partition)) this.move(partition, known)
-      if (forgotten.length > 0) this.forget(partition, forgotten)
+      if (forgotten.length > 0) this.noteForgotten(partition, forgotten)
       return
     }
     // A previous primary and the files do not know what the present one has told or forgotten.

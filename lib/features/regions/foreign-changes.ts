@@ -155,8 +155,9 @@ export class ForeignChanges {
     if (order > 0) return
     // A touched value has the same version, and a later expiry.
     if (own !== undefined && order === 0 && !this.#lastsLonger(value, own)) return
+    const regions = value === undefined ? own?.regions : 'copy'
     // A region that has not heard of the change here gets this value in its place.
-    const mark = { isNews: store.isUntold(namespace, key), stamp }
+    const mark = { isNews: store.isUntold(namespace, key), regions, stamp }
     const others = versions
       .othersOf(namespace)
       .filter(other => !this.#isCopied(other) || store.stampOf(other, key) < stamp)

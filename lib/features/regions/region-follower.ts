@@ -16,16 +16,17 @@ import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
 import { NO_TAGS } from '../../codec/tags.ts'
 import { printOf } from '../../partition/log.ts'
+import type { Partitions } from '../../partition/partitions.ts'
 import type { History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
 import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import { isCopied, type RegionMode } from '../../rpc/region-messages.ts'
+import { isCopied } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
+import { ASIDE, IN_PLACE, type RegionMode, type StoredRecord } from '../../store/record.ts'
 import { NO_END, type PositionedRecord, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -84,8 +85,7 @@ export interface RegionFollowerDeps
   >
   /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
   readonly modeOf: (namespace: string) => RegionMode | undefined
-  /** The application has just started, and may still declare caches. */
-  readonly isStarting: () => boolean
+  readonly partitions: CursorsDeps['partitions'] & Pick<Partitions, 'isCaughtUp'>
 }
 
 export class RegionFollower {
@@ -104,15 +104,13 @@ export class RegionFollower {
   })
   /** Since when the region serves without a break, by the mesh clock. 0 if that is unknown. */
   #sinceMs = 0
-  /** Caches whose changes were passed over, because no member has declared them yet. */
-  readonly #undeclared = new Set<string>()
   /** When the region last confirmed anything, by the mesh clock. */
   #heardMs: number
   #clears: Clears
   readonly #clearsUnderWay = new Set<Clears>()
   /** The files have the clears of this list up to this number. */
   #savedClears: { readonly of: Clears; readonly added: number } | undefined
-  /** How often the positions have gone back. */
+  /** How often the positions have gone back to 0. */
   #resets = 0
   #batches = 0
   #bytesUnderWay = 0
@@ -154,10 +152,6 @@ export class RegionFollower {
     this.#clearAgain()
     this.#received.clear()
     this.cursors.reset()
-    this.#tellAgain()
-  }
-
-  #tellAgain(): void {
     this.#resets++
     this.look()
   }
@@ -217,7 +211,7 @@ export class RegionFollower {
   }
 
   /** Those of them that the files may lack. */
-  saveClears(): readonly RangeTombstone[] {
+  takeUnsavedClears(): readonly RangeTombstone[] {
     const [saved, { tombstones }] = [this.#savedClears, this.#clears]
     this.#savedClears = { of: this.#clears, added: tombstones.addedTotal }
     return saved?.of === this.#clears ? tombstones.since(saved.added) : this.clears
@@ -239,13 +233,8 @@ export class RegionFollower {
   }
 
   forgotten(partition: number, namespaces: readonly string[]): void {
-    this.cursors.forget(partition, namespaces)
+    this.cursors.noteForgotten(partition, namespaces)
     this.grown(partition)
-  }
-
-  /** The region has not confirmed the change at this position, or it may have been passed over. */
-  mayLack(partition: number, position: number): boolean {
-    return this.awaitsCaches || this.cursors.isUntold(partition, position)
   }
 
   /** Notes that this record has come from the region. */
@@ -271,11 +260,6 @@ export class RegionFollower {
   /** No value of the region waits in this partition any more. */
   accepted(partition: number): void {
     this.#refused.delete(partition)
-  }
-
-  /** Changes from the files were passed over, and are told when their cache is declared. So the positions are too high. */
-  get awaitsCaches(): boolean {
-    return this.#undeclared.size > 0 && this.#deps.isStarting()
   }
 
   /** Whether the region has these positions of the logs, and all clears up to that time. */
@@ -305,7 +289,7 @@ export class RegionFollower {
       const { partition, forgotten } = cursor
       if (partition >= PARTITIONS) continue
       if (sinceMs >= this.#sinceMs) this.cursors.heard(peer, cursor)
-      else if (forgotten.length > 0) this.cursors.forget(partition, forgotten)
+      else if (forgotten.length > 0) this.cursors.noteForgotten(partition, forgotten)
       if (forgotten.length > 0 && this.#deps.partitions.isTaken(partition)) this.grown(partition)
     }
   }
@@ -421,6 +405,9 @@ export class RegionFollower {
   /** Undefined if the region needs to hear nothing of the partition. */
   #partOf(partition: number): PartUnderWay | undefined {
     const { store, partitions, clock } = this.#deps
+    const forgotten = this.cursors.forgottenIn(partition)
+    // The region would drop the copies that are still on their way here. `look` tries again.
+    if (forgotten.length > 0 && !partitions.isCaughtUp(partition)) return undefined
     const history = partitions.historyOf(partition)
     const after = this.cursors.positionOf(partition)
     const query = { partition, rank: 0, after, below: 0, from: after, copy: IN_PLACE }
@@ -431,7 +418,6 @@ export class RegionFollower {
       this.cursors.paged.set(partition, { position: this.cursors.completeUpTo(partition), end: Math.min(end, last) })
     const position = isComplete ? last : (all.at(-1)?.position ?? after)
     const changes = all.filter(entry => this.#isToTell(entry)).map(({ record }) => this.#changeOf(record))
-    const forgotten = this.cursors.forgottenIn(partition)
     const part = { partition, forgotten, copies: forgotten.length > 0 ? this.#copiesIn(partition) : NONE, changes }
     if (changes.length + part.forgotten.length > 0)
       return { part, bytes: regionPartBytes(part), position, history, isComplete, takenMs: clock.monotonic() }
@@ -452,29 +438,22 @@ export class RegionFollower {
   }
 
   #isToTell({ record, position }: PositionedRecord): boolean {
-    const { namespace, stamp, isNews } = record
+    const { stamp, isNews } = record
     if (this.isFromRegion(record, position)) return false
-    const mode = this.#deps.modeOf(namespace)
+    const mode = this.#modeOf(record)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost =
-      isCopied(mode) && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
-    if (!isNews && !isLost) return false
-    if (mode !== undefined) return mode !== 'none'
-    this.#undeclared.add(namespace)
-    this.cursors.mark(record.partition)
-    return false
+      mode === 'copy' && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
+    return isLost || (isNews && mode !== 'none')
   }
 
-  /** The files of this member had changes of the cache, and were read before the application declared it. */
-  declared(namespace: string): void {
-    if (!this.#undeclared.delete(namespace)) return
-    this.cursors.backToMarks()
-    this.#tellAgain()
+  #modeOf({ namespace, regions }: StoredRecord): RegionMode {
+    return this.#deps.modeOf(namespace) ?? regions
   }
 
   #changeOf(record: StoredRecord): Part['changes'][number] {
     const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
-    const hasCopy = kind === 'value' && !negative && this.#deps.modeOf(namespace) === 'copy'
+    const hasCopy = kind === 'value' && !negative && this.#modeOf(record) === 'copy'
     const ttlMs = hasCopy ? freshUntil(record) - this.#deps.meshClock.now() : 0
     const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }

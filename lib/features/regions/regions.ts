@@ -12,10 +12,10 @@ import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
-import { CHANGES_MAX, type RegionMode } from '../../rpc/region-messages.ts'
+import { CHANGES_MAX } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import { ASIDE, type StoredRecord } from '../../store/record.ts'
+import { ASIDE, type RegionMode, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
@@ -78,10 +78,9 @@ export class Regions implements NewsReader {
     this.#deps = deps
     this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, tombstone => this.#cleared(tombstone))
     const followerOf = (region: string): RegionFollower | undefined => this.#followerOf(region)
-    const isStarting = (): boolean => deps.clock.monotonic() < this.#declaredByMs
     const awaitsCaches = (): boolean => {
       this.#hasAwaitedCaches = true
-      return isStarting()
+      return deps.clock.monotonic() < this.#declaredByMs
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
       deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
@@ -90,7 +89,7 @@ export class Regions implements NewsReader {
     const contacts = new Contacts(deps)
     this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
-      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf, isStarting })
+      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf })
     )
     this.flush = new RegionFlush({ ...deps, followers: this.#followers })
     this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.flush })
@@ -99,11 +98,8 @@ export class Regions implements NewsReader {
   }
 
   #follow(): void {
-    const { store, partitions, links, versions, topology, clears } = this.#deps
+    const { store, partitions, links, clears } = this.#deps
     const followers = this.#followers
-    versions.learned.on(({ namespace }) => {
-      for (const version of topology.versionsOf(namespace)) for (const follower of followers) follower.declared(version)
-    })
     store.tombstoneAdded.on(tombstone => this.#cleared(tombstone))
     clears.softened.on(tombstone => this.#softClears.add(tombstone, tombstone.atMs))
     partitions.logGrown.on(record => {
@@ -119,7 +115,7 @@ export class Regions implements NewsReader {
   #lost(change: StoredRecord): void {
     const { store, primary } = this.#deps
     const { namespace, key, stamp } = change
-    const mode = this.#modeOf(namespace)
+    const mode = this.#modeOf(namespace) ?? change.regions
     if (mode === 'none' || mode === 'copy' || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
@@ -136,13 +132,13 @@ export class Regions implements NewsReader {
 
   isUntold(namespace: string, partition: number, position: number): boolean {
     if (this.#modeOf(namespace) === 'none') return false
-    return this.#followers.some(follower => follower.mayLack(partition, position))
+    return this.#followers.some(follower => follower.cursors.isUntold(partition, position))
   }
 
   forgotten(namespace: string, partition: number, position: number): void {
     if (!this.#hasStarted) return this.bookmarks.dropped({ namespace, partition, position })
     for (const follower of this.#followers)
-      if (follower.mayLack(partition, position)) follower.forgotten(partition, [namespace])
+      if (follower.cursors.isUntold(partition, position)) follower.forgotten(partition, [namespace])
     // Only this member knows of it, so the others hear the positions with the next tick.
     this.#ticks = 0
   }
@@ -288,7 +284,7 @@ export class Regions implements NewsReader {
 
   #tellPositions(peers: readonly PeerId[], areNewcomers = false): void {
     for (const follower of this.#followers) {
-      const positions = follower.awaitsCaches ? [] : follower.cursors.announce(areNewcomers)
+      const positions = follower.cursors.announce(areNewcomers)
       const tombstones = areNewcomers ? follower.clears.slice(0, CHANGES_MAX) : []
       this.#post(peers, { region: follower.region, sinceMs: follower.sinceMs, positions, tombstones })
     }
@@ -323,10 +319,7 @@ export class Regions implements NewsReader {
     }
   }
 
-  /** A deploy may have replaced this version while its changes waited. Other regions may still use it. */
   #modeOf(namespace: string): RegionMode | undefined {
-    const { versions } = this.#deps
-    if (isCounter(namespace)) return 'none'
-    return versions.regionsOf(namespace) ?? versions.regionsOf(versions.newestOf(namespace))
+    return isCounter(namespace) ? 'none' : this.#deps.versions.regionsOf(namespace)
   }
 }

@@ -25,7 +25,7 @@ function afterClears(): { store: Store; replay: Replay } {
     backups: 0
   } as const
   for (let i = 0; i < RECORDS; i++)
-    store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false })
+    store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false, regions: 'none' })
   const partitions = { givenUp: new Signal(), ended: new Signal() }
   const clock = { after: (_: number, fn: () => void) => fn() }
   const replay = new Replay({

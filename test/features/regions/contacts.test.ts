@@ -61,9 +61,9 @@ it('a contact without keys stays awake, so its region is asked for each missing 
 })
 
 it('a contact without keys gives no row if it cannot know what a third region has changed', async () => {
-  expect(await withKeylessContact(['us', 'us', 'asia'], true)).toEqual(['of eu'])
+  expect(await withKeylessContact(['us', 'us', 'asia', 'eu'], true)).toEqual(['of eu'])
 })
 
 it('a contact without keys gives the row if the primary knows what a third region has changed', async () => {
-  expect(await withKeylessContact(['us', 'us', 'asia'])).toEqual(['of us'])
+  expect(await withKeylessContact(['us', 'us', 'asia', 'eu'])).toEqual(['of us'])
 })

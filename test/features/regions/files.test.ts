@@ -14,6 +14,7 @@ async function twoRegions(seed: number) {
   const declare = (member: Mesh): void => {
     const options = { ttl: '1d', maxBytes: '64kb' } as const
     member.cache<string[]>('carts', { ...options, regions: 'copy', merge: (a, b) => [...a.value, ...b.value] })
+    member.cache('secrets', { ...options, regions: 'copy', persist: false })
     const load = (): number => {
       origin.calls++
       return origin.row
@@ -86,6 +87,18 @@ describe('a restart from the files during a cut', () => {
     }
     await heal()
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
+  it('loses no copies of a cache without files, whose tombstones have found no room', async () => {
+    const { t, cache, write, read, end, start, heal } = await twoRegions(5)
+    await write(US, 'secrets', 1)
+    await t.run('1s')
+    t.cut(EU, US)
+    await t.until(cache(EU, 'secrets').deleteMany(FLOOD))
+    await end(EU, 'crash')
+    await start(EU)
+    await heal()
+    expect(await read(EU, 'secrets')).toEqual(KEYS.map(() => 1))
   })
 
   it.each([

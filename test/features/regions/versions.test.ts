@@ -93,7 +93,7 @@ describe('a region with records of a cache that none of its members has declared
     expect(await t.until(products(t, 2).get('k'))).toBe('new')
   })
 
-  it('gives the copies back to a region that has started anew, once the cache is declared', async () => {
+  it('gives the copies back to a region that has started anew', async () => {
     const copied = { ttl: '1d', regions: 'copy' } as const
     const t = await formed(4, {
       seed: 72,
@@ -104,9 +104,25 @@ describe('a region with records of a cache that none of its members has declared
     await t.run('1s')
     for (const index of [0, 1]) t.crash(index)
     for (const index of [0, 1]) t.restart(index)
-    await t.run('20s')
-    mesh(t, 2).cache('products', copied)
-    await t.run('2s')
+    await t.run('5s')
     expect(await t.until(products(t, 0).get('k'))).toBe('kept')
   })
+})
+
+it('a version with regions: false stays in its region when the next one is copied', async () => {
+  let declared: object = { version: 1, regions: false }
+  const t = await formed(2, {
+    seed: 73,
+    options: index => ({ region: index === 0 ? 'eu' : 'us', persist: 'cache' }),
+    start: member => member.cache('products', { ttl: '1d', ...declared })
+  })
+  t.cut([0], [1])
+  await t.run('8s')
+  for (const index of [1, 0]) await t.until(products(t, index).set('k', index)).then(() => t.run('2s'))
+  declared = { version: 2, regions: 'copy' }
+  t.crash(0)
+  t.restart(0)
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(products(t, 1).get('k'))).toBe(1)
 })

@@ -14,6 +14,7 @@ function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 1
   } as const
   return { ...fixed, stamp, bytes, expiresAtMs: 1 }

@@ -19,6 +19,7 @@ function logOf(count: number) {
     expiresAtMs: 1e9,
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 1
   } as const
   const record = (i: number): StoredRecord => ({

@@ -38,6 +38,7 @@ function put(key: string, partition: number, namespace = 'n'): void {
     expiresAtMs: 10,
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 0
   })
 }

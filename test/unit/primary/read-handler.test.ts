@@ -37,7 +37,17 @@ beforeEach(() => {
 function store(key: string, over: Partial<StoredRecord> = {}): void {
   const rest = { namespace: 'n', key, partition: key.startsWith('x') ? 1 : 0, backups: 0, lifetime: undefined }
   const bytes = Uint8Array.of(1, 2)
-  stored[key] = { ...rest, stamp: 5, kind: 'value', bytes, negative: false, isNews: false, expiresAtMs: 9, ...over }
+  stored[key] = {
+    ...rest,
+    stamp: 5,
+    kind: 'value',
+    bytes,
+    negative: false,
+    isNews: false,
+    regions: 'none',
+    expiresAtMs: 9,
+    ...over
+  }
 }
 
 describe('a read of a stored value', () => {

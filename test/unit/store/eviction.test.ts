@@ -15,6 +15,7 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 0
   } as const
   return { ...rest, key, bytes: new Uint8Array(100), expiresAtMs: NOW_MS + HOUR_MS, ...over }

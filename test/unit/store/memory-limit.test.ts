@@ -14,6 +14,7 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none' as const,
     backups: 1
   } as const
   return { ...rest, key, bytes: new Uint8Array(100), expiresAtMs: 1_000, lifetime: undefined, ...over }
@@ -203,6 +204,7 @@ describe('a record that goes before a record that it has replaced would have exp
     expiresAtMs: 5_000,
     negative: false,
     isNews: false,
+    regions: 'none' as const,
     backups: 1
   }
 

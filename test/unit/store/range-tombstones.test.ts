@@ -14,7 +14,15 @@ beforeEach(() => {
 })
 
 function record(key: string, stamp: number, namespace = 'n'): StoredRecord {
-  const rest = { partition: 0, kind: 'value', expiresAtMs: 1e9, negative: false, isNews: false, backups: 0 } as const
+  const rest = {
+    partition: 0,
+    kind: 'value',
+    expiresAtMs: 1e9,
+    negative: false,
+    isNews: false,
+    regions: 'none',
+    backups: 0
+  } as const
   return { ...rest, namespace, key, stamp, bytes: new Uint8Array(1) }
 }
 

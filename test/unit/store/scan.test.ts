@@ -12,6 +12,7 @@ function record(namespace: string, key: string, over: Partial<StoredRecord> = {}
     expiresAtMs: 1_000,
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 1,
     partition: 3
   } as const

@@ -14,6 +14,7 @@ function record(key: string, bytes = 100, over: Partial<StoredRecord> = {}): Sto
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 0
   } as const
   return { ...rest, key, bytes: new Uint8Array(bytes), expiresAtMs: 1_000, ...over }

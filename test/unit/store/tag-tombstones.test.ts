@@ -31,6 +31,7 @@ function record(key: string, stamp: number, tags: string[] = [], namespace = 'n'
     kind: 'value',
     negative: false,
     isNews: false,
+    regions: 'none',
     backups: 0,
     bytes: new Uint8Array(1)
   } as const
