@@ -239,9 +239,6 @@ export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stor
   if (isRetained(answer)) release(answer.bytes)
   if (!definition.isFrozen) return value
   const isFullyFrozen = freeze(value)
-  if ('isShared' in answer && isFullyFrozen) {
-    answer.isShared = true
-    answer.value = value
-  }
+  if ('isShared' in answer && isFullyFrozen) answer.owner.share(answer, value)
   return value
 }

@@ -26,6 +26,10 @@ import type { NearTerms } from '../topology/cache-definition.ts'
 export const LAG_MS_MAX = 2_000
 /** The memory of an entry besides its key, tags and value. */
 const OVERHEAD_BYTES = 200
+/** A decoded value may take so many times the bytes for which its entry counts. */
+const DECODED_FACTOR_MAX = 4
+/** About what V8 needs for a part of a value, without its characters and its own parts. */
+const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
 /** The `untilMs` of an entry that was dropped. */
 const DROPPED = Number.NEGATIVE_INFINITY
 
@@ -47,6 +51,7 @@ export interface NearEntry extends FetchedValue {
   /** The key as the application writes it, if it is a text. */
   readonly text: string | undefined
   readonly from: 'near'
+  readonly owner: Pick<NearCache, 'share'>
   untilMs: number
   /** None of the first so many tombstones covers it. */
   tombstonesChecked: number
@@ -91,8 +96,7 @@ export class NearCache {
     this.#entriesMax = terms.maxEntries
     this.#entries = new LRUCache({
       maxSize: terms.maxBytes,
-      dispose: entry => this.#removed(entry),
-      sizeCalculation: bytesOf
+      dispose: entry => this.#removed(entry)
     })
   }
 
@@ -166,11 +170,28 @@ export class NearCache {
       expiresAtMs,
       stale: false,
       primary,
-      from: 'near'
+      from: 'near',
+      owner: this
     }
-    this.#entries.set(encodedKey, entry)
+    this.#add(entry, bytesOf(entry))
+  }
+
+  #add(entry: NearEntry, size: number): void {
+    this.#entries.set(entry.key, entry, { size })
     if (this.#entries.size > this.#entriesMax) this.#entries.pop()
-    if (entry.text !== undefined && this.#entries.has(encodedKey)) this.#byText.set(entry.text, entry)
+    if (entry.text !== undefined && this.#entries.has(entry.key)) this.#byText.set(entry.text, entry)
+  }
+
+  /** Later callers get this frozen value. Lists of small numbers take twenty times their bytes, so the entry may count for more. */
+  share(entry: NearEntry, value: unknown): void {
+    const size = Math.ceil(heapBytesOf(value) / DECODED_FACTOR_MAX)
+    if (size > bytesOf(entry)) {
+      if (size > this.#entries.maxSize || entry.untilMs === DROPPED || this.#peek(entry.key) !== entry) return
+      this.#entries.delete(entry.key)
+      this.#add(entry, size)
+    }
+    entry.isShared = true
+    entry.value = value
   }
 
   /**
@@ -230,4 +251,13 @@ export class NearCache {
 
 function bytesOf({ key, bytes, tags }: NearEntry): number {
   return bytes.length + tags.length + 2 * key.length + OVERHEAD_BYTES
+}
+
+/** The value is frozen, so it has only plain objects and lists, and no cycle. */
+function heapBytesOf(value: unknown): number {
+  if (typeof value === 'string') return HEAP_BYTES.text + value.length
+  if (typeof value !== 'object' || value === null) return HEAP_BYTES.scalar
+  let bytes: number = HEAP_BYTES.object
+  for (const part of Array.isArray(value) ? value : Object.values(value)) bytes += heapBytesOf(part)
+  return bytes
 }

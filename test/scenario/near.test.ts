@@ -247,6 +247,21 @@ it.each([
   expect(await entry(t, 1, keys.at(-1) as string)).toMatchObject({ from: 'near' })
 })
 
+it.each([
+  ['keeps fewer of them', 40_000, 2, true],
+  ['keeps only the bytes of one that is too large for that', 10_000, 3, false]
+])('a near cache counts the objects of values with many tiny parts, and %s', async (_, maxBytes, entries, isShared) => {
+  const { t } = await startMesh({ seed: 9010, cache: { near: { maxBytes } } })
+  const pairs = Array.from({ length: 1_000 }, () => [1, 2])
+  for (const key of keysOf(t, 0, 6)) {
+    await t.until(products(t, 0).set(key, pairs))
+    await t.until(products(t, 1).get(key))
+    expect(products(t, 1).peek(key)).toEqual(pairs)
+    expect(products(t, 1).peek(key) === products(t, 1).peek(key)).toBe(isShared)
+  }
+  expect(mesh(t, 1).stats().nearEntries).toBe(entries)
+})
+
 describe('a change', () => {
   const CHANGES: Record<string, (cache: ReturnType<typeof products<string>>, key: string) => Promise<unknown>> = {
     set: (cache, key) => cache.set(key, 'v2'),
