@@ -38,7 +38,10 @@ export interface GetOptions extends CallOptions {
 }
 
 export interface GetManyOptions extends GetOptions {
-  /** The most bytes of all values together. With more, the call fails with ERR_MESH_VALUE_TOO_LARGE. Default no limit. */
+  /**
+   * The most bytes of all values together. A value that is a list, set or map counts 32 more for each item. With more, the
+   * call fails with ERR_MESH_VALUE_TOO_LARGE. Default no limit.
+   */
   maxBytes?: Bytes | undefined
 }
 

@@ -32,6 +32,8 @@ import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type Wa
 const SINGLE_READS_MAX = 4_096
 /** The same for large values, if the caller has limited the bytes of all values. */
 const LARGE_READS_MAX = 4
+/** An item of a few bytes may become an object of some hundred. */
+const ITEM_BYTES = 32
 
 export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
   readonly primary: Pick<Primary, 'isAbsent'>
@@ -57,6 +59,12 @@ export class ValueRoom {
   take(bytes: Uint8Array): boolean {
     this.#bytes += bytes.length
     return !this.isOver
+  }
+
+  takeItemsOf(value: unknown): void {
+    if (this.#bytesMax === Number.POSITIVE_INFINITY) return
+    if (Array.isArray(value)) this.#bytes += value.length * ITEM_BYTES
+    else if (value instanceof Map || value instanceof Set) this.#bytes += value.size * ITEM_BYTES
   }
 
   get isOver(): boolean {
@@ -317,7 +325,9 @@ function taken(
   if (needsBytes === false) return { value: !stored.negative }
   if (!room.take(stored.bytes)) return 'absent'
   try {
-    return { value: decodeAnswer(definition, keys[index] as Key, stored) }
+    const value = decodeAnswer(definition, keys[index] as Key, stored)
+    room.takeItemsOf(value)
+    return { value }
   } catch (error) {
     return { error }
   }

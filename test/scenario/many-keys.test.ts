@@ -64,6 +64,15 @@ describe('getMany', () => {
     expect(cache.stats().reads.primary).toBe(4)
   })
 
+  it('counts the items of lists for its maxBytes', async () => {
+    const { t, cache } = await withOrigin(9704)
+    await t.until(cache.setMany(entries(keys(2), new Array(1_000).fill(0))))
+    expect(await t.until(cache.getMany(keys(1), { maxBytes: '50kb' }))).toHaveLength(1)
+    expect(await errorOf(t, cache.getMany(keys(2), { maxBytes: '50kb' }))).toMatchObject({
+      code: 'ERR_MESH_VALUE_TOO_LARGE'
+    })
+  })
+
   it('asks for no further values after an abort', async () => {
     const { t, cache } = await withOrigin(9705)
     await t.until(cache.setMany(entries(keysOf(t, 1, 40), new Uint8Array(40_000))))
