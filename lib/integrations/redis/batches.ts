@@ -8,7 +8,18 @@
 
 import { runAll } from '../door/pipeline.ts'
 import { keyOf } from './keys.ts'
-import { bytesIn, limited, memoryOf, NO_LIST, OK, Refusal, type Reply, refusalOf, SEVERAL_KEYS } from './replies.ts'
+import {
+  bytesIn,
+  limited,
+  memoryOf,
+  NO_LIST,
+  OK,
+  Refusal,
+  type Reply,
+  refusalOf,
+  SEVERAL_KEYS,
+  Written
+} from './replies.ts'
 import { callOn } from './scripts/evaluate.ts'
 import { type Answer, type Request, type Session, type Watched, wordOf } from './session.ts'
 
@@ -42,7 +53,7 @@ async function runEach(session: Session, batch: readonly Request[], run: (reques
     inGroups(batch),
     whole => {
       const reply = limited(whole, bytes)
-      replies.push(reply)
+      replies.push(new Written(reply, session.protocol))
       bytes += bytesIn(reply)
     }
   )

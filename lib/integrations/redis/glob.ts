@@ -32,9 +32,11 @@ export function matcherOf(pattern: Uint8Array): (text: Uint8Array) => boolean {
   const allowing = new Uint32Array(256 * words)
   for (const [place, allows] of places.entries())
     for (let byte = 0; byte < 256; byte++) if (allows(byte)) setBit(allowing, byte * words * WORD_BITS + place)
+  // The function must not keep `places`, which may take a thousand times the bytes of the pattern.
+  const end = places.length
   return text => {
     if (text.length * words > STEPS_MAX) throw new Refusal('ERR the pattern is too long for a name of this length')
-    return matches(text, allowing, staying, places.length)
+    return matches(text, allowing, staying, end)
   }
 }
 

@@ -48,6 +48,15 @@ export class Push {
   }
 }
 
+/** A reply that has to wait, as one flat text. Its objects would take many times as much memory. */
+export class Written {
+  readonly wire: string
+
+  constructor(reply: Reply, protocol: Protocol) {
+    this.wire = wireOf(reply, protocol)
+  }
+}
+
 /** An error in the words of Redis. Libraries look at the first word. */
 export class Refusal extends Error {}
 
@@ -72,6 +81,7 @@ export type Reply =
   | Score
   | Pairs
   | Push
+  | Written
   | Refusal
   | Uint8Array
   | string
@@ -130,6 +140,7 @@ function sizeOf(reply: Reply, partBytes: number): number {
   if (reply === null || typeof reply === 'number' || typeof reply === 'bigint') return FRAME_BYTES
   if (typeof reply === 'string' || reply instanceof Uint8Array) return reply.length + partBytes
   if (reply instanceof Status || reply instanceof Score) return reply.text.length + partBytes
+  if (reply instanceof Written) return reply.wire.length
   if (reply instanceof Refusal) return reply.message.length + partBytes
   const parts = reply instanceof Pairs ? reply.pairs : reply instanceof Push ? reply.messages : reply
   let bytes = FRAME_BYTES
@@ -144,7 +155,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   if (reply === NO_LIST) return protocol === 2 ? '*-1\r\n' : '_\r\n'
   if (typeof reply === 'string') return bulkOf(Buffer.from(reply))
   if (reply instanceof Uint8Array) return bulkOf(reply)
-  if (reply instanceof Status) return reply.wire
+  if (reply instanceof Status || reply instanceof Written) return reply.wire
   if (reply instanceof Refusal) return lineOf(`-${reply.message}`)
   if (reply instanceof Push) {
     const sign = protocol === 2 ? '*' : '>'
@@ -164,10 +175,9 @@ function lineOf(text: string): string {
   return `${Buffer.from(text.slice(0, LINE_LENGTH_MAX).replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }
 
+/** `join` makes a flat text, and `+=` would keep each piece. */
 function partsOf(opening: string, parts: readonly Reply[], protocol: Protocol): string {
-  let wire = `${opening}\r\n`
-  for (const part of parts) wire += wireOf(part, protocol)
-  return wire
+  return `${opening}\r\n${parts.map(part => wireOf(part, protocol)).join('')}`
 }
 
 function bulkOf(bytes: Uint8Array): string {

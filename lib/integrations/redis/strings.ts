@@ -33,7 +33,8 @@ export async function getRange({ cache }: Session, [, name, first, last]: Reques
     number,
     number
   ]
-  return value.subarray(start, Math.max(start, end + 1))
+  // A view would keep the whole value in memory while the reply waits.
+  return Buffer.from(value.subarray(start, Math.max(start, end + 1)))
 }
 
 function bufferOf(value: unknown): Buffer {
