@@ -254,10 +254,10 @@ it.each([
   const { t } = await startMesh({ seed: 9010, cache: { near: { maxBytes } } })
   const pairs = Array.from({ length: 1_000 }, () => [1, 2])
   for (const key of keysOf(t, 0, 6)) {
-    await t.until(products(t, 0).set(key, pairs))
+    await t.until(products<unknown>(t, 0).set(key, pairs))
     await t.until(products(t, 1).get(key))
-    expect(products(t, 1).peek(key)).toEqual(pairs)
-    expect(products(t, 1).peek(key) === products(t, 1).peek(key)).toBe(isShared)
+    const first = products(t, 1).peek(key)
+    expect([first, products(t, 1).peek(key) === first]).toEqual([pairs, isShared])
   }
   expect(mesh(t, 1).stats().nearEntries).toBe(entries)
 })

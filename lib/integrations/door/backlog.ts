@@ -1,12 +1,15 @@
 /**
- * Limits the unread bytes of all clients of a door together. Each client has limits of its own, but a few dozen that stop
+ * Limits the memory of all clients of a door together. Each client has limits of its own, but a few dozen that stop
  * reading would use up the memory of the application.
  *
  *   too many replies ──▶ the door begins no commands ─▶ no room after 2 s ─▶ it cuts off those that are furthest behind
  *   too many messages ─▶ it does so at once, because other processes go on publishing
+ *   too many requests ─▶ it cuts off the client that holds the most, because half a request cannot be run
  */
 /** For replies, and as many for the messages of subscribers. */
 const BYTES_MAX = 128 * 1024 ** 2
+/** For requests that have not run yet, and subscriptions. */
+const HELD_BYTES_MAX = 256 * 1024 ** 2
 const FULL_MS_MAX = 2_000
 const CHECK_EVERY_BYTES = 4 * 1024 ** 2
 const CHECK_EVERY_MS = 250
@@ -22,6 +25,8 @@ export interface Reader {
 export class Backlog {
   readonly #behind = new Set<Reader>()
   readonly #waiting: (() => void)[] = []
+  readonly #held = new Map<Reader, number>()
+  #heldBytes = 0
   #uncheckedBytes = 0
   #fullSinceMs: number | undefined
   #timer: NodeJS.Timeout | undefined
@@ -32,6 +37,17 @@ export class Backlog {
 
   untilRoom(): Promise<void> {
     return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
+  }
+
+  /** The requests and subscriptions of this client take so many bytes now. */
+  holds(client: Reader, bytes: number): void {
+    this.#heldBytes += bytes - (this.#held.get(client) ?? 0)
+    if (bytes === 0) this.#held.delete(client)
+    else this.#held.set(client, bytes)
+    if (this.#heldBytes <= HELD_BYTES_MAX) return
+    const [largest] = [...this.#held].reduce((a, b) => (b[1] > a[1] ? b : a))
+    largest.cutOff()
+    this.holds(largest, 0)
   }
 
   /** So many more bytes wait for this reader. */

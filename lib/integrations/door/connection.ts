@@ -32,6 +32,8 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly hasQuietCommands: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
+  /** The memory of requests that have not run yet, and of subscriptions. */
+  readonly heldBytes: number
   receive(piece: Buffer): void
   /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */
   next(): Command | undefined
@@ -69,6 +71,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       this.#hasNewBytes = true
       if (!this.#isServing) return void this.#serve()
       this.#aheadBytes += piece.length
+      this.#countHeld()
       // The next command waits for others. Then the rest stays in the socket.
       if (!this.#readsAhead) socket.pause()
     })
@@ -80,7 +83,14 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       this.#pipeline.advance()
     })
     socket.on('end', () => this.#flushSoon())
-    socket.on('close', () => this.#pipeline.advance())
+    socket.on('close', () => {
+      this.#countHeld()
+      this.#pipeline.advance()
+    })
+  }
+
+  #countHeld(): void {
+    this.#backlog.holds(this, this.#socket.destroyed ? 0 : this.#conversation.heldBytes)
   }
 
   end(): void {
@@ -120,6 +130,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
         if (this.#backlog.isFull) await this.#backlog.untilRoom()
         this.#hasNewBytes = false
         await this.#pipeline.take(() => this.#nextCommand())
+        this.#countHeld()
       }
     } catch (error) {
       this.#isUnreadable = true

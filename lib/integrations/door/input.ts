@@ -1,6 +1,8 @@
 /** Reads lines and blocks of bytes from the pieces of a stream. They are put together only when all of one is here. */
 const NOTHING = Buffer.alloc(0)
 const [RETURN, NEWLINE] = [0x0d, 0x0a]
+/** The objects of a piece, which may have a single byte. */
+const PIECE_OVERHEAD_BYTES = 256
 
 export class Input {
   /** The unread bytes begin at `at`. A caller may read them in place after `has` or `lineEnd`. */
@@ -30,6 +32,10 @@ export class Input {
 
   get #length(): number {
     return this.bytes.length - this.at + this.#laterBytes
+  }
+
+  get heldBytes(): number {
+    return this.#length + this.#later.length * PIECE_OVERHEAD_BYTES
   }
 
   /** True if so many bytes are here. They are then in `bytes`. */

@@ -38,6 +38,10 @@ export class MemcachedConversation implements Conversation<Request, string> {
     this.#cache = cache
   }
 
+  get heldBytes(): number {
+    return this.#input.heldBytes
+  }
+
   receive(piece: Buffer): void {
     this.#input.push(piece)
   }

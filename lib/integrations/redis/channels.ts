@@ -111,6 +111,7 @@ export function subscribe(session: Session, [command, ...names]: Request): Reply
     )
   const confirmed = names.map(name => {
     const text = name.toString('latin1')
+    if (!session[group].has(text)) session.subscribedBytes += memoryOfName(group, name)
     if (group === 'channels') session.channels.add(text)
     else session.patterns.set(text, matcherOf(name))
     return [word, name, session.channels.size + session.patterns.size]
@@ -122,14 +123,20 @@ export function subscribe(session: Session, [command, ...names]: Request): Reply
 /** Without names, all channels or all patterns end. */
 export function unsubscribe(session: Session, [command, ...names]: Request): Reply {
   const word = wordOf(command).toLowerCase()
-  const group = word === 'unsubscribe' ? session.channels : session.patterns
-  const ended = names.length > 0 ? names : [...group.keys()].map(name => Buffer.from(name, 'latin1'))
+  const group = word === 'unsubscribe' ? 'channels' : 'patterns'
+  const ended = names.length > 0 ? names : [...session[group].keys()].map(name => Buffer.from(name, 'latin1'))
   const confirmed = (ended.length > 0 ? ended : [null]).map(name => {
-    if (name !== null) group.delete(name.toString('latin1'))
+    if (name !== null && session[group].delete(name.toString('latin1')))
+      session.subscribedBytes -= memoryOfName(group, name)
     return [word, name, session.channels.size + session.patterns.size]
   })
   session.databases.channels.update(session, textsOf(ended))
   return new Push(confirmed)
+}
+
+/** A channel has a set of clients, and a pattern has a table of bits (`glob.ts`). */
+function memoryOfName(group: 'channels' | 'patterns', { length }: Buffer): number {
+  return group === 'channels' ? 256 + 2 * length : 2_048 + 32 * length
 }
 
 function textsOf(names: readonly Buffer[]): string[] {

@@ -49,6 +49,10 @@ class RedisConversation implements Conversation<Request, Reply> {
     return !this.#session.isAuthenticated
   }
 
+  get heldBytes(): number {
+    return this.#requests.heldBytes + this.#session.heldBytes
+  }
+
   receive(piece: Buffer): void {
     this.#requests.push(piece)
   }

@@ -1,6 +1,7 @@
 /** Runs the commands of one client, and turns errors into replies. */
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
+import { OBJECT_BYTES } from './requests.ts'
 import type { Answer, Databases, Request, Session } from './session.ts'
 
 /** They run before a client has given the password. */
@@ -43,6 +44,7 @@ export class ClientSession implements Session {
   isLeaving = false
   readonly channels: Session['channels'] = new Set()
   readonly patterns: Session['patterns'] = new Map()
+  subscribedBytes = 0
   readonly push: Session['push']
   readonly useOf = useOf
   #batchBytes = 0
@@ -53,6 +55,13 @@ export class ClientSession implements Session {
     this.databases = databases
     this.cache = databases.at(0)
     this.isAuthenticated = databases.isPassword === undefined
+  }
+
+  get heldBytes(): number {
+    const queued = this.batch?.length ?? 0
+    return (
+      this.subscribedBytes + (queued === 0 ? 0 : Math.min(this.#batchBytes, BATCH_BYTES_MAX) + queued * OBJECT_BYTES)
+    )
   }
 
   execute(request: Request): Answer {

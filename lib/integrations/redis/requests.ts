@@ -15,6 +15,8 @@ export interface RequestLimits {
   readonly beyond: 'invalid' | 'unauthenticated'
 }
 
+/** The memory of an argument or a request, beside its bytes. */
+export const OBJECT_BYTES = 128
 const LINE_BYTES_MAX = 64 * 1024
 const LONG_LIST_COUNT = () => broken('too big mbulk count string')
 const LONG_BULK_COUNT = () => broken('too big bulk count string')
@@ -26,8 +28,9 @@ const [RETURN, STAR, DOLLAR, DASH, ZERO] = [0x0d, 0x2a, 0x24, 0x2d, 0x30]
 export class RequestReader {
   limits: RequestLimits
   readonly #input = new Input()
-  /** The arguments of the request that is under way, how many it lacks, and the bytes that it may still have. */
+  /** The arguments of the request that is under way, their memory, how many it lacks, and the bytes that it may still have. */
   #arguments: Buffer[] = []
+  #argumentBytes = 0
   #missing = 0
   #bytesLeft = 0
   /** The length of the argument that is under way. */
@@ -39,6 +42,10 @@ export class RequestReader {
 
   push(piece: Buffer): void {
     this.#input.push(piece)
+  }
+
+  get heldBytes(): number {
+    return this.#input.heldBytes + this.#argumentBytes
   }
 
   /** The arguments of the next request, or undefined if it is not complete. Throws a `Refusal` if it cannot be read. */
@@ -61,6 +68,7 @@ export class RequestReader {
   #take(): readonly Buffer[] {
     const taken = this.#arguments
     this.#arguments = []
+    this.#argumentBytes = 0
     return taken
   }
 
@@ -78,6 +86,7 @@ export class RequestReader {
       const argument = input.block(this.#length, 2)
       if (argument === undefined) return false
       this.#arguments.push(argument)
+      this.#argumentBytes += argument.length + OBJECT_BYTES
       this.#length = undefined
       this.#missing--
     }

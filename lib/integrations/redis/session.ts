@@ -70,6 +70,10 @@ export interface Session {
   /** The names that the client has subscribed to, in Latin-1. */
   readonly channels: Set<string>
   readonly patterns: Map<string, (channel: Uint8Array) => boolean>
+  /** The memory of its channels and patterns. */
+  subscribedBytes: number
+  /** The same together with that of its batch. */
+  readonly heldBytes: number
   /** Sends a message that the client has not asked for. */
   push(message: Reply): void
   /** Runs a command. It never throws, because an error is a reply too. Only the promise may fail. */
