@@ -47,7 +47,7 @@ export interface Mark {
   /** The tombstone of a delete keeps this text. */
   readonly note?: string
   readonly isNews: boolean
-  /** It counts if no member has declared the cache. */
+  /** The mode of the record if no member has declared the cache. Without one, no region hears of it. */
   readonly regions?: StoredRecord['regions'] | undefined
   readonly negative?: boolean
   /** Undefined for a new one. */

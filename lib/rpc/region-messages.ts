@@ -23,7 +23,7 @@ import {
 } from './fields.ts'
 import { PRINTS_MAX, tombstone } from './partition-messages.ts'
 
-/** Nobody loads a cache that is not declared yet. So it can take the values that come. */
+/** A cache whose mode is unknown takes the values that come, because they are not sent again. */
 export function isCopied(mode: RegionMode | undefined): boolean {
   return (mode ?? 'copy') === 'copy'
 }
@@ -63,7 +63,9 @@ export const REGION_LAYOUTS = {
       PARTS_MAX,
       'parts'
     ),
-    tombstones: listOf(tombstone, CHANGES_MAX, 'tombstones')
+    tombstones: listOf(tombstone, CHANGES_MAX, 'tombstones'),
+    /** The caches of these tombstones that have `regions: 'copy'`. The receiver may not have declared them yet. */
+    copied: listOf(namespaceText, CHANGES_MAX, 'caches')
   },
   /** Whether a primary and its backup have each part. The others must be sent again. */
   regionChanged: { held: listOf(flag, PARTS_MAX, 'parts') },

@@ -53,11 +53,7 @@ export class ForeignChanges {
     const own = store.record(namespace, key)
     const definition = catalog.definition(namespace)
     const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
-    // A version that only the other region has declared stands for those that are here.
-    const isUnknown = versions.declared(namespace) === undefined && change.value === undefined
-    const reached = isUnknown ? versions.othersOf(namespace) : [namespace]
-    if (!reached.every(version => this.#isCopied(version)))
-      return this.#drop(change, own, backups, region) ? backups : 0
+    if (!this.#isCopy(change)) return this.#drop(change, own, backups, region) ? backups : 0
     // The region has not heard of a later clear, whose tombstone in the store may have ended.
     if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
@@ -91,6 +87,17 @@ export class ForeignChanges {
   /** All changes of a part were made. */
   accepted(partition: number, region: string): void {
     this.#deps.followerOf(region)?.accepted(partition)
+  }
+
+  /** False if the change only makes the value here old. */
+  #isCopy({ namespace, key, value }: ForeignChange): boolean {
+    const { store, versions, topology } = this.#deps
+    if (value !== undefined || versions.declared(namespace) !== undefined) return this.#isCopied(namespace)
+    // A version that only the other region has declared stands for those that are here, also for those from the files.
+    return topology.versionsOf(namespace).every(version => {
+      const own = store.record(version, key)
+      return isCopied(versions.regionsOf(version) ?? (own?.kind === 'value' ? own.regions : undefined))
+    })
   }
 
   #isCopied(namespace: string): boolean {
@@ -134,7 +141,7 @@ export class ForeignChanges {
     const { store, primary, versions, topology } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
     // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
-    if (isLater && own.isNews && versions.declared(namespace)?.hasStore !== true) return false
+    if (isLater && own.isNews && versions.declared(namespace)?.hasStore === false) return false
     const all = topology.versionsOf(namespace)
     // The values are gone already. But a load that runs may have read the old row.
     if (isLater && all.every(version => store.record(version, key)?.kind !== 'value'))
@@ -177,16 +184,16 @@ export class ForeignChanges {
   }
 
   /** The other region may not know the versions of the cache that are in use here (PROTOCOL T8). */
-  clear(tombstone: RangeTombstone): void {
+  clear(tombstone: RangeTombstone, isCopiedThere: boolean): void {
     for (const namespace of this.#deps.topology.versionsOf(tombstone.namespace))
-      this.#clearVersion({ ...tombstone, namespace })
+      this.#clearVersion({ ...tombstone, namespace }, isCopiedThere && namespace === tombstone.namespace)
   }
 
   /**
    * A part of a cache was cleared, or tags. Old rows may be loaded here for some time after that, so the tombstone gets a
    * later stamp, and covers them too. Copies are not loaded: the later version wins. Several members tell of one clear.
    */
-  #clearVersion({ stamp, ...clear }: RangeTombstone): void {
+  #clearVersion({ stamp, ...clear }: RangeTombstone, isCopiedThere: boolean): void {
     const { store, meshClock, versions } = this.#deps
     const { kind, namespace, text } = clear
     // No member accepts such a tag from its application.
@@ -195,7 +202,9 @@ export class ForeignChanges {
     // The tombstone of a copy has the same stamp, and covers only lower ones.
     const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
     if (known !== undefined && (known.foreignStamp === stamp || known.stamp > stamp + CLOCKS_APART_STAMPS)) return
-    const coveredStamp = versions.regionsOf(namespace) === 'copy' ? stamp : stamp + stampOf(REPLICA_MS_MAX)
+    const mode = versions.regionsOf(namespace)
+    const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
+    const coveredStamp = hasCopies ? stamp : stamp + stampOf(REPLICA_MS_MAX)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
     store.addRangeTombstone({ ...clear, ...own })
   }

@@ -11,8 +11,7 @@ import type { PeerId } from '../../ports/transport.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
-import type { RegionMode } from '../../store/record.ts'
-import { ASIDE } from '../../store/record.ts'
+import { ASIDE, type RegionMode } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
@@ -40,8 +39,9 @@ export class Gateway {
   constructor(deps: GatewayDeps) {
     this.#deps = deps
     const { self, server, client, links, topology, changes, partitions, timeoutMs } = deps
-    server.handle('regionChanges', (peer, { region, parts, tombstones }, respond) => {
-      for (const tombstone of tombstones) changes.clear(tombstone)
+    server.handle('regionChanges', (peer, { region, parts, tombstones, copied }, respond) => {
+      const copiedThere = new Set(copied)
+      for (const tombstone of tombstones) changes.clear(tombstone, copiedThere.has(tombstone.namespace))
       // A contact that has just started may know no data member yet, and so has told none.
       const isSpread =
         tombstones.length === 0 || (topology.dataMembers().length > 0 && partitions.spreadTombstones(BACKUP_MS_MAX))
@@ -88,7 +88,7 @@ export class Gateway {
 
   async #passOn(primary: PeerId | undefined, region: string, parts: readonly Part[]): Promise<readonly boolean[]> {
     const { client, timeoutMs } = this.#deps
-    const message = { type: 'regionChanges', region, parts, tombstones: [] } as const
+    const message = { type: 'regionChanges', region, parts, tombstones: [], copied: [] } as const
     if (primary === undefined) return []
     const reply = await client.ask(primary, message, { timeoutMs })
     return reply instanceof CallFailed || reply.type !== 'regionChanged' ? [] : reply.held

@@ -331,7 +331,8 @@ export class RegionFollower {
       type: 'regionChanges',
       region: this.#deps.ownRegion,
       parts: parts.map(({ part }) => part),
-      tombstones
+      tombstones,
+      copied: this.#copiedCachesOf(tombstones)
     } as const
     const resets = this.#resets
     const batches = ++this.#batches
@@ -353,6 +354,11 @@ export class RegionFollower {
     })
     // A full link refuses at once, and would get the same clears again in this turn, for ever.
     return this.#batches === batches
+  }
+
+  #copiedCachesOf(tombstones: readonly RangeTombstone[]): readonly string[] {
+    const namespaces = new Set(tombstones.map(({ namespace }) => namespace))
+    return [...namespaces].filter(namespace => this.#deps.modeOf(namespace) === 'copy')
   }
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {

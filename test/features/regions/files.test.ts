@@ -89,6 +89,31 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
+  it('drops a row from the files that was loaded after the change, before its cache is declared', async () => {
+    const { t, origin, cache, read, end, start } = await twoRegions(6)
+    t.cut(EU, US)
+    await t.until(cache(EU, 'rows').deleteMany(KEYS))
+    await t.run('1s')
+    await read(US, 'rows')
+    origin.row = 2
+    await end(US, 'crash')
+    t.heal()
+    await start(US)
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
+  it('keeps the copies that were written right after a clear, before their cache is declared', async () => {
+    const { t, cache, write, read, end, start } = await twoRegions(7)
+    t.cut(EU, US)
+    await t.until(cache(EU, 'carts').clear())
+    await t.run('1s')
+    await write(EU, 'carts', ['lamp'])
+    await end(US, 'crash')
+    t.heal()
+    await start(US)
+    expect(await read(US, 'carts')).toEqual(KEYS.map(() => ['lamp']))
+  })
+
   it('loses no copies of a cache without files, whose tombstones have found no room', async () => {
     const { t, cache, write, read, end, start, heal } = await twoRegions(5)
     await write(US, 'secrets', 1)
