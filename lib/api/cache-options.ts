@@ -75,7 +75,7 @@ const NEAR_OPTIONS = {
   maxEntries: part(10_000, (given, what) => ({
     maxEntries: wholeNumber(given, what, 1, WHOLE_MAX, '10,000 is the default.')
   })),
-  /** Encoded bytes of all entries. A value with many tiny parts counts for more, so that all take at most five times as much. Default '32mb'. */
+  /** Encoded bytes of all entries. As objects, they may take five times this limit. Values with many tiny parts count for more. Default '32mb'. */
   maxBytes: part('32mb' as Bytes, (given, what) => ({ maxBytes: byteCount(given, what) }))
 }
 export type NearOptions = GivenOptions<typeof NEAR_OPTIONS>

@@ -26,8 +26,10 @@ import type { NearTerms } from '../topology/cache-definition.ts'
 export const LAG_MS_MAX = 2_000
 /** The memory of an entry besides its key, tags and value. */
 const OVERHEAD_BYTES = 200
-/** A decoded value may take so many times the bytes for which its entry counts. */
+/** A decoded value may take so many times the bytes for which its entry counts. The entry keeps those bytes too. */
 const DECODED_FACTOR_MAX = 4
+/** One decoded value takes at most this share of the room. A few huge ones would push each other out with each read. */
+const DECODED_SHARE_MAX = 1 / 8
 /** About what V8 needs for a part of a value, without its characters and its own parts. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
 /** The `untilMs` of an entry that was dropped. */
@@ -184,9 +186,9 @@ export class NearCache {
 
   /** Later callers get this frozen value. Lists of small numbers take twenty times their bytes, so the entry may count for more. */
   share(entry: NearEntry, value: unknown): void {
-    const size = Math.ceil(heapBytesOf(value) / DECODED_FACTOR_MAX)
+    const size = Math.ceil(Math.min(heapBytesOf(value) / DECODED_FACTOR_MAX, this.#entries.maxSize * DECODED_SHARE_MAX))
     if (size > bytesOf(entry)) {
-      if (size > this.#entries.maxSize || entry.untilMs === DROPPED || this.#peek(entry.key) !== entry) return
+      if (entry.untilMs === DROPPED || this.#peek(entry.key) !== entry) return
       this.#entries.delete(entry.key)
       this.#add(entry, size)
     }
@@ -258,6 +260,7 @@ function heapBytesOf(value: unknown): number {
   if (typeof value === 'string') return HEAP_BYTES.text + value.length
   if (typeof value !== 'object' || value === null) return HEAP_BYTES.scalar
   let bytes: number = HEAP_BYTES.object
-  for (const part of Array.isArray(value) ? value : Object.values(value)) bytes += heapBytesOf(part)
+  if (Array.isArray(value)) for (let i = 0; i < value.length; i++) bytes += heapBytesOf(value[i])
+  else for (const name in value) bytes += heapBytesOf((value as Record<string, unknown>)[name])
   return bytes
 }

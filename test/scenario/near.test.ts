@@ -248,16 +248,16 @@ it.each([
 })
 
 it.each([
-  ['keeps fewer of them', 40_000, 2, true],
-  ['keeps only the bytes of one that is too large for that', 10_000, 3, false]
-])('a near cache counts the objects of values with many tiny parts, and %s', async (_, maxBytes, entries, isShared) => {
+  ['keeps fewer of them', 200_000, 11],
+  ['still shares a few that are too large', 10_000, 3]
+])('a near cache counts the objects of values with many tiny parts, and %s', async (_, maxBytes, entries) => {
   const { t } = await startMesh({ seed: 9010, cache: { near: { maxBytes } } })
   const pairs = Array.from({ length: 1_000 }, () => [1, 2])
-  for (const key of keysOf(t, 0, 6)) {
+  for (const key of keysOf(t, 0, 15)) {
     await t.until(products<unknown>(t, 0).set(key, pairs))
     await t.until(products(t, 1).get(key))
     const first = products(t, 1).peek(key)
-    expect([first, products(t, 1).peek(key) === first]).toEqual([pairs, isShared])
+    expect([first, products(t, 1).peek(key) === first]).toEqual([pairs, true])
   }
   expect(mesh(t, 1).stats().nearEntries).toBe(entries)
 })
