@@ -75,7 +75,7 @@ export class ValueRoom {
     if (!this.isOver) return
     throw new MeshError(
       'ERR_MESH_VALUE_TOO_LARGE',
-      `The values of one getMany of cache '${cache}' have more than ${this.#bytesMax} bytes together. Ask for fewer keys, or raise maxBytes.`,
+      `The values of one getMany of cache '${cache}' have more than ${this.#bytesMax} bytes together, if each item of a list, set or map counts ${ITEM_BYTES} more. Ask for fewer keys, or raise maxBytes.`,
       { cache }
     )
   }

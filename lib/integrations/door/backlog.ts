@@ -8,7 +8,7 @@
  */
 /** For replies, and as many for the messages of subscribers. */
 const BYTES_MAX = 128 * 1024 ** 2
-/** For requests that have not run yet, and subscriptions. */
+/** For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap ends the process. */
 const HELD_BYTES_MAX = 256 * 1024 ** 2
 const FULL_MS_MAX = 2_000
 const CHECK_EVERY_BYTES = 4 * 1024 ** 2
@@ -39,7 +39,7 @@ export class Backlog {
     return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
   }
 
-  /** The requests and subscriptions of this client take so many bytes now. */
+  /** The requests and subscriptions of this client take so much of the heap now. */
   holds(client: Reader, bytes: number): void {
     this.#heldBytes += bytes - (this.#held.get(client) ?? 0)
     if (bytes === 0) this.#held.delete(client)

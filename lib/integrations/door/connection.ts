@@ -32,7 +32,7 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly hasQuietCommands: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
-  /** The memory of requests that have not run yet, and of subscriptions. */
+  /** The heap that waiting requests and subscriptions take. The bytes of values lie outside of it. */
   readonly heldBytes: number
   receive(piece: Buffer): void
   /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */

@@ -35,7 +35,7 @@ export class Input {
   }
 
   get heldBytes(): number {
-    return this.#length + this.#later.length * PIECE_OVERHEAD_BYTES
+    return this.#later.length * PIECE_OVERHEAD_BYTES
   }
 
   /** True if so many bytes are here. They are then in `bytes`. */

@@ -48,6 +48,7 @@ export class ClientSession implements Session {
   readonly push: Session['push']
   readonly useOf = useOf
   #batchBytes = 0
+  #batchObjects = 0
 
   constructor(databases: Databases, address: string, push: Session['push']) {
     this.address = address
@@ -58,10 +59,7 @@ export class ClientSession implements Session {
   }
 
   get heldBytes(): number {
-    const queued = this.batch?.length ?? 0
-    return (
-      this.subscribedBytes + (queued === 0 ? 0 : Math.min(this.#batchBytes, BATCH_BYTES_MAX) + queued * OBJECT_BYTES)
-    )
+    return this.subscribedBytes + (this.batch?.length ? this.#batchObjects * OBJECT_BYTES : 0)
   }
 
   execute(request: Request): Answer {
@@ -94,13 +92,14 @@ export class ClientSession implements Session {
 
   /** The arguments are copied, because each of them would keep all bytes that came with it. */
   #queue(batch: Request[], request: Request): Reply {
-    if (batch.length === 0) this.#batchBytes = 0
+    if (batch.length === 0) [this.#batchBytes, this.#batchObjects] = [0, 0]
     this.#batchBytes += bytesOfRequest(request)
     if (this.#batchBytes > BATCH_BYTES_MAX) {
       this.isBatchBroken = true
       throw new Refusal(`ERR a batch may have ${BATCH_BYTES_MAX} bytes, and this one has more. Write several.`)
     }
     batch.push(request.map(argument => Buffer.from(argument)))
+    this.#batchObjects += 1 + request.length
     return QUEUED
   }
 }

@@ -26,7 +26,9 @@ export async function valuesOf(cache: Database, names: readonly Buffer[]): Promi
 }
 
 export function tooLarge(): Refusal {
-  return new Refusal(`ERR these values have more than ${VALUES_BYTES_MAX} bytes together. Ask for fewer keys.`)
+  return new Refusal(
+    `ERR these values have more than ${VALUES_BYTES_MAX} bytes together, or too many items. Ask for fewer keys.`
+  )
 }
 
 /** Undefined for a list key that Node has made. No client can name it. */

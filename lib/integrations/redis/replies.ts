@@ -9,6 +9,8 @@ import { isMeshError } from '../../index.ts'
 
 /** An error may quote an argument. One with millions of line ends would hold up the process for seconds. */
 const LINE_LENGTH_MAX = 8_192
+/** A shorter text has too few pieces to be worth a copy. */
+const FLAT_LENGTH_MIN = 32
 
 /** A short text without a length, like `OK`. */
 export class Status {
@@ -53,7 +55,9 @@ export class Written {
   readonly wire: string
 
   constructor(reply: Reply, protocol: Protocol) {
-    this.wire = wireOf(reply, protocol)
+    const wire = wireOf(reply, protocol)
+    // A joined text keeps all its pieces.
+    this.wire = wire.length < FLAT_LENGTH_MIN ? wire : Buffer.from(wire, 'latin1').toString('latin1')
   }
 }
 
@@ -175,9 +179,10 @@ function lineOf(text: string): string {
   return `${Buffer.from(text.slice(0, LINE_LENGTH_MAX).replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }
 
-/** `join` makes a flat text, and `+=` would keep each piece. */
 function partsOf(opening: string, parts: readonly Reply[], protocol: Protocol): string {
-  return `${opening}\r\n${parts.map(part => wireOf(part, protocol)).join('')}`
+  let wire = `${opening}\r\n`
+  for (const part of parts) wire += wireOf(part, protocol)
+  return wire
 }
 
 function bulkOf(bytes: Uint8Array): string {

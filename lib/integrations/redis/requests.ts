@@ -28,9 +28,8 @@ const [RETURN, STAR, DOLLAR, DASH, ZERO] = [0x0d, 0x2a, 0x24, 0x2d, 0x30]
 export class RequestReader {
   limits: RequestLimits
   readonly #input = new Input()
-  /** The arguments of the request that is under way, their memory, how many it lacks, and the bytes that it may still have. */
+  /** The arguments of the request that is under way, how many it lacks, and the bytes that it may still have. */
   #arguments: Buffer[] = []
-  #argumentBytes = 0
   #missing = 0
   #bytesLeft = 0
   /** The length of the argument that is under way. */
@@ -45,7 +44,7 @@ export class RequestReader {
   }
 
   get heldBytes(): number {
-    return this.#input.heldBytes + this.#argumentBytes
+    return this.#input.heldBytes + this.#arguments.length * OBJECT_BYTES
   }
 
   /** The arguments of the next request, or undefined if it is not complete. Throws a `Refusal` if it cannot be read. */
@@ -68,7 +67,6 @@ export class RequestReader {
   #take(): readonly Buffer[] {
     const taken = this.#arguments
     this.#arguments = []
-    this.#argumentBytes = 0
     return taken
   }
 
@@ -86,7 +84,6 @@ export class RequestReader {
       const argument = input.block(this.#length, 2)
       if (argument === undefined) return false
       this.#arguments.push(argument)
-      this.#argumentBytes += argument.length + OBJECT_BYTES
       this.#length = undefined
       this.#missing--
     }

@@ -34,7 +34,6 @@ it('cuts off only the client that holds the most, and only beyond the limit', ()
 const NAMES = Array.from({ length: 1_000 }, (_, i) => `n${i}`).join(' ')
 
 it.each([
-  ['half a value', `*2\r\n$4\r\nECHO\r\n$200000\r\n${'x'.repeat(200_000)}`, '\r\n'],
   ['half a request with tiny arguments', `*1001\r\n${'$1\r\nx\r\n'.repeat(1_000)}`, '$1\r\nx\r\n'],
   ['a batch', `MULTI\r\n${'PING\r\n'.repeat(1_000)}`, 'EXEC\r\n'],
   ['channels', `SUBSCRIBE ${NAMES} n1\r\n`, 'UNSUBSCRIBE other\r\nUNSUBSCRIBE\r\n'],
