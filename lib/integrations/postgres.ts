@@ -50,7 +50,8 @@ export interface Following {
 
 /**
  * Drops the values of rows that change in PostgreSQL. Call it in each process. It fails if a table, a trigger or a right
- * is missing. If the database does not answer, it goes on trying in the background.
+ * is missing. If the database does not answer, it goes on trying in the background. If no process has been reading, it
+ * first waits up to 5 s for the missed changes.
  */
 export async function followPostgres(mesh: Mesh, options: PostgresOptions): Promise<Following> {
   checkMesh(mesh)

@@ -32,6 +32,8 @@ const SAVE_EVERY_MS = 1_000
 const SILENT_MS = 5_000
 /** The distance of two saved places in seconds. A new connection goes on from the last but one. */
 const PLACE_EVERY_S = 10
+/** The start waits so long for the changes that nobody has read. */
+const CATCH_UP_MS_MAX = 5_000
 const RETRY_MS = { first: 100, max: 10_000 }
 /** From this lag on, there is a warning. */
 const WARN_MS = 10_000
@@ -44,6 +46,8 @@ interface Shared {
   readonly round: number
   /** For how long the reader had not read all changes. */
   readonly lagMs: number
+  /** By the wall clock of the reader. Only a process that starts needs it. */
+  readonly savedAtMs: number
   /** The newest place comes first. */
   readonly places: readonly Place[]
   /** The print of the triggers. */
@@ -100,9 +104,34 @@ export class Follower {
       if (isMistake(error)) throw error
     })
     database?.connection.close()
+    const shared = await this.#recall()
     const { name, tables } = this.#options
     const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
     this.#running = Promise.all([this.#run(), this.#keepMaxLag()]).then(forget)
+    if (shared !== undefined && this.#isHere(shared.reader) && this.lagMs < SILENT_MS) return
+    // Nobody has read for a while. The caches may have come back from files, with rows that have changed since.
+    if (database !== undefined && (await this.#catchesUp())) return
+    const lagMs = shared === undefined ? Number.MAX_VALUE : this.lagMs
+    if (lagMs >= this.#options.maxLagMs / 2) await this.#clear().catch(error => this.#warnIfLate(error))
+  }
+
+  /** The lag goes on from the last save of any reader. */
+  async #recall(): Promise<Shared | undefined> {
+    const shared = await this.#shared.get(this.#key).catch(error => void this.#warnIfLate(error))
+    if (shared === undefined) return undefined
+    this.#seen(shared.round)
+    this.#upToDate(performance.now() - Math.max(0, Date.now() - shared.savedAtMs) - shared.lagMs)
+    return shared
+  }
+
+  /** Waits until the changes up to now are dropped. False if that takes too long. */
+  async #catchesUp(): Promise<boolean> {
+    const beganMs = performance.now()
+    while (this.#upToDateMs < beganMs) {
+      if (performance.now() - beganMs > CATCH_UP_MS_MAX || this.#isOver) return false
+      await setTimeout(READ_EVERY_MS)
+    }
+    return true
   }
 
   async stop(): Promise<void> {
@@ -153,8 +182,11 @@ export class Follower {
       this.#seen(shared.round)
       this.#upToDate(nowMs - shared.lagMs)
     }
-    const isReaderHere = this.#mesh.members.some(({ id, status }) => id === shared.reader && status !== 'leaving')
-    return nowMs - this.#roundMs < SILENT_MS && isReaderHere
+    return nowMs - this.#roundMs < SILENT_MS && this.#isHere(shared.reader)
+  }
+
+  #isHere(member: string): boolean {
+    return this.#mesh.members.some(({ id, status }) => id === member && status !== 'leaving')
   }
 
   /** Reads until another member does, or until the triggers change. */
@@ -239,7 +271,14 @@ export class Follower {
     const shared = await this.#shared.get(this.#key)
     if (shared !== undefined && shared.round !== this.#round) return false
     this.#seen(this.#round + 1)
-    await this.#shared.set(this.#key, { reader: this.#mesh.id, round: this.#round, lagMs: this.lagMs, places, print })
+    await this.#shared.set(this.#key, {
+      reader: this.#mesh.id,
+      round: this.#round,
+      lagMs: this.lagMs,
+      savedAtMs: Date.now(),
+      places,
+      print
+    })
     return true
   }
 

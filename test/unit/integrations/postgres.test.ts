@@ -326,6 +326,24 @@ describe('a database that does not answer', () => {
   })
 })
 
+describe('a start after a time without a reader', () => {
+  it.each(['answers', 'is away'])('leaves no row that is older than maxLag, if the database %s', async how => {
+    await setUp(['products'])
+    const first = await follow()
+    await nameOf('lamp', 'Lamp')
+    await nameOf('desk', 'Desk')
+    await first.stop()
+    const shared = mesh.cache<{ savedAtMs: number }>('cachemesh/postgres')
+    for await (const key of shared.keys())
+      await shared.update(key, last => ({ ...last, savedAtMs: Date.now() - 60_000 }))
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    const connect = () => (how === 'answers' ? database : Promise.reject(new Error('connect ECONNREFUSED')))
+    const { lagMs } = await followPostgres(mesh, { connect, tables: { products }, maxLag: '10s' })
+    expect(await products.hasMany(['lamp', 'desk'])).toEqual([false, how === 'answers'])
+    expect(lagMs >= 60_000).toBe(how === 'is away')
+  })
+})
+
 describe('a reader', () => {
   it('is replaced as soon as its member is leaving', async () => {
     await setUp(['products'])
@@ -335,7 +353,12 @@ describe('a reader', () => {
     // The record moves on, so the reader never seems silent.
     let round = 0
     const shared = mesh.cache('cachemesh/postgres', { ttl: '1h', near: false, regions: false })
-    vi.spyOn(shared, 'get').mockImplementation(async () => ({ reader: 'other', round: ++round, lagMs: 0 }))
+    vi.spyOn(shared, 'get').mockImplementation(async () => ({
+      reader: 'other',
+      round: ++round,
+      lagMs: 0,
+      savedAtMs: Date.now()
+    }))
     await followed()
   })
 
