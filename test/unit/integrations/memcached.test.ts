@@ -156,7 +156,7 @@ it('many large values in one reply are refused', async () => {
   await mesh.cache('redis').set('large', Buffer.alloc(13 * 1024 ** 2))
   for (const name of ['get', 'gets'])
     expect(await talk(`${name}${' large'.repeat(30)}\r\nversion\r\n`)).toMatch(
-      /^SERVER_ERROR ERR these values have more than \d+ bytes together\. Ask for fewer keys\.\r\nVERSION/
+      /^SERVER_ERROR ERR these values have more than \d+ bytes together, or too many items\. Ask for fewer keys\.\r\nVERSION/
     )
 })
 
