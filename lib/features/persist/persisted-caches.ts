@@ -25,6 +25,7 @@ export class PersistedCaches {
   readonly included = new Signal<void>()
   readonly #deps: PersistedCachesDeps
   readonly #known = new Map<string, boolean>()
+  readonly #ofPeers = new Set<string>()
 
   constructor(deps: PersistedCachesDeps) {
     this.#deps = deps
@@ -32,10 +33,19 @@ export class PersistedCaches {
     versions.learned.on(({ namespace, persist }) => this.#set(namespace, persist))
     links.up.on(({ peer }) => this.#tell([peer]))
     links.listen(['persisted'], (_, { caches }) => {
-      for (const { namespace, persist } of caches)
-        if (this.isPersisted(namespace) === undefined && this.#known.size < NAMESPACES_MAX)
-          this.#set(namespace, persist)
+      for (const { namespace, persist } of caches) this.#heard(namespace, persist)
     })
+  }
+
+  #heard(namespace: string, persist: boolean): void {
+    if (this.#known.size >= NAMESPACES_MAX || isCounter(namespace)) return
+    if (this.isPersisted(namespace) === undefined) this.#set(namespace, persist)
+    if (persist) this.#ofPeers.add(namespace)
+  }
+
+  /** A peer holds records of the cache, and writes them to its disk. */
+  isOnOtherDisks(namespace: string): boolean {
+    return this.#ofPeers.has(namespace)
   }
 
   /** Undefined if neither a declaration, a peer nor the files have told. */
@@ -65,7 +75,12 @@ export class PersistedCaches {
   }
 
   #tell(peers: readonly PeerId[]): void {
-    const held = [...this.#known].filter(([namespace]) => this.#hasRecords(namespace))
+    const { versions } = this.#deps
+    // A new version with `persist: false` takes the older ones off later disks too.
+    const isOverruled = (namespace: string): boolean => versions.isPersisted(versions.newestOf(namespace)) === false
+    const held = [...this.#known].filter(
+      ([namespace, persist]) => this.#hasRecords(namespace) && !(persist && isOverruled(namespace))
+    )
     for (let from = 0; from < held.length; from += DECLARED_MAX) {
       const caches = held.slice(from, from + DECLARED_MAX).map(([namespace, persist]) => ({ namespace, persist }))
       for (const peer of peers) this.#deps.outbox.post(peer, 0, { type: 'persisted', caches })

@@ -144,6 +144,7 @@ export class Persistence {
     const { topology, versions, self } = this.#deps
     if (!topology.isServed()) return false
     if (this.#caches.isPersisted(namespace) === false) return true
+    if (this.#caches.isOnOtherDisks(namespace)) return false
     const isOfPeer = (version: string): boolean => versions.membersThat(version, () => true).some(id => id !== self)
     // Only the files may know this version, and `othersOf` needs it.
     topology.learnVersion(namespace)

@@ -1048,3 +1048,24 @@ it.each([true, false])('a cache that no process has used for two deploys keeps i
   await startAll(t)
   expect(await t.until(declare().size())).toBe(persist ? NEIGHBOURS.length : 0)
 })
+
+it('deletes reach a replaced version after the processes have come back one by one', async () => {
+  let version = 1
+  const start = (member: Mesh) => member.cache('products', { ttl: '1h', version })
+  const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' }, newIds: true })
+  const keys = Array.from({ length: 60 }, (_, i) => `k${i}`)
+  await write(t, 'old', keys)
+  await t.run('3s')
+  killAll(t)
+  version = 2
+  for (const index of [0, 1, 2]) {
+    t.restart(index)
+    await t.run('9s')
+  }
+  await t.until(products(t, 0).deleteMany(keys))
+  await t.run('3s')
+  killAll(t)
+  version = 1
+  await startAll(t)
+  expect(await countOf(t, 'old', keys)).toBe(0)
+})
