@@ -31,7 +31,7 @@ export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions'
   readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly partitions: Pick<Partitions, 'mergeValues'>
   /**
-   * The application has just started, and may still declare caches. Only then this member knows whether to merge two values.
+   * The application has just started, and may still declare caches. Only then this member knows how to decide between two values.
    */
   readonly awaitsCaches: () => boolean
   readonly followerOf: (
@@ -53,7 +53,12 @@ export class ForeignChanges {
     const own = store.record(namespace, key)
     const definition = catalog.definition(namespace)
     const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
-    if (!this.#isCopy(change)) return this.#drop(change, own, backups, region) ? backups : 0
+    if (!this.#isCopy(change)) {
+      // Only the declaration says whether a later write stays.
+      const isLaterWrite = own?.kind === 'value' && own.isNews && own.stamp >= change.stamp
+      if (isLaterWrite && versions.declared(namespace) === undefined && this.#deps.awaitsCaches()) return undefined
+      return this.#drop(change, own, backups, region) ? backups : 0
+    }
     // The region has not heard of a later clear, whose tombstone in the store may have ended.
     if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
     if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
@@ -131,7 +136,7 @@ export class ForeignChanges {
     return this.#deps.partitions.mergeValues(own, { ...own, bytes, stamp, ...expiry })
   }
 
-  /** The value here is old. False if this region has changed the key later. */
+  /** The value here is old. False if a later change of this region stays. */
   #drop(
     { namespace, key, stamp }: ForeignChange,
     own: StoredRecord | undefined,

@@ -102,6 +102,18 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
+  it('keeps the later of two writes in its region', async () => {
+    const { t, write, read, end, start } = await twoRegions(8)
+    t.cut(EU, US)
+    await write(EU, 'rows', 2)
+    await t.run('1s')
+    await write(US, 'rows', 3)
+    await end(US, 'crash')
+    t.heal()
+    await start(US)
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 3))
+  })
+
   it('keeps the copies that were written right after a clear, before their cache is declared', async () => {
     const { t, cache, write, read, end, start } = await twoRegions(7)
     t.cut(EU, US)
