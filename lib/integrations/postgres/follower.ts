@@ -104,15 +104,22 @@ export class Follower {
       if (isMistake(error)) throw error
     })
     database?.connection.close()
-    const shared = await this.#recall()
+    // A mesh that does not serve has no old rows to answer with.
+    const isServing = this.#mesh.health().ready.ok
+    const shared = isServing ? await this.#recall() : undefined
     const { name, tables } = this.#options
     const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
     this.#running = Promise.all([this.#run(), this.#keepMaxLag()]).then(forget)
-    if (shared !== undefined && this.#isHere(shared.reader) && this.lagMs < SILENT_MS) return
-    // Nobody has read for a while. The caches may have come back from files, with rows that have changed since.
-    if (database !== undefined && (await this.#catchesUp())) return
-    const lagMs = shared === undefined ? Number.MAX_VALUE : this.lagMs
-    if (lagMs >= this.#options.maxLagMs / 2) await this.#clear().catch(error => this.#warnIfLate(error))
+    const isRead = shared !== undefined && this.#isHere(shared.reader) && this.lagMs < SILENT_MS
+    if (isServing && !isRead) await this.#dropMissed(database !== undefined, shared !== undefined)
+  }
+
+  /** Nobody has read for a while. The caches may have come back from files, with rows that have changed since. */
+  async #dropMissed(isConnected: boolean, isLagKnown: boolean): Promise<void> {
+    const { maxLagMs } = this.#options
+    const isTooLate = (): boolean => Number.isFinite(maxLagMs) && (!isLagKnown || this.lagMs >= maxLagMs / 2)
+    if ((isConnected || isTooLate()) && (await this.#catchesUp())) return
+    if (isTooLate()) await this.#clear().catch(error => this.#warnIfLate(error))
   }
 
   /** The lag goes on from the last save of any reader. */

@@ -326,7 +326,7 @@ describe('a database that does not answer', () => {
   })
 })
 
-describe('a start after a time without a reader', () => {
+describe('a start after a time without a reader', { tags: ['long'] }, () => {
   it.each(['answers', 'is away'])('leaves no row that is older than maxLag, if the database %s', async how => {
     await setUp(['products'])
     const first = await follow()
