@@ -105,7 +105,7 @@ export class Follower {
     })
     database?.connection.close()
     // A mesh that does not serve has no old rows to answer with.
-    const isServing = this.#mesh.health().ready.ok
+    const isServing = this.#mesh.health().ready.ok && this.#mesh.members.some(({ weight }) => weight > 0)
     const shared = isServing ? await this.#recall() : undefined
     const { name, tables } = this.#options
     const forget = this.#mesh.trackOrigin(`${name}: ${[...tables.keys()].join(', ')}`, () => this.lagMs)
