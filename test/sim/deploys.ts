@@ -7,7 +7,7 @@
  * never an older one. A value may be missing only in these cases:
  *
  * - More members have crashed at once, or were cut off, than it has backups.
- * - All processes have ended, and not all of them had its version with `persist`.
+ * - All processes have ended, and its version was declared with `persist: false`.
  * - All processes start in another version, and one without files may serve before the others have read theirs.
  */
 import type { Cache } from '../../lib/api/cache.ts'
@@ -252,10 +252,10 @@ class DeployHistory implements History {
       if (before.every(release => release.version === version && !release.persist))
         for (const { byVersion } of this.#rows) byVersion.delete(version)
     if (this.#random.float() < 0.5) this.#release = this.#nextRelease()
-    this.#mayLose(
-      (_, version) =>
-        before.some(release => release.version !== version || !release.persist) ||
-        (this.#release.version === version && !this.#release.persist)
+    this.#mayLose((_, version) =>
+      [...(before.every(release => release.version === version) ? before : this.#past), this.#release].some(
+        release => release.version === version && !release.persist
+      )
     )
     await this.#start(this.#some(MEMBER_COUNT))
     if (this.#spare !== undefined && this.#random.float() < 0.6) await this.#scaleUp(this.#spare)

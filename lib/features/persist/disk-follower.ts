@@ -10,7 +10,7 @@
  *
  * A new file gets all partitions once more, a few at a time. Until it has them, the older files count too.
  *
- * A cache with `persist: false` is left out. So is one that no member has declared yet, because it may be such a cache.
+ * A cache with `persist: false` is left out. So is one that this member knows nothing of, because it may be such a cache.
  * Then the files do not have the whole log, and say so.
  */
 
@@ -41,7 +41,7 @@ export interface DiskFollowerDeps {
   readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped'>
   readonly writeLog: Pick<WriteLog, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
-  /** Undefined if no member has declared the cache. */
+  /** Undefined if that is unknown (`persisted-caches.ts`). */
   readonly isPersisted: (namespace: string) => boolean | undefined
 }
 
@@ -54,7 +54,7 @@ export class DiskFollower {
   readonly #ends = new Float64Array(PARTITIONS).fill(NO_END)
   readonly #dropped = new Map<number, RecordKey[]>()
   readonly #inFile = new Uint8Array(PARTITIONS)
-  /** Partitions with records of caches that no member has declared. */
+  /** Partitions with records of caches that may or may not belong on the disk. */
   readonly #isPartial = new Uint8Array(PARTITIONS)
   #tombstones = Number.NEGATIVE_INFINITY
   #next = 0

@@ -13,13 +13,12 @@
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
 import { DamagedFile, type Disk, type LeftFrames } from '../../ports/disk.ts'
-import { ALL_CACHES } from '../../store/range-tombstones.ts'
-import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { placementHashOf } from '../../topology/partition-map.ts'
 import { countWithKeys } from '../../topology/recent-losses.ts'
 import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
+import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
 import { DiskWriter } from './writer.ts'
 
@@ -31,7 +30,7 @@ const DISK_MS_MAX = 10_000
 
 export interface PersistenceDeps
   extends Omit<ReplayDeps, 'isVoid'>,
-    Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'log'> {
+    Pick<Context, 'self' | 'mesh' | 'topology' | 'versions' | 'links' | 'outbox' | 'log'> {
   readonly disk: Disk
   readonly settings: { readonly minMembers: number }
 }
@@ -51,28 +50,19 @@ export class Persistence {
   readonly #placement: number
   readonly #follower: DiskFollower
   readonly #startedMs: number
-  /** Whether each cache is written. An entry outlasts the declaration, because records in the files still need their changes. */
-  readonly #isWritten = new Map<string, boolean>()
+  readonly #caches: PersistedCaches
 
   constructor(deps: PersistenceDeps) {
     this.#deps = deps
-    const { mesh, clock, store, versions } = deps
+    const { mesh, clock } = deps
+    this.#caches = new PersistedCaches(deps)
     this.#placement = placementHashOf(mesh)
-    this.#follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#isPersisted(namespace) })
+    this.#follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#caches.isPersisted(namespace) })
     this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower })
     this.#startedMs = clock.monotonic()
     deps.partitions.requests.hold()
-    versions.learned.on(({ namespace, persist }) => {
-      const wasWritten = this.#isPersisted(namespace) === true
-      this.#isWritten.set(namespace, persist)
-      if (wasWritten && !persist) this.writer.purge()
-      else if (!wasWritten && persist && store.usageOf(namespace).records > 0) this.#follower.writeAllAgain()
-    })
-  }
-
-  /** Undefined if no member has declared the cache, and the files had no record of it. */
-  #isPersisted(namespace: string): boolean | undefined {
-    return namespace === ALL_CACHES || isCounter(namespace) || this.#isWritten.get(namespace)
+    this.#caches.excluded.on(() => this.writer.purge())
+    this.#caches.included.on(() => this.#follower.writeAllAgain())
   }
 
   /**
@@ -129,7 +119,9 @@ export class Persistence {
       const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
       if (restored !== undefined && !this.#isTooLate(restored.last)) {
         await replay.end(restored.last.atMs)
-        this.#know(replay)
+        this.#follower.restored(replay.unfinished.keys())
+        this.#caches.restored(replay.namespaces)
+        if (replay.hasSkipped) this.writer.purge()
         return restored
       }
       replay.undo()
@@ -152,7 +144,7 @@ export class Persistence {
   #isVoid(namespace: string): boolean {
     const { topology, versions, self } = this.#deps
     if (!topology.isServed()) return false
-    if (this.#isPersisted(namespace) === false) return true
+    if (this.#caches.isPersisted(namespace) === false) return true
     const isOfPeer = (version: string): boolean => versions.membersThat(version, () => true).some(id => id !== self)
     // Only the files may know this version, and `othersOf` needs it.
     topology.learnVersion(namespace)
@@ -213,15 +205,6 @@ export class Persistence {
       }
     } finally {
       await this.#inTime(Promise.resolve(iterator.return?.()))
-    }
-  }
-
-  #know({ namespaces, unfinished }: Replay): void {
-    this.#follower.restored(unfinished.keys())
-    for (const namespace of namespaces) {
-      const isPersisted = this.#isPersisted(namespace)
-      if (isPersisted === undefined) this.#isWritten.set(namespace, true)
-      else if (!isPersisted) this.writer.purge()
     }
   }
 }

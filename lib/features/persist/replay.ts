@@ -25,6 +25,8 @@ export class Replay {
   readonly namespaces = new Set<string>()
   /** The first parts of a new copy of each partition. The older copy counts until the last part has come. */
   readonly unfinished = new Map<number, DiskPart[]>()
+  /** The files have void records. */
+  hasSkipped = false
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
@@ -98,7 +100,13 @@ export class Replay {
     const { store, writeLog, isVoid } = this.#deps
     const { partition, namespace } = record
     this.namespaces.add(namespace)
-    if (isVoid(namespace)) return void store.drop(namespace, record.key)
+    if (isVoid(namespace)) {
+      // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
+      store.removalHooks.cleared?.(partition, position, record, false)
+      store.drop(namespace, record.key)
+      this.hasSkipped = true
+      return
+    }
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)

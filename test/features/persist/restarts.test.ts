@@ -943,37 +943,40 @@ describe('a disk', () => {
   })
 })
 
-it.each([1, 2])('values are back if the files lack an old version, beside a cache with %i backups', async backups => {
-  let version = 1
-  const start = (member: Mesh): void => {
-    member.cache('products', { ttl: '1h', version })
-    member.cache('pages', { ttl: '1h', backups })
+it.each([1, 2])(
+  'values are back after deploys have replaced a version, beside a cache with %i backups',
+  async backups => {
+    let version = 1
+    const start = (member: Mesh): void => {
+      member.cache('products', { ttl: '1h', version })
+      member.cache('pages', { ttl: '1h', backups })
+    }
+    const t = await formed(3, { seed: 9488, start, options: { persist: 'cache' } })
+    const [kept, [deleted = '', tagged = '']] = [NEIGHBOURS.slice(2), NEIGHBOURS]
+    await write(t, 'old', NEIGHBOURS)
+    await t.until(
+      mesh(t, 0)
+        .cache('pages')
+        .setMany(keysOfOnePartition('sim', 'pages', 1).map(key => [key, 'page']))
+    )
+    version = 2
+    // After the second deploy, no process has heard a declaration of the old version.
+    for (const index of [0, 1, 2, 0, 1, 2]) {
+      await t.until(mesh(t, index).leave())
+      t.restart(index)
+      await t.run('2s')
+    }
+    await write(t, 'new', kept)
+    // A second backup for the old version's tombstone would lack the values, and know that a later one is gone.
+    await t.until(products(t, 0).delete(deleted))
+    await t.until(products(t, 0).set(tagged, 'new', { tags: ['sale'] }))
+    await t.until(products(t, 0).invalidateTag('sale'))
+    await t.run('3s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'new', kept)).toBe(kept.length)
   }
-  const t = await formed(3, { seed: 9488, start, options: { persist: 'cache' } })
-  const [kept, [deleted = '', tagged = '']] = [NEIGHBOURS.slice(2), NEIGHBOURS]
-  await write(t, 'old', NEIGHBOURS)
-  await t.until(
-    mesh(t, 0)
-      .cache('pages')
-      .setMany(keysOfOnePartition('sim', 'pages', 1).map(key => [key, 'page']))
-  )
-  version = 2
-  // After the second deploy, no process has heard a declaration of the old version.
-  for (const index of [0, 1, 2, 0, 1, 2]) {
-    await t.until(mesh(t, index).leave())
-    t.restart(index)
-    await t.run('2s')
-  }
-  await write(t, 'new', kept)
-  // A second backup for the old version's tombstone would lack the values, and know that a later one is gone.
-  await t.until(products(t, 0).delete(deleted))
-  await t.until(products(t, 0).set(tagged, 'new', { tags: ['sale'] }))
-  await t.until(products(t, 0).invalidateTag('sale'))
-  await t.run('3s')
-  killAll(t)
-  await startAll(t)
-  expect(await countOf(t, 'new', kept)).toBe(kept.length)
-})
+)
 
 it('values without backups that are older than an invalidated one are back after each restart', async () => {
   const t = await withProducts(4, 2, { backups: 0 }, { options: { persist: 'cache' }, newIds: true })
@@ -1030,4 +1033,62 @@ it('the long keys of many evicted records reach a backup and the disk in small f
   expect(mesh(t, 1).stats().records).toBeLessThan(20)
   expect(Math.max(...dropped)).toBeLessThan(200)
   expect(Math.max(...toPeer.mock.contexts.map(frame => (frame as FrameBuilder).bytes))).toBeLessThan(400_000)
+})
+
+it.each([true, false])('a cache that no process has used for two deploys keeps its persist: %s', async persist => {
+  const t = await formed(3, { seed: 9489, start: () => {}, options: { persist: 'cache' } })
+  const declare = () => mesh(t, 0).cache('lazy', { ttl: '1h', persist })
+  await t.until(declare().setMany(NEIGHBOURS.map(key => [key, 'kept'])))
+  for (const index of [0, 1, 2, 0, 1, 2]) {
+    await t.until(mesh(t, index).leave())
+    t.restart(index)
+    await t.run('3s')
+  }
+  killAll(t)
+  await startAll(t)
+  expect(await t.until(declare().size())).toBe(persist ? NEIGHBOURS.length : 0)
+})
+
+it('deletes reach a replaced version after the processes have come back one by one', async () => {
+  let version = 1
+  const start = (member: Mesh) => member.cache('products', { ttl: '1h', version })
+  const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' }, newIds: true })
+  const keys = Array.from({ length: 60 }, (_, i) => `k${i}`)
+  await write(t, 'old', keys)
+  await t.run('3s')
+  killAll(t)
+  version = 2
+  for (const index of [0, 1, 2]) {
+    t.restart(index)
+    await t.run('9s')
+  }
+  await t.until(products(t, 0).deleteMany(keys))
+  await t.run('3s')
+  killAll(t)
+  version = 1
+  await startAll(t)
+  expect(await countOf(t, 'old', keys)).toBe(0)
+})
+
+it('spare files undo no change in a cache beside a replaced version', async () => {
+  let version = 1
+  const start = (member: Mesh): void => {
+    member.cache<string>('products', { ttl: '1h', backups: 2, merge: (a, b) => a.value + b.value })
+    member.cache('pages', { ttl: '1h', version })
+  }
+  const t = await formed(3, { seed: 9493, start, options: { persist: 'cache' }, newIds: true })
+  const [page = ''] = keysOfOnePartition('sim', 'pages', 1)
+  await t.until(mesh(t, 0).cache('pages').set(page, 'page'))
+  await write(t, 'old', NEIGHBOURS)
+  await t.until(mesh(t, 2).leave())
+  version = 2
+  for (const index of [0, 1, 0, 1]) {
+    await t.until(mesh(t, index).leave())
+    await startAll(t, [index])
+  }
+  await write(t, 'new', NEIGHBOURS)
+  await t.run('3s')
+  killAll(t)
+  await startAll(t)
+  expect(await countOf(t, 'new', NEIGHBOURS)).toBe(NEIGHBOURS.length)
 })

@@ -1,0 +1,80 @@
+/**
+ * Which caches belong on the disk (PROTOCOL D1). A declaration decides. But records outlive the processes that have
+ * declared their cache, and an application may declare it only at its first use. So members pass the answer on:
+ *
+ *   a declaration ─▶ this member ─▶ each new peer, while this member has records of the cache
+ *   the files ───────────┘
+ */
+import { Signal } from '../../base/signal.ts'
+import { NAMESPACES_MAX } from '../../placement/partitioner.ts'
+import type { PeerId } from '../../ports/transport.ts'
+import { DECLARED_MAX } from '../../rpc/messages.ts'
+import { ALL_CACHES } from '../../store/range-tombstones.ts'
+import type { Store } from '../../store/store.ts'
+import { isCounter } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+
+export interface PersistedCachesDeps extends Pick<Context, 'versions' | 'links' | 'outbox'> {
+  readonly store: Pick<Store, 'usageOf'>
+}
+
+export class PersistedCaches {
+  /** The files have records that must not be there. */
+  readonly excluded = new Signal<void>()
+  /** The files lack records that must be there. */
+  readonly included = new Signal<void>()
+  readonly #deps: PersistedCachesDeps
+  readonly #known = new Map<string, boolean>()
+
+  constructor(deps: PersistedCachesDeps) {
+    this.#deps = deps
+    const { versions, links } = deps
+    versions.learned.on(({ namespace, persist }) => this.#set(namespace, persist))
+    links.up.on(({ peer }) => this.#tell([peer]))
+    links.listen(['persisted'], (_, { caches }) => {
+      for (const { namespace, persist } of caches)
+        if (this.isPersisted(namespace) === undefined && this.#known.size < NAMESPACES_MAX)
+          this.#set(namespace, persist)
+    })
+  }
+
+  /** Undefined if neither a declaration, a peer nor the files have told. */
+  isPersisted(namespace: string): boolean | undefined {
+    return namespace === ALL_CACHES || isCounter(namespace) || this.#known.get(namespace)
+  }
+
+  /** The files have brought these caches back. */
+  restored(namespaces: Iterable<string>): void {
+    for (const namespace of namespaces) {
+      const isPersisted = this.isPersisted(namespace)
+      if (isPersisted === undefined) this.#known.set(namespace, true)
+      else if (!isPersisted) this.excluded.emit()
+    }
+    this.#tell(this.#deps.links.peers())
+  }
+
+  #set(namespace: string, persist: boolean): void {
+    const wasPersisted = this.isPersisted(namespace) === true
+    this.#known.set(namespace, persist)
+    if (wasPersisted && !persist) this.excluded.emit()
+    else if (!wasPersisted && persist && this.#hasRecords(namespace)) this.included.emit()
+  }
+
+  #hasRecords(namespace: string): boolean {
+    return this.#deps.store.usageOf(namespace).records > 0
+  }
+
+  #tell(peers: readonly PeerId[]): void {
+    const { versions, outbox } = this.#deps
+    const held = [...this.#known]
+      .filter(([namespace]) => this.#hasRecords(namespace))
+      // A new version with `persist: false` takes the older ones off later disks too.
+      .map(([namespace, persist]) => ({
+        namespace,
+        persist: persist && versions.isPersisted(versions.newestOf(namespace)) !== false
+      }))
+    for (let from = 0; from < held.length; from += DECLARED_MAX)
+      for (const peer of peers)
+        outbox.post(peer, 0, { type: 'persisted', caches: held.slice(from, from + DECLARED_MAX) })
+  }
+}
