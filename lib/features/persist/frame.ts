@@ -6,21 +6,9 @@
  * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
  */
-import { ByteReader, ByteWriter } from '../../base/bytes.ts'
-import {
-  bytes,
-  count,
-  type Fields,
-  flag,
-  listOf,
-  name,
-  object,
-  optional,
-  peerText,
-  readWhole,
-  real
-} from '../../rpc/fields.ts'
-import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
+import { ByteWriter } from '../../base/bytes.ts'
+import { bytes, count, type Fields, flag, listOf, name, object, optional, peerText, real } from '../../rpc/fields.ts'
+import { readStored, writeStored } from '../../rpc/frame.ts'
 import { entry, logState, tombstone } from '../../rpc/partition-messages.ts'
 
 const LIST_MAX = 65_536
@@ -63,15 +51,10 @@ export type DiskPart = DiskFrame['parts'][number]
 
 /** `memory` is used if the frame fits into it. */
 export function writeDiskFrame(frame: DiskFrame, memory: Uint8Array): Uint8Array {
-  const to = new ByteWriter(memory)
-  to.u8(WIRE_VERSION)
-  FIELDS.write(to, frame)
-  return to.finish()
+  return writeStored(FIELDS, frame, new ByteWriter(memory))
 }
 
 /** Throws `Malformed`. */
 export function readDiskFrame(bytes: Uint8Array): DiskFrame {
-  const from = new ByteReader(bytes)
-  readVersion(from, WIRE_VERSION_MIN)
-  return readWhole(FIELDS, from)
+  return readStored(FIELDS, bytes)
 }

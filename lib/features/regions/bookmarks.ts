@@ -4,9 +4,8 @@
  *
  *     wire version u8 · region · since when it serves · cursors that have changed · new untold clears
  */
-import { ByteReader, ByteWriter } from '../../base/bytes.ts'
-import { object, readWhole } from '../../rpc/fields.ts'
-import { readVersion, WIRE_VERSION, WIRE_VERSION_MIN } from '../../rpc/frame.ts'
+import { object } from '../../rpc/fields.ts'
+import { readStored, writeStored } from '../../rpc/frame.ts'
 import { CHANGES_MAX, REGION_LAYOUTS } from '../../rpc/region-messages.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
@@ -102,15 +101,10 @@ function atStart(cursor: Cursor): Cursor {
 }
 
 export function writeBookmark(progress: Progress): Uint8Array {
-  const to = new ByteWriter()
-  to.u8(WIRE_VERSION)
-  BOOKMARK.write(to, progress)
-  return to.finish()
+  return writeStored(BOOKMARK, progress)
 }
 
 /** Throws `Malformed`. */
 export function readBookmark(bytes: Uint8Array): Progress {
-  const from = new ByteReader(bytes)
-  readVersion(from, WIRE_VERSION_MIN)
-  return readWhole(BOOKMARK, from)
+  return readStored(BOOKMARK, bytes)
 }
