@@ -35,6 +35,7 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...DOOR_CACHE, ...cacheOptions })
   return openDoor(
+    mesh,
     { path, port, host },
     (socket, backlog) => new Connection(socket, new MemcachedConversation(cache), backlog)
   )

@@ -48,7 +48,7 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
     scripts,
     channels: new Channels(mesh.topic<ChannelMessage>(name))
   }
-  const door = await openDoor(address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
+  const door = await openDoor(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
     await door.close()
     await scripts.close()

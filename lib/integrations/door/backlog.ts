@@ -6,6 +6,8 @@
  *   too many messages ─▶ it does so at once, because other processes go on publishing
  *   too many requests ─▶ it cuts off the client that holds the most, because half a request cannot be run
  */
+import type { Trouble } from './warnings.ts'
+
 /** For replies, and as many for the messages of subscribers. */
 const BYTES_MAX = 128 * 1024 ** 2
 /** For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap ends the process. */
@@ -19,7 +21,7 @@ export interface Reader {
   /** 0 if its socket has taken everything, or has ended. */
   readonly unreadBytes: number
   readonly isSubscriber: boolean
-  cutOff(): void
+  cutOff(trouble: Trouble): void
 }
 
 export class Backlog {
@@ -46,7 +48,7 @@ export class Backlog {
     else this.#held.set(client, bytes)
     if (this.#heldBytes <= HELD_BYTES_MAX) return
     const [largest] = [...this.#held].reduce((a, b) => (b[1] > a[1] ? b : a))
-    largest.cutOff()
+    largest.cutOff('requests')
     this.holds(largest, 0)
   }
 
@@ -62,7 +64,7 @@ export class Backlog {
     for (const reader of this.#behind) if (reader.unreadBytes === 0) this.#behind.delete(reader)
     const readers = [...this.#behind]
     const subscribers = readers.filter(({ isSubscriber }) => isSubscriber)
-    for (const subscriber of beyond(BYTES_MAX, subscribers)) subscriber.cutOff()
+    for (const subscriber of beyond(BYTES_MAX, subscribers)) subscriber.cutOff('messages')
     this.#limitReplies(readers.filter(({ isSubscriber }) => !isSubscriber))
     clearTimeout(this.#timer)
     const waitMs = this.isFull ? CHECK_EVERY_MS_IF_FULL : CHECK_EVERY_MS
@@ -74,7 +76,7 @@ export class Backlog {
       this.#fullSinceMs ??= performance.now()
       if (performance.now() - this.#fullSinceMs < FULL_MS_MAX) return
       // With less room, the next large reply would stop the door again.
-      for (const reader of beyond(BYTES_MAX / 2, readers)) reader.cutOff()
+      for (const reader of beyond(BYTES_MAX / 2, readers)) reader.cutOff('replies')
     }
     if (this.isFull) this.#resumeNext()
     this.#fullSinceMs = undefined

@@ -9,6 +9,7 @@ import type { Socket } from 'node:net'
 import type { Backlog, Reader } from './backlog.ts'
 import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
+import { CutOff, type Trouble } from './warnings.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
@@ -76,7 +77,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       if (!this.#readsAhead) socket.pause()
     })
     socket.setTimeout(STUCK_MS_MAX).on('timeout', () => {
-      if (socket.writableLength > 0 && this.#isServing && this.#aheadBytes >= AHEAD_BYTES_MAX) socket.destroy()
+      if (socket.writableLength > 0 && this.#isServing && this.#aheadBytes >= AHEAD_BYTES_MAX) this.cutOff('replies')
     })
     socket.on('drain', () => {
       this.#flush()
@@ -112,7 +113,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   /** The door has ended the connection. If the client has, the commands that were read still run. */
   get #isCutOff(): boolean {
-    return this.#socket.destroyed && this.#socket.errored === null
+    const { destroyed, errored } = this.#socket
+    return destroyed && (errored === null || errored instanceof CutOff)
   }
 
   get #readsAhead(): boolean {
@@ -153,7 +155,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   push(message: Reply): void {
     this.isSubscriber = true
     const bytes = this.#socket.writableLength + this.#pipeline.replyBytes
-    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff()
+    if (bytes > UNHEARD_BYTES_MAX || this.#pipeline.length > UNHEARD_MAX) this.cutOff('messages')
     this.#pipeline.push(message)
   }
 
@@ -168,8 +170,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return !this.#backlog.isFull
   }
 
-  cutOff(): void {
-    this.#socket.destroy()
+  cutOff(trouble: Trouble): void {
+    if (!this.#socket.destroyed) this.#socket.destroy(new CutOff(trouble))
   }
 
   send(reply: Reply): void {

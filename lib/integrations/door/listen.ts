@@ -6,9 +6,10 @@ import { once } from 'node:events'
 import { lstat, unlink } from 'node:fs/promises'
 import { type AddressInfo, connect, createServer, type ListenOptions, type Server, type Socket } from 'node:net'
 import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
-import { MeshError } from '../../index.ts'
+import { type Mesh, MeshError } from '../../index.ts'
 import { Backlog } from './backlog.ts'
 import { Strangers } from './strangers.ts'
+import { warnOfTroubles } from './warnings.ts'
 
 export interface DoorAddress {
   /** A socket file. Only processes of this user can open it. */
@@ -76,6 +77,7 @@ export interface Client {
 
 /** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
 export async function openDoor(
+  mesh: Pick<Mesh, 'warn'>,
   address: DoorAddress,
   onSocket: (socket: Socket, backlog: Backlog, admit: () => void) => Client
 ): Promise<Door> {
@@ -105,6 +107,7 @@ export async function openDoor(
     if (!server.listening) client.end()
   })
   await listen(server, address)
+  warnOfTroubles(mesh, server, addressOf(server))
   const close = async (): Promise<void> => {
     const closed = new Promise(resolve => server.close(resolve))
     for (const client of clients) client.end()

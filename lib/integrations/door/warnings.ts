@@ -1,0 +1,44 @@
+/** Tells the operator why a door has cut a client off. The client itself sees only that its connection has ended. */
+import type { Server, Socket } from 'node:net'
+import type { Mesh } from '../../index.ts'
+
+const QUIET_MS = 60_000
+
+const MESSAGES = {
+  messages: 'has disconnected a subscriber with too many unread messages. Let it read faster, or publish less.',
+  replies: 'has disconnected a client with too many unread replies. Use shorter pipelines, or smaller values.',
+  requests:
+    'has disconnected a client with too many waiting arguments or subscriptions. Use shorter batches, or fewer channels.',
+  clients: 'has refused a client, because it has too many connections. Use smaller pools, or more doors.',
+  accept: 'cannot accept a client. Check the free memory, and the limit of open files.'
+} as const
+
+export type Trouble = keyof typeof MESSAGES
+
+/** The door ends a socket with this error. */
+export class CutOff extends Error {
+  readonly trouble: Trouble
+
+  constructor(trouble: Trouble) {
+    super(`The door ${MESSAGES[trouble]}`)
+    this.trouble = trouble
+  }
+}
+
+/** Clients connect again at once, so each trouble is logged once a minute. */
+export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
+  const quietUntilMs = new Map<Trouble, number>()
+  const warn = (trouble: Trouble, detail: string | undefined): void => {
+    if (performance.now() < (quietUntilMs.get(trouble) ?? 0)) return
+    quietUntilMs.set(trouble, performance.now() + QUIET_MS)
+    mesh.warn('CACHEMESH_DOOR', `The door at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`)
+  }
+  const watch = (socket: Socket): void => {
+    // A closed socket has no address.
+    const { remoteAddress } = socket
+    socket.on('error', error => error instanceof CutOff && warn(error.trouble, remoteAddress))
+  }
+  server.on('connection', watch).on('secureConnection', watch)
+  server.on('drop', client => warn('clients', client?.remoteAddress))
+  server.on('error', error => warn('accept', error.message))
+}
