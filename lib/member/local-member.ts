@@ -198,6 +198,8 @@ export class LocalMember implements Mesh {
 
   /** Half of the deadline is for copies (PROTOCOL P5). */
   #defaultDeadlineMs(): number {
+    // Such work waits for the origin, whose speed is unknown.
+    if (this.modules.lives.some(life => life.isBusy?.())) return LEAVE_MS_MAX
     const copyMs = Math.ceil((this.storedBytes / this.#settings.transferBytesPerSecond) * 1_000)
     return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)
   }

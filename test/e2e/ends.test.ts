@@ -53,6 +53,7 @@ describe('a mesh alone in its process', () => {
     ['get', 'ERR_MESH_LOAD_TIMEOUT'],
     ['ready', 'ERR_MESH_TIMEOUT'],
     ['transaction', '10'],
+    ['behind', 'ada'],
     ['leave', 'left']
   ])('keeps the process alive until its last call has ended: %s', async (call, outcome) => {
     expect(await runLastCall(call)).toBe(outcome)

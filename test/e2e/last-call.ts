@@ -26,6 +26,8 @@ const calls: Record<string, () => Promise<unknown>> = {
     await mesh.leave()
     return mesh.state
   },
+  behind: () =>
+    new Promise(resolve => mesh.cache('seen', { ttl: '1h', writeBehind: true, store: resolve }).set('ada', 1)),
   stuck: async () => {
     const rows = mesh.cache('rows', { ttl: '1h', load: never, exists: { keys: 10 } })
     const keys = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }

@@ -20,7 +20,7 @@ import { type PendingWrite, WriteBehind, type WriteBehindDeps } from './write-be
 const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
-  const { random, topology } = modules
+  const { random, topology, links } = modules
   const moved = new MovedWrites(modules)
   const later = laterWrites(modules)
   const onStored = (write: PendingWrite) =>
@@ -31,6 +31,8 @@ export function originWrites(modules: Modules): Feature {
   const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
+  moved.abandoned.on(write => void onAbandoned(write))
+  links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
     calls: { writeWithStore: (definition, write, timeoutMs) => writes.run(definition, write, timeoutMs) },
     changes: new OriginChanges({ ...modules, behind, tokens, moved }),
@@ -45,7 +47,8 @@ export function originWrites(modules: Modules): Feature {
         tokens.tableChanged()
       },
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
-      needsPrimary: () => !tokens.isEmpty && topology.members().every(({ nextWeight }) => nextWeight === 0),
+      needsPrimary: () =>
+        topology.members().every(({ nextWeight }) => nextWeight === 0) && (!tokens.isEmpty || moved.hasTokens),
       resigned: async () => {
         writes.isClosing = true
       },

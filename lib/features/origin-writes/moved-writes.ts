@@ -12,6 +12,7 @@
  * stall and a crash need no rule of their own.
  */
 import { recordName } from '../../base/bytes.ts'
+import { Signal } from '../../base/signal.ts'
 import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
@@ -37,13 +38,15 @@ export interface OpenWrite {
 
 /** A key with writes of one kind at other members. */
 interface HeardKey {
-  readonly byHolder: Map<PeerId, { readonly stamp: number; silentTicks: number }>
+  readonly byHolder: Map<PeerId, { readonly notice: Notice; silentTicks: number }>
   readonly waiters: Set<() => void>
 }
 
 export type MovedWritesDeps = Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'>
 
 export class MovedWrites {
+  /** The holder of this token has gone silent. The origin may have got its value. */
+  readonly abandoned = new Signal<OpenWrite>()
   readonly #deps: MovedWritesDeps
   /** The writes of this member. A member that was primary meanwhile hears of them too, because its own may wait. */
   readonly #told = new Map<string, { readonly notice: Notice; readonly peers: ReadonlySet<PeerId> }>()
@@ -52,9 +55,13 @@ export class MovedWrites {
 
   constructor(deps: MovedWritesDeps) {
     this.#deps = deps
-    deps.links.listen(['storePending'], (holder, { namespace, key, kind, stamp }) =>
-      this.#hear(holder, kind + rowName(namespace, key), stamp)
-    )
+    deps.links.listen(['storePending'], (holder, notice) => this.#hear(holder, notice))
+  }
+
+  /** Other members have issued tokens whose writers will come to this one. */
+  get hasTokens(): boolean {
+    for (const name of this.#heard.keys()) if (!name.startsWith('queued')) return true
+    return false
   }
 
   /** This version of the key may still reach the origin, or none if it is 0. False if no other member must know. */
@@ -77,13 +84,23 @@ export class MovedWrites {
 
   /** The versions of the key that other members hold, in whatever version of the cache. */
   stampsOf(namespace: string, key: string, kind: Notice['kind'] = 'queued'): number[] {
-    const heard = this.#heard.size === 0 ? undefined : this.#heard.get(kind + rowName(namespace, key))
-    return heard === undefined ? [] : [...heard.byHolder.values()].map(({ stamp }) => stamp)
+    const heard = this.#heardOf(namespace, key, kind)
+    return heard === undefined ? [] : [...heard.byHolder.values()].map(({ notice }) => notice.stamp)
+  }
+
+  #heardOf(namespace: string, key: string, kind: Notice['kind'] = 'queued'): HeardKey | undefined {
+    return this.#heard.size === 0 ? undefined : this.#heard.get(kind + rowName(namespace, key))
+  }
+
+  /** Tells the holders of queued writes that a call waits for them, or the queued write with this version. */
+  urge(namespace: string, key: string, laterStamp = 0): void {
+    for (const [holder, { notice }] of this.#heardOf(namespace, key)?.byHolder ?? [])
+      this.#deps.outbox.post(holder, 0, { type: 'storeAwaited', namespace: notice.namespace, key, laterStamp })
   }
 
   /** Calls `onChange` once, when the queued versions change or keys have moved. Undefined if there are none. */
   whenChanged(namespace: string, key: string, onChange: () => void): Cancel | undefined {
-    const waiters = this.#heard.size === 0 ? undefined : this.#heard.get(`queued${rowName(namespace, key)}`)?.waiters
+    const waiters = this.#heardOf(namespace, key)?.waiters
     waiters?.add(onChange)
     return waiters && (() => waiters.delete(onChange))
   }
@@ -97,11 +114,13 @@ export class MovedWrites {
     this.#cancelTick = () => {}
   }
 
-  #hear(holder: PeerId, name: string, stamp: number): void {
+  #hear(holder: PeerId, notice: Notice): void {
+    const { namespace, key, kind, stamp } = notice
+    const name = kind + rowName(namespace, key)
     const heard: HeardKey = this.#heard.get(name) ?? { byHolder: new Map(), waiters: new Set() }
-    const before = heard.byHolder.get(holder)?.stamp
+    const before = heard.byHolder.get(holder)?.notice.stamp
     if (stamp === 0) heard.byHolder.delete(holder)
-    else heard.byHolder.set(holder, { stamp, silentTicks: 0 })
+    else heard.byHolder.set(holder, { notice, silentTicks: 0 })
     if (heard.byHolder.size === 0) this.#heard.delete(name)
     else if (this.#heard.size < KEYS_MAX) this.#heard.set(name, heard)
     if (stamp !== before) release(heard.waiters)
@@ -116,9 +135,16 @@ export class MovedWrites {
     this.#cancelTick = undefined
     for (const { notice, peers } of this.#told.values())
       for (const peer of peers) this.#deps.outbox.post(peer, 0, notice)
-    for (const [name, { byHolder }] of this.#heard)
-      for (const [holder, write] of byHolder) if (++write.silentTicks > SILENT_TICKS_MAX) this.#hear(holder, name, 0)
+    for (const { byHolder } of this.#heard.values())
+      for (const [holder, write] of byHolder)
+        if (++write.silentTicks > SILENT_TICKS_MAX) this.#forget(holder, write.notice)
     this.#tickLater()
+  }
+
+  #forget(holder: PeerId, notice: Notice): void {
+    const partition = this.#deps.topology.partitionOf(notice.namespace, notice.key)
+    if (notice.kind !== 'queued') this.abandoned.emit({ ...notice, partition })
+    this.#hear(holder, { ...notice, stamp: 0 })
   }
 }
 

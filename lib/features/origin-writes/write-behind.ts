@@ -19,11 +19,13 @@
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
+import { callerBegan, callersEnded } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { errorText } from '../../base/thrown.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { traced } from '../../ports/tracing.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
 import { versionText } from '../../store/version.ts'
 import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
@@ -31,13 +33,15 @@ import { type MovedWrites, type OpenWrite, release } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
+/** The origin may be back, and a call that waits for the write would fail all the same. */
+const RETRY_AWAITED_MS_MAX = 2_000
 /** A member that leaves has no time to wait until the origin recovers. */
 const RETRY_LEAVING_MS_MAX = 500
 const NO_CALL: StoreCall = { failed: Promise.resolve(undefined), abort: () => {} }
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
-  readonly moved: Pick<MovedWrites, 'tell' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
+  readonly moved: Pick<MovedWrites, 'tell' | 'urge' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
   /** Called when the last queued write of a key is stored. Undefined if nobody must be told. */
   readonly onStored: (write: PendingWrite) => Promise<void> | undefined
   /** Other members may have changed the key in place of this one, and this one has not heard them yet. */
@@ -59,10 +63,14 @@ class QueuedWrite {
   /** When the latest value was queued. */
   queuedAtMs: number
   failures = 0
+  failedAtMs = 0
   /** The versions of the last call of `store`, and of the last successful one. */
   triedStamp = 0
   storedStamp = 0
-  #hasSkippedPause = false
+  /** Another member has queued this version of the row, and waits for this write. */
+  laterStamp = 0
+  /** A read or a write has asked for it since the last call of `store` began. */
+  isHurried = false
   disarm: Cancel = () => {}
   call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
@@ -74,12 +82,13 @@ class QueuedWrite {
     this.queuedAtMs = queuedAtMs
   }
 
-  /** The origin may accept a newer value, so it may skip the pause. Only one may, because the origin may be down. */
-  trySkipPause(): boolean {
-    const isPaused = this.state === 'waiting' && this.failures > 0
-    if (!isPaused || this.#hasSkippedPause || this.write.stamp === this.triedStamp) return false
-    this.#hasSkippedPause = true
-    return true
+  get isAwaited(): boolean {
+    return this.isHurried || this.readers.size > 0
+  }
+
+  /** The origin may refuse this value for ever. The later one replaces it, as it would in one queue. */
+  get isOutdated(): boolean {
+    return this.failures > 0 && this.write.stamp < this.laterStamp
   }
 }
 
@@ -88,7 +97,7 @@ interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
   /** In the order in which they are stored. */
   readonly due: Set<QueuedWrite>
-  /** The due writes that loads wait for. They get every second call, so that the others go on too. */
+  /** The due writes that calls wait for. They get every second call, so that the others go on too. */
   readonly awaited: Set<QueuedWrite>
   bytes: number
   storing: number
@@ -143,6 +152,8 @@ export class WriteBehind {
       const queued = new QueuedWrite(queue, copy, this.#deps.clock.monotonic())
       queue.byKey.set(write.key, queued)
       this.#size++
+      // A script must not end before its writes are stored.
+      callerBegan()
       this.#schedule(queued, this.#isLeaving ? 0 : terms.delayMs)
     } else {
       queue.bytes -= known.write.bytes?.length ?? 0
@@ -163,11 +174,21 @@ export class WriteBehind {
     return this.pendingStamps(namespace, key).length > 0
   }
 
-  /** Ends the delay of the pending write of a key. False if there is none. */
+  /** A call waits for the pending writes of a key. False if there is none. */
   hurry(namespace: string, key: string): boolean {
     const queued = this.#find(namespace, key)
-    if (queued !== undefined) this.#storeSoon(queued)
+    if (queued !== undefined) this.#hurry(queued)
+    this.#deps.moved.urge(namespace, key)
     return this.isPending(namespace, key)
+  }
+
+  /** The key has moved, and its new primary waits for the write. */
+  awaitedElsewhere({ namespace, key, laterStamp }: MessageOf<'storeAwaited'>): void {
+    const queued = this.#find(namespace, key)
+    if (queued === undefined) return
+    if (laterStamp === 0) return this.#hurry(queued)
+    queued.laterStamp = Math.max(queued.laterStamp, laterStamp)
+    if (queued.state === 'waiting' && queued.isOutdated) this.#remove(queued)
   }
 
   /**
@@ -175,12 +196,11 @@ export class WriteBehind {
    * delay. The returned function cancels the callback. It is undefined if no write is pending.
    */
   whenStored(namespace: string, key: string, onStored: () => void): (() => void) | undefined {
+    if (!this.hurry(namespace, key)) return undefined
     const queued = this.#find(namespace, key)
     const onEnd = (): void => onStored()
     if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
-    if (queued.state === 'due' || queued.trySkipPause()) this.#makeDue(queued)
-    else this.#storeSoon(queued)
     return () => queued.readers.delete(onEnd)
   }
 
@@ -188,7 +208,8 @@ export class WriteBehind {
   tableChanged(): void {
     for (const queued of this.#all()) {
       if (!this.#tellIfMoved(queued)) continue
-      this.#storeSoon(queued)
+      // A pause after a failure stays, to spare an origin that is down.
+      if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queued)
       release(queued.readers)
     }
     this.#deps.moved.wakeAll()
@@ -215,6 +236,7 @@ export class WriteBehind {
     }
     for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
+    callersEnded(this.#size)
     this.#size = 0
   }
 
@@ -239,21 +261,26 @@ export class WriteBehind {
   }
 
   #schedule(queued: QueuedWrite, ms: number): void {
+    queued.disarm()
     queued.state = 'waiting'
     // The timer would keep the async context of the writer, with its whole request, until the value is stored.
     queued.disarm = this.#deps.detach(() => this.#deps.clock.after(ms, () => this.#makeDue(queued)))
   }
 
-  /** Ends the delay of a write. A pause after a failure stays, to spare an origin that is down. */
-  #storeSoon(queued: QueuedWrite): void {
-    if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queued)
+  /** Ends the delay of a write, or shortens its pause. */
+  #hurry(queued: QueuedWrite): void {
+    const { state, failures, failedAtMs, isAwaited } = queued
+    queued.isHurried = true
+    if (state === 'due' || (state === 'waiting' && failures === 0)) this.#makeDue(queued)
+    else if (state === 'waiting' && !isAwaited)
+      this.#schedule(queued, Math.max(0, failedAtMs + this.#pauseMs(queued) - this.#deps.clock.monotonic()))
   }
 
   #makeDue(queued: QueuedWrite): void {
     queued.disarm()
     queued.state = 'due'
     queued.queue.due.add(queued)
-    if (queued.readers.size > 0) queued.queue.awaited.add(queued)
+    if (queued.isAwaited) queued.queue.awaited.add(queued)
     this.#storeNext(queued.queue)
   }
 
@@ -283,6 +310,7 @@ export class WriteBehind {
     this.#tellIfMoved(queued)
     const leftMs = this.#blockedUntilMs - clock.monotonic()
     if (!moved.stampsOf(namespace, key).some(other => other < stamp) || leftMs <= 0) return false
+    moved.urge(namespace, key, stamp)
     const tryAgain = (): void => this.#makeDue(queued)
     const cancelWait = moved.whenChanged(namespace, key, tryAgain)
     const cancelTimer = this.#isLeaving ? clock.after(Math.ceil(leftMs), tryAgain) : undefined
@@ -306,6 +334,7 @@ export class WriteBehind {
     const { queue, write } = queued
     queued.state = 'storing'
     queued.triedStamp = write.stamp
+    queued.isHurried = false
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
@@ -330,32 +359,36 @@ export class WriteBehind {
   #stored(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queued)
-    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || queued.readers.size > 0
+    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || queued.isAwaited
     this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
   }
 
   #failed(queued: QueuedWrite, error: Error, definition: CacheDefinition): void {
     const { throttledLog, clock } = this.#deps
     queued.failures++
+    queued.failedAtMs = clock.monotonic()
     throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
+    if (queued.isOutdated) return this.#remove(queued)
     const { retryForMs } = definition.writeBehind as BehindTerms
     const isUntried = queued.write.stamp !== queued.triedStamp
     if (isUntried || clock.monotonic() - queued.queuedAtMs < retryForMs)
-      return this.#schedule(queued, this.#pauseMs(queued.failures))
+      return this.#schedule(queued, this.#pauseMs(queued))
     this.#remove(queued)
     this.#lost(1, `values of cache '${definition.name}' were given up after retryFor`)
   }
 
   /** The pause doubles each time, less a random share. So writes that failed together are not repeated together. */
-  #pauseMs(failures: number): number {
-    const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : RETRY_MS_MAX
+  #pauseMs({ failures, isAwaited }: QueuedWrite): number {
+    const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : isAwaited ? RETRY_AWAITED_MS_MAX : RETRY_MS_MAX
     return Math.min(pauseMsMax, RETRY_MS_MIN * 2 ** Math.min(failures - 1, 20)) * (1 - this.#deps.random.float() / 2)
   }
 
-  #remove({ queue, write, readers }: QueuedWrite): void {
+  #remove({ queue, write, readers, disarm }: QueuedWrite): void {
+    disarm()
     queue.byKey.delete(write.key)
     queue.bytes -= write.bytes?.length ?? 0
     this.#size--
+    callersEnded(1)
     this.#deps.moved.tell(write, 0)
     release(readers)
   }

@@ -34,7 +34,13 @@ function declare(terms: WriteBehindOptions = {}): void {
   const stats = new Stats()
   const throttledLog = new ThrottledLog({ clock, log: noLog, stats })
   const context = { clock, random, catalog, stats, throttledLog, tracing: noTracing }
-  const moved = { tell: () => false, stampsOf: () => [], whenChanged: () => undefined, wakeAll: () => {} }
+  const moved = {
+    tell: () => false,
+    urge: () => {},
+    stampsOf: () => [],
+    whenChanged: () => undefined,
+    wakeAll: () => {}
+  }
   const later = { mayBeReplaced: () => false, isReplaced: () => false }
   behind = new WriteBehind({ ...context, ...later, moved, detach: fn => fn(), onStored: () => undefined })
 }

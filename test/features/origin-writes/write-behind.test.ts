@@ -545,6 +545,22 @@ describe('a member with pending writes', () => {
     expect(await t.until(products(t, 0).get('lamp'), '200ms')).toBeUndefined()
   })
 
+  it('takes more than 5 s to leave if its queue needs that', async () => {
+    const { t, origin } = await startMesh(3072, { members: 1, writeBehind: { concurrency: 1 } })
+    origin.beforeMs = () => 100
+    await t.until(products(t, 0).setMany(times(100, i => [`k${i}`, i] as const)))
+    await t.until(mesh(t, 0).leave())
+    expect(origin.rows.size).toBe(100)
+  })
+
+  it('lets no write-through wait for the whole queue', async () => {
+    const { t, origin } = await startMesh(3073, { members: 1, writeBehind: { concurrency: 1 } })
+    origin.beforeMs = () => 100
+    await t.until(products(t, 0).deleteMany(times(100, i => `k${i}`)))
+    await t.run('1s')
+    expect(await t.until(products(t, 0).compareAndSet('k99', null, 1), '1s')).toBeTruthy()
+  })
+
   it('stores other writes too while reads wait for many', async () => {
     const { t, origin } = await startMesh(3063, { members: 1 })
     origin.beforeMs = () => 200
@@ -750,17 +766,42 @@ describe('a key that moves with a pending write', () => {
 
   it.each(['the previous primary dies', 'the new one leaves'])('gets its later write if %s', async end => {
     const { t, origin, key, primary } = await startMoving(3047)
-    origin.fails = (_key, value) => value === 1
+    origin.beforeMs = (_key, value) => (value === 1 ? 60_000 : 0)
     await t.until(products(t, primary).set(key, 1))
     t.restart(3)
     await untilJoined(t)
     await t.until(products(t, 3).set(key, 2))
-    await t.run('10s')
+    await t.run('2s')
     expect(origin.valuesOf(key)).toEqual([])
     if (end === 'the previous primary dies') t.crash(primary)
-    else void mesh(t, 3).leave()
+    else void mesh(t, 3).leave({ deadline: '5s' })
     await t.run('5s')
     expect(origin.valuesOf(key)).toEqual([2])
+  })
+
+  it.each([0, 4_000])('gets its later write in place of one that the origin refuses after %i ms', async ms => {
+    const { t, origin, key, primary } = await startMoving(3070)
+    origin.fails = (_key, value) => value === 1
+    origin.beforeMs = (_key, value) => (value === 1 ? ms : 0)
+    await t.until(products(t, primary).set(key, 1))
+    t.restart(3)
+    await untilJoined(t)
+    await t.until(products(t, 3).set(key, 2))
+    await t.run('6s')
+    origin.fails = () => false
+    await t.run('30s')
+    expect([origin.valuesOf(key), stats(t, primary).storesLostTotal]).toEqual([[2], 0])
+  })
+
+  it.each(['stays', 'moves'])('is loaded soon after an outage of the origin if it %s', async way => {
+    const { t, origin, key, primary } = await startMoving(3071)
+    origin.fails = () => true
+    await t.until(products(t, primary).set(key, 1))
+    await t.until(products(t, primary).invalidate(key))
+    if (way === 'moves') t.restart(3)
+    for (let seconds = 0; seconds < 100 && origin.calls < 9; seconds++) await t.run('1s')
+    origin.fails = () => false
+    expect(await t.until(products(t, 0).get(key), '3s')).toBe(1)
   })
 
   it('keeps the newer value in an origin that compares versions', async () => {

@@ -793,3 +793,27 @@ it('a call that does not reach `store` has the time of a plain write', async () 
   run.mockRestore()
   expect(timeouts).toEqual([5_000])
 })
+
+it('the next primary drops the old value if a write outlasts the deadline of leave', async () => {
+  const { t, origin } = await startMesh(2090)
+  const key = keyOf(t, 1)
+  await t.until(products(t, 1).set(key, 'old'))
+  origin.afterMs = () => 60_000
+  watch(t, products(t, 1).set(key, 'new'))
+  await t.run(50)
+  await t.until(mesh(t, 1).leave({ deadline: '2s' }))
+  t.crash(1)
+  await t.run('5s')
+  expect(await t.until(products(t, 0).get(key))).toBe('new')
+})
+
+it('the last member waits for a write whose token has moved to it', async () => {
+  const { t, origin } = await startMesh(2091, { members: 2 })
+  origin.beforeMs = () => 2_000
+  const writing = products(t, 0).set(keyOf(t, 0), 'new')
+  await t.run(5)
+  void mesh(t, 0).leave()
+  await t.run('1s')
+  void mesh(t, 1).leave()
+  expect(await t.until(writing)).toEqual(expect.any(String))
+})
