@@ -43,6 +43,8 @@ export interface Life {
   leaving?(deadlineMs: number): void
   /** The feature has work that no other member will finish. A member that leaves keeps its partitions meanwhile. */
   needsPrimary?(): boolean
+  /** The last moment at which the member can change its keys. */
+  resigning?(): void
   /** The member confirms no more writes, and gives its records away after this. */
   resigned?(): Promise<void>
   /** The feature has work left. A member that leaves waits for it until its deadline. */

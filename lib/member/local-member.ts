@@ -198,8 +198,8 @@ export class LocalMember implements Mesh {
 
   /** Half of the deadline is for copies (PROTOCOL P5). */
   #defaultDeadlineMs(): number {
-    // Such work waits for the origin, whose speed is unknown.
-    if (this.modules.lives.some(life => life.isBusy?.())) return LEAVE_MS_MAX
+    // The speed of the origin is unknown.
+    if (this.stats().storesPending > 0) return LEAVE_MS_MAX
     const copyMs = Math.ceil((this.storedBytes / this.#settings.transferBytesPerSecond) * 1_000)
     return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)
   }
@@ -358,6 +358,7 @@ export class LocalMember implements Mesh {
     if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
+    for (const life of lives) life.resigning?.()
     if (this.#settings.weight > 0) membership.resign()
     for (const life of lives) await life.resigned?.()
     await this.#finishCalls(untilMs)

@@ -31,6 +31,9 @@ export function originWrites(modules: Modules): Feature {
   const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
+  /** The tokens that no next primary will take back. The files would keep the old values of their keys. */
+  const stranded = (): OpenWrite[] =>
+    topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
   moved.abandoned.on(write => void onAbandoned(write))
   links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
@@ -47,8 +50,10 @@ export function originWrites(modules: Modules): Feature {
         tokens.tableChanged()
       },
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
-      needsPrimary: () =>
-        topology.members().every(({ nextWeight }) => nextWeight === 0) && (!tokens.isEmpty || moved.hasTokens),
+      needsPrimary: () => stranded().length > 0,
+      resigning: () => {
+        for (const write of stranded()) if (topology.isPrimaryOf(write.partition)) void onAbandoned(write)
+      },
       resigned: async () => {
         writes.isClosing = true
       },

@@ -82,6 +82,11 @@ export class FencingTokens {
     return this.#size === 0
   }
 
+  /** One for each key with an open token. */
+  writes(): OpenWrite[] {
+    return [...this.#byKey.values()]
+  }
+
   /**
    * Whether the writer must ask again. A refused `set` or `delete` reserves the key. Otherwise a loop of updates would keep
    * it out for ever.

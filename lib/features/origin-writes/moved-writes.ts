@@ -58,10 +58,16 @@ export class MovedWrites {
     deps.links.listen(['storePending'], (holder, notice) => this.#hear(holder, notice))
   }
 
-  /** Other members have issued tokens whose writers will come to this one. */
-  get hasTokens(): boolean {
-    for (const name of this.#heard.keys()) if (!name.startsWith('queued')) return true
-    return false
+  /** The open tokens of other members. Their writers will come to this one. */
+  tokens(): OpenWrite[] {
+    const tokens: OpenWrite[] = []
+    for (const { byHolder } of this.#heard.values())
+      for (const { notice } of byHolder.values()) if (notice.kind !== 'queued') tokens.push(this.#writeOf(notice))
+    return tokens
+  }
+
+  #writeOf({ namespace, key, kind, stamp }: Notice): OpenWrite {
+    return { namespace, key, kind, stamp, partition: this.#deps.topology.partitionOf(namespace, key) }
   }
 
   /** This version of the key may still reach the origin, or none if it is 0. False if no other member must know. */
@@ -142,8 +148,7 @@ export class MovedWrites {
   }
 
   #forget(holder: PeerId, notice: Notice): void {
-    const partition = this.#deps.topology.partitionOf(notice.namespace, notice.key)
-    if (notice.kind !== 'queued') this.abandoned.emit({ ...notice, partition })
+    if (notice.kind !== 'queued') this.abandoned.emit(this.#writeOf(notice))
     this.#hear(holder, { ...notice, stamp: 0 })
   }
 }

@@ -1,6 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
+import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
 import { Reads } from '../../../lib/client/reads.ts'
 import { WriteClient } from '../../../lib/client/write.ts'
@@ -816,4 +817,23 @@ it('the last member waits for a write whose token has moved to it', async () => 
   await t.run('1s')
   void mesh(t, 1).leave()
   expect(await t.until(writing)).toEqual(expect.any(String))
+})
+
+it.each([
+  { minMembers: 1, storeMs: 6_000 },
+  { minMembers: 2, storeMs: 300 }
+])('the files keep no old value if all members leave during a write: %o', async ({ minMembers, storeMs }) => {
+  const origin = new Rows()
+  const start = (member: Mesh, index: number): unknown =>
+    member.cache('products', { ttl: '1h', load: origin.load(), store: origin.store(index) })
+  const t = await formed(3, { seed: 2092, start, options: { persist: 'cache', minMembers } })
+  origin.within(t)
+  await t.until(products(t, 0).set('lamp', 'old'))
+  origin.afterMs = () => storeMs
+  watch(t, products(t, 0).set('lamp', 'new'))
+  await t.run(20)
+  await t.until(Promise.all(t.meshes.map(member => member.leave())))
+  for (const index of t.meshes.keys()) t.restart(index)
+  await t.run('8s')
+  expect(await t.until(products(t, 0).get('lamp'))).toBe('new')
 })
