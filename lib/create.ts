@@ -10,7 +10,7 @@ import { nodeTracing } from './adapters/diagnostics.ts'
 import { dns } from './adapters/discovery/dns.ts'
 import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
-import { announcedHosts, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
+import { announcedHosts, besideFirstPort, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
 import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
@@ -178,8 +178,7 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   let member: ThreadedMember | undefined
   const thread = startThread<ThreadAnswers, ThreadNews>(news => member?.hear(news))
   try {
-    // This member has a port of its own. If `listen` is a range, it takes another one of it.
-    const listen = (settings.listen as string).replace(/:\d+$/, ':0')
+    const listen = besideFirstPort(settings.listen as string)
     const announce = settings.announce && announcedHosts('', settings.announce).map(({ host }) => host)
     // A member that cannot read the secret of its user makes one up. The thread must have the same.
     const secrets = await secretsOf(settings, logOf(settings))

@@ -35,6 +35,14 @@ export function parseListen(text: string): ListenAddress {
   return { host, portFrom, portTo }
 }
 
+/** The rest of a range, or any free port in place of a single one. Discovery mostly names only the first port. */
+export function besideFirstPort(listen: string): string {
+  const { host, portFrom, portTo } = parseListen(listen)
+  return portFrom === portTo || portFrom === 0
+    ? formatAddress(host, 0)
+    : `${formatAddress(host, portFrom + 1)}-${portTo}`
+}
+
 /** Parses an address to dial. */
 export function parseAddress(address: Address): { host: string; port: number } {
   const { host, port } = splitHostPort(address)

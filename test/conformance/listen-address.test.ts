@@ -3,6 +3,7 @@ import { describe, expect, test } from 'vitest'
 import {
   announced,
   announcedHosts,
+  besideFirstPort,
   formatAddress,
   parseAddress,
   parseListen,
@@ -64,4 +65,12 @@ describe('the announced address', () => {
 test('a host without its network interface, and IPv4 without its IPv6 form', () => {
   const hosts = ['fe80::1%eth0', '::ffff:10.0.0.5', '::1', '10.0.0.5']
   expect(hosts.map(plainHost)).toEqual(['fe80::1', '10.0.0.5', '::1', '10.0.0.5'])
+})
+
+test.each([
+  ['0.0.0.0:7700', '0.0.0.0:0'],
+  ['0.0.0.0:7700-7701', '0.0.0.0:7701-7701'],
+  ['[::]:7700-7709', '[::]:7701-7709']
+])('an application leaves the first port of %s to its thread', (listen, rest) => {
+  expect(besideFirstPort(listen)).toBe(rest)
 })
