@@ -44,6 +44,8 @@ export interface Cached<A extends KeyPart[], R> {
   readonly cache: LoadingCache<R, A>
 }
 
+const COUNTERS_MAX = 4_096
+
 export class CacheRegistry {
   readonly #deps: SharedDeps
   readonly #byName = new Map<string, CacheHandle>()
@@ -144,6 +146,7 @@ export class CacheRegistry {
     this.#deps.shortTtls.check(options.ttl, 'ttl', 'counter', name)
     const known = this.#counters.get(name)
     if (known !== undefined) checkRedefinition(known.definition, definition, 'counter')
+    else if (this.#counters.size === COUNTERS_MAX) throw tooManyCounters(name)
     const counter = known ?? new CounterHandle(definition, this.#deps)
     this.#counters.set(name, counter)
     return counter
@@ -174,6 +177,14 @@ function problemOfCached(name: string, fn: unknown, options: unknown): string | 
   if ('load' in options)
     return `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`
   return undefined
+}
+
+function tooManyCounters(name: string): MeshError {
+  return new MeshError(
+    'ERR_MESH_OPTION',
+    `A process may declare ${COUNTERS_MAX} counters, and '${name}' is one more. Put users and times into keys, and not into names: counter.add([user, day]).`,
+    { cache: name }
+  )
 }
 
 function withoutArguments(name: string): MeshError {

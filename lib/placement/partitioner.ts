@@ -14,6 +14,8 @@ export const NUMBERED = '["filter","exists",""]'
  * is computed each time, and the other versions do not know of it.
  */
 export const NAMESPACES_MAX = 16_384
+/** The end of a namespace that has no versions. */
+export const NO_VERSION = ',""]'
 
 /** The versions of a cache share this. */
 interface PlacedCache {
@@ -72,7 +74,9 @@ export class Partitioner {
     const isNumbered = namespace === NUMBERED
     const salt = cacheSaltOf(namespace, this.salt)
     const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
-    if (this.#byNamespace.size >= NAMESPACES_MAX) return cache
+    // A counter has no version, so it is kept only for speed. Nobody tells when it is out of use.
+    const countMax = namespace.endsWith(NO_VERSION) ? NAMESPACES_MAX / 4 : NAMESPACES_MAX
+    if (this.#byNamespace.size >= countMax) return cache
     cache.namespaces.push(namespace)
     this.#byNamespace.set(namespace, cache)
     this.#byName.set(name, cache)

@@ -13,6 +13,7 @@ import type { Key } from '../codec/keys.ts'
 import { encodeTags, NO_TAGS } from '../codec/tags.ts'
 import type { ValueCodec } from '../codec/values.ts'
 import type { CacheCounters } from '../observe/cache-counters.ts'
+import { NO_VERSION } from '../placement/partitioner.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { LoadReason } from '../rpc/messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
@@ -206,10 +207,9 @@ export function counterNamespaceOf(name: string): string {
 
 /** A cache has a version, and a counter has none. */
 const COUNTER_START = '["counter",'
-const COUNTER_END = ',""]'
 
 export function isCounter(namespace: string): boolean {
-  return namespace.startsWith(COUNTER_START) && namespace.endsWith(COUNTER_END)
+  return namespace.startsWith(COUNTER_START) && namespace.endsWith(NO_VERSION)
 }
 
 /** The tags of a value: the given ones, or those that the cache derives from the value. */

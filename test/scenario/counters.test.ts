@@ -1,6 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Counter } from '../../lib/api/counter.ts'
 import { FollowerStream } from '../../lib/partition/follower-stream.ts'
+import { NAMESPACES_MAX, Partitioner } from '../../lib/placement/partitioner.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { loseLinksTo } from './copied.ts'
 import { errorOf, formed, mesh, times, watch } from './story.ts'
@@ -206,4 +207,21 @@ it('a counter refuses the options that only a cache has', async () => {
     () => counter.getEntry('k', { from: 'near' } as never)
   ]
   for (const call of calls) expect(await errorOf(t, call())).toMatchObject({ code: 'ERR_MESH_OPTION' })
+})
+
+describe('many names', () => {
+  it('are refused beyond 4,096 in one process, and the known ones go on', async () => {
+    const t = await formed(1, { seed: 2190, start: () => {} })
+    const declare = (user: number) => mesh(t, 0).counter(`quota:${user}`, { ttl: '1m' })
+    times(4_096, declare)
+    expect(() => declare(4_096)).toThrow(/into keys/)
+    expect(await t.until(declare(0).add('today'))).toMatchObject({ value: 1 })
+  })
+
+  it('of earlier processes leave room for the versions of a cache', () => {
+    const partitioner = new Partitioner('shop')
+    times(NAMESPACES_MAX, user => partitioner.learn(`["counter","quota:${user}",""]`))
+    partitioner.learn('["products","1"]')
+    expect(partitioner.versionsOf('["products","2"]')).toContain('["products","1"]')
+  })
 })
