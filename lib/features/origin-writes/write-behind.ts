@@ -69,8 +69,8 @@ class QueuedWrite {
   storedStamp = 0
   /** Another member has queued this version of the row, and waits for this write. */
   laterStamp = 0
-  /** A read or a write has asked for it since the last call of `store` began. */
-  isHurried = false
+  /** A call may wait for it until then, also in another member. */
+  awaitedUntilMs = Number.NEGATIVE_INFINITY
   disarm: Cancel = () => {}
   call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
@@ -80,10 +80,6 @@ class QueuedWrite {
     this.queue = queue
     this.write = write
     this.queuedAtMs = queuedAtMs
-  }
-
-  get isAwaited(): boolean {
-    return this.isHurried || this.readers.size > 0
   }
 
   /** The origin may refuse this value for ever. The later one replaces it, as it would in one queue. */
@@ -269,18 +265,24 @@ export class WriteBehind {
 
   /** Ends the delay of a write, or shortens its pause. */
   #hurry(queued: QueuedWrite): void {
-    const { state, failures, failedAtMs, isAwaited } = queued
-    queued.isHurried = true
+    const { clock, catalog } = this.#deps
+    const { state, failures, failedAtMs, write } = queued
+    const wasAwaited = this.#isAwaited(queued)
+    queued.awaitedUntilMs = clock.monotonic() + (catalog.definition(write.namespace) as CacheDefinition).loadTimeoutMs
     if (state === 'due' || (state === 'waiting' && failures === 0)) this.#makeDue(queued)
-    else if (state === 'waiting' && !isAwaited)
-      this.#schedule(queued, Math.max(0, failedAtMs + this.#pauseMs(queued) - this.#deps.clock.monotonic()))
+    else if (state === 'waiting' && !wasAwaited)
+      this.#schedule(queued, Math.max(0, failedAtMs + this.#pauseMs(queued) - clock.monotonic()))
+  }
+
+  #isAwaited({ awaitedUntilMs }: QueuedWrite): boolean {
+    return this.#deps.clock.monotonic() < awaitedUntilMs
   }
 
   #makeDue(queued: QueuedWrite): void {
     queued.disarm()
     queued.state = 'due'
     queued.queue.due.add(queued)
-    if (queued.isAwaited) queued.queue.awaited.add(queued)
+    if (this.#isAwaited(queued)) queued.queue.awaited.add(queued)
     this.#storeNext(queued.queue)
   }
 
@@ -334,7 +336,6 @@ export class WriteBehind {
     const { queue, write } = queued
     queued.state = 'storing'
     queued.triedStamp = write.stamp
-    queued.isHurried = false
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
@@ -359,7 +360,7 @@ export class WriteBehind {
   #stored(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queued)
-    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || queued.isAwaited
+    const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || this.#isAwaited(queued)
     this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
   }
 
@@ -378,9 +379,11 @@ export class WriteBehind {
   }
 
   /** The pause doubles each time, less a random share. So writes that failed together are not repeated together. */
-  #pauseMs({ failures, isAwaited }: QueuedWrite): number {
-    const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : isAwaited ? RETRY_AWAITED_MS_MAX : RETRY_MS_MAX
-    return Math.min(pauseMsMax, RETRY_MS_MIN * 2 ** Math.min(failures - 1, 20)) * (1 - this.#deps.random.float() / 2)
+  #pauseMs(queued: QueuedWrite): number {
+    const servingMsMax = this.#isAwaited(queued) ? RETRY_AWAITED_MS_MAX : RETRY_MS_MAX
+    const pauseMsMax = this.#isLeaving ? RETRY_LEAVING_MS_MAX : servingMsMax
+    const doubledMs = RETRY_MS_MIN * 2 ** Math.min(queued.failures - 1, 20)
+    return Math.min(pauseMsMax, doubledMs) * (1 - this.#deps.random.float() / 2)
   }
 
   #remove({ queue, write, readers, disarm }: QueuedWrite): void {

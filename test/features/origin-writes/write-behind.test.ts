@@ -800,8 +800,10 @@ describe('a key that moves with a pending write', () => {
     await t.until(products(t, primary).invalidate(key))
     if (way === 'moves') t.restart(3)
     for (let seconds = 0; seconds < 100 && origin.calls < 9; seconds++) await t.run('1s')
+    const reading = products(t, 0).get(key)
+    await t.run('3s')
     origin.fails = () => false
-    expect(await t.until(products(t, 0).get(key), '3s')).toBe(1)
+    expect(await t.until(reading, '3s')).toBe(1)
   })
 
   it('keeps the newer value in an origin that compares versions', async () => {
