@@ -65,14 +65,10 @@ export class PersistedCaches {
   }
 
   #tell(peers: readonly PeerId[]): void {
-    const { versions, outbox } = this.#deps
+    const { outbox } = this.#deps
     const held = [...this.#known]
       .filter(([namespace]) => this.#hasRecords(namespace))
-      // A new version with `persist: false` takes the older ones off later disks too.
-      .map(([namespace, persist]) => ({
-        namespace,
-        persist: persist && versions.isPersisted(versions.newestOf(namespace)) !== false
-      }))
+      .map(([namespace, persist]) => ({ namespace, persist }))
     for (let from = 0; from < held.length; from += DECLARED_MAX)
       for (const peer of peers)
         outbox.post(peer, 0, { type: 'persisted', caches: held.slice(from, from + DECLARED_MAX) })

@@ -15,6 +15,8 @@ import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './
 const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
+/** A loss of this version ends no record in a merge. It only makes followers drop the records that their primary lacks. */
+const VOID_STAMP = 1
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
   /** The records of this cache must not come back. That may become true while the files are read. */
@@ -102,7 +104,7 @@ export class Replay {
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
       // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
-      store.removalHooks.cleared?.(partition, position, record, false)
+      store.removalHooks.cleared?.(partition, position, { namespace, stamp: VOID_STAMP }, false)
       store.drop(namespace, record.key)
       this.hasSkipped = true
       return

@@ -1049,11 +1049,18 @@ it.each([true, false])('a cache that no process has used for two deploys keeps i
   expect(await t.until(declare().size())).toBe(persist ? NEIGHBOURS.length : 0)
 })
 
-it('deletes reach a replaced version after the processes have come back one by one', async () => {
+it.each([false, true])('deletes reach a replaced version after a start one by one, crashes: %s', async hasCrashes => {
   let version = 1
   const start = (member: Mesh) => member.cache('products', { ttl: '1h', version })
   const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' }, newIds: true })
-  const keys = Array.from({ length: 60 }, (_, i) => `k${i}`)
+  const keysIn = (cache: string) => times(30, partition => keysOfOnePartition('sim', cache, 1, partition)).flat()
+  const keys = keysIn('products')
+  // With these records, a log is not empty without the replaced version.
+  await t.until(
+    mesh(t, 0)
+      .cache('pages', { ttl: '1h' })
+      .setMany(keysIn('pages').map(key => [key, 'page']))
+  )
   await write(t, 'old', keys)
   await t.run('3s')
   killAll(t)
@@ -1063,6 +1070,12 @@ it('deletes reach a replaced version after the processes have come back one by o
     await t.run('9s')
   }
   await t.until(products(t, 0).deleteMany(keys))
+  if (hasCrashes)
+    for (const index of [1, 2]) {
+      t.crash(index)
+      await t.run('8s')
+      await startAll(t, [index])
+    }
   await t.run('3s')
   killAll(t)
   version = 1
@@ -1091,4 +1104,25 @@ it('spare files undo no change in a cache beside a replaced version', async () =
   killAll(t)
   await startAll(t)
   expect(await countOf(t, 'new', NEIGHBOURS)).toBe(NEIGHBOURS.length)
+})
+
+it('many replaced versions cost another cache no value when the processes come back one by one', async () => {
+  let version = 1
+  const pagesOf = (member: Mesh) => times(12, i => member.cache(`pages-${i}`, { ttl: '1h', backups: 2, version }))
+  const start = (member: Mesh): unknown => [member.cache('products', { ttl: '1h' }), pagesOf(member)]
+  const t = await formed(3, { seed: 9494, start, options: { persist: 'cache' }, newIds: true })
+  await write(t, 'kept', NEIGHBOURS)
+  for (const pages of pagesOf(mesh(t, 0)))
+    await t.until(pages.setMany(keysOfOnePartition('sim', pages.name, 1).map(key => [key, 'page'])))
+  await t.run('3s')
+  const ranks = t.partsOf(0).topology.replicasOf(0, 2)
+  const indices = ranks.map(id => t.meshes.findIndex(member => member.id === id))
+  killAll(t)
+  version = 2
+  for (const index of indices) await startAll(t, [index])
+  t.cut(indices.slice(0, 2), indices.slice(2))
+  await t.run('10s')
+  t.heal()
+  await t.run('10s')
+  expect(await countOf(t, 'kept', NEIGHBOURS)).toBe(NEIGHBOURS.length)
 })
