@@ -337,7 +337,12 @@ describe('a start after a time without a reader', { tags: ['long'] }, () => {
     for await (const key of shared.keys())
       await shared.update(key, last => ({ ...last, savedAtMs: Date.now() - 60_000 }))
     await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
-    const connect = () => (how === 'answers' ? database : Promise.reject(new Error('connect ECONNREFUSED')))
+    const query = async (sql: string, params: never) => {
+      // Without a turn in between, the first read would end before the start does.
+      await new Promise(resolve => setImmediate(resolve))
+      return database.query<object>(sql, params)
+    }
+    const connect = () => (how === 'answers' ? { query } : Promise.reject(new Error('connect ECONNREFUSED')))
     const { lagMs } = await followPostgres(mesh, { connect, tables: { products }, maxLag: '10s' })
     expect(await products.hasMany(['lamp', 'desk'])).toEqual([false, how === 'answers'])
     expect(lagMs >= 60_000).toBe(how === 'is away')
