@@ -172,12 +172,21 @@ export class RangeTombstones {
   /** If there are too many, others are widened. */
   add(tombstone: RangeTombstone, nowMs: number): void {
     if (tombstone.atMs + this.ttlMs <= nowMs) return
-    const scope = tombstone.kind === 'prefix' ? 'prefix' : 'tag'
+    const scope = scopeOf(tombstone)
     const added = this.#store(scope, tombstone)
     while (this.#sums[scope].bytes > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
     while (this.#sums[scope].size > TOMBSTONES_MAX) added.push(...this.#widenOldest(scope, 'size'))
     this.#remember(added)
     for (const one of added) this.#onAdded(one)
+  }
+
+  /** All tombstones last this much longer. They count as added again, because peers may have refused them as ended. */
+  prolong(ms: number): void {
+    for (const tombstone of this.since()) {
+      const prolonged = { ...tombstone, atMs: tombstone.atMs + ms }
+      this.#store(scopeOf(prolonged), prolonged)
+      this.#remember([prolonged])
+    }
   }
 
   #remember(added: readonly RangeTombstone[]): void {
@@ -245,6 +254,10 @@ export class RangeTombstones {
     if (oldest.text === ALL) return []
     return this.#store(scope, { ...oldest, kind: scope === 'tag' ? 'tagged' : 'prefix', text: ALL, isFolded: true })
   }
+}
+
+function scopeOf({ kind }: RangeTombstone): Scope {
+  return kind === 'prefix' ? 'prefix' : 'tag'
 }
 
 function bytesOf({ namespace, text }: RangeTombstone): number {

@@ -409,6 +409,10 @@ export class Store {
     this.#finish()
   }
 
+  prolongRangeTombstones(ms: number): void {
+    this.#tombstones.prolong(ms)
+  }
+
   /** The tombstones that were added after the first `laid`, and the number to ask with next time. */
   rangeTombstonesSince(laid = Number.NEGATIVE_INFINITY): {
     readonly tombstones: readonly RangeTombstone[]

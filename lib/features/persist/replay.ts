@@ -129,6 +129,8 @@ export class Replay {
       store.expire(atMs)
       await pause(clock, 0)
     }
+    // Members that have left earlier may not have heard of them (PROTOCOL T5).
+    store.prolongRangeTombstones(meshClock.now() - atMs)
     for (const [partition, log] of this.#logs) partitions.restored(partition, log)
     this.#logs.clear()
   }

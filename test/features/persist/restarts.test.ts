@@ -1126,3 +1126,19 @@ it('many replaced versions cost another cache no value when the processes come b
   await t.run('10s')
   expect(await countOf(t, 'kept', NEIGHBOURS)).toBe(NEIGHBOURS.length)
 })
+
+it('a clear by the last member lasts through a stop that is longer than tombstoneTtl', async () => {
+  const t = await onDisks(3, 9495, {}, { tombstoneTtl: '1m' })
+  await t.until(
+    products(t, 0).setMany(
+      KEYS.map(key => [key, 'old']),
+      { tags: ['sale'] }
+    )
+  )
+  for (const index of [0, 1]) await t.until(mesh(t, index).leave())
+  await t.until(products(t, 2).invalidateTag('sale'))
+  await t.until(mesh(t, 2).leave())
+  await t.run('2m')
+  await startAll(t)
+  expect(await countOf(t, 'old')).toBe(0)
+})
