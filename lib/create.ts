@@ -12,7 +12,15 @@ import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, besideFirstPort, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
-import { detachHere, keepAliveForCallers, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
+import {
+  detachHere,
+  keepAliveForCallers,
+  keepAliveWhile,
+  nodeClock,
+  nodeLog,
+  nodeRandom,
+  safeLog
+} from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
 import { awaited } from './base/async.ts'
@@ -166,6 +174,7 @@ export async function makeMember(settings: MeshSettings): Promise<LocalMember> {
 export async function startMember(member: LocalMember): Promise<LocalMember> {
   try {
     await member.start()
+    member.closed.on(keepAliveWhile(() => member.isBusy))
     return member
   } catch (error) {
     await member.close()

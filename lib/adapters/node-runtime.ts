@@ -126,6 +126,7 @@ export function turnTime(readClock: () => number, atTurnEnd: (fn: () => void) =>
 const CALLERS_CHECK_MS = 20
 
 let isExitWatched = false
+const reasonsToStay = new Set([hasCallers])
 
 /**
  * Keeps this process alive while callers wait for a mesh. The timers of a mesh do not do that, but some calls end only
@@ -135,8 +136,14 @@ export function keepAliveForCallers(): void {
   if (isExitWatched) return
   isExitWatched = true
   process.on('beforeExit', () => {
-    if (hasCallers()) setTimeout(() => {}, CALLERS_CHECK_MS)
+    if ([...reasonsToStay].some(applies => applies())) setTimeout(() => {}, CALLERS_CHECK_MS)
   })
+}
+
+/** The same for work that no caller waits for, such as the last changes for a disk. */
+export function keepAliveWhile(isBusy: () => boolean): Cancel {
+  reasonsToStay.add(isBusy)
+  return () => reasonsToStay.delete(isBusy)
 }
 
 /**

@@ -47,7 +47,7 @@ export interface Life {
   resigning?(): void
   /** The member confirms no more writes, and gives its records away after this. */
   resigned?(): Promise<void>
-  /** The feature has work left. A member that leaves waits for it until its deadline. */
+  /** The feature has work left. A member that leaves waits for it until its deadline, and a script does not end. */
   isBusy?(): boolean
   /** The member closes its links after this. */
   stop?(): void

@@ -204,6 +204,10 @@ export class LocalMember implements Mesh {
     return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)
   }
 
+  get isBusy(): boolean {
+    return this.modules.lives.some(life => life.isBusy?.())
+  }
+
   protected get storedBytes(): number {
     return this.modules.store.bytes
   }
@@ -368,7 +372,7 @@ export class LocalMember implements Mesh {
     const { links, gates } = this.modules
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
-    await waitUntil(this.#ports.clock, untilMs, () => !lives.some(life => life.isBusy?.()))
+    await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy)
     await membership.leave(untilMs - this.#ports.clock.monotonic(), hasHandedOver)
     return remaining
   }

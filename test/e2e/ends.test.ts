@@ -4,6 +4,8 @@
  * @module-tag long
  */
 import { execFile } from 'node:child_process'
+import { mkdtempSync } from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
@@ -30,9 +32,9 @@ async function runShortLife(plan: ShortLife, env: NodeJS.ProcessEnv = {}): Promi
 }
 
 /** Runs `last-call.ts`, and returns the outcome of its call. */
-async function runLastCall(name: string): Promise<string> {
+async function runLastCall(...words: string[]): Promise<string> {
   const options = { env: plainEnv(processes.dir) }
-  return (await promisify(execFile)(process.execPath, [join(PROGRAMS, 'last-call.js'), name], options)).stdout
+  return (await promisify(execFile)(process.execPath, [join(PROGRAMS, 'last-call.js'), ...words], options)).stdout
 }
 
 function isNetwork(script: string): boolean {
@@ -57,6 +59,11 @@ describe('a mesh alone in its process', () => {
     ['leave', 'left']
   ])('keeps the process alive until its last call has ended: %s', async (call, outcome) => {
     expect(await runLastCall(call)).toBe(outcome)
+  })
+
+  it('keeps the process alive until its disk has the last change', async () => {
+    const folder = mkdtempSync(join(tmpdir(), 'cachemesh-script-'))
+    expect([await runLastCall('persist', folder), await runLastCall('persist', folder)]).toEqual(['1', '2'])
   })
 
   it('does not keep the process alive for a function or a stream of the application that never ends', async () => {

@@ -3,6 +3,7 @@
  * process alive.
  */
 import { writeSync } from 'node:fs'
+import { setTimeout } from 'node:timers/promises'
 import { createMesh } from '../../lib/index.ts'
 import { cluster } from '../../lib/testing.ts'
 
@@ -28,6 +29,11 @@ const calls: Record<string, () => Promise<unknown>> = {
   },
   behind: () =>
     new Promise(resolve => mesh.cache('seen', { ttl: '1h', writeBehind: true, store: resolve }).set('ada', 1)),
+  persist: async () => {
+    const onDisk = await createMesh({ name: 'script', listen: false, persist: process.argv[3] })
+    await setTimeout(TIMEOUT_MS)
+    return (await onDisk.counter('runs', { ttl: '1h' }).add('all')).value
+  },
   stuck: async () => {
     const rows = mesh.cache('rows', { ttl: '1h', load: never, exists: { keys: 10 } })
     const keys = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }

@@ -19,7 +19,6 @@
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
-import { callerBegan, callersEnded } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { errorText } from '../../base/thrown.ts'
 import { decodeKey } from '../../codec/keys.ts'
@@ -148,8 +147,6 @@ export class WriteBehind {
       const queued = new QueuedWrite(queue, copy, this.#deps.clock.monotonic())
       queue.byKey.set(write.key, queued)
       this.#size++
-      // A script must not end before its writes are stored.
-      callerBegan()
       this.#schedule(queued, this.#isLeaving ? 0 : terms.delayMs)
     } else {
       queue.bytes -= known.write.bytes?.length ?? 0
@@ -232,7 +229,6 @@ export class WriteBehind {
     }
     for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
-    callersEnded(this.#size)
     this.#size = 0
   }
 
@@ -391,7 +387,6 @@ export class WriteBehind {
     queue.byKey.delete(write.key)
     queue.bytes -= write.bytes?.length ?? 0
     this.#size--
-    callersEnded(1)
     this.#deps.moved.tell(write, 0)
     release(readers)
   }

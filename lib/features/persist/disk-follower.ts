@@ -94,6 +94,11 @@ export class DiskFollower {
     this.fileBegan()
   }
 
+  get hasChanges(): boolean {
+    const hasTombstones = this.#deps.store.rangeTombstonesSince(this.#tombstones).tombstones.length > 0
+    return hasTombstones || this.#positions.some((_, partition) => this.#hasChanged(partition))
+  }
+
   /** The changes since the last call, as a view of the store. Undefined if there are none. */
   changes(): DiskChanges | undefined {
     const { bookmarks, isFull } = this.#bookmarks()

@@ -94,9 +94,9 @@ export class DiskWriter {
     return this.#deps.clock.monotonic() - this.#completeMs
   }
 
-  /** The member leaves, and the files still lack something. */
+  /** The files lack something, and will get it soon. */
   get isBusy(): boolean {
-    return this.#isClosing && this.#isWriting
+    return this.#isWriting && (this.#isClosing || (this.#state !== 'broken' && this.#deps.follower.hasChanges))
   }
 
   /** The first file has begun. `last` is the last frame of the older ones, if the member has come back with them. */
@@ -130,7 +130,7 @@ export class DiskWriter {
   /** The member ends. It warns if the files still lack something. */
   stop(): void {
     const { log, disk } = this.#deps
-    if (!this.isBusy) return
+    if (!this.#isClosing || !this.#isWriting) return
     log.warn(
       { code: 'CACHEMESH_DISK' },
       `this member leaves before its files in ${disk.folder} are complete: they may lack the changes of the last ${Math.ceil(this.lagMs / 1_000)} s; give leave() a longer deadline`
