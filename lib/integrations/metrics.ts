@@ -142,6 +142,7 @@ export const METRICS: readonly Metric[] = [
   ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),
   ofMember('storesPending', 'Written values that wait for the database.'),
+  ofMember('topicMessagesDroppedTotal', 'Published messages that were dropped, because too many waited to be sent.'),
   ofMember('transferBytesTotal', 'Bytes of records that have moved between members.'),
   {
     name: 'cachemesh_safe_to_stop',

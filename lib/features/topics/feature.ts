@@ -2,7 +2,7 @@
 import { memberOf } from '../../api/member.ts'
 import type { Topic } from '../../api/topic.ts'
 import { checkText } from '../../api/validate.ts'
-import { waitUntil } from '../../base/async.ts'
+import { awaited, waitUntil } from '../../base/async.ts'
 import { MeshError, refuse } from '../../base/errors.ts'
 import { defaultCodec } from '../../codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
@@ -16,18 +16,24 @@ const REACH_MS_MAX = 1_000
 export function topics(modules: Modules): Feature {
   const topics = new Topics(modules)
   const { clock, pubsub } = modules
+  let isSent = (): boolean => true
   return {
     calls: { topic: name => topicOf(modules, topics, name) },
     life: {
       // A script publishes right after its start. It must know by then who listens.
       serving: () => waitUntil(clock, clock.monotonic() + REACH_MS_MAX, () => pubsub.reachesAll()),
+      // Later messages do not count, because the application may go on publishing.
+      resigning: () => {
+        isSent = topics.watch()
+      },
+      isBusy: () => !isSent(),
       stop: () => topics.stop()
     }
   }
 }
 
 /** The topic of one name. It has no state of its own, so an application may publish to any number of topics. */
-function topicOf({ self, topology }: Modules, topics: Topics, given: unknown): Topic<unknown> {
+function topicOf({ self, clock, topology }: Modules, topics: Topics, given: unknown): Topic<unknown> {
   const name = checkText(given, 'the name of a topic', "publishers and listeners use the same name, like 'prices'")
   return {
     name,
@@ -40,6 +46,8 @@ function topicOf({ self, topology }: Modules, topics: Topics, given: unknown): T
         `Expected a message of topic '${name}' to have at most ${TOPIC_MESSAGE_BYTES_MAX} bytes, got ${bytes.length}. Put the value into a cache, and publish its key.`
       )
     },
+    // The queue is limited, and waits for no other member.
+    flush: () => awaited(waitUntil(clock, Number.POSITIVE_INFINITY, topics.watch())),
     on(listener) {
       topology.checkOpen()
       if (typeof listener !== 'function')

@@ -3,7 +3,7 @@
  *
  *   publish ─▶ waits until the end of the turn ─▶ a batch of one topic ─┬▶ gossip ─▶ publisher known? batch new?
  *                 │                                                     │              └─▶ listeners in other members
- *                 └─ too many wait: dropped, counted                    └▶ listeners in this member
+ *                 └─ too many wait: dropped, logged                     └▶ listeners in this member
  *
  * A member also delivers its own messages, in a later turn and decoded like all others. So an application behaves the
  * same in one process as in five. A listener that does not want them checks `from.self`.
@@ -67,15 +67,26 @@ export class Topics {
   }
 
   publish(topic: string, message: Uint8Array): void {
-    const { stats, clock } = this.#deps
+    const { stats, clock, throttledLog } = this.#deps
     this.#publishNumbers.set(message, ++this.#published)
     if (this.#isStopped || !this.#outgoing.add(topic, message)) {
       stats.topicMessagesDroppedTotal++
+      if (!this.#isStopped)
+        throttledLog.warn(
+          { err: 'full', type: 'messages of topics', code: 'CACHEMESH_TOPIC_FULL' },
+          `dropped a message of topic '${topic}', because too many wait to be sent; publish less, or await topic.flush() now and then`
+        )
       return
     }
     if (this.#isSending) return
     this.#isSending = true
     clock.defer(() => this.#sendNext())
+  }
+
+  /** Returns a function that tells whether all messages that wait now were sent. */
+  watch(): () => boolean {
+    const last = this.#published
+    return () => !this.#outgoing.hasFirst(message => (this.#publishNumbers.get(message) as number) <= last)
   }
 
   /** Each listener gets a copy of its own. The returned function ends the subscription. */
@@ -173,7 +184,7 @@ export class Topics {
 }
 
 /** Messages of all topics that may wait in one member. */
-export const WAITING_MAX = 4_096
+export const WAITING_MAX = 32_768
 export const WAITING_BYTES_MAX = 4 * 1024 ** 2
 /** Bytes in one batch. A single message may be as large. */
 export const TOGETHER_BYTES_MAX = 64 * 1024
@@ -205,6 +216,12 @@ export class Outgoing {
     this.#count++
     this.#bytes += message.length
     return true
+  }
+
+  /** Whether the oldest message of any topic passes the test. */
+  hasFirst(test: (message: Uint8Array) => boolean): boolean {
+    for (const [first] of this.#waiting.values()) if (test(first as Uint8Array)) return true
+    return false
   }
 
   /** Takes the next batch; undefined if no message waits. */

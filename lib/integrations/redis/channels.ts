@@ -5,12 +5,15 @@
 import type { Topic } from '../../index.ts'
 import { checkName, matcherOf } from './glob.ts'
 import { Push, Refusal, type Reply } from './replies.ts'
-import { type Request, type Session, wordOf } from './session.ts'
+import { type Answer, type Request, type Session, wordOf } from './session.ts'
 
 /** The names that one client may have. Each message is compared with all patterns. */
 const NAMES_MAX = { channels: 2 ** 16, patterns: 1_024 } as const
 /** All patterns of one client together. Each byte takes some microseconds to prepare. */
 const PATTERNS_BYTES_MAX = 16 * 1024
+/** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
+const UNSENT_BYTES_MAX = 1024 ** 2
+const MESSAGE_OVERHEAD_BYTES = 128
 
 /** The name of the channel, and the text. */
 export type ChannelMessage = readonly [channel: Uint8Array, text: Uint8Array]
@@ -23,16 +26,27 @@ export class Channels {
   readonly #byChannel = new Map<string, Set<Session>>()
   readonly #withPatterns = new Set<Session>()
   #stop: (() => void) | undefined
+  #unsentBytes = 0
+  #flushing: Promise<void> | undefined
 
   constructor(topic: Topic<ChannelMessage>) {
     this.#topic = topic
   }
 
   /** Returns how often the clients of this door get the message. */
-  publish(channel: Buffer, text: Buffer): number {
+  publish(channel: Buffer, text: Buffer): number | Promise<number> {
     checkName(channel)
+    if (this.#flushing !== undefined) return this.#flushing.then(() => this.publish(channel, text))
     this.#topic.publish([channel, text])
+    this.#unsentBytes += channel.length + text.length + MESSAGE_OVERHEAD_BYTES
+    if (this.#unsentBytes >= UNSENT_BYTES_MAX) this.#flushing = this.#flush()
     return this.#copiesOf(channel, text).length
+  }
+
+  async #flush(): Promise<void> {
+    await this.#topic.flush()
+    this.#unsentBytes = 0
+    this.#flushing = undefined
   }
 
   /**
@@ -78,7 +92,7 @@ export class Channels {
   }
 }
 
-export function publish({ databases }: Session, [, channel, text]: Request): Reply {
+export function publish({ databases }: Session, [, channel, text]: Request): Answer {
   return databases.channels.publish(channel as Buffer, text as Buffer)
 }
 

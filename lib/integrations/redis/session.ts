@@ -28,7 +28,7 @@ export interface Databases {
   readonly isPassword: ((given: Uint8Array) => boolean) | undefined
   readonly scripts: Scripts
   readonly channels: {
-    publish(channel: Buffer, text: Buffer): number
+    publish(channel: Buffer, text: Buffer): number | Promise<number>
     update(client: Session, changed: Iterable<string>): void
     namesOf(group: 'channels' | 'patterns'): readonly string[]
   }

@@ -194,10 +194,22 @@ describe('a publisher', () => {
     // With equal delays, no batch overtakes another one. An overtaken one would be dropped.
     const t = await formed(2, { seed: 7011, faults: { delayMsMin: 1, delayMsMax: 1 } })
     const received = listenInAll(t)
+    const warnings: string[] = []
+    mesh(t, 0).on('warning', ({ code }) => warnings.push(code))
     for (const i of times(WAITING_MAX + 100, i => i)) topic(t, 0).publish(i)
     await t.run('1s')
     expect(mesh(t, 0).stats().topicMessagesDroppedTotal).toBe(100)
+    expect(warnings).toEqual(['CACHEMESH_TOPIC_FULL'])
     expect(received.map(messagesOf)).toEqual([times(WAITING_MAX, i => i), times(WAITING_MAX, i => i)])
+  })
+
+  it.each(['flush', 'leave'])('sends its waiting messages at the usual pace before %s ends', async call => {
+    const t = await formed(1, { seed: 7090 })
+    const heardMs: number[] = []
+    topic(t, 0).on(() => void heardMs.push(t.now))
+    times(50, () => topic(t, 0).publish('x'.repeat(60_000)))
+    await t.until<unknown>(call === 'flush' ? topic(t, 0).flush() : mesh(t, 0).leave())
+    expect(new Set(heardMs).size).toBe(50)
   })
 
   it('hears itself in a mesh of one, outside the async context of the call', async () => {

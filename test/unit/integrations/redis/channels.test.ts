@@ -98,3 +98,8 @@ it('a client that listens has only a few commands, unless its protocol tells mes
     />3\r\n\$9\r\nsubscribe\r\n\$1\r\na\r\n:1\r\n_\r\n\+OK\r\n$/
   )
 })
+
+it('slows a burst down, and drops none of its messages', async () => {
+  await Promise.all(Array.from({ length: 250 }, () => publisher.publish('burst', Buffer.alloc(60_000))))
+  expect(mesh.stats().topicMessagesDroppedTotal).toBe(0)
+})
