@@ -146,7 +146,7 @@ async function start(given: MeshSettings): Promise<LocalMember> {
   const sources = given.sources.map(source => (source.remake === undefined ? source : madeAgain(source.remake)))
   const settings = { ...given, sources }
   try {
-    return await (settings.thread ? awaited(startWithThread(settings)) : makeMember(settings).then(startMember))
+    return await awaited(settings.thread ? startWithThread(settings) : makeMember(settings).then(startMember))
   } catch (cause) {
     if (!lacksDescriptors(cause)) throw cause
     throw new MeshError(

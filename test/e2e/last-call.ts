@@ -32,6 +32,10 @@ const calls: Record<string, () => Promise<unknown>> = {
   persist: async () => {
     const onDisk = await createMesh({ name: 'script', listen: false, persist: process.argv[3] })
     await setTimeout(TIMEOUT_MS)
+    // The next start has to sweep this value, and waits for a timer meanwhile.
+    const pages = onDisk.cache('pages', { ttl: '1h' })
+    await pages.set('home', 'old', { tags: ['sale'] })
+    await pages.invalidateTag('sale')
     return (await onDisk.counter('runs', { ttl: '1h' }).add('all')).value
   },
   stuck: async () => {
