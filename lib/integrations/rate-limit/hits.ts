@@ -24,6 +24,8 @@ export class Hits {
 
   /** Counts `by` hits. The window begins with the first hit of a key, and no later one extends it. */
   add(key: string, by: number, window: Duration | 'forever'): Promise<Count> {
+    // Applications switch a limiter off in this way.
+    if (window === 0) return Promise.resolve({ value: by, expiresAt: Date.now() })
     return this.#counter.add(this.#keyOf(key), by, { ttl: window })
   }
 

@@ -52,6 +52,12 @@ describe('a store for express-rate-limit', () => {
     expect((await hit(1)).totalHits).toBe(1)
   })
 
+  it('remembers no hit in a window of 0', async () => {
+    const store = storeOf(mesh, 'off', 0)
+    await store.increment('ann')
+    expect(await store.increment('ann')).toMatchObject({ totalHits: 1 })
+  })
+
   it('takes hits back, but gives the next window no free one', async () => {
     const store = storeOf(mesh, 'refunds')
     await store.increment('ann')
