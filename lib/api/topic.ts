@@ -8,22 +8,19 @@ import type { Member } from './member.ts'
 export interface Topic<T> {
   readonly name: string
   /**
-   * Sends a message to all listeners, those in this process included. Each gets it once or not at all. The call returns
-   * at once. If 32,768 messages or 4 MB wait in this process, it drops this one and warns.
+   * Sends a message to all listeners, also in this process, at most once. It is dropped if 32,768 messages or 4 MB wait.
    *
    * @example news.publish('sale')
    */
   publish(message: T): void
   /**
-   * Waits until this process has sent the messages that wait now, at up to 8 MB a second. Call it now and then in a long
-   * loop. It does not tell that they have arrived.
+   * Waits until this process has sent its waiting messages.
    *
    * @example await news.flush()
    */
   flush(): Promise<void>
   /**
-   * Calls `listener` for each message from now on, with the member that published it. Messages of members that this one
-   * does not know are dropped. Returns a function that removes the listener.
+   * Calls `listener` with each later message of a known member, and its publisher. Returns a function that removes it.
    *
    * @example news.on(text => …)
    */
