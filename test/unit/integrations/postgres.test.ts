@@ -329,20 +329,14 @@ describe('a database that does not answer', () => {
 describe('a start after a time without a reader', { tags: ['long'] }, () => {
   it.each(['answers', 'is away'])('leaves no row that is older than maxLag, if the database %s', async how => {
     await setUp(['products'])
-    const first = await follow()
-    await nameOf('lamp', 'Lamp')
-    await nameOf('desk', 'Desk')
+    const [, first] = await Promise.all([hasCleared(), follow()])
     await first.stop()
+    await products.getMany(['lamp', 'desk'])
     const shared = mesh.cache<{ savedAtMs: number }>('cachemesh/postgres')
     for await (const key of shared.keys())
       await shared.update(key, last => ({ ...last, savedAtMs: Date.now() - 60_000 }))
     await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
-    const query = async (sql: string, params: never) => {
-      // Without a turn in between, the first read would end before the start does.
-      await new Promise(resolve => setImmediate(resolve))
-      return database.query<object>(sql, params)
-    }
-    const connect = () => (how === 'answers' ? { query } : Promise.reject(new Error('connect ECONNREFUSED')))
+    const connect = () => (how === 'answers' ? database : Promise.reject(new Error('connect ECONNREFUSED')))
     const { lagMs } = await followPostgres(mesh, { connect, tables: { products }, maxLag: '10s' })
     expect(await products.hasMany(['lamp', 'desk'])).toEqual([false, how === 'answers'])
     expect(lagMs >= 60_000).toBe(how === 'is away')
