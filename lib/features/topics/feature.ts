@@ -12,11 +12,13 @@ import { Topics } from './topics.ts'
 
 /** A start waits this long for peers that have not told their subscriptions. */
 const REACH_MS_MAX = 1_000
+/** A member that leaves sends at the usual pace for so long. The rest goes at once, and may not arrive. */
+const LAST_MS_MAX = 1_000
 
 export function topics(modules: Modules): Feature {
   const topics = new Topics(modules)
   const { clock, pubsub } = modules
-  let isSent = (): boolean => true
+  let mayEnd = (): boolean => true
   return {
     calls: { topic: name => topicOf(modules, topics, name) },
     life: {
@@ -24,9 +26,10 @@ export function topics(modules: Modules): Feature {
       serving: () => waitUntil(clock, clock.monotonic() + REACH_MS_MAX, () => pubsub.reachesAll()),
       // Later messages do not count, because the application may go on publishing.
       resigning: () => {
-        isSent = topics.watch()
+        const [hasSent, untilMs] = [topics.watch(), clock.monotonic() + LAST_MS_MAX]
+        mayEnd = () => hasSent() || clock.monotonic() >= untilMs
       },
-      isBusy: () => !isSent(),
+      isBusy: () => !mayEnd(),
       stop: () => topics.stop()
     }
   }
