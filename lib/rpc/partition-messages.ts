@@ -127,6 +127,7 @@ export const tombstone: Field<RangeTombstone> = object({
   text: keyText,
   stamp: real,
   atMs: real,
+  renewedMs: optional(real),
   foreignStamp: optional(real),
   isFolded: optional(flag)
 })

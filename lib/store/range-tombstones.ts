@@ -52,6 +52,8 @@ export interface RangeTombstone {
   readonly stamp: number
   /** The mesh clock when it was created. */
   readonly atMs: number
+  /** A member with files was down meanwhile, so `tombstoneTtl` counts from this later time. */
+  readonly renewedMs?: number | undefined
   /** Its version in the region that it came from. */
   readonly foreignStamp?: number | undefined
   /** It was widened to replace narrower tombstones, because the table was full. */
@@ -149,7 +151,7 @@ export class RangeTombstones {
     for (const length of group.lengths) {
       const text = prefixWithLength(key, length)
       const tombstone = text === undefined ? undefined : group.byText.get(text)
-      if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
+      if (tombstone === undefined || agesFromMs(tombstone) <= sinceMs) continue
       if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone
     }
     return highest
@@ -163,7 +165,7 @@ export class RangeTombstones {
     let highest: RangeTombstone | undefined
     for (const text of [ALL, ...decodeTags(tags)]) {
       const tombstone = group.byText.get(text)
-      if (tombstone === undefined || tombstone.atMs <= sinceMs) continue
+      if (tombstone === undefined || agesFromMs(tombstone) <= sinceMs) continue
       if (tombstone.stamp > (highest?.stamp ?? stamp)) highest = tombstone
     }
     return highest
@@ -171,7 +173,7 @@ export class RangeTombstones {
 
   /** If there are too many, others are widened. */
   add(tombstone: RangeTombstone, nowMs: number): void {
-    if (tombstone.atMs + this.ttlMs <= nowMs) return
+    if (agesFromMs(tombstone) + this.ttlMs <= nowMs) return
     const scope = scopeOf(tombstone)
     const added = this.#store(scope, tombstone)
     while (this.#sums[scope].bytes > BYTES_MAX[scope]) added.push(...this.#widenOldest(scope, 'bytes'))
@@ -183,7 +185,7 @@ export class RangeTombstones {
   /** All tombstones last this much longer. They count as added again, because peers may have refused them as ended. */
   prolong(ms: number): void {
     for (const tombstone of this.since()) {
-      const prolonged = { ...tombstone, atMs: tombstone.atMs + ms }
+      const prolonged = { ...tombstone, renewedMs: agesFromMs(tombstone) + ms }
       this.#store(scopeOf(prolonged), prolonged)
       this.#remember([prolonged])
     }
@@ -217,7 +219,7 @@ export class RangeTombstones {
     for (const groups of [prefix, tag])
       for (const [namespace, { byText }] of groups) {
         // A tombstone that a peer has sent late lasts a little longer than its time.
-        removeWhile(byText, ({ atMs }) => atMs + this.ttlMs <= nowMs)
+        removeWhile(byText, one => agesFromMs(one) + this.ttlMs <= nowMs)
         if (byText.size === 0) groups.delete(namespace)
       }
     if (prefix.size + tag.size === 0) this.highestStamp = 0
@@ -232,6 +234,8 @@ export class RangeTombstones {
     if ([known, whole].some(one => one !== undefined && covers(one, tombstone))) return []
     const later = known !== undefined && known.stamp > stamp ? known : tombstone
     const merged = { ...later, atMs: Math.max(atMs, known?.atMs ?? atMs) }
+    const renewedMs = Math.max(agesFromMs(tombstone), agesFromMs(known ?? tombstone))
+    if (renewedMs > merged.atMs) merged.renewedMs = renewedMs
     byText.delete(text)
     if (text === ALL) removeWhile(byText, one => covers(merged, one))
     byText.set(text, merged)
@@ -254,6 +258,10 @@ export class RangeTombstones {
     if (oldest.text === ALL) return []
     return this.#store(scope, { ...oldest, kind: scope === 'tag' ? 'tagged' : 'prefix', text: ALL, isFolded: true })
   }
+}
+
+function agesFromMs({ atMs, renewedMs = atMs }: RangeTombstone): number {
+  return Math.max(atMs, renewedMs)
 }
 
 function scopeOf({ kind }: RangeTombstone): Scope {
@@ -282,5 +290,5 @@ function removeWhile(byText: Map<string, RangeTombstone>, isOver: (tombstone: Ra
 
 /** Whether `a` covers all that `b` covers, for as long. The range of `a` must contain the range of `b`. */
 function covers(a: RangeTombstone, b: RangeTombstone): boolean {
-  return a.stamp >= b.stamp && a.atMs >= b.atMs
+  return a.stamp >= b.stamp && agesFromMs(a) >= agesFromMs(b)
 }

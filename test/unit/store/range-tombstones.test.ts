@@ -121,3 +121,16 @@ describe('a range tombstone', () => {
     expect(tombstones.some(({ namespace }) => namespace === nameOf(0))).toBe(false)
   })
 })
+
+it('a prolonged tombstone reaches peers again, and keeps the time by which regions judge it', () => {
+  const tableOf = () => new RangeTombstones(1_000, { rangeTombstonesFoldedTotal: 0 })
+  const [own, ofPeer] = [tableOf(), tableOf()]
+  own.add({ kind: 'prefix', namespace: 'n', text: '', stamp: 5, atMs: 100 }, 100)
+  const told = own.addedTotal
+  own.prolong(5_000)
+  for (const one of own.since(told)) ofPeer.add(one, 5_500)
+  ofPeer.expire(6_099)
+  expect(ofPeer.since()).toMatchObject([{ atMs: 100 }])
+  ofPeer.expire(6_100)
+  expect(ofPeer.since()).toEqual([])
+})
