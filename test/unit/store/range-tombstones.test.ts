@@ -1,6 +1,7 @@
 import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
+import { RangeTombstones } from '../../../lib/store/range-tombstones.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
