@@ -187,6 +187,7 @@ async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   let member: ThreadedMember | undefined
   const thread = startThread<ThreadAnswers, ThreadNews>(news => member?.hear(news))
   try {
+    // The thread gets the first port, because it answers while the application blocks.
     const listen = besideFirstPort(settings.listen as string)
     const announce = settings.announce && announcedHosts('', settings.announce).map(({ host }) => host)
     // A member that cannot read the secret of its user makes one up. The thread must have the same.

@@ -20,7 +20,7 @@ export interface Topic<T> {
    */
   flush(): Promise<void>
   /**
-   * Calls `listener` with each later message of a known member, and its publisher. Returns a function that removes it.
+   * Calls `listener` with each new message and its publisher, if that member is known. The returned function unsubscribes.
    *
    * @example news.on(text => …)
    */

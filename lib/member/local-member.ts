@@ -198,7 +198,7 @@ export class LocalMember implements Mesh {
 
   /** Half of the deadline is for copies (PROTOCOL P5). */
   #defaultDeadlineMs(): number {
-    // The speed of the origin is unknown.
+    // Queued writes would be lost at the deadline, and the time that they need is unknown.
     if (this.stats().storesPending > 0) return LEAVE_MS_MAX
     const copyMs = Math.ceil((this.storedBytes / this.#settings.transferBytesPerSecond) * 1_000)
     return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)

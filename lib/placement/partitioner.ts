@@ -74,7 +74,7 @@ export class Partitioner {
     const isNumbered = namespace === NUMBERED
     const salt = cacheSaltOf(namespace, this.salt)
     const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
-    // A counter has no version, so it is kept only for speed. Nobody tells when it is out of use.
+    // A counter has no version, so it is kept only for speed. It is never forgotten, and must leave room for caches.
     const countMax = namespace.endsWith(NO_VERSION) ? NAMESPACES_MAX / 4 : NAMESPACES_MAX
     if (this.#byNamespace.size >= countMax) return cache
     cache.namespaces.push(namespace)

@@ -121,7 +121,7 @@ export class Persistence {
         await replay.end(restored.last.atMs)
         this.#follower.restored(replay.unfinished.keys())
         this.#caches.restored(replay.namespaces)
-        if (replay.hasSkipped) this.writer.purge()
+        if (replay.hasVoidRecords) this.writer.purge()
         return restored
       }
       replay.undo()

@@ -15,7 +15,7 @@ import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './
 const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
-/** A loss of this version ends no record in a merge. It only makes followers drop the records that their primary lacks. */
+/** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
 const VOID_STAMP = 1
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
@@ -27,8 +27,7 @@ export class Replay {
   readonly namespaces = new Set<string>()
   /** The first parts of a new copy of each partition. The older copy counts until the last part has come. */
   readonly unfinished = new Map<number, DiskPart[]>()
-  /** The files have void records. */
-  hasSkipped = false
+  hasVoidRecords = false
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
@@ -106,7 +105,7 @@ export class Replay {
       // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
       store.removalHooks.cleared?.(partition, position, { namespace, stamp: VOID_STAMP }, false)
       store.drop(namespace, record.key)
-      this.hasSkipped = true
+      this.hasVoidRecords = true
       return
     }
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)

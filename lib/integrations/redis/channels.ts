@@ -12,7 +12,7 @@ const NAMES_MAX = { channels: 2 ** 16, patterns: 1_024 } as const
 /** All patterns of one client together. Each byte takes some microseconds to prepare. */
 const PATTERNS_BYTES_MAX = 16 * 1024
 /** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
-const UNSENT_BYTES_MAX = 1024 ** 2
+const FLUSH_EVERY_BYTES = 1024 ** 2
 const MESSAGE_OVERHEAD_BYTES = 128
 
 /** The name of the channel, and the text. */
@@ -26,7 +26,7 @@ export class Channels {
   readonly #byChannel = new Map<string, Set<Session>>()
   readonly #withPatterns = new Set<Session>()
   #stop: (() => void) | undefined
-  #unsentBytes = 0
+  #bytesSinceFlush = 0
   #flushing: Promise<void> | undefined
 
   constructor(topic: Topic<ChannelMessage>) {
@@ -38,14 +38,14 @@ export class Channels {
     checkName(channel)
     if (this.#flushing !== undefined) return this.#flushing.then(() => this.publish(channel, text))
     this.#topic.publish([channel, text])
-    this.#unsentBytes += channel.length + text.length + MESSAGE_OVERHEAD_BYTES
-    if (this.#unsentBytes >= UNSENT_BYTES_MAX) this.#flushing = this.#flush()
+    this.#bytesSinceFlush += channel.length + text.length + MESSAGE_OVERHEAD_BYTES
+    if (this.#bytesSinceFlush >= FLUSH_EVERY_BYTES) this.#flushing = this.#flush()
     return this.#copiesOf(channel, text).length
   }
 
   async #flush(): Promise<void> {
     await this.#topic.flush()
-    this.#unsentBytes = 0
+    this.#bytesSinceFlush = 0
     this.#flushing = undefined
   }
 
