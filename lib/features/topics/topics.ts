@@ -26,9 +26,11 @@ import { Gossip, type GossipDeps } from '../../rpc/gossip.ts'
 import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../rpc/gossip-messages.ts'
 import type { Context } from '../../topology/context.ts'
 
-/** The pause after each batch: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
+/** The pause after each round of batches: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
 const PAUSE_MS = 3
 const BYTES_PER_MS = 8 * 1024
+/** Small batches share a round. With a pause for each, a process could reach only 333 topics a second. */
+const ROUND_BATCHES_MAX = 12
 /** Pairs of a process and a topic whose last batch is remembered. Beyond that, the quietest is forgotten. */
 const LAST_NUMBERS_MAX = 16_384
 /** Topics that one member may listen to. All others remember its topics, and they accept no more than this from it. */
@@ -110,8 +112,7 @@ export class Topics {
   stop(): void {
     this.#isStopped = true
     this.#cancelPause()
-    for (let batch = this.#outgoing.next(); batch !== undefined; batch = this.#outgoing.next())
-      this.#send(batch.topic, batch.messages)
+    for (let batch = this.#outgoing.next(); batch !== undefined; batch = this.#outgoing.next()) this.#send([batch])
     for (const { stop } of this.#listened.values()) stop()
   }
 
@@ -129,22 +130,27 @@ export class Topics {
   }
 
   #sendNext(): void {
-    const batch = this.#outgoing.next()
-    if (batch === undefined) {
-      this.#isSending = false
-      return
+    const batches: Batch[] = []
+    let pauseMs = 0
+    while (batches.length < ROUND_BATCHES_MAX && pauseMs < PAUSE_MS) {
+      const batch = this.#outgoing.next()
+      if (batch === undefined) break
+      batches.push(batch)
+      pauseMs += batch.bytes / BYTES_PER_MS
     }
-    // The timer is set before the batch is delivered, because a listener may publish or call `stop`.
-    const pauseMs = Math.max(PAUSE_MS, batch.bytes / BYTES_PER_MS)
-    this.#cancelPause = this.#deps.clock.after(pauseMs, () => this.#sendNext())
-    this.#send(batch.topic, batch.messages)
+    this.#isSending = batches.length > 0
+    if (!this.#isSending) return
+    this.#cancelPause = this.#deps.clock.after(Math.max(PAUSE_MS, pauseMs), () => this.#sendNext())
+    this.#send(batches)
   }
 
-  #send(topic: string, messages: readonly Uint8Array[]): void {
+  /** The own listeners come last, because they may publish or call `stop`. */
+  #send(batches: readonly Batch[]): void {
     const { self, instanceId, topology } = this.#deps
-    this.#gossipOf(topic).tell({ publisher: self, instanceId, number: ++this.#number, messages })
+    for (const { topic, messages } of batches)
+      this.#gossipOf(topic).tell({ publisher: self, instanceId, number: ++this.#number, messages })
     const record = topology.recordOf(self)
-    if (record !== undefined) this.#deliver(topic, messages, record)
+    if (record !== undefined) for (const { topic, messages } of batches) this.#deliver(topic, messages, record)
   }
 
   #receive(topic: string, { publisher, instanceId, number, messages }: Published): void {
@@ -198,7 +204,7 @@ export interface Batch {
 /**
  * The queue of messages to send. The topics take turns, and each turn sends one batch of one topic.
  *
- * Gossip carries some hundreds of messages a second, and each goes to every listener. So the queue is bounded. If it is
+ * Gossip carries a few thousand batches a second, and each goes to every listener. So the queue is bounded. If it is
  * full, a new message is refused, and its publisher never waits.
  */
 export class Outgoing {

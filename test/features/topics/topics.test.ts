@@ -212,6 +212,17 @@ describe('a publisher', () => {
     expect(new Set(heardMs).size).toBe(50)
   })
 
+  it('does not hold a topic up for long behind a burst on thousands of others', async () => {
+    const t = await formed(2, { seed: 7091 })
+    const heard = vi.fn()
+    topic(t, 1).on(heard)
+    await t.run('1s')
+    times(2_000, i => topic(t, 0, `user ${i}`).publish(i))
+    topic(t, 0).publish('last')
+    await t.run('1s')
+    expect(heard).toHaveBeenCalledOnce()
+  })
+
   it('hears itself in a mesh of one, outside the async context of the call', async () => {
     const t = await formed(1, { seed: 7012 })
     const request = asyncContext()
