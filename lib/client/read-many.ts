@@ -105,10 +105,16 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly room: ValueRoom
 }
 
+/** The index of a key in its call, and its partition. A second hash of the key would cost the caller 5 % more. */
+interface PlacedKey {
+  readonly index: number
+  readonly partition: number
+}
+
 /** The keys of a call that one request asks for. */
 interface Asked {
   readonly primary: PeerId
-  readonly indexes: readonly number[]
+  readonly keys: readonly PlacedKey[]
   readonly beganMs: number
   /** The number of keys that have their answer. */
   answered: number
@@ -193,26 +199,27 @@ export class ReadMany {
   #askPrimaries(request: ManyRequest, found: KeyState[], untilMs: number): Promise<void>[] {
     const { definition, keys, encodedKeys, cacheReads } = request
     const { topology } = this.#deps
-    const byPrimary = new Map<PeerId | undefined, number[]>()
+    const byPrimary = new Map<PeerId | undefined, PlacedKey[]>()
     for (let index = 0; index < encodedKeys.length; index++) {
       const near = cacheReads.nearEntry(definition, keys[index] as Key, request.from)
       if (near !== undefined) {
         found[index] = taken(request, index, near)
         continue
       }
-      const primary = topology.primaryOfKey(definition.namespace, encodedKeys[index] as string)
-      const indexes = byPrimary.get(primary)
-      if (indexes === undefined) byPrimary.set(primary, [index])
-      else indexes.push(index)
+      const partition = topology.partitionOf(definition.namespace, encodedKeys[index] as string)
+      const primary = topology.primaryOf(partition)
+      const placed = byPrimary.get(primary)
+      if (placed === undefined) byPrimary.set(primary, [{ index, partition }])
+      else placed.push({ index, partition })
     }
     const calls: Promise<void>[] = []
-    for (const [primary, indexes] of byPrimary) {
+    for (const [primary, placed] of byPrimary) {
       if (primary === undefined) continue
       if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
-      if (primary === topology.self) for (const index of indexes) found[index] = this.#readHere(request, index)
+      if (primary === topology.self) for (const { index } of placed) found[index] = this.#readHere(request, index)
       else
-        for (let from = 0; from < indexes.length; from += KEYS_MAX)
-          calls.push(this.#ask(primary, indexes.slice(from, from + KEYS_MAX), request, found, untilMs))
+        for (let from = 0; from < placed.length; from += KEYS_MAX)
+          calls.push(this.#ask(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
     }
     return calls
   }
@@ -229,23 +236,23 @@ export class ReadMany {
 
   #ask(
     primary: PeerId,
-    indexes: readonly number[],
+    placed: readonly PlacedKey[],
     request: ManyRequest,
     found: KeyState[],
     untilMs: number
   ): Promise<void> {
     const { client, clock } = this.#deps
     const isPrimaryNeeded = needsPrimary(request)
-    const asked = { primary, indexes, beganMs: clock.monotonic(), answered: 0 }
+    const asked = { primary, keys: placed, beganMs: clock.monotonic(), answered: 0 }
     // No other member has the values, so this request gets the time of all attempts of a single read.
     const leftMs = untilMs - asked.beganMs
     const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
     const { definition, encodedKeys, room, needsBytes = true } = request
     const { namespace, counters } = definition
     const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
-    const keys = indexes.map(index => encodedKeys[index] as string)
+    const keys = placed.map(({ index }) => encodedKeys[index] as string)
     const nearReads = request.keepsNear ? request.cacheReads.takeReads(definition, keys) : []
-    const askForRest = () => this.#ask(primary, indexes.slice(asked.answered), request, found, untilMs)
+    const askForRest = () => this.#ask(primary, placed.slice(asked.answered), request, found, untilMs)
     return new Promise(resolve => {
       const onSlow = (why: Slowness): void => {
         if (why === 'slow' || isPrimaryNeeded) return
@@ -261,12 +268,12 @@ export class ReadMany {
         if (!(reply instanceof CallFailed) && reply.type === 'found') {
           takePart(reply)
           // Keys without an answer get single reads if the time is over.
-          const hasRest = asked.answered > 0 && asked.answered < indexes.length
+          const hasRest = asked.answered > 0 && asked.answered < placed.length
           if (hasRest && hasTime && !room.isOver) return resolve(askForRest())
         } else if (request.loader === undefined) {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
-          const failed = error === undefined ? [] : indexes.slice(asked.answered)
-          for (const index of failed) found[index] = { error }
+          const failed = error === undefined ? [] : placed.slice(asked.answered)
+          for (const { index } of failed) found[index] = { error }
           counters.reads.failed += failed.length
         }
         resolve()
@@ -275,11 +282,12 @@ export class ReadMany {
   }
 
   #takePart(part: MessageOf<'found'>, asked: Asked, request: ManyRequest, found: KeyState[]): void {
-    const { topology, sessionVersions, near } = this.#deps
+    const { sessionVersions, near } = this.#deps
     const { namespace, backups, counters } = request.definition
     for (let place = 0, begin = 0, nearPlace = 0; place < part.states.length; place++) {
-      const index = asked.indexes[asked.answered++]
-      if (index === undefined) return
+      const key = asked.keys[asked.answered++]
+      if (key === undefined) return
+      const { index, partition } = key
       const state = part.states[place]
       if (state === 'absent' || state === 'large') found[index] = state
       if (state !== 'value' && state !== 'negative') continue
@@ -289,7 +297,7 @@ export class ReadMany {
       const stamp = part.stamps[place] ?? 0
       const encodedKey = request.encodedKeys[index] as string
       counters.reads.primary++
-      sessionVersions.seen(topology.partitionOf(namespace, encodedKey), backups, stamp)
+      sessionVersions.seen(partition, backups, stamp)
       const terms = part.near.at(nearPlace)
       if (terms?.place === place && request.keepsNear) {
         nearPlace++
