@@ -210,11 +210,12 @@ export interface Mesh extends AsyncDisposable {
    */
   trackOrigin(name: string, lagMs: () => number): () => void
   /**
-   * Logs a warning like those of the mesh. The event `warning` and the live page have it too.
+   * Logs a warning like those of the mesh. The event `warning` and the live page have it too. Each `kind` of a `code`
+   * comes once a minute, and at most 16 kinds. The default kind is the message.
    *
    * @example mesh.warn('STOCK_LATE', 'The stock is late.')
    */
-  warn(code: string, message: string): void
+  warn(code: string, message: string, kind?: string): void
   /**
    * Returns a function that removes the listener.
    *

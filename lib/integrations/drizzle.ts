@@ -44,7 +44,6 @@ type Table = Exclude<MutationOption['tables'], readonly unknown[] | undefined>
 
 /** A query never waits longer than this for the cache. */
 const WAIT_MS_MAX = 500
-const WARN_EVERY_MS = 60_000
 /** The id of a change lasts longer than any query. */
 const ID_TTL = '1h'
 
@@ -179,10 +178,6 @@ function isColumns(part: unknown): boolean {
 
 /** While the mesh fails, each query has an error. So each kind of error is told once a minute. */
 function warnerOf(mesh: Mesh): (error: NodeJS.ErrnoException) => void {
-  const quietUntilMs = new Map<string, number>()
-  return ({ name, code = name, message }) => {
-    if (performance.now() < (quietUntilMs.get(code) ?? 0)) return
-    quietUntilMs.set(code, performance.now() + WARN_EVERY_MS)
-    mesh.warn('CACHEMESH_DRIZZLE', `the cache of Drizzle has failed: ${message}`)
-  }
+  return ({ name, code = name, message }) =>
+    mesh.warn('CACHEMESH_DRIZZLE', `the cache of Drizzle has failed: ${message}`, String(code))
 }

@@ -39,6 +39,8 @@ export interface Life {
   allowsWeight?(): boolean
   gauges?(): Partial<Gauges>
   report?(): Partial<MemberStats>
+  /** The feature has work of unknown length that would be lost. Then `leave` takes its longest default deadline. */
+  needsTime?(): boolean
   /** The member begins to leave, and still serves. */
   leaving?(deadlineMs: number): void
   /** The feature has work that no other member will finish. A member that leaves keeps its partitions meanwhile. */

@@ -198,8 +198,7 @@ export class LocalMember implements Mesh {
 
   /** Half of the deadline is for copies (PROTOCOL P5). */
   #defaultDeadlineMs(): number {
-    // Queued writes would be lost at the deadline, and the time that they need is unknown.
-    if (this.stats().storesPending > 0) return LEAVE_MS_MAX
+    if (this.modules.lives.some(life => life.needsTime?.())) return LEAVE_MS_MAX
     const copyMs = Math.ceil((this.storedBytes / this.#settings.transferBytesPerSecond) * 1_000)
     return Math.min(Math.max(LEAVE_MS_MIN, 2 * copyMs), LEAVE_MS_MAX)
   }
@@ -277,8 +276,11 @@ export class LocalMember implements Mesh {
     return () => this.#originLags.delete(tracker)
   }
 
-  warn(code: string, message: string): void {
-    this.modules.log.warn({ code }, message)
+  warn(code: string, message: string, kind = message): void {
+    for (const [name, given] of Object.entries({ code, message, kind }))
+      if (typeof given !== 'string')
+        refuse(`${name} of warn`, 'a text', given, "Write mesh.warn('LATE', 'It is late.').")
+    this.modules.throttledLog.warn({ code, type: code, err: kind }, message)
   }
 
   async statsOfAll(options: StatsOptions = {}): Promise<MemberStats[]> {

@@ -104,3 +104,19 @@ it('the end of a tracker leaves a later one of the same origin', async () => {
   forget()
   expect(mesh(t, 0).stats().originLagMs).toBe(20)
 })
+
+it('a warning of the application comes once a minute for each kind, so it does not push the others out', async () => {
+  const t = await formed(1, { seed: 9701 })
+  const messages = () =>
+    mesh(t, 0)
+      .memberStats()
+      .warnings.map(({ message }) => message)
+  mesh(t, 0).warn('LATE', 'The stock is late.')
+  for (let order = 0; order < 20; order++) mesh(t, 0).warn('LATE', `Order ${order} is late.`, 'orders')
+  mesh(t, 0).warn('LATE', 'The stock is late.')
+  await t.run('31s')
+  await t.run('31s')
+  mesh(t, 0).warn('LATE', 'Order 20 is late.', 'orders')
+  expect(messages()).toEqual(['The stock is late.', 'Order 0 is late.', 'Order 20 is late.'])
+  expect(() => mesh(t, 0).warn('LATE', new Error('late') as never)).toThrow('message of warn')
+})

@@ -49,6 +49,7 @@ export function originWrites(modules: Modules): Feature {
         behind.tableChanged()
         tokens.tableChanged()
       },
+      needsTime: () => behind.size > 0,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       needsPrimary: () => stranded().length > 0,
       resigning: () => {

@@ -2,8 +2,6 @@
 import type { Server, Socket } from 'node:net'
 import type { Mesh } from '../../index.ts'
 
-const QUIET_MS = 60_000
-
 const MESSAGES = {
   messages: 'has disconnected a subscriber with too many unread messages. Let it read faster, or publish less.',
   replies: 'has disconnected a client with too many unread replies. Use shorter pipelines, or smaller values.',
@@ -27,11 +25,9 @@ export class CutOff extends Error {
 
 /** Clients connect again at once, so each trouble is logged once a minute. */
 export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
-  const quietUntilMs = new Map<Trouble, number>()
   const warn = (trouble: Trouble, detail: string | undefined): void => {
-    if (performance.now() < (quietUntilMs.get(trouble) ?? 0)) return
-    quietUntilMs.set(trouble, performance.now() + QUIET_MS)
-    mesh.warn('CACHEMESH_DOOR', `The door at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`)
+    const message = `The door at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
+    mesh.warn('CACHEMESH_DOOR', message, `${trouble} at ${address}`)
   }
   const watch = (socket: Socket): void => {
     // A closed socket has no address.

@@ -2,34 +2,53 @@
 import { once } from 'node:events'
 import { connect, Server } from 'node:net'
 import { expect, it, onTestFinished, vi } from 'vitest'
+import type { Mesh } from '../../../../lib/index.ts'
+import type { Backlog, Reader } from '../../../../lib/integrations/door/backlog.ts'
 import { Connection } from '../../../../lib/integrations/door/connection.ts'
 import { openDoor } from '../../../../lib/integrations/door/listen.ts'
 import { MemcachedConversation } from '../../../../lib/integrations/memcached/conversation.ts'
+import { cluster } from '../../../../lib/testing.ts'
 
-/** Each client of this door holds too much. */
-async function strictDoor() {
-  const [warn, listen] = [vi.fn(), vi.spyOn(Server.prototype, 'listen')]
-  const door = await openDoor({ warn }, { port: 0 }, (socket, backlog) => {
+type Trouble = (client: Reader, backlog: Backlog) => void
+
+/** Each client of this door causes the trouble. */
+async function doorWith(trouble: Trouble = () => {}) {
+  const mesh = cluster(1, { seed: 1, options: () => ({ log: false }) }).meshes[0] as Mesh
+  const warnings: string[] = []
+  mesh.on('warning', ({ code, message }) => warnings.push(`${code} ${message}`))
+  const listen = vi.spyOn(Server.prototype, 'listen')
+  const door = await openDoor(mesh, { port: 0 }, (socket, backlog) => {
     const client = new Connection(socket, new MemcachedConversation({} as never), backlog)
-    setImmediate(() => backlog.holds(client, 2 ** 30))
+    setImmediate(() => trouble(client, backlog))
     return client
   })
   const server = listen.mock.contexts[0] as Server
   listen.mockRestore()
   onTestFinished(door.close)
   const visit = () => once(connect(Number(door.address.split(':')[1]), '127.0.0.1').resume(), 'close')
-  return { warn, server, visit }
+  return { warnings, server, visit }
 }
 
-it('names the reason and the client once, although the client comes again', async () => {
-  const { warn, visit } = await strictDoor()
+it.each<[string, Trouble]>([
+  ['waiting arguments', (client, backlog) => backlog.holds(client, 2 ** 30)],
+  ['unread replies', client => client.cutOff('replies')],
+  ['unread messages', client => client.cutOff('messages')]
+])('names a client with too many %s once, although it comes again', async (reason, trouble) => {
+  const { warnings, visit } = await doorWith(trouble)
   await visit()
   await visit()
-  expect(warn.mock.calls).toEqual([['CACHEMESH_DOOR', expect.stringMatching(/waiting arguments.*\(127.0.0.1\)$/)]])
+  expect(warnings).toEqual([expect.stringMatching(`^CACHEMESH_DOOR .*${reason}.*127.0.0.1`)])
 })
 
-it('goes on and warns if the system cannot accept a client', async () => {
-  const { warn, server } = await strictDoor()
-  server.emit('error', new Error('accept ENOMEM'))
-  expect(warn).toHaveBeenCalledWith('CACHEMESH_DOOR', expect.stringContaining('accept ENOMEM'))
+it('warns if it refuses a client, because too many are connected', async () => {
+  const { warnings, server, visit } = await doorWith()
+  server.maxConnections = 1
+  await Promise.race([visit(), visit()])
+  expect(warnings).toEqual([expect.stringContaining('too many clients')])
+})
+
+it('goes on and warns once if the system cannot accept clients', async () => {
+  const { warnings, server } = await doorWith()
+  for (const code of ['ENOMEM', 'EMFILE']) server.emit('error', new Error(`accept ${code}`))
+  expect(warnings).toEqual([expect.stringContaining('accept ENOMEM')])
 })
