@@ -2,19 +2,18 @@
  * The listeners of one cache. Events of keys come from the event bus of the member. This file subscribes to it only
  * while the application listens.
  */
+
 import { refuse } from '../base/errors.ts'
 import { decodeKey, type Key } from '../codec/keys.ts'
-import { type CacheEventBus, type CacheEventMap, KEY_EVENTS } from '../observe/cache-events.ts'
+import { type CacheEventMap, KEY_EVENTS } from '../observe/cache-events.ts'
 import { Emitter, guarded } from '../observe/events.ts'
-import type { ThrottledLog } from '../observe/log.ts'
 import type { Cancel } from '../ports/runtime.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
 import type { Warmed } from './warm-up.ts'
 
-export interface CacheListenersDeps {
-  readonly cacheEvents: CacheEventBus
-  readonly throttledLog: ThrottledLog
+export interface CacheListenersDeps extends Pick<Runtime, 'cacheEvents' | 'throttledLog'> {
   /** The current definition. A later declaration may bring another namespace. */
   readonly definition: () => { readonly namespace: string }
 }

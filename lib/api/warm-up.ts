@@ -2,10 +2,11 @@
  * `warm`: goes through many keys at a given rate, and loads the missing ones. At the origin, loads that callers wait
  * for go first. The keys may be a long stream, because only a few of them are in memory at a time.
  */
+
 import { orAborted, pause, unlessAborted } from '../base/async.ts'
 import { isMeshError, MeshError, refuse } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
-import type { Clock, Logger } from '../ports/runtime.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { Topology } from '../topology/topology.ts'
 import { checkIterable } from './call-options.ts'
 
@@ -24,9 +25,7 @@ export interface Warmed {
   readonly failed: number
 }
 
-export interface WarmUpDeps {
-  readonly clock: Clock
-  readonly log: Logger
+export interface WarmUpDeps extends Pick<Runtime, 'clock' | 'log'> {
   readonly topology: Pick<Topology, 'dataMembers'>
 }
 

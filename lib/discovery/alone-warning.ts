@@ -2,11 +2,10 @@
  * Warns the operator if discovery names addresses and no member answers there, and says why. A mesh of one member works
  * like any other. Without the warning, a wrong secret would show only in the load of the origin.
  */
+
 import { errorText } from '../base/thrown.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Clock } from '../ports/runtime.ts'
 import type { Address } from '../ports/transport.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 
 /**
  * No warning comes in the first moments after a start. With one discovery round and one dial without an answer, the
@@ -19,12 +18,7 @@ const RESTART_MS = 60_000
 const QUIET_MS = 600_000
 const REASONS_MAX = 5
 
-export interface AloneWarningDeps {
-  readonly mesh: string
-  readonly clock: Clock
-  readonly stats: Stats
-  readonly throttledLog: ThrottledLog
-}
+export interface AloneWarningDeps extends Pick<Runtime, 'mesh' | 'clock' | 'stats' | 'throttledLog'> {}
 
 export class AloneWarning {
   /** Addresses of this process. Discovery still names that of a thread that has crashed (`thread: true`). */

@@ -6,13 +6,13 @@
  * A source only names addresses. The handshake proves who answers there. Each step has a deadline, and no source can block
  * another one.
  */
+
 import { within } from '../base/async.ts'
 import { errorText } from '../base/thrown.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
 import type { DiscoverySource } from '../ports/discovery.ts'
-import type { Cancel, Clock, Logger, Random } from '../ports/runtime.ts'
+import type { Cancel } from '../ports/runtime.ts'
 import { type Address, NoAnswer, type PeerId, type Transport } from '../ports/transport.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import { AloneWarning } from './alone-warning.ts'
 import { KnownAddresses } from './known-addresses.ts'
 import { Refusals, refusalsIn } from './refusals.ts'
@@ -30,14 +30,8 @@ const LINKED_QUIET_MS = 3_600_000
 /** The number of addresses of one source that a round dials at once. */
 const DIALS_MAX = 32
 
-export interface DiscoveryDeps {
-  readonly mesh: string
+export interface DiscoveryDeps extends Pick<Runtime, 'mesh' | 'clock' | 'random' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
-  readonly clock: Clock
-  readonly random: Random
-  readonly stats: Stats
-  readonly log: Logger
-  readonly throttledLog: ThrottledLog
   readonly sources: readonly DiscoverySource[]
   /** The member is here already, or is dialled without discovery. */
   readonly isKnown: (address: Address, peer: PeerId | undefined) => boolean

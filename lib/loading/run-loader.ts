@@ -15,6 +15,7 @@ import { decodeTags } from '../codec/tags.ts'
 import { Undecodable, VALUE_BYTES_MAX } from '../codec/values.ts'
 import type { ThrottledLog } from '../observe/log.ts'
 import type { LoadOutcome, LoadReason, PreviousValue } from '../rpc/messages.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { LifetimeTerms } from '../store/lifetime.ts'
 import { versionText } from '../store/version.ts'
 import {
@@ -25,7 +26,6 @@ import {
   tagsOf,
   type Version
 } from '../topology/cache-definition.ts'
-import type { Runtime } from '../topology/runtime.ts'
 
 /**
  * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still ends the old

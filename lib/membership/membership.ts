@@ -2,6 +2,7 @@
  * Drives the membership protocol: passes events to it, and performs its effects. All decisions are made in `protocol.ts`.
  * This file has the dials, the gossip and the ticks. Each has a deadline, and none of them can block the others.
  */
+
 import { pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
@@ -9,17 +10,14 @@ import { errorText } from '../base/thrown.ts'
 import { Discovery } from '../discovery/discovery.ts'
 import { warnOfBrokenPath } from '../discovery/path-warning.ts'
 import { BusyWarning } from '../observe/busy-warning.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
 import type { DiscoverySource } from '../ports/discovery.ts'
-import type { PubSub } from '../ports/pubsub.ts'
-import type { Cancel, Clock, Logger, Random } from '../ports/runtime.ts'
+import type { Cancel } from '../ports/runtime.ts'
 import { type Address, NobodyListens, type PeerId, type Transport } from '../ports/transport.ts'
 import { Gossip } from '../rpc/gossip.ts'
 import type { Links } from '../rpc/links.ts'
 import { MEMBERSHIP_MESSAGES, type MemberGossip, type MessageOf, memberGossip } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
-import type { MeshClock } from '../store/version.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import { type Effect, REFUTE_MS_MAX } from './member-table.ts'
 import { LEASE_MS } from './peer-state.ts'
 import { type MembershipEvent, type Protocol, TICK_EVERY_MS } from './protocol.ts'
@@ -38,17 +36,10 @@ const PONG_MS_MAX = 200
 /** With this factor for each tick, a delay of the event loop is forgotten in some ten seconds. */
 const DELAY_FADES = 0.95
 
-export interface MembershipDeps {
-  readonly mesh: string
+export interface MembershipDeps
+  extends Pick<Runtime, 'mesh' | 'pubsub' | 'clock' | 'meshClock' | 'random' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
-  readonly pubsub: PubSub
   readonly outbox: Outbox
-  readonly clock: Clock
-  readonly meshClock: MeshClock
-  readonly random: Random
-  readonly stats: Stats
-  readonly log: Logger
-  readonly throttledLog: ThrottledLog
   readonly links: Links
   readonly sources: readonly DiscoverySource[]
 }

@@ -11,8 +11,8 @@
 
 import { inThisContext } from '../base/async.ts'
 import { RisingMap } from '../base/rising-map.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Cancel, Clock } from '../ports/runtime.ts'
+import type { Cancel } from '../ports/runtime.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { CallOutcome } from './circuit-breaker.ts'
 import type { OriginPermits, PermitAnswer } from './permits.ts'
@@ -55,9 +55,7 @@ export interface GateState {
   readonly retryAfterMs: number
 }
 
-interface GateDeps {
-  readonly clock: Clock
-  readonly stats: Stats
+interface GateDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly permits: Pick<OriginPermits, 'ask' | 'canAsk' | 'evenShare' | 'freeCalls'>
 }
 

@@ -12,10 +12,10 @@
  * A stall of this process is not blamed on the peer. After a stall, timers fire before sockets are read, so the reply
  * may lie unread in the socket. If a deadline fires late, the call gets a little more time, once.
  */
+
 import { RisingMap } from '../base/rising-map.ts'
 import { Signal } from '../base/signal.ts'
 import { type Durations, Histogram } from '../observe/durations.ts'
-import type { Stats } from '../observe/stats.ts'
 import type { Cancel, Clock } from '../ports/runtime.ts'
 import type { TraceContext, Tracing } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -23,6 +23,7 @@ import { CallRoom } from './call-room.ts'
 import { Deadlines, Wait } from './deadlines.ts'
 import { type MessageOf, type Reply, type Request, TRACEPARENT_MAX } from './messages.ts'
 import type { Departure, Outbox } from './outbox.ts'
+import type { Runtime } from './runtime.ts'
 
 const CALL_ID_MAX = 2 ** 32 - 1
 /** So many `waiting` replies extend the deadline of a call. Later ones do not, however often the load is handed on. */
@@ -86,10 +87,8 @@ export type Slowness = 'slow' | 'silent'
 
 type OnEnd = (result: Reply | CallFailed) => void
 
-export interface ClientDeps {
-  readonly clock: Clock
+export interface ClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
-  readonly stats: Stats
   readonly tracing: Pick<Tracing, 'call'>
 }
 

@@ -10,17 +10,15 @@
  *
  * If only two members are left, nobody can tell which clock is right. So the later one counts, and they stay together.
  */
-import type { Clock, Logger } from '../ports/runtime.ts'
+
 import type { PeerId } from '../ports/transport.ts'
-import { CLOCK_LEAD_MS_MAX, type MeshClock } from '../store/version.ts'
+import { CLOCK_LEAD_MS_MAX } from '../store/version.ts'
+import type { Runtime } from './runtime.ts'
 
 /** Members that refuse each other dial each other at least twice in this time. */
 const MET_MS_MAX = 70_000
 
-export interface ClockVoteDeps {
-  readonly clock: Clock
-  readonly meshClock: MeshClock
-  readonly log: Logger
+export interface ClockVoteDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'log'> {
   /** The peers with a link. They agree with this member. */
   readonly linked: () => readonly PeerId[]
 }

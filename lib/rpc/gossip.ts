@@ -9,20 +9,14 @@
  */
 
 import { ByteReader, ByteWriter } from '../base/bytes.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { PubSub } from '../ports/pubsub.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import { type Field, readWhole } from './fields.ts'
 import { readVersion, WIRE_VERSION_MIN } from './frame.ts'
+import type { Runtime } from './runtime.ts'
 
-export interface GossipDeps {
-  readonly mesh: string
+export interface GossipDeps extends Pick<Runtime, 'mesh' | 'pubsub' | 'stats' | 'throttledLog'> {
   /** Gossip stays in its region. */
   readonly region?: string
-  readonly pubsub: PubSub
-  readonly stats: Stats
-  readonly throttledLog: ThrottledLog
 }
 
 export class Gossip<T> {

@@ -13,9 +13,7 @@
 import { Malformed } from '../base/bytes.ts'
 import { isLarge, release, retain } from '../base/memory.ts'
 import { Signal } from '../base/signal.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Cancel, Clock, Logger } from '../ports/runtime.ts'
+import type { Cancel } from '../ports/runtime.ts'
 import {
   DIAL_STEP_MS_MAX,
   type Lane,
@@ -24,12 +22,12 @@ import {
   STRANGERS,
   type Transport
 } from '../ports/transport.ts'
-import type { MeshClock } from '../store/version.ts'
 import type { Client } from './client.ts'
 import { ClockVote } from './clock-vote.ts'
 import { type Frame, type FramedMessage, readFrame, WIRE_VERSION, WIRE_VERSION_MIN } from './frame.ts'
 import type { Message, MessageOf, MessageType, Notice, Reply, Request } from './messages.ts'
 import type { Outbox } from './outbox.ts'
+import type { Runtime } from './runtime.ts'
 import type { Server } from './server.ts'
 
 /** So many received bytes get an answer. Pings and answers are far smaller, so an idle link stays idle. */
@@ -47,16 +45,11 @@ const REGION_MESSAGES: ReadonlySet<MessageType> = new Set([
   ...(['waiting', 'cancel', 'overloaded', 'internalError'] as const)
 ])
 
-export interface LinksDeps {
+export interface LinksDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
-  readonly clock: Clock
   readonly outbox: Outbox
   readonly client: Client
   readonly server: Server
-  readonly meshClock: MeshClock
-  readonly stats: Stats
-  readonly log: Logger
-  readonly throttledLog: ThrottledLog
   readonly hello: () => MessageOf<'hello'>
   /** The names in the option `regions`. */
   readonly otherRegions?: readonly string[]
@@ -415,9 +408,7 @@ const SLICE_MESSAGES = 64
 const COUNTED_MESSAGES_MIN = SLICE_MESSAGES / 4
 const WAITING_MAX = 1_024
 
-export interface InboxDeps {
-  readonly clock: Clock
-  readonly throttledLog: ThrottledLog
+export interface InboxDeps extends Pick<Runtime, 'clock' | 'throttledLog'> {
   /** Returns true if the message no longer needs its frame, or has retained it. */
   readonly onMessage: (peer: PeerId, call: number, message: Message) => boolean
 }

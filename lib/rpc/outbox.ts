@@ -12,14 +12,14 @@
  * `post` returns a `Departure`, which tells whether the message has left. Until then, later callers of the same read
  * may join it (PROTOCOL Q5). If a call fails before that, the peer cannot have seen it.
  */
+
 import { release, SpareMemory } from '../base/memory.ts'
 import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
-import type { Clock } from '../ports/runtime.ts'
 import { FRAME_BYTES_MAX, type Lane, type PeerId, type Transport } from '../ports/transport.ts'
 import type { MeshClock } from '../store/version.ts'
 import { FrameBuilder, roughBytes, WIRE_VERSION_MIN } from './frame.ts'
 import type { Message } from './messages.ts'
+import type { Runtime } from './runtime.ts'
 
 /** Messages share a frame up to this size. So a data frame fits into one encrypted message of the transport. */
 const SHARED_FRAME_BYTES_MAX = 60 * 1024
@@ -47,10 +47,8 @@ const FRAME_MEMORY_BYTES = 64 * 1024
 /** A question to each of 300 members would take 19 MB. So only the first frames of a turn begin with that much memory. */
 const ROOMY_FRAMES_MAX = 8
 
-export interface OutboxDeps {
+export interface OutboxDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly transport: Transport
-  readonly clock: Clock
-  readonly stats: Stats
   readonly throttledLog?: Pick<ThrottledLog, 'error'>
   readonly meshClock: Pick<MeshClock, 'now'>
 }

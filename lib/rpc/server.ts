@@ -9,14 +9,14 @@
  * After a stall, other members may have taken over the partitions of this one (PROTOCOL M6). A caller that counts as dead
  * comes from the other side of a split (PROTOCOL M5).
  */
+
 import { BusyMap } from '../base/busy-map.ts'
-import type { ThrottledLog } from '../observe/log.ts'
-import type { Stats } from '../observe/stats.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { Tracing } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { MessageOf, Reply, Request } from './messages.ts'
 import type { Outbox } from './outbox.ts'
+import type { Runtime } from './runtime.ts'
 
 /** Open requests of one peer. Beyond that, new ones are refused. */
 const REQUESTS_PER_PEER_MAX = 16_384
@@ -37,11 +37,8 @@ export interface Admission {
   whenRefuted(peer: PeerId): Promise<void> | undefined
 }
 
-export interface ServerDeps {
-  readonly self: PeerId
+export interface ServerDeps extends Pick<Runtime, 'self' | 'stats' | 'throttledLog'> {
   readonly outbox: Outbox
-  readonly stats: Stats
-  readonly throttledLog: ThrottledLog
   readonly tracing: Pick<Tracing, 'serve'>
 }
 

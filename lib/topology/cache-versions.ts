@@ -16,10 +16,10 @@ import type { PeerId } from '../ports/transport.ts'
 import type { Links } from '../rpc/links.ts'
 import { DECLARED_MAX, type DeclaredCache } from '../rpc/messages.ts'
 import type { Outbox } from '../rpc/outbox.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { RegionMode } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { CacheCatalog, CacheDefinition } from './cache-definition.ts'
-import type { Runtime } from './runtime.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []

@@ -5,10 +5,10 @@
 import type { Client } from '../rpc/client.ts'
 import type { Links } from '../rpc/links.ts'
 import type { Outbox } from '../rpc/outbox.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { Server } from '../rpc/server.ts'
 import type { CacheCatalog } from './cache-definition.ts'
 import type { CacheVersions } from './cache-versions.ts'
-import type { Runtime } from './runtime.ts'
 import type { Topology } from './topology.ts'
 
 export interface Context extends Runtime {

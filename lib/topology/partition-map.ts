@@ -20,8 +20,8 @@ import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
 import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
 import type { PeerId } from '../ports/transport.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import { RecentLosses } from './recent-losses.ts'
-import type { Runtime } from './runtime.ts'
 
 /** Ranks in the table: the primary and up to three backups. */
 const RANKS = 4

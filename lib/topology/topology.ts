@@ -2,25 +2,23 @@
  * Answers questions about the mesh: which members are here, which one is primary of a key, and which can be reached. A
  * caller can also wait until one of these answers changes.
  */
+
 import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
 import { LEASE_MS } from '../membership/peer-state.ts'
 import { isPresentIn, type MemberRecord, type ViewChanges } from '../membership/view.ts'
 import type { PartitionTable } from '../placement/partition-table.ts'
-import type { Clock } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Client } from '../rpc/client.ts'
 import type { Links } from '../rpc/links.ts'
+import type { Runtime } from '../rpc/runtime.ts'
 import type { PartitionMap } from './partition-map.ts'
 import type { RecentLosses } from './recent-losses.ts'
 
-export interface TopologyDeps {
-  readonly self: PeerId
-  readonly mesh: string
+export interface TopologyDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock'> {
   /** This member refuses calls while it hears fewer members. */
   readonly minMembers: number
-  readonly clock: Clock
   readonly client: Client
   readonly links: Links
   readonly membership: Membership
