@@ -4,7 +4,7 @@
  */
 import { once } from 'node:events'
 import { lstat, unlink } from 'node:fs/promises'
-import { type AddressInfo, connect, createServer, type ListenOptions, type Server, type Socket } from 'node:net'
+import { type AddressInfo, connect, createServer, isIPv4, type ListenOptions, type Server, type Socket } from 'node:net'
 import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
 import { type Mesh, MeshError } from '../../index.ts'
 import { Backlog } from './backlog.ts'
@@ -46,7 +46,7 @@ export function checkAddress({ path, port, host = '127.0.0.1', password, tls, in
   if (port === undefined) return
   if (password === undefined)
     throw refusal('a password, because all users of this machine can reach a port. Write { port: 6379, password }')
-  const isLoopback = host === 'localhost' || host === '::1' || host.startsWith('127.')
+  const isLoopback = host === 'localhost' || host === '::1' || (isIPv4(host) && host.startsWith('127.'))
   if (!isLoopback && tls === undefined && insecure !== true)
     throw refusal(
       `tls for the host ${host}, because others on the network can read the password. Or write insecure: true`

@@ -310,6 +310,7 @@ describe('the door', () => {
     [{ path: 'no/folder', tls: {} }, /a port for tls/],
     [{ port: 0 }, /a password, because all users/],
     [{ port: 0, password: 'short' }, /at least 16 characters/],
+    [{ port: 0, password: PASSWORD, host: '127.example.invalid' }, /tls for the host/],
     [{ port: 0, password: PASSWORD, host: '0.0.0.0' }, /tls for the host 0\.0\.0\.0.*insecure: true/]
   ])('refuses to be open to others: %j', async (options, why) => {
     await expect(redisDoor(mesh, options)).rejects.toThrow(why)
