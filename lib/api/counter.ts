@@ -161,9 +161,10 @@ export class CounterHandle implements Counter<Key> {
     return { acked: await runCall(this.#deps.timeoutMs, options, flush) }
   }
 
-  #beginCall(call: CallName, options: CallOptions | undefined): void {
+  #beginCall(call: CallName, options: AddOptions | undefined): void {
     this.#deps.topology.checkServing()
     checkCall(options, call, 'counter', this.name)
+    this.#deps.shortTtls.check(options?.ttl, 'ttl', 'counter', this.name)
   }
 
   #send<C extends Change>(change: C, options: CallOptions | undefined): Promise<ReplyTo<C>> {

@@ -1,6 +1,7 @@
 /** `ttl: 60` means 60 ms, which is hardly intended. So the mesh warns once for each option of a cache. */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import { nestStorage } from '../../lib/integrations/rate-limit.ts'
 import { formed, mesh } from './story.ts'
 
 async function warningsOf(use: (member: Mesh) => unknown): Promise<string[]> {
@@ -18,6 +19,7 @@ it.each<[string, string, (member: Mesh) => unknown]>([
   ['a cache', "ttl of cache 'a'", m => m.cache('a', { ttl: 60 })],
   ['a cached function', "ttl of cache 'a'", m => m.cached('a', (id: string) => id, { ttl: 60 })],
   ['a counter', "ttl of counter 'a'", m => m.counter('a', { ttl: 60 })],
+  ['an add', "ttl of counter 'a'", m => m.counter('a', { ttl: '1m' }).add('k', 1, { ttl: 60 })],
   ['a window of staleness', "staleIfError of cache 'a'", m => m.cache('a', { ttl: '1h', staleIfError: 60 })],
   ['a set', "ttl of cache 'a'", m => m.cache('a').set('k', 1, { ttl: 60 })],
   ['an entry of setMany', "ttl of cache 'a'", m => m.cache('a').setMany([['k', 1, { ttl: 60 }]])],
@@ -47,6 +49,10 @@ it('no warning comes for a text, a second or more, zero, or a timeout', async ()
     await cache.set('k', 1, { ttl: 1_000, timeout: 500 })
   }
   expect(await warningsOf(use)).toEqual([])
+})
+
+it('no warning comes for the window of a rate limiter, whose library counts in milliseconds', async () => {
+  expect(await warningsOf(member => nestStorage(member, 'api').increment('k', 500, 0, 500, 'short'))).toEqual([])
 })
 
 it.each([Number.NaN, -5])('no warning comes beside the error for a ttl of %d', async ttl => {

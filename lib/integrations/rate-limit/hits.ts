@@ -4,6 +4,7 @@
  */
 import type { Count, Counter, Duration, Mesh } from '../../index.ts'
 import { checkMesh } from '../check-mesh.ts'
+import { exactTtl } from '../exact-ttl.ts'
 import { shortKey } from '../short-key.ts'
 
 export class Hits {
@@ -26,12 +27,12 @@ export class Hits {
   add(key: string, by: number, window: Duration | 'forever'): Promise<Count> {
     // Applications switch a limiter off in this way.
     if (window === 0) return Promise.resolve({ value: by, expiresAt: Date.now() })
-    return this.#counter.add(this.#keyOf(key), by, { ttl: window })
+    return this.#counter.add(this.#keyOf(key), by, { ttl: ttlOf(window) })
   }
 
   /** Replaces the hits of a key, and begins a new window. */
   set(key: string, hits: number, window: Duration | 'forever'): Promise<void> {
-    return this.#counter.set(this.#keyOf(key), hits, { ttl: window })
+    return this.#counter.set(this.#keyOf(key), hits, { ttl: ttlOf(window) })
   }
 
   /** Takes one hit back, but never more than there are. */
@@ -60,6 +61,11 @@ export class Hits {
   #keyOf(key: string): string[] {
     return [this.#limiter, shortKey(String(key))]
   }
+}
+
+/** The mesh refuses a negative window. */
+function ttlOf(window: Duration | 'forever'): Duration | 'forever' {
+  return typeof window === 'number' && window > 0 ? exactTtl(window) : window
 }
 
 /** The clocks of two machines differ, so a window that runs may seem to be over. */
