@@ -1,10 +1,10 @@
 /** Shortens texts for messages. UTF-8 has no place for half of a surrogate pair, so a cut never divides one. */
 
-/** Shortens a text to `unitsMax` code units. A shortened text ends with an ellipsis, and never with half a pair. */
+/** Shortens a text to `unitsMax` code units. A shortened text ends with an ellipsis. No result has half a pair. */
 export function cutText(text: string, unitsMax: number): string {
-  if (text.length <= unitsMax) return text
+  if (text.length <= unitsMax) return text.toWellFormed()
   const end = opensPair(text, unitsMax - 2) ? unitsMax - 2 : unitsMax - 1
-  return `${text.slice(0, end)}…`
+  return `${text.slice(0, end).toWellFormed()}…`
 }
 
 function opensPair(text: string, at: number): boolean {

@@ -3,6 +3,7 @@
  *
  * A report travels as JSON. Releases differ in their numbers, and must still understand each other.
  */
+import { attempt, isObject } from '../base/thrown.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import { REPORT_TEXT_MAX } from '../rpc/messages.ts'
@@ -36,10 +37,6 @@ export class MemberReports<Report extends object> {
 }
 
 function reportOf<Report extends object>(json: string): Report | undefined {
-  try {
-    const report: unknown = JSON.parse(json)
-    return typeof report === 'object' && report !== null ? (report as Report) : undefined
-  } catch {
-    return undefined
-  }
+  const report: unknown = attempt(() => JSON.parse(json))
+  return isObject(report) ? (report as Report) : undefined
 }

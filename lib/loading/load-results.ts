@@ -8,7 +8,9 @@
  * A failure goes to each waiter once, and begins a pause for the key (PROTOCOL F6). A waiter that accepts a stale value
  * gets that instead.
  */
+
 import { NO_BYTES, recordName } from '../base/bytes.ts'
+import { cutText } from '../base/cut-text.ts'
 import { decodeFailure } from '../codec/errors.ts'
 import { hasOneOf, NO_TAGS } from '../codec/tags.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
@@ -330,9 +332,8 @@ export function isGoodEnough(
 
 export function backOffText({ failures, leftMs, last }: LoadBackoff): string {
   const loads = failures === 1 ? 'The last load of this key' : `The last ${failures} loads of this key`
-  const why = (last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure)
-    .replaceAll('\n', ' ')
-    .slice(0, 500)
+  const reason = last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure
+  const why = cutText(reason.replaceAll('\n', ' '), 500)
   const message = `${loads} failed (${why}), so no member loads it for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
   // `loadErrorOf` makes the second line the `cause` again.
   return last.code === 'ERR_MESH_LOAD' ? `${message}\n${last.failure}` : message

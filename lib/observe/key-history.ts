@@ -2,6 +2,7 @@
  * The recent history of keys, for `explain`. A ring stores the last few thousand lines. Hits and writes are left out,
  * because there are too many. Each record has the time of its write.
  */
+import { cutText } from '../base/cut-text.ts'
 
 const LINES_MAX = 4_096
 const LINE_UNITS_MAX = 300
@@ -21,8 +22,7 @@ export class KeyHistory {
   }
 
   note(namespace: string, key: string, what: string): void {
-    const short = what.length > LINE_UNITS_MAX ? `${what.slice(0, LINE_UNITS_MAX - 1)}…` : what
-    this.#lines[this.#next] = { namespace, key, atMs: this.#now(), what: short }
+    this.#lines[this.#next] = { namespace, key, atMs: this.#now(), what: cutText(what, LINE_UNITS_MAX) }
     this.#next = (this.#next + 1) % LINES_MAX
   }
 

@@ -122,3 +122,11 @@ it('explain shows an open circuit breaker if only the asking process has the loa
   expect((await errorOf(t, cache.get(key))).code).toBe('ERR_MESH_BACKOFF')
   expect((await t.until(cache.explain(key))).origin.retryAfterMs).toBeGreaterThan(0)
 })
+
+it.each(['', 'x', '\ud83d'])('explain shows an error of a loader with many emoji behind %j', async start => {
+  const t = await formed(1, { seed: 9633 })
+  const load = (_: string) => Promise.reject(new Error(start + '😀'.repeat(400)))
+  const cache = mesh(t, 0).cache('products', { ttl: '1h', errorBackoff: '5s', load })
+  await errorOf(t, cache.get('k'))
+  expect(JSON.stringify(await t.until(cache.explain('k')))).toContain('😀')
+})

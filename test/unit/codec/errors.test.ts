@@ -97,7 +97,7 @@ describe('a failure of a loader', () => {
       const cause = Object.assign(new Error(text.repeat(50_000)), wide)
       const encoded = encodeFailure(Object.assign(new Error(text.repeat(50_000), { cause }), wide))
       expect(Buffer.byteLength(encoded)).toBeLessThanOrEqual(FAILURE_BYTES_MAX)
-      expect(decodeFailure(encoded).message.startsWith(text)).toBe(true)
+      expect(decodeFailure(encoded).message.startsWith(text.toWellFormed())).toBe(true)
     }
   })
 
