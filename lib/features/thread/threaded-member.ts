@@ -145,7 +145,9 @@ export class ThreadedMember extends LocalMember {
     const untilMs = clock.monotonic() + deadlineMs
     const leftMs = (): number => Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic())
     this.#isLeaving = true
-    const before = topology.dataMembers().length < 2 ? await super.leaveWithin(leftMs()) : undefined
+    // A newcomer has no weight yet, but the thread needs its time to hand the keys over to it.
+    const isLast = topology.members().filter(({ weight, nextWeight }) => weight + nextWeight > 0).length < 2
+    const before = isLast ? await super.leaveWithin(leftMs()) : undefined
     const handedOver = await this.#threadLeaves(leftMs())
     const own = before ?? (await super.leaveWithin(leftMs()))
     return handedOver ?? own

@@ -5,7 +5,7 @@ import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread
 import type { DiscoverySource } from '../../../lib/ports/discovery.ts'
 import type { Thread } from '../../../lib/ports/thread.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { errorOf, formed, mesh, newcomer, watch } from '../../scenario/story.ts'
+import { errorOf, formed, mesh, newcomer, times, watch } from '../../scenario/story.ts'
 
 const THREAD_ADDRESS = 'member-0:7700'
 
@@ -72,6 +72,22 @@ it('gives its thread the time that the values there need to move', async () => {
   member.hear({ storedBytes: 256 * 1024 ** 2 })
   await t.until(member.leave())
   expect(leave).toHaveBeenCalledWith({ deadline: expect.closeTo(16_000) })
+})
+
+it('leaves its thread the whole deadline if only a newcomer can take the keys, even while a load is slow', async () => {
+  const t = await formed(2, { seed: 10, options: () => ({ transferRate: '1mb' }) })
+  await t.until(mesh(t, 1).leave())
+  const member = await application(t, () => [THREAD_ADDRESS])
+  const cache = member.cache('products', { ttl: '1h', backups: 0 })
+  await t.until(cache.setMany(times(400, i => [`key ${i}`, 'x'.repeat(20_000)])))
+  t.restart(1)
+  await t.run('1s')
+  watch(
+    t,
+    cache.getOrSet('slow', () => t.sleep('1m'))
+  )
+  await t.until(member.leave({ deadline: '10s' }))
+  expect(await t.until(mesh(t, 1).cache('products').size())).toBe(400)
 })
 
 it('is safe to stop after it has left, whatever its thread has told before', async () => {
