@@ -116,7 +116,10 @@ export const MESH_OPTIONS = {
   announce: option(undefined as readonly string[] | undefined, (given, what) => ({
     announce: checkAnnounce(given, what)
   })),
-  /** Where to look for other members. Default `[local()]`. Required if other machines can reach `listen`. */
+  /**
+   * Where to look for other members. Default `[local()]`. Required if other machines can reach `listen`. Each source must
+   * answer within 2 s.
+   */
   discovery: option(undefined as readonly Discovery[] | undefined, (given, what, { checked, around }) => {
     const sources = checkDiscovery(given, what, checked.listen as string | false, around)
     if (checked.secrets?.length === 0 && checked.insecure !== true) checkSeeds(sources)

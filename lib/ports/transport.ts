@@ -18,8 +18,8 @@
  *    - An address of this member resolves with `self`, and no link is made.
  *    - A dial has a few steps of about one round trip. It fails if one of them takes longer than `DIAL_STEP_MS_MAX`. So a
  *      silent address fails after that time, and a slow path gets its link.
- *    - It rejects with a message that says why. The error is `NoAnswer` if a step has taken too long, and
- *      `NobodyListens` if the host has refused.
+ *    - It rejects with a message that says why. The error is `NoAnswer` if a step has taken too long or DNS has
+ *      failed for now, and `NobodyListens` if the host has refused.
  *    - A link that the peer has just closed may still count as up here. `onDown` then follows.
  *    - With `anew` it does not wait for an earlier dial of the same address. That dial may hang although the path is
  *      free again. It goes on all the same, because it may only be slow.
@@ -87,8 +87,8 @@ export const STRANGERS = 'it has another secret, or none, or its mesh has anothe
 
 /** `connect` got no answer in time. A member may be there all the same: a slow process, or one behind a broken path. */
 export class NoAnswer extends Error {
-  constructor() {
-    super('no answer in time')
+  constructor(reason = 'no answer in time') {
+    super(reason)
   }
 }
 

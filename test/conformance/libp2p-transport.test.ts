@@ -1,4 +1,5 @@
 import { execFile } from 'node:child_process'
+import dns from 'node:dns'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import { type AddressInfo, connect } from 'node:net'
@@ -60,6 +61,19 @@ async function member(listen = '127.0.0.1:0') {
   const [address] = await transport.start(events)
   return { transport, pubsub, events, address: address! }
 }
+
+test.each([
+  ['EAI_AGAIN', true],
+  ['ENOTFOUND', false]
+])('a host name that fails with %s may have a member: %s', async (code, mayHaveMember) => {
+  const { transport } = await member()
+  const fail = (_name: string, _options: unknown, done: (error: Error) => void) =>
+    process.nextTick(done, Object.assign(new Error('getaddrinfo'), { code }))
+  const lookup = vi.spyOn(dns, 'lookup').mockImplementation(fail as never)
+  cleanups.push(() => lookup.mockRestore())
+  const error = await transport.connect('cache.invalid:7700').catch((error: unknown) => error)
+  expect([String(error), error instanceof NoAnswer]).toEqual([expect.stringContaining(code), mayHaveMember])
+})
 
 describe('links', () => {
   test('a peer that connects again replaces its old link, even if that looks alive', async () => {

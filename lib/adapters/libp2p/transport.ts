@@ -208,6 +208,7 @@ class Libp2pTransport implements Transport {
     } catch (error) {
       this.#stopped.signal.throwIfAborted()
       if (error instanceof NoAnswer) throw error
+      if (codeOf(error) === 'EAI_AGAIN') throw new NoAnswer('DNS gives no answer (EAI_AGAIN)')
       if (codeOf(error) === 'ECONNREFUSED') throw new NobodyListens({ cause: error })
       throw new Error(reasonOf(error), { cause: error })
     }
@@ -242,7 +243,7 @@ function reasonOf(error: unknown): string {
 /** The code of the system. Errors of Node and of TLS have other codes, which tell less than their messages. */
 function codeOf(error: unknown): string | undefined {
   const { code = '' } = error as NodeJS.ErrnoException
-  return /^E[A-Z]{4,}$/.test(code) ? code : undefined
+  return /^E(AI_)?[A-Z]{4,}$/.test(code) ? code : undefined
 }
 
 function listenError(listen: string, cause: unknown): MeshError {
