@@ -275,6 +275,7 @@ export class Loads {
     })
     load.stop = running.abort
     load.promote = running.promote
+    load.countsForBreaker = running.countsForBreaker
     void running.done.then(result => {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
@@ -346,6 +347,7 @@ export class Loads {
     load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
+    if (load.countsForBreaker?.()) return
     stats.loadsAbortedTotal++
     this.#note(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)

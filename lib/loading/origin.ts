@@ -51,6 +51,8 @@ export interface Running {
   abort(): void
   /** A caller waits for the load now, so it goes ahead of refreshes. */
   promote(): void
+  /** The call has begun, and a circuit breaker needs its result. With impatient callers, it would never open or close. */
+  countsForBreaker(): boolean
 }
 
 interface OriginDeps extends LoadDeps {
@@ -74,7 +76,8 @@ export class Origin {
     if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
     else if (call.isFull) this.#close(call)
     void load.done.then(result => this.#ended(run, result))
-    return { done: load.done, promote: () => call.promote(load), abort: () => call.abort(load) }
+    const countsForBreaker = (): boolean => call.hasBegun && run.definition.breakerFailures > 0
+    return { done: load.done, promote: () => call.promote(load), abort: () => call.abort(load), countsForBreaker }
   }
 
   #open(run: OriginRun): LoaderCall {
@@ -156,6 +159,7 @@ function lazy(make: (source: ContextSource) => unknown): PropertyDescriptor {
 
 /** One call of a loader, for one key or for many. */
 class LoaderCall {
+  hasBegun = false
   readonly #deps: OriginDeps
   readonly #definition: CacheDefinition
   readonly #loadMany: LoadMany | undefined
@@ -209,6 +213,7 @@ class LoaderCall {
   #begin(): OriginCall {
     const { clock, stats, tracing } = this.#deps
     const { length } = this.#loads
+    this.hasBegun = true
     stats.loadsTotal++
     const beganMs = clock.monotonic()
     const call = (within: Within) =>
