@@ -11,7 +11,8 @@
  *         │                    no value │
  *         └─ it is not ─▶ ask the backups ─ a value                                          ─▶ answer
  *
- * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable.
+ * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable. This time begins again after a
+ * wait for a load.
  *
  * Meanwhile, a read with a loader waits about 100 ms for the mesh, and then loads here (`local-load.ts`).
  *
@@ -291,6 +292,7 @@ export class Read implements OpenRead {
   #askSelf(onReply: (reply: Reply) => void): void {
     const { primary, topology } = this.#deps
     const cancel = primary.read(topology.self, requestOf(this.request), reply => {
+      if (this.#isLoadingHere) this.#waitedForLoad()
       this.#isLoadingHere = reply.type === 'waiting'
       if (!this.#isLoadingHere) onReply(reply)
     })
@@ -315,9 +317,19 @@ export class Read implements OpenRead {
     const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request), terms, reply => {
       cancelHedge?.()
+      if (this.#call !== undefined && this.#call.waits > 0) this.#waitedForLoad()
       onReply(reply)
     })
     this.askedAt(call, () => cancelHedge?.())
+  }
+
+  /** If a slow load used up the time of the mesh, each reader would call the origin after the loss of the primary. */
+  #waitedForLoad(): void {
+    const { clock, timeoutMs } = this.#deps
+    const { mode, definition } = this.request
+    const nowMs = clock.monotonic()
+    const hasTime = nowMs - this.#beganMs < definition.loadTimeoutMs * 2
+    if (mode !== 'stored' && hasTime) this.#untilMs = nowMs + timeoutMs * TIMEOUT_FACTOR
   }
 
   #replied(primary: PeerId, reply: Reply | CallFailed): void {
@@ -461,7 +473,7 @@ export class Read implements OpenRead {
 
   /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
   #storedNow(): Promise<Answer | undefined> {
-    const where = this.#localLoad?.hasMeshFailed === true ? ({ isLocal: true } as const) : undefined
+    const where = this.#isWaitPointless() ? ({ isLocal: true } as const) : undefined
     const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
       // Without a stored value, the callers get the result of the load, even if it is a failure.
