@@ -366,9 +366,10 @@ class Simulation {
 
   #checkMemory(): void {
     for (let member = 0; member < this.#knobs.members; member++) {
-      const { bytes } = this.#cluster.partsOf(member).store
-      if (bytes > this.#memoryBytes)
-        this.#tellCheckers(checker => checker.memoryExceeded?.(member, bytes, this.#memoryBytes))
+      const { store, topology } = this.#cluster.partsOf(member)
+      // A member that reads its files may take an eighth more (PROTOCOL D1).
+      const bytesMax = this.#memoryBytes * (this.#knobs.files && topology.state === 'joining' ? 9 / 8 : 1)
+      if (store.bytes > bytesMax) this.#tellCheckers(checker => checker.memoryExceeded?.(member, store.bytes, bytesMax))
     }
   }
 

@@ -12,7 +12,7 @@ import { SimDisk } from '../../../lib/sim/disk.ts'
 import { Store } from '../../../lib/store/store.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../placed.ts'
-import { formed, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
+import { formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
 
 const KEYS = times(200, i => `key-${i}`)
 const NEIGHBOURS = keysOfOnePartition('sim', 'products', 20)
@@ -1083,7 +1083,7 @@ it.each([false, true])('deletes reach a replaced version after a start one by on
   expect(await countOf(t, 'old', keys)).toBe(0)
 })
 
-it('spare files undo no change in a cache beside a replaced version', async () => {
+it.each(['write', 'delete'])('spare files undo no %s in a cache beside a replaced version', async change => {
   let version = 1
   const start = (member: Mesh): void => {
     member.cache<string>('products', { ttl: '1h', backups: 2, merge: (a, b) => a.value + b.value })
@@ -1099,11 +1099,26 @@ it('spare files undo no change in a cache beside a replaced version', async () =
     await t.until(mesh(t, index).leave())
     await startAll(t, [index])
   }
-  await write(t, 'new', NEIGHBOURS)
+  if (change === 'write') await write(t, 'new', NEIGHBOURS)
+  else await t.until(products(t, 0).deleteMany(NEIGHBOURS))
   await t.run('3s')
   killAll(t)
   await startAll(t)
-  expect(await countOf(t, 'new', NEIGHBOURS)).toBe(NEIGHBOURS.length)
+  const expected = NEIGHBOURS.map(() => (change === 'write' ? 'new' : undefined))
+  expect(await t.until(products(t, 0).getMany(NEIGHBOURS))).toEqual(expected)
+})
+
+it('a backup takes no change while it reads its files, and gets it afterwards', async () => {
+  const t = await onDisks(2, 9720)
+  const key = keyOf(t, 0)
+  const { partitions, store } = t.partsOf(1)
+  partitions.requests.hold()
+  await t.until(products(t, 0).set(key, 'new'))
+  await t.run('1s')
+  expect(store.size).toBe(0)
+  partitions.requests.release()
+  await t.run('1s')
+  expect(store.size).toBe(1)
 })
 
 it('many replaced versions cost another cache no value when the processes come back one by one', async () => {
