@@ -46,7 +46,7 @@ export class LocalLoad extends Wait {
   #withdraw: (() => void) | undefined
   /** The load has failed, but the mesh may still answer. */
   #failure: FailedLoad | undefined
-  #hasMeshFailed = false
+  hasMeshFailed = false
 
   private constructor(read: OpenRead, deps: LocalLoadDeps) {
     super()
@@ -74,7 +74,7 @@ export class LocalLoad extends Wait {
   /** The mesh has failed the read. True if this load decides what the callers get. */
   beginAfter(error: unknown): boolean {
     if (!isNoAnswer(error)) return false
-    this.#hasMeshFailed = true
+    this.hasMeshFailed = true
     if (this.#failure === undefined) this.#begin()
     else this.#read.answered(this.#failure)
     return true
@@ -143,7 +143,7 @@ export class LocalLoad extends Wait {
 
   #loaded(answer: Answer | FailedLoad | undefined): void {
     const hasFailed = answer !== undefined && 'failed' in answer
-    if (hasFailed && !this.#hasMeshFailed) {
+    if (hasFailed && !this.hasMeshFailed) {
       this.#failure = answer
       const { definition, freshness } = this.#read.request
       if (freshness === 'usual' && mayBeStale(definition)) void this.#read.answerIfStale()

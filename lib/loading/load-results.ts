@@ -132,10 +132,10 @@ export class LoadResults {
 
   /** Undefined if the store refuses the record. */
   #store(load: PendingLoad, result: LoadResult): StoredRecord | undefined {
-    const { store, meshClock } = this.#deps
+    const { store, meshClock, loadRules } = this.#deps
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
-    const ttlMsMax = isForeign ? result.ttlMs : this.#deps.loadRules.ttlMsMax({ namespace, key, lifetime: keep })
+    const ttlMsMax = isForeign ? result.ttlMs : loadRules.ttlMsMax({ namespace, key, lifetime: keep }, stampMs(stamp))
     const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
     // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
     const record = {

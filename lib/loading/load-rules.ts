@@ -18,8 +18,8 @@ export interface LoadRules {
   whenStored(namespace: string, key: string, onEnd: () => void): Cancel | undefined
   /** Looks for the value outside of this mesh. `onEnd` gets undefined if there is none. Undefined if it does not look. */
   askOutside(target: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined
-  /** The longest TTL of a value that the origin has given now. A replica of a database may lag behind. */
-  ttlMsMax(target: TombstoneTarget): number
+  /** The longest TTL of a value whose load began at `beganMs`. A replica of a database may lag behind. */
+  ttlMsMax(target: TombstoneTarget, beganMs: number): number
 }
 
 export const PLAIN_LOADS: Readonly<LoadRules> = {

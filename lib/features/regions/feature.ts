@@ -25,7 +25,7 @@ export function regions(modules: Modules): Feature {
     loads: {
       isInformed: () => all.knowsOthers,
       askOutside: (target, onEnd) => all.ask(target, onEnd),
-      ttlMsMax: target => all.rowMsMax(target)
+      ttlMsMax: (target, beganMs) => all.rowMsMax(target, beganMs)
     },
     news: all,
     life: lifeOf(all)

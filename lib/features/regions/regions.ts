@@ -223,9 +223,9 @@ export class Regions implements NewsReader {
    * A replica of the database may lag behind a change in another region. If that region could not be asked for the row, the
    * value is loaded again soon.
    */
-  rowMsMax(target: TombstoneTarget): number {
-    const { store, meshClock } = this.#deps
-    const sinceStamp = stampOf(meshClock.now() - REPLICA_MS_MAX)
+  rowMsMax(target: TombstoneTarget, beganMs: number): number {
+    const { store } = this.#deps
+    const sinceStamp = stampOf(beganMs - REPLICA_MS_MAX)
     const record = store.record(target.namespace, target.key)
     const isDoubtful =
       store.tombstoneOver(target, sinceStamp)?.foreignStamp !== undefined ||

@@ -1,0 +1,25 @@
+/** A load reads its row when it begins, and may end long after the replica of the database has caught up. */
+import { expect, it } from 'vitest'
+import { type Cluster, cluster } from '../../../lib/testing.ts'
+import { products } from '../../scenario/story.ts'
+
+it('a slow load keeps an old row of a replica for 10 s only, after a clear in another region', async () => {
+  let row = 'old'
+  const load = async (_: string): Promise<string> => {
+    const found = row
+    await t.sleep('6s')
+    return found
+  }
+  const t: Cluster = cluster(2, {
+    seed: 9740,
+    options: index => ({ region: index === 0 ? 'eu' : 'us' }),
+    start: member => member.cache('products', { ttl: '1h', load })
+  })
+  await t.run('25s')
+  await t.until(products(t, 0).clear())
+  await t.run('5s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe('old')
+  row = 'new'
+  await t.run('11s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
+})
