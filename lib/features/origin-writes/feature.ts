@@ -34,6 +34,7 @@ export function originWrites(modules: Modules): Feature {
   /** The tokens that no next primary will take back. The files would keep the old values of their keys. */
   const stranded = (): OpenWrite[] =>
     topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
+  const isBusy = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
   moved.abandoned.on(write => void onAbandoned(write))
   links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
@@ -49,7 +50,7 @@ export function originWrites(modules: Modules): Feature {
         behind.tableChanged()
         tokens.tableChanged()
       },
-      needsTime: () => behind.size > 0,
+      needsTime: isBusy,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
       needsPrimary: () => stranded().length > 0,
       resigning: () => {
@@ -58,7 +59,7 @@ export function originWrites(modules: Modules): Feature {
       resigned: async () => {
         writes.isClosing = true
       },
-      isBusy: () => behind.size > 0 || !tokens.isEmpty || writes.running > 0,
+      isBusy,
       stop: () => {
         behind.stop()
         tokens.stop()

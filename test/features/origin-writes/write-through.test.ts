@@ -837,3 +837,18 @@ it.each([
   await t.run('8s')
   expect(await t.until(products(t, 0).get('lamp'))).toBe('new')
 })
+
+it('a primary that leaves waits for a slow call of store, so that the next update builds on its row', async () => {
+  let row = 0
+  const store = async (_: string, value: number | undefined): Promise<void> => {
+    await t.sleep('9s')
+    row = value ?? 0
+  }
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, store })
+  const t: Cluster = await formed(3, { seed: 9730, start })
+  const key = keyOf(t, 0)
+  const updates = [1, 2].map(index => products<number>(t, index).update(key, (count = 0) => count + 1))
+  await t.run('200ms')
+  await t.until(Promise.all([mesh(t, 0).leave(), ...updates]))
+  expect(row).toBe(2)
+})

@@ -5,6 +5,7 @@ import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { DiskFollower } from '../../../lib/features/persist/disk-follower.ts'
 import type { DiskPart } from '../../../lib/features/persist/frame.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { Disk } from '../../../lib/ports/disk.ts'
 import { noLog } from '../../../lib/ports/runtime.ts'
 import { FrameBuilder } from '../../../lib/rpc/frame.ts'
@@ -1111,7 +1112,7 @@ it.each(['write', 'delete'])('spare files undo no %s in a cache beside a replace
 it('a backup takes no change while it reads its files, and gets it afterwards', async () => {
   const t = await onDisks(2, 9720)
   const key = keyOf(t, 0)
-  const { partitions, store } = t.partsOf(1)
+  const { partitions, store } = (mesh(t, 1) as LocalMember).modules
   partitions.requests.hold()
   await t.until(products(t, 0).set(key, 'new'))
   await t.run('1s')
