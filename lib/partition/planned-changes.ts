@@ -62,16 +62,20 @@ export class PlannedChanges {
   /**
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
-   * Nobody needs copies if all members leave, or if this one has come back with its records and another one serves. Then
-   * the wait ends at once. During a longer wait, one member would be primary of too many partitions, and evict records.
+   * Nobody needs copies if all members leave. The same holds once another member serves, if this one has come back with its
+   * records, or if all previous primaries have resigned. Then the wait ends at once. During a longer wait, one member would
+   * be primary of too many partitions. It would evict records, or lack the time to fetch them.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps
     let isOver = false
+    const before = new Set(topology.dataMembers().map(({ id }) => id))
+    const areAllReplaced = (): boolean =>
+      before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id)) && this.#reachesAll()
     const needsCopies = (): boolean => {
       if (isOver) return false
       if (weight === 0) return topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
-      return !(hasReturned && topology.isServed())
+      return !((hasReturned || areAllReplaced()) && topology.isServed())
     }
     const watch = async (): Promise<void> => {
       while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)

@@ -200,3 +200,20 @@ it('a member that leaves warns if its deadline was too short', async () => {
   await t.until(mesh(t, 0).leave({ deadline: '1s' }))
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_LEAVE_LATE' }])
 })
+
+it.each([1, 2, 3])(
+  'newcomers take their weight together if all others resign before the copies are there, seed %d',
+  async seed => {
+    const [old, fresh] = [times(3, i => i), times(3, i => 3 + i)]
+    const t = await withProducts(6, seed, {}, { newIds: true, options: { transferRate: '64kb' } })
+    for (const index of fresh) t.crash(index)
+    await t.run('12s')
+    await t.until(products(t, 0).setMany(times(1_800, i => [`k${i}`, 'x'.repeat(800)])))
+    await t.run('2s')
+    for (const index of fresh) t.restart(index)
+    await t.run('500ms')
+    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ deadline: '14s' }))))
+    await t.run('5s')
+    expect(await t.until(products(t, 3).size())).toBe(1_800)
+  }
+)
