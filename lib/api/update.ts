@@ -13,6 +13,7 @@
  */
 import { awaited, orAborted, pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
+import { WAIT_SHARE } from '../client/write.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
 import type { Version } from '../topology/cache-definition.ts'
@@ -138,7 +139,8 @@ async function tryUntilWritten(
   throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
 }
 
-async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, waitMs = QUEUED_MS_MAX): Promise<void> {
+async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, leftMs: number | undefined): Promise<void> {
+  const waitMs = leftMs === undefined ? QUEUED_MS_MAX : leftMs * WAIT_SHARE
   const hasCome = turn.then(() => true)
   if (await within(clock, waitMs, hasCome)) return
   throw new MeshError(

@@ -852,3 +852,20 @@ it('a primary that leaves waits for a slow call of store, so that the next updat
   await t.until(Promise.all([mesh(t, 0).leave(), ...updates]))
   expect(row).toBe(2)
 })
+
+it('too many updates of one key time out in their queue, and not in the middle of store', async () => {
+  let row = 0
+  const store = async (_: string, value = 0): Promise<void> => {
+    await t.sleep('30ms')
+    row = value
+  }
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, store })
+  const t: Cluster = await formed(1, { seed: 9731, start })
+  const updates: Promise<unknown>[] = []
+  for (let i = 0; i < 300; i++) {
+    updates.push(orOurError(products<number>(t, 0).update('k', (count = 0) => count + 1, { timeout: '1s' })))
+    await t.run('11ms')
+  }
+  expect((await t.until(Promise.all(updates))).filter(Boolean)).toHaveLength(row)
+  expect(row).toBeGreaterThan(100)
+})
