@@ -227,7 +227,11 @@ export class Failover {
   #ask(peer: PeerId, mayLoad: boolean): Promise<BackupReply> {
     return new Promise(resolve => {
       const terms = { mayLoad, canAskOthers: () => this.#next() !== undefined }
-      this.#read.askedAt(this.#deps.backups.ask(peer, this.#read, terms, resolve))
+      const onReply = (reply: BackupReply): void => {
+        this.#read.callEnded()
+        resolve(reply)
+      }
+      this.#read.askedAt(this.#deps.backups.ask(peer, this.#read, terms, onReply))
     })
   }
 }

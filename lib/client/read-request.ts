@@ -85,6 +85,8 @@ export interface OpenRead {
   isProgressing(): boolean
   /** Notes where the read is asked now. Without a call, that is this member. */
   askedAt(call: OpenCall | undefined): void
+  /** That call has its reply, or has failed. */
+  callEnded(): void
   withdraw(): void
   /**
    * For callbacks that may lead to a load here. The caller's own loader needs the async context of the caller, and so

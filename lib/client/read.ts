@@ -181,6 +181,10 @@ export class Read implements OpenRead {
     if (this.isOver) this.withdraw()
   }
 
+  callEnded(): void {
+    if (this.#call !== undefined && this.#call.waits > 0) this.#waitedForLoad()
+  }
+
   withdraw(): void {
     const call = this.#call
     this.#onWithdraw?.()
@@ -317,7 +321,7 @@ export class Read implements OpenRead {
     const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
     const call = client.begin(primary, requestOf(request), terms, reply => {
       cancelHedge?.()
-      if (this.#call !== undefined && this.#call.waits > 0) this.#waitedForLoad()
+      this.callEnded()
       onReply(reply)
     })
     this.askedAt(call, () => cancelHedge?.())
@@ -473,7 +477,7 @@ export class Read implements OpenRead {
 
   /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
   #storedNow(): Promise<Answer | undefined> {
-    const where = this.#isWaitPointless() ? ({ isLocal: true } as const) : undefined
+    const where = this.#localLoad?.hasMeshFailed === true ? ({ isLocal: true } as const) : undefined
     const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
       // Without a stored value, the callers get the result of the load, even if it is a failure.
