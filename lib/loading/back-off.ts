@@ -23,6 +23,7 @@ const FORGET_AFTER_MS = 60_000
 
 interface FailedKey {
   failures: number
+  waitMs: number
   untilMs: number
   last: LoadOutcome
 }
@@ -54,10 +55,20 @@ export class LoadBackoffs {
     if (baseMs === 0) return
     const name = recordName(namespace, key)
     const nowMs = this.#clock.monotonic()
-    const before = this.#failedKeys.peek(name)
-    const failuresBefore = before !== undefined && nowMs - before.untilMs < FORGET_AFTER_MS ? before.failures : 0
+    const failuresBefore = this.#recent(name)?.failures ?? 0
     const waitMs = Math.min(baseMs * 2 ** Math.min(failuresBefore, 30), Math.max(baseMs, BACK_OFF_MS_MAX))
-    this.#failedKeys.set(name, { failures: failuresBefore + 1, untilMs: nowMs + waitMs, last })
+    this.#failedKeys.set(name, { failures: failuresBefore + 1, waitMs, untilMs: nowMs + waitMs, last })
+  }
+
+  /** The circuit breaker has refused a load. Without a new pause, a popular bad key would be nearly every probe. */
+  refused(namespace: string, key: string): void {
+    const failed = this.#recent(recordName(namespace, key))
+    if (failed !== undefined) failed.untilMs = this.#clock.monotonic() + failed.waitMs
+  }
+
+  #recent(name: string): FailedKey | undefined {
+    const failed = this.#failedKeys.peek(name)
+    return failed !== undefined && this.#clock.monotonic() - failed.untilMs < FORGET_AFTER_MS ? failed : undefined
   }
 
   /** All keys of a cache with this prefix were cleared. */

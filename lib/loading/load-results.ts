@@ -260,7 +260,8 @@ export class LoadResults {
     if (!wasOpen && !isLocal) return
     const { loadBackoffs, versions } = this.#deps
     if (code === 'value') return loadBackoffs.forget(namespace, key)
-    if (code === 'ERR_MESH_OVERLOADED' || code === 'ERR_MESH_BACKOFF') return
+    if (code === 'ERR_MESH_BACKOFF') return loadBackoffs.refused(namespace, key)
+    if (code === 'ERR_MESH_OVERLOADED') return
     loadBackoffs.failed(
       namespace,
       key,

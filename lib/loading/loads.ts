@@ -275,7 +275,7 @@ export class Loads {
     })
     load.stop = running.abort
     load.promote = running.promote
-    load.countsForBreaker = running.countsForBreaker
+    load.mustFinish = running.mustFinish
     void running.done.then(result => {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
@@ -347,7 +347,7 @@ export class Loads {
     load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
-    if (load.countsForBreaker?.()) return
+    if (load.mustFinish?.()) return
     stats.loadsAbortedTotal++
     this.#note(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)

@@ -51,8 +51,8 @@ export interface Running {
   abort(): void
   /** A caller waits for the load now, so it goes ahead of refreshes. */
   promote(): void
-  /** The call has begun, and a circuit breaker needs its result. With impatient callers, it would never open or close. */
-  countsForBreaker(): boolean
+  /** The load goes on without callers (PROTOCOL F5). */
+  mustFinish(): boolean
 }
 
 interface OriginDeps extends LoadDeps {
@@ -76,8 +76,12 @@ export class Origin {
     if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
     else if (call.isFull) this.#close(call)
     void load.done.then(result => this.#ended(run, result))
-    const countsForBreaker = (): boolean => call.hasBegun && run.definition.breakerFailures > 0
-    return { done: load.done, promote: () => call.promote(load), abort: () => call.abort(load), countsForBreaker }
+    return {
+      done: load.done,
+      promote: () => call.promote(load),
+      abort: () => call.abort(load),
+      mustFinish: () => call.mustFinish()
+    }
   }
 
   #open(run: OriginRun): LoaderCall {
@@ -159,11 +163,12 @@ function lazy(make: (source: ContextSource) => unknown): PropertyDescriptor {
 
 /** One call of a loader, for one key or for many. */
 class LoaderCall {
-  hasBegun = false
   readonly #deps: OriginDeps
   readonly #definition: CacheDefinition
   readonly #loadMany: LoadMany | undefined
   readonly #aborter = new AbortController()
+  #queuedMs = 0
+  #beganMs: number | undefined
   #loads: KeyLoad[] = []
   #call: GatedCall | undefined
   disarm: Cancel = () => {}
@@ -193,6 +198,16 @@ class LoaderCall {
     this.#call?.promote()
   }
 
+  /**
+   * A circuit breaker needs the result of each call. And behind a long queue, each call begins just before its callers give
+   * up. If these calls were aborted, the cache would stay cold, and the queue long.
+   */
+  mustFinish(): boolean {
+    if (this.#beganMs === undefined) return false
+    const hasMostlyWaited = this.#beganMs - this.#queuedMs > this.#deps.clock.monotonic() - this.#beganMs
+    return hasMostlyWaited || this.#definition.breakerFailures > 0
+  }
+
   /** The call is aborted when no caller waits for any of its keys. */
   abort(load: KeyLoad): void {
     if (!load.isWanted) return
@@ -207,15 +222,16 @@ class LoaderCall {
     const urgency = this.#loads.some(({ isUrgent }) => isUrgent) ? 'user' : 'refresh'
     const refuse = (why: GateRefusal, retryAfterMs: number): void =>
       this.#settle(() => refusedByGate(this.#definition, why, retryAfterMs))
+    this.#queuedMs = this.#deps.clock.monotonic()
     this.#call = this.#deps.gates.call(this.#definition, urgency, { begin: () => this.#begin(), refuse })
   }
 
   #begin(): OriginCall {
     const { clock, stats, tracing } = this.#deps
     const { length } = this.#loads
-    this.hasBegun = true
     stats.loadsTotal++
     const beganMs = clock.monotonic()
+    this.#beganMs = beganMs
     const call = (within: Within) =>
       settleInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
     const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly))

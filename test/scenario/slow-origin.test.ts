@@ -1,7 +1,10 @@
 /** The origin takes longer than the mesh has for a read, or than the callers wait. It is protected all the same. */
 import { expect, it } from 'vitest'
+import { encodeKey } from '../../lib/codec/keys.ts'
+import type { CacheOptions } from '../../lib/index.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { errorOf, formed, keyOf, mesh, products, times } from './story.ts'
+import { namespaceOf } from '../../lib/topology/cache-definition.ts'
+import { errorOf, formed, keyOf, mesh, orOurError, products, times } from './story.ts'
 
 const FAULTS = {
   crashes: (t: Cluster) => t.crash(0),
@@ -9,7 +12,7 @@ const FAULTS = {
 }
 
 /** The test can change how long a call takes. */
-async function withOrigin(size: number, options: { ttl: '1s' | '1h'; staleIfError?: '1h'; breaker?: true }) {
+async function withOrigin(size: number, options: Omit<CacheOptions<string, string>, 'load'>) {
   const origin = { calls: 0, takesMs: 0 }
   const load = async (id: string): Promise<string> => {
     origin.calls++
@@ -56,4 +59,52 @@ it('the breaker opens and closes, even if all callers give up before their loads
   await impatient('probe')
   await t.run('1s')
   expect(await t.until(products(t, 0).getMany(['a', 'b']))).toEqual(['row a', 'row b'])
+})
+
+it('a third load serves all if the backup that loads crashes too', async () => {
+  const { t, origin } = await withOrigin(7, { ttl: '1h' })
+  const key = keyOf(t, 0)
+  const { topology } = t.partsOf(0)
+  const [, backupId] = topology.replicasOf(topology.partitionOf(namespaceOf('products', 1), encodeKey(key, 'products')))
+  const backup = t.meshes.findIndex(({ id }) => id === backupId)
+  const readers = times(7, i => i).filter(index => index !== 0 && index !== backup)
+  origin.takesMs = 8_000
+  const reads = Promise.all(readers.map(index => products(t, index).get(key)))
+  for (const index of [0, backup]) {
+    await t.run('6s')
+    t.crash(index)
+  }
+  await t.until(reads)
+  expect(origin.calls).toBe(3)
+})
+
+it('a cold cache fills, although its loads begin just before their callers give up', async () => {
+  const { t, origin } = await withOrigin(1, { ttl: '1h', loadConcurrency: 2 })
+  origin.takesMs = 200
+  for (let i = 0; i < 200; i++) {
+    void orOurError(products(t, 0).get(`cold ${i}`, { timeout: '1s' }))
+    await t.run('25ms')
+  }
+  await t.run('2s')
+  expect(origin.calls).toBeLessThan(70)
+  expect(await t.until(products(t, 0).size())).toBe(origin.calls)
+})
+
+it('a popular key that always fails does not keep the breaker open after an outage', async () => {
+  let isDown = false
+  const load = (id: string) => (isDown || id === 'bad' ? Promise.reject(new Error('no row')) : id)
+  const t = await formed(1, { seed: 9711, start: m => m.cache('products', { ttl: '1h', breaker: true, load }) })
+  const readFor = async (seconds: number): Promise<void> => {
+    for (let i = 0; i < seconds * 50; i++) {
+      void orOurError(products(t, 0).get(i % 17 === 0 ? `cold ${t.now}` : 'bad'))
+      await t.run('20ms')
+    }
+  }
+  await readFor(10)
+  isDown = true
+  await readFor(30)
+  expect(mesh(t, 0).stats().breakersOpen).toBe(1)
+  isDown = false
+  await readFor(11)
+  expect(await t.until(products(t, 0).get('lamp'))).toBe('lamp')
 })
