@@ -34,7 +34,7 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
     ...{ clock, client, primary: fake(), longCalls: new LongCalls() },
     topology: fakeTopology({
       partitionOf: () => 0,
-      primaryOfKey: () => 'peer',
+      primaryOf: () => 'peer',
       isReachable: () => true,
       isHealthy: () => true,
       nameOf: id => id
