@@ -1,6 +1,6 @@
 /**
  * The class for pages, route handlers, `fetch` and images, as cacheHandler of Next wants it. Next makes an object of it
- * for each request, so the objects have no state of their own.
+ * for each request.
  */
 import type { LoadContext } from '../../index.ts'
 import { shortKey } from '../short-key.ts'
@@ -15,6 +15,12 @@ import {
 import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
+
+/** Next keeps the object for images as long as it runs. */
+const ASKED_MAX = 4_096
+
+/** `beganAt`: its render has read no data before this time. A page of the build has none. */
+type MeshResponse = StoredResponse & { readonly beganAt?: number }
 
 interface WriteContext {
   /** True for the result of `fetch`. */
@@ -34,12 +40,16 @@ export type ResponseHandler = new (context: BuildContext) => ResponseCache
 export function responseHandler(mesh: NextMesh): ResponseHandler {
   return class implements ResponseCache {
     readonly #build: Build
+    /** Next asks for a key before it renders. A revalidation from then on must end the result. */
+    readonly #askedAt = new Map<string, number>()
 
     constructor(context: BuildContext) {
       this.#build = buildOf(context)
     }
 
     async get(key: string, context: ReadContext): Promise<StoredResponse | null> {
+      if (this.#askedAt.size >= ASKED_MAX) this.#askedAt.clear()
+      this.#askedAt.set(key, nowMs())
       const built = this.#build.has(context) ? () => this.#build.page(key, context) : undefined
       const shell = context.isFallback ? await built?.() : undefined
       if (shell?.value?.html === '') return neverOld(shell)
@@ -51,7 +61,9 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
     async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
       const { fetchCache = false, cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
-      const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
+      const beganAt = this.#askedAt.get(key) ?? nowMs()
+      this.#askedAt.delete(key)
+      const response = { value, beganAt, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
       await mesh.write(joined =>
         replace(responsesOf(joined), storedKey, response, { ttl: ttlOf(cacheControl?.expire) })
       )
@@ -89,11 +101,12 @@ async function usableResponse(
   built: ReadBuilt | undefined
 ): Promise<StoredResponse | undefined> {
   const responses = responsesOf(joined)
-  const response = await (built === undefined
+  const response: MeshResponse | undefined = await (built === undefined
     ? responses.get(key)
     : responses.getOrSet(key, loaderOf(joined, key, built)))
   if (response === undefined) return undefined
-  const state = await joined.revalidations.stateOf(tagsOf(response.value, context), response.lastModified)
+  const { value, lastModified, beganAt = lastModified } = response
+  const state = await joined.revalidations.stateOf(tagsOf(value, context), beganAt)
   if (state === 'expired') return undefined
   return state === 'stale' ? stale(response) : response
 }
@@ -137,5 +150,5 @@ function buildOf(context: BuildContext): Build {
 }
 
 function responsesOf(joined: Joined) {
-  return joined.cacheOf<StoredResponse>('next-responses')
+  return joined.cacheOf<MeshResponse>('next-responses')
 }

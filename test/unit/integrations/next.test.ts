@@ -1,6 +1,7 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, afterEach, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type Mesh, sharedMesh } from '../../../lib/index.ts'
 import { NextMesh } from '../../../lib/integrations/next/next-mesh.ts'
@@ -352,4 +353,17 @@ it('is a miss while the mesh fails or does not answer, but a lost revalidation i
   await expect(failing.updateTags(['drinks'])).rejects.toThrow('the port is taken')
   const silent = useCacheHandler(new NextMesh(() => new Promise(() => {})))
   expect(await silent.get('menu', [])).toBeUndefined()
+})
+
+it('ends a page whose tag was revalidated during its render', async () => {
+  const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': 'drinks' } }
+  const read = (request = new handler({})) => request.get('/menu', { kind: 'APP_PAGE' })
+  const [first, second] = [new handler({}), new handler({})]
+  await read(first)
+  await responses.revalidateTag('drinks')
+  await sleep(5)
+  await first.set('/menu', page, {})
+  expect(await read(second)).toBeNull()
+  await second.set('/menu', page, {})
+  expect(await read()).toMatchObject({ value: page })
 })
