@@ -49,7 +49,7 @@ function topicOf({ self, clock, topology }: Modules, topics: Topics, given: unkn
         `Expected a message of topic '${name}' to have at most ${TOPIC_MESSAGE_BYTES_MAX} bytes, got ${bytes.length}. Put the value into a cache, and publish its key.`
       )
     },
-    // The queue waits for no other member. If it is full of different topics, it takes about 8 s.
+    // The queue waits for no other member. If it is full of different topics, it takes about 9 s.
     flush: () => awaited(waitUntil(clock, Number.POSITIVE_INFINITY, topics.watch())),
     on(listener) {
       topology.checkOpen()

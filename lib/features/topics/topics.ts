@@ -29,7 +29,8 @@ import type { Context } from '../../topology/context.ts'
 /** The pause after each round of batches: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
 const PAUSE_MS = 3
 const BYTES_PER_MS = 8 * 1024
-/** Small batches share a round. With a pause for each, a process could reach only 333 topics a second. */
+/** A round has one batch for so many waiting topics. So each topic has its turn soon, and a few get large batches. */
+const TOPICS_PER_BATCH = 64
 const ROUND_BATCHES_MAX = 12
 /** Pairs of a process and a topic whose last batch is remembered. Beyond that, the quietest is forgotten. */
 const LAST_NUMBERS_MAX = 16_384
@@ -131,8 +132,9 @@ export class Topics {
 
   #sendNext(): void {
     const batches: Batch[] = []
+    const batchesMax = Math.min(this.#outgoing.topics / TOPICS_PER_BATCH, ROUND_BATCHES_MAX)
     let pauseMs = 0
-    while (batches.length < ROUND_BATCHES_MAX && pauseMs < PAUSE_MS) {
+    while (batches.length < batchesMax && pauseMs < PAUSE_MS) {
       const batch = this.#outgoing.next()
       if (batch === undefined) break
       batches.push(batch)
@@ -212,6 +214,10 @@ export class Outgoing {
   readonly #waiting = new Map<string, Uint8Array[]>()
   #count = 0
   #bytes = 0
+
+  get topics(): number {
+    return this.#waiting.size
+  }
 
   /** Returns false if the queue is full. */
   add(topic: string, message: Uint8Array): boolean {

@@ -219,7 +219,7 @@ describe('a publisher', () => {
     await t.run('1s')
     times(2_000, i => topic(t, 0, `user ${i}`).publish(i))
     topic(t, 0).publish('last')
-    await t.run('1s')
+    await t.run('2s')
     expect(heard).toHaveBeenCalledOnce()
   })
 
