@@ -275,7 +275,7 @@ export class Loads {
     })
     load.stop = running.abort
     load.promote = running.promote
-    load.mustFinish = running.mustFinish
+    load.unawaitedMs = running.unawaitedMs
     void running.done.then(result => {
       // The load was aborted meanwhile.
       if (load.stop !== running.abort) return
@@ -338,16 +338,17 @@ export class Loads {
     else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? doNothing
   }
 
-  /** With its last waiter, a load that runs here ends too, and no new caller can join it. */
+  /** With its last waiter, a load that runs here ends too, unless it is still of use (PROTOCOL F5). */
   #removeWaiter(load: PendingLoad, waiter: Waiter): void {
-    const { singleFlight, stats } = this.#deps
+    const { singleFlight, stats, clock } = this.#deps
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || load.background || load.holder !== undefined) return
     if (singleFlight.byLease(load.stamp) !== load) return
     load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
-    if (load.mustFinish?.()) return
+    const unawaitedMs = load.unawaitedMs?.() ?? 0
+    if (unawaitedMs > 0) return void clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))
     stats.loadsAbortedTotal++
     this.#note(load, 'load aborted: no caller waited any more')
     singleFlight.end(load)

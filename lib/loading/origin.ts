@@ -51,8 +51,8 @@ export interface Running {
   abort(): void
   /** A caller waits for the load now, so it goes ahead of refreshes. */
   promote(): void
-  /** The load goes on without callers (PROTOCOL F5). */
-  mustFinish(): boolean
+  /** How much longer the load may go on without callers (PROTOCOL F5). */
+  unawaitedMs(): number
 }
 
 interface OriginDeps extends LoadDeps {
@@ -80,7 +80,7 @@ export class Origin {
       done: load.done,
       promote: () => call.promote(load),
       abort: () => call.abort(load),
-      mustFinish: () => call.mustFinish()
+      unawaitedMs: () => call.unawaitedMs()
     }
   }
 
@@ -200,12 +200,13 @@ class LoaderCall {
 
   /**
    * A circuit breaker needs the result of each call. And behind a long queue, each call begins just before its callers give
-   * up. If these calls were aborted, the cache would stay cold, and the queue long.
+   * up. If these calls were aborted, the cache would stay cold. So a call may run for as long as it has waited.
    */
-  mustFinish(): boolean {
-    if (this.#beganMs === undefined) return false
-    const hasMostlyWaited = this.#beganMs - this.#queuedMs > this.#deps.clock.monotonic() - this.#beganMs
-    return hasMostlyWaited || this.#definition.breakerFailures > 0
+  unawaitedMs(): number {
+    if (this.#beganMs === undefined) return 0
+    if (this.#definition.breakerFailures > 0) return this.#definition.loadTimeoutMs
+    const [waitedMs, ranMs] = [this.#beganMs - this.#queuedMs, this.#deps.clock.monotonic() - this.#beganMs]
+    return Math.max(0, Math.floor(waitedMs - ranMs))
   }
 
   /** The call is aborted when no caller waits for any of its keys. */

@@ -64,8 +64,8 @@ export class PendingLoad {
   stop: () => void = doNothing
   /** A caller waits for the load now, so it goes ahead of refreshes. */
   promote: () => void = doNothing
-  /** See `Running.mustFinish`. */
-  mustFinish: (() => boolean) | undefined
+  /** See `Running.unawaitedMs`. */
+  unawaitedMs: (() => number) | undefined
 
   constructor(namespace: string, key: string, partition: number, reason: LoadReason, beganMs: number) {
     this.namespace = namespace

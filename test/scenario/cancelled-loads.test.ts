@@ -173,3 +173,14 @@ it.each([
   expect(hasty.state).toBe('rejected')
   expect(await t.until(again as Promise<unknown>)).toBe('row')
 })
+
+it('a load that has waited in the queue goes on without callers for as long again, and is then aborted', async () => {
+  const origin = new SlowOrigin()
+  const t = await withProducts(1, 948, { load: origin.load as never, loadConcurrency: 1 })
+  watch(t, products(t, 0).get('first', { timeout: '900ms' }))
+  watch(t, products(t, 0).get('second', { timeout: '1s' }))
+  await t.run('1500ms')
+  expect(origin.aborted).toEqual([true, false])
+  await t.run('500ms')
+  expect(origin.aborted).toEqual([true, true])
+})
