@@ -43,6 +43,8 @@ export interface Life {
   needsTime?(): boolean
   /** The member begins to leave, and still serves. */
   leaving?(deadlineMs: number): void
+  /** The member waits no longer for the calls that were running when it began to leave. */
+  callsEnded?(): void
   /** The feature has work that no other member will finish. A member that leaves keeps its partitions meanwhile. */
   needsPrimary?(): boolean
   /** The last moment at which the member can change its keys. */

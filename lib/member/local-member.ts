@@ -280,7 +280,7 @@ export class LocalMember implements Mesh {
     for (const [name, given] of Object.entries({ code, message, kind }))
       if (typeof given !== 'string')
         refuse(`${name} of warn`, 'a text', given, "Write mesh.warn('LATE', 'It is late.').")
-    this.modules.throttledLog.warn({ code, type: code, err: kind }, message)
+    if (this.modules.throttledLog.isDue({ type: code, err: kind })) this.modules.log.warn({ code }, message)
   }
 
   async statsOfAll(options: StatsOptions = {}): Promise<MemberStats[]> {
@@ -362,6 +362,7 @@ export class LocalMember implements Mesh {
     // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
     const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
     if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
+    for (const life of lives) life.callsEnded?.()
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
     for (const life of lives) life.resigning?.()

@@ -40,14 +40,15 @@ export class ThrottledLog {
   }
 
   warn(line: LogLine, message: string): void {
-    if (this.#isDue(line)) this.#deps.log.warn(line, message)
+    if (this.isDue(line)) this.#deps.log.warn(line, message)
   }
 
   error(line: LogLine, message: string): void {
-    if (this.#isDue(line)) this.#deps.log.error(line, message)
+    if (this.isDue(line)) this.#deps.log.error(line, message)
   }
 
-  #isDue({ err, peer, type, quietMs = QUIET_MS }: LogLine): boolean {
+  /** True if the line is to be logged now. It then counts as logged. */
+  isDue({ err, peer, type, quietMs = QUIET_MS }: LogLine): boolean {
     const nowMs = this.#deps.clock.monotonic()
     for (const [key, { quietUntilMs }] of this.#logged) if (quietUntilMs <= nowMs) this.#logged.delete(key)
     // With the kind of error in the key, a bug is not hidden by another mistake of the same peer.

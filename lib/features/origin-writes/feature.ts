@@ -52,6 +52,10 @@ export function originWrites(modules: Modules): Feature {
       },
       needsTime: isBusy,
       leaving: deadlineMs => behind.beginLeaving(deadlineMs),
+      // With steady new writes, a token would always be open.
+      callsEnded: () => {
+        writes.isClosing = stranded().length > 0
+      },
       needsPrimary: () => stranded().length > 0,
       resigning: () => {
         for (const write of stranded()) if (topology.isPrimaryOf(write.partition)) void onAbandoned(write)

@@ -869,3 +869,15 @@ it('too many updates of one key time out in their queue, and not in the middle o
   expect((await t.until(Promise.all(updates))).filter(Boolean)).toHaveLength(row)
   expect(row).toBeGreaterThan(100)
 })
+
+it('the last member leaves soon, although its application goes on writing', async () => {
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', store: () => t.sleep('200ms') })
+  const t: Cluster = await formed(1, { seed: 9732, start })
+  const cache = products(t, 0)
+  for (let i = 0; i < 50; i++) {
+    void orOurError(cache.set(`key ${i}`, i))
+    if (i === 10) void mesh(t, 0).leave()
+    await t.run('20ms')
+  }
+  expect(mesh(t, 0).state).toBe('left')
+})
