@@ -48,9 +48,6 @@ const TAGS_AT_ONCE = 64
 const KEYS_AT_ONCE = 500
 const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
-/** Each of them gets one warning. */
-const warned = new WeakSet<Target>()
-
 /**
  * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `flush` would
  * add nothing, and would fail for as long as a backup has no room.
@@ -68,13 +65,11 @@ export async function dropChanged(
   } catch (error) {
     // The mesh may do it in the next attempt. Wrong keys would fail again and again.
     if (isMeshError(error) && error.code !== 'ERR_MESH_KEY' && error.code !== 'ERR_MESH_OPTION') throw error
-    if (!warned.has(target)) {
-      mesh.warn(
-        'CACHEMESH_POSTGRES_KEYS',
-        `A changed row of ${trigger.source} has no valid keys or tags, so each such change clears the whole cache '${cache.name}'. Check the options keys and tags in followPostgres. The reason: ${reasonOf(error)}`
-      )
-    }
-    warned.add(target)
+    mesh.warn(
+      'CACHEMESH_POSTGRES_KEYS',
+      `A changed row of ${trigger.source} has no valid keys or tags, so each such change clears the whole cache '${cache.name}'. Check the options keys and tags in followPostgres. The reason: ${reasonOf(error)}`,
+      `${trigger.source} ${cache.name}`
+    )
     await cache.clear()
   }
 }
