@@ -13,7 +13,6 @@
  */
 import { awaited, orAborted, pause, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
-import { WAIT_SHARE } from '../client/write.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
 import type { Version } from '../topology/cache-definition.ts'
@@ -24,6 +23,8 @@ const PAUSE_MS_MAX = 100
 /** `fn` may hang. After this time, the next update begins all the same. */
 const TURN_MS_MAX = 5_000
 const QUEUED_MS_MAX = 30_000
+/** An update keeps a quarter of its timeout for its try, up to this time. Otherwise a long queue would make all tries fail. */
+const TRY_RESERVE_MS_MAX = 250
 const QUEUED_MAX = 16_384
 
 /** The updates of one key that take turns. */
@@ -140,7 +141,7 @@ async function tryUntilWritten(
 }
 
 async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, leftMs: number | undefined): Promise<void> {
-  const waitMs = leftMs === undefined ? QUEUED_MS_MAX : leftMs * WAIT_SHARE
+  const waitMs = leftMs === undefined ? QUEUED_MS_MAX : leftMs - Math.min(leftMs / 4, TRY_RESERVE_MS_MAX)
   const hasCome = turn.then(() => true)
   if (await within(clock, waitMs, hasCome)) return
   throw new MeshError(
