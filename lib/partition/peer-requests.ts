@@ -69,7 +69,7 @@ export class PeerRequests {
   #follow(peer: PeerId, part: MessageOf<'follow'>['parts'][number]): Receipt {
     const { store, stats } = this.#deps
     if (part.partition >= PARTITIONS) return 'refused'
-    // The primary takes this process for the one before it. The files would replace its records.
+    // The primary takes this process for the one before it. The files would replace the records in this part.
     if (this.#askers !== undefined) return 'behind'
     this.#deps.takeovers.heardEpoch(part.epoch.stamp)
     if (isRelease(part)) stats.recordsHandedOverTotal += store.countOf(part.partition, 0)

@@ -62,9 +62,9 @@ export class PlannedChanges {
   /**
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
-   * Nobody needs copies if all members leave. The same holds once another member serves, if this one has come back with its
-   * records, or if all previous primaries have resigned. Then the wait ends at once. During a longer wait, one member would
-   * be primary of too many partitions. It would evict records, or lack the time to fetch them.
+   * The wait ends at once if all members leave. It also ends once another member serves, if this one has come back with its
+   * records, or if all previous primaries are gone. During a longer wait, one member would be primary of too many
+   * partitions. It would evict records, or lack the time to fetch them.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps

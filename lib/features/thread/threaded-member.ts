@@ -145,7 +145,7 @@ export class ThreadedMember extends LocalMember {
     const untilMs = clock.monotonic() + deadlineMs
     const leftMs = (): number => Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic())
     this.#isLeaving = true
-    // A newcomer has no weight yet, but the thread needs its time to hand the keys over to it.
+    // A newcomer counts too, because the thread needs time to hand the keys over.
     const isLast = topology.members().filter(({ weight, nextWeight }) => weight + nextWeight > 0).length < 2
     const before = isLast ? await super.leaveWithin(leftMs()) : undefined
     const handedOver = await this.#threadLeaves(leftMs())
