@@ -128,13 +128,13 @@ export class MeshCacheManager implements Cache {
 
   constructor(mesh: Mesh, options: CacheManagerOptions = {}) {
     checkMesh(mesh)
-    const { codec, tags } = options
+    const { codec, tags, loadTimeout = LIKE_CACHE_MANAGER.loadTimeout } = options
     const ttl = options.ttl === 0 || options.ttl === undefined ? 'forever' : options.ttl
     this.#ttl = ttl
     this.#hasCodec = codec !== undefined
     const tagsOf: typeof tags = tags && ((value, key) => (isAnswer(value) ? [] : tags(value, key)))
     this.#cache = mesh.cache<unknown>(CACHE_NAME, { ...LIKE_CACHE_MANAGER, ...options, ttl, tags: tagsOf })
-    this.#refreshes = mesh.cache(`${CACHE_NAME} refreshes`, { ...LIKE_CACHE_MANAGER, ttl: '10s' })
+    this.#refreshes = mesh.cache(`${CACHE_NAME} refreshes`, { ...LIKE_CACHE_MANAGER, loadTimeout, ttl: '10s' })
   }
 
   get = <T>(key: string): Promise<T | undefined> =>

@@ -425,3 +425,14 @@ it('wrap shares no function from before its own del, if the mesh cannot carry th
   await t.run(10)
   expect(await t.until(here.wrap('user', entity('new', 50)))).toMatchObject({ name: 'new' })
 })
+
+it('gives a refresh the loadTimeout of the cache', async () => {
+  const t = cluster(1, { seed: 9750 })
+  const cache = new MeshCacheManager(t.meshes[0] as Mesh, { loadTimeout: '5m' })
+  const events: object[] = []
+  cache.on('refresh', event => events.push(event))
+  await t.until(cache.set('report', 'old', HOUR_MS))
+  await t.until(cache.wrap('report', () => t.sleep('90s').then(() => 'new'), HOUR_MS, Number.POSITIVE_INFINITY))
+  await t.run('100s')
+  expect(events).toEqual([{ key: 'report', value: 'new' }])
+})
