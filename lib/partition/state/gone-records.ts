@@ -58,7 +58,8 @@ export class GoneRecords {
   note({ caches, stamp }: Gone, position: number, from?: LogState): void {
     const moved = { position, caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })), stamp }
     if (from === undefined) return this.#add(moved)
-    this.#merged = { log: from, without: this.against(from) }
+    // Only the noted losses matter. A backup may have cleared older records of another cache ahead of its primary.
+    this.#merged = { log: { ...from, gone: { ...from.gone, caches } }, without: this.against(from) }
     this.last = joined(this.last, moved)
   }
 
