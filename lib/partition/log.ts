@@ -48,6 +48,8 @@ export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'cat
   readonly onReplaced: (record: StoredRecord) => void
   /** The primary has no such record any more. */
   readonly onDropped: (record: RecordKey & { readonly partition: number }) => void
+  /** Records behind this position have left the log, and are not reported one by one. */
+  readonly onCut: (partition: number, position: number) => void
 }
 
 export class StoreLog implements Log {
@@ -95,13 +97,15 @@ export class StoreLog implements Log {
   cut(partition: number, position: number): void {
     this.#deps.store.cut(partition, position)
     this.#deps.writeLog.cut(partition, position)
+    this.#deps.onCut(partition, position)
   }
 
   dropBelow(partition: number, backups: number, only?: 'values'): void {
-    const { store, stats, onDropped } = this.#deps
-    // Readers of the log learn of other drops from its depth. This one keeps the depth, so each record is reported.
+    const { store, stats, onDropped, onCut } = this.#deps
     const names = only === undefined ? [] : store.namesIn(partition, 0)
-    stats.recordsHandedOverTotal += store.dropExcess(partition, backups, only)
+    const count = store.dropExcess(partition, backups, only)
+    stats.recordsHandedOverTotal += count
+    if (only === undefined && count > 0) onCut(partition, 0)
     for (const name of names) if (store.stampOf(name.namespace, name.key) === 0) onDropped({ ...name, partition })
   }
 

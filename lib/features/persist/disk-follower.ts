@@ -38,7 +38,7 @@ const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
   readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'newsReader'>
-  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped'>
+  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped' | 'cut'>
   readonly writeLog: Pick<WriteLog, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
   /** Undefined if that is unknown (`persisted-caches.ts`). */
@@ -64,6 +64,10 @@ export class DiskFollower {
     deps.partitions.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
       // The files may have an older value of the key, which lacks the tag that has removed this one.
       if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
+    })
+    // By the next write, a new copy may have the same history, and lack records that the files still have.
+    deps.partitions.cut.on(({ partition, position }) => {
+      if (position < (this.#positions[partition] as number)) this.#logs[partition] = undefined
     })
   }
 

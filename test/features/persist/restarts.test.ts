@@ -1158,3 +1158,26 @@ it('a clear by the last member lasts through a stop that is longer than tombston
   await startAll(t)
   expect(await countOf(t, 'old')).toBe(0)
 })
+
+it('the files keep no replaced value of a copy that was dropped and made again between two of their writes', async () => {
+  // Member 3 has the next release, with one backup.
+  const start = (member: Mesh, index: number) => member.cache('products', { ttl: '1h', backups: index === 3 ? 1 : 2 })
+  const t = await formed(4, { seed: 9721, start, options: { persist: 'cache' }, newIds: true })
+  await t.until(mesh(t, 3).leave())
+  // The other keys keep the second backups needed.
+  await write(t, 'old', [...KEYS, ...times(2_000, i => `other-${i}`)])
+  await t.run('3s')
+  t.diskOf(0).delayMs = 10_000
+  await write(t, 'old', ['one that takes long'])
+  await t.run('1s')
+  t.diskOf(0).delayMs = 0
+  t.restart(3)
+  await t.run('4s')
+  await t.until(products(t, 3).setMany(KEYS.map(key => [key, 'new'])))
+  await t.until(mesh(t, 3).leave())
+  await t.run('15s')
+  await startAll(t, [0, 1, 2])
+  for (const index of [1, 2]) t.crash(index)
+  await t.run('10s')
+  expect(await countOf(t, 'old')).toBe(0)
+})
