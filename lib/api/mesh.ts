@@ -210,8 +210,8 @@ export interface Mesh extends AsyncDisposable {
    */
   trackOrigin(name: string, lagMs: () => number): () => void
   /**
-   * Logs a warning like those of the mesh. The event `warning` and the live page have it too. Each `kind` of a `code`
-   * comes once a minute, and at most 16 kinds. The default kind is the message.
+   * Logs a warning like those of the mesh. The event `warning` and the live page have it too. Repeats are logged once
+   * a minute. A third argument, `kind`, groups messages. Each code logs at most 16 kinds a minute.
    *
    * @example mesh.warn('STOCK_LATE', 'The stock is late.')
    */

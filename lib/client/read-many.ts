@@ -105,7 +105,7 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly room: ValueRoom
 }
 
-/** The index of a key in its call, and its partition. A second hash of the key would cost the caller 5 % more. */
+/** The index of a key in its call, and its partition. So the key is hashed only once. */
 interface PlacedKey {
   readonly index: number
   readonly partition: number

@@ -239,7 +239,10 @@ it('its invalidation lasts if a process that has started alone merges its log', 
   expect(await t.until(cache('one').get(DELETED))).toBeUndefined()
 })
 
-it('the losses that it has heard of cost no value of its own side, if its log is merged first', async () => {
+it.each([
+  ['it has only heard of losses', false],
+  ['it has also cleared another cache ahead of its primary', true]
+])('its side loses no value if its log is merged first, and %s', async (_, hasClearedAhead) => {
   const t = await formed(4, { seed: 15, start })
   const [loner, primary, first, second] = ranksOf(t)
   const cache = (name: string) => mesh(t, second).cache<string>(name)
@@ -250,6 +253,11 @@ it('the losses that it has heard of cost no value of its own side, if its log is
   await t.until(cache('one').set(DELETED, 'new', { tags: ['sale'] }))
   await t.until(cache('one').invalidateTag('sale'))
   await t.run('3s')
+  if (hasClearedAhead) {
+    const { store } = t.partsOf(second)
+    const { namespace, key } = store.namesIn(0, 2)[0]!
+    store.removalHooks.cleared?.(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
+  }
   // The loner takes its partition back, and reaches only the second backup at first.
   t.heal()
   t.cut([loner], [primary, first])
@@ -278,29 +286,3 @@ it.each([1, 2, 3])('its delete lasts if it begins again with the log of its back
   await t.run('10s')
   expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
 })
-
-it.each([1, 2])(
-  'a new value stays if the second backup is merged first, and has cleared another cache early, seed %i',
-  async seed => {
-    const t = await formed(4, { seed, start, newIds: true })
-    const [loner, primary, first, second] = ranksOf(t)
-    const cache = (name: string) => mesh(t, second).cache<string>(name)
-    await t.until(cache('two').set(COPIED_TWICE, 'old'))
-    await t.until(cache('one').set(DELETED, 'old'))
-    await cutOff(t, [loner])
-    await t.until(cache('one').set(KEPT, 'new'))
-    await t.until(cache('one').set(DELETED, 'new', { tags: ['sale'] }))
-    await t.until(cache('one').invalidateTag('sale'))
-    await t.run('3s')
-    // As if its sweep had come before that of its primary.
-    const { store } = t.partsOf(second)
-    const { namespace, key } = store.namesIn(0, 2)[0]!
-    store.removalHooks.cleared?.(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
-    t.heal()
-    t.cut([loner], [primary, first])
-    await t.run('3s')
-    t.heal()
-    await t.run('15s')
-    expect(await t.until(cache('one').getMany([KEPT, DELETED]))).toEqual(['new', undefined])
-  }
-)

@@ -16,7 +16,7 @@ import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
-/** Next keeps the object for images as long as it runs. */
+/** Keys whose last `get` a handler remembers. The handler for images lives as long as its process. */
 const ASKED_MAX = 4_096
 
 /** `beganAt`: its render has read no data before this time. A page of the build has none. */
