@@ -19,6 +19,7 @@
 import { Resolver } from 'node:dns/promises'
 import { readFile } from 'node:fs/promises'
 import { isIP } from 'node:net'
+import { setTimeout } from 'node:timers/promises'
 import { unlessAborted } from '../../base/async.ts'
 import { refuse } from '../../base/errors.ts'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
@@ -32,6 +33,7 @@ const NAME_CHARACTERS_MAX = 253
 /** Two tries fit into the two seconds that a discovery has. Node's own first try alone would take five. */
 const TRIES = 2
 const TRY_MS = 500
+const AAAA_LATE_MS = 100
 /** By then, DNS should name this member at least. */
 const EMPTY_MS_MAX = 60_000
 
@@ -137,12 +139,24 @@ function isTarget({ name, port }: { name: string; port: number }): boolean {
 }
 
 async function ipAddresses(servers: NameServers, name: string, port: number): Promise<Address[]> {
-  const answers = await Promise.allSettled([emptyIfNone(servers.resolve4(name)), emptyIfNone(servers.resolve6(name))])
+  const ipv4 = servers.resolve4(name)
+  const ipv6 = emptyIfNone(servers.resolve6(name))
+  const answers = await Promise.allSettled([emptyIfNone(ipv4), Promise.race([ipv6, emptyIfLate(ipv6, ipv4)])])
   const found = answers.flatMap(answer => (answer.status === 'fulfilled' ? answer.value : []))
   const failed = answers.find(answer => answer.status === 'rejected')
   // Some name servers fail for every AAAA question. Their A records are still good.
   if (found.length === 0 && failed !== undefined) throw failed.reason
   return found.map(ip => formatAddress(ip, port))
+}
+
+/**
+ * Some name servers drop AAAA questions, and each name of the search list would use up most of the time. So the wait is
+ * short if the A question has found members, or has shown that the name does not exist.
+ */
+async function emptyIfLate(ipv6: Promise<string[]>, ipv4: Promise<string[]>): Promise<string[]> {
+  const [answer] = await Promise.allSettled([ipv4])
+  if (answer.status === 'fulfilled') return setTimeout(TRY_MS + AAAA_LATE_MS, [], { ref: false })
+  return answer.reason.code === 'ENOTFOUND' ? setTimeout(AAAA_LATE_MS, [], { ref: false }) : ipv6
 }
 
 async function emptyIfNone<T>(records: Promise<T[]>): Promise<T[]> {

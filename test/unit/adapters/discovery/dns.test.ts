@@ -103,6 +103,14 @@ describe('A and AAAA', () => {
     await expect(find(shop({ AAAA: failure('ESERVFAIL') }).source)).rejects.toThrow('query ESERVFAIL')
   })
 
+  it('are found along the search list, although the name servers drop AAAA questions', async () => {
+    const { system } = shop({ A: ['10.0.0.1'] })
+    system.conf = 'search one two svc'
+    const servers = system.nameServers()
+    system.nameServers = () => ({ ...servers, resolve6: () => new Promise(() => {}) })
+    expect(await find(dnsSource('shop', { port: 7700 }, system))).toEqual(['10.0.0.1:7700'])
+  })
+
   it('are at most 256, the same ones for everybody', async () => {
     const all = Array.from({ length: 300 }, (_, i) => `10.0.${i >> 8}.${i & 255}`)
     const found = await find(shop({ A: all }).source)
