@@ -295,24 +295,18 @@ export function prefixOf(options: PrefixOptions | undefined, cache: string): str
   return options === undefined || !('prefix' in options) ? '' : encodePrefix(options.prefix, cache)
 }
 
-/**
- * A call outlasts the detection of a dead primary (PROTOCOL Q3). So it has two and a half times as long as one request. A
- * write-through asks the primary twice, and calls `store` in between.
- */
-export function defaultTimeoutMs(timeoutMs: number, storing?: CacheDefinition): number {
-  const callMs = timeoutMs * TIMEOUT_FACTOR
-  if (storing?.store === undefined || storing.writeBehind !== undefined) return callMs
-  return 2 * callMs + storing.storeTimeoutMs
+/** A call outlasts the detection of a dead primary (PROTOCOL Q3). So it has two and a half times as long as one request. */
+export function defaultTimeoutMs(timeoutMs: number): number {
+  return timeoutMs * TIMEOUT_FACTOR
 }
 
 /** The signal ends only the wait of the caller. The work has its own deadline, and a write may still be applied. */
 export function runCall<T>(
   meshTimeoutMs: number,
   options: CallOptions | undefined,
-  work: (timeoutMs: number) => Promise<T>,
-  storing?: CacheDefinition
+  work: (timeoutMs: number) => Promise<T>
 ): Promise<T> {
-  const timeoutMs = callTimeoutMs(options) ?? defaultTimeoutMs(meshTimeoutMs, storing)
+  const timeoutMs = callTimeoutMs(options) ?? defaultTimeoutMs(meshTimeoutMs)
   return unlessAborted(options?.signal, () => work(timeoutMs))
 }
 

@@ -2,19 +2,24 @@
  * An extension point: the calls of the API that a feature carries out (`member/feature.ts`). This folder declares all
  * that an application sees, so its types and options are in one place.
  */
+import { orAborted } from '../base/async.ts'
 import type { WriteClient } from '../client/write.ts'
 import type { Key } from '../codec/keys.ts'
 import type { ChangeOf, ReplyTo } from '../rpc/messages.ts'
 import type { CacheDefinition, Entry, Version } from '../topology/cache-definition.ts'
-import type { CallOptions, SetOptions } from './call-options.ts'
+import { type CallOptions, callTimeoutMs, defaultTimeoutMs, type SetOptions } from './call-options.ts'
 import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
 import type { Exists } from './exists.ts'
 import type { Topic } from './topic.ts'
 import type { UpdateQueue } from './update.ts'
 
 export interface FeatureCalls {
-  /** Makes a write of a cache with a `store`, in the origin and in the cache. */
-  writeWithStore<W extends StorableWrite>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>>
+  /** Makes a write of a cache with a `store`, in the origin and in the cache. `timeoutMs` is that of the caller. */
+  writeWithStore<W extends StorableWrite>(
+    definition: CacheDefinition,
+    write: W,
+    timeoutMs?: number
+  ): Promise<ReplyTo<W>>
   /** The rest of a `flush` with `regions: true`. `acked` backups have the writes already. */
   flushRegions(cache: string, acked: number, timeoutMs: number): Promise<void>
   apply(definition: CacheDefinition, key: Key, command: CommandName, args: CommandArguments): Promise<unknown>
@@ -48,12 +53,15 @@ function lacks(call: string): never {
 
 /** Sends a write to the primary of its key. If the cache has a `store`, the origin gets it too. */
 export function sendWrite<W extends StorableWrite>(
-  { writeClient, calls }: { readonly writeClient: WriteClient; readonly calls: FeatureCalls },
+  deps: { readonly writeClient: WriteClient; readonly calls: FeatureCalls; readonly timeoutMs: number },
   definition: CacheDefinition,
   write: W,
-  timeoutMs: number
+  options: CallOptions | undefined
 ): Promise<ReplyTo<W>> {
-  return definition.store === undefined
-    ? writeClient.run(definition, write, timeoutMs)
-    : calls.writeWithStore(definition, write, timeoutMs)
+  const timeoutMs = callTimeoutMs(options)
+  return orAborted(options?.signal, () =>
+    definition.store === undefined
+      ? deps.writeClient.run(definition, write, timeoutMs ?? defaultTimeoutMs(deps.timeoutMs))
+      : deps.calls.writeWithStore(definition, write, timeoutMs)
+  )
 }

@@ -61,18 +61,19 @@ export class OriginWrites {
     this.#deps = deps
   }
 
-  async run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs: number): Promise<ReplyTo<W>> {
+  async run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs?: number): Promise<ReplyTo<W>> {
     const { clock, writeClient } = this.#deps
-    const endMs = clock.monotonic() + timeoutMs
-    const leftMs = (): number => Math.max(1, endMs - clock.monotonic())
-    if (definition.writeBehind === undefined || expectsNoRow(write) || !this.#mayHaveQueue(write))
-      return this.#through(definition, write, leftMs)
+    const [beganMs, callMs] = [clock.monotonic(), defaultTimeoutMs(this.#deps.timeoutMs)]
+    const leftOf = (defaultMs: number) => () => Math.max(1, beganMs + (timeoutMs ?? defaultMs) - clock.monotonic())
+    const through = () => this.#through(definition, write, leftOf(throughMs(definition, write, callMs)))
+    if (definition.writeBehind === undefined || expectsNoRow(write) || !this.#mayHaveQueue(write)) return through()
+    const leftMs = leftOf(callMs)
     const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
     const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
       const reply = await writeClient.run(definition, queued, leftMs())
       return reply.type === 'keyBusy' ? undefined : reply
     })
-    return reply.type === 'noQueue' ? this.#through(definition, write, leftMs) : (reply as ReplyTo<W>)
+    return reply.type === 'noQueue' ? through() : (reply as ReplyTo<W>)
   }
 
   /** A primary without a `store` is not asked. If it crashed before its refusal, the outcome would be unknown. */
@@ -191,6 +192,11 @@ export function bytesOf(write: Write): Uint8Array | undefined {
 /** A key without a value has no version. So only a load under the token shows whether another writer has made the row. */
 function expectsNoRow(write: Write): boolean {
   return write.type === 'compareAndSet' && write.expectedStamp === 0
+}
+
+/** A write-through asks the primary twice. In between, it calls `store`, and for a new row also the loader. */
+function throughMs({ storeTimeoutMs, loadTimeoutMs }: CacheDefinition, write: Write, callMs: number): number {
+  return storeTimeoutMs + Math.max(2 * callMs, expectsNoRow(write) ? loadTimeoutMs : 0)
 }
 
 function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {
