@@ -434,7 +434,7 @@ export class Read implements OpenRead {
   #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
     this.#isLoadingHere = true
     const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
-    this.askedAt(undefined)
+    this.askedAt(undefined, () => this.#deps.leasedLoads.demote(lease))
     done
       .then(async ({ result, arrival }) => {
         const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)

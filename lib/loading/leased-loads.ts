@@ -77,6 +77,11 @@ export class LeasedLoads {
     })
   }
 
+  /** The callers in this member have given up. Otherwise their load would make later callers time out too. */
+  demote(lease: Omit<Lease, 'primary'>): void {
+    this.#running.get(nameOf(lease))?.demote()
+  }
+
   /** Sending many large results can take long. But a primary that hangs must not delay the callers. */
   async #unlessSilent(primary: PeerId, sent: Promise<void>): Promise<void> {
     const { clock, client } = this.#deps

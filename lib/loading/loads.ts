@@ -50,7 +50,7 @@ export interface LoadsDeps
 }
 
 export class Loads {
-  /** A caller waits for a load that this member runs in the background, under this lease. */
+  /** A caller waits at the primary for the load that this member runs under this lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadsDeps
   readonly #results: LoadResults
@@ -298,7 +298,7 @@ export class Loads {
     // The load may wait at the gate for as long as it may run.
     const loadMs = 2 * (catalog.definition(namespace)?.loadTimeoutMs ?? LOAD_MS_MAX)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
-    load.promote = reason === 'miss' ? doNothing : () => this.#tellAwaited(holder, load.stamp)
+    load.promote = () => this.#tellAwaited(holder, load.stamp)
     return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
   }
 

@@ -51,6 +51,8 @@ export interface Running {
   abort(): void
   /** A caller waits for the load now, so it goes ahead of refreshes. */
   promote(): void
+  /** The callers that began the load wait no more. Unless it was promoted, it goes on as a refresh. */
+  demote(): void
   /** How much longer the load may go on without callers (PROTOCOL F5). */
   unawaitedMs(): number
 }
@@ -79,6 +81,7 @@ export class Origin {
     return {
       done: load.done,
       promote: () => call.promote(load),
+      demote: () => call.demote(load),
       abort: () => call.abort(load),
       unawaitedMs: () => call.unawaitedMs()
     }
@@ -126,6 +129,7 @@ class KeyLoad {
   chosen: Chosen = {}
   isWanted = true
   isUrgent: boolean
+  wasPromoted = false
 
   constructor(run: OriginRun) {
     this.run = run
@@ -195,7 +199,17 @@ class LoaderCall {
 
   promote(load: KeyLoad): void {
     load.isUrgent = true
-    this.#call?.promote()
+    load.wasPromoted = true
+    this.#call?.setUrgency('user')
+  }
+
+  demote(load: KeyLoad): void {
+    load.isUrgent = load.wasPromoted
+    this.#call?.setUrgency(this.#urgency)
+  }
+
+  get #urgency(): Urgency {
+    return this.#loads.some(({ isUrgent }) => isUrgent) ? 'user' : 'refresh'
   }
 
   /**
@@ -220,11 +234,10 @@ class LoaderCall {
   start(): void {
     this.#loads = this.#loads.filter(({ isWanted }) => isWanted)
     if (this.#loads.length === 0) return
-    const urgency = this.#loads.some(({ isUrgent }) => isUrgent) ? 'user' : 'refresh'
     const refuse = (why: GateRefusal, retryAfterMs: number): void =>
       this.#settle(() => refusedByGate(this.#definition, why, retryAfterMs))
     this.#queuedMs = this.#deps.clock.monotonic()
-    this.#call = this.#deps.gates.call(this.#definition, urgency, { begin: () => this.#begin(), refuse })
+    this.#call = this.#deps.gates.call(this.#definition, this.#urgency, { begin: () => this.#begin(), refuse })
   }
 
   #begin(): OriginCall {

@@ -41,8 +41,8 @@ interface GatedWork {
 
 /** A call that waits at the gate or runs. */
 export interface GatedCall {
-  /** A user waits for this call now, so it overtakes the refreshes. */
-  promote(): void
+  /** If a waiting call gets another urgency, it goes to the end of that queue. */
+  setUrgency(urgency: Urgency): void
   /** The call keeps its permit until it has ended, because the origin is busy until then. */
   abort(): void
 }
@@ -155,8 +155,9 @@ class Gate {
     const call: QueuedCall = { number: 0, start, refuse, cancelTimer: () => {} }
     this.#enter(call, urgency)
     return {
-      promote: () => {
-        if (this.#refreshes.delete(call.number)) this.#append(call, this.#users)
+      setUrgency: next => {
+        const lane = this.#laneOf(next)
+        if (lane.get(call.number) === undefined && this.#remove(call)) this.#append(call, lane)
       },
       abort: () => {
         isAborted = true
@@ -169,13 +170,17 @@ class Gate {
   #enter(call: QueuedCall, urgency: Urgency): void {
     if (this.retryAfterMs > 0) return this.#refuse(call, 'open')
     if (!this.#hasRoomFor(urgency)) return this.#refuse(call, 'full')
-    const lane = urgency === 'user' ? this.#users : this.#refreshes
+    const lane = this.#laneOf(urgency)
     this.#append(call, lane)
     this.#goOn()
     if (lane.get(call.number) === undefined) return
     call.cancelTimer = this.#deps.clock.after(this.definition.loadTimeoutMs, () => {
       if (this.#remove(call)) this.#refuse(call, 'late')
     })
+  }
+
+  #laneOf(urgency: Urgency): RisingMap<QueuedCall> {
+    return urgency === 'user' ? this.#users : this.#refreshes
   }
 
   #append(call: QueuedCall, lane: RisingMap<QueuedCall>): void {

@@ -108,3 +108,37 @@ it('a popular key that always fails does not keep the breaker open after an outa
   await readFor(11)
   expect(await t.until(products(t, 0).get('lamp'))).toBe('lamp')
 })
+
+it('a getOrSet does not wait behind loads whose callers have all given up', async () => {
+  const t = await formed(2, { seed: 9712, start: m => m.cache('products', { ttl: '1h', loadConcurrency: 1 }) })
+  const loaded: string[] = []
+  const getOrSet = (index: number, key: string, timeout: number) => {
+    const load = () => t.sleep(200).then(() => `row ${loaded.push(key)}`)
+    return orOurError(products(t, index).getOrSet(key, load, { timeout }))
+  }
+  for (let i = 0; i < 20; i++) void getOrSet(0, `abandoned ${i}`, 100)
+  await t.run('20ms')
+  void getOrSet(0, 'shared', 80)
+  await t.run('20ms')
+  void getOrSet(1, 'shared', 1_000)
+  await t.run('100ms')
+  void getOrSet(0, 'later', 1_000)
+  await t.run('6s')
+  expect(loaded.slice(1, 3)).toEqual(['shared', 'later'])
+  expect(await t.until(products(t, 0).size())).toBe(22)
+})
+
+it.each([
+  ['store', { writeBehind: true }, { loadMs: 0, storeMs: 8_000 }],
+  ['loader', { loadTimeout: '60s' }, { loadMs: 25_000, storeMs: 0 }]
+] as const)('an update that makes a row waits for a slow %s', async (_, options, { loadMs, storeMs }) => {
+  const rows = new Map<string, unknown>()
+  const load = (id: string) => t.sleep(loadMs).then(() => rows.get(id))
+  const store = (id: string, row: unknown) => t.sleep(storeMs).then(() => void rows.set(id, row))
+  const t: Cluster = await formed(2, {
+    seed: 9713,
+    start: m => void m.cache('products', { ttl: '1h', ...options, load, store })
+  })
+  await t.until(products(t, 1).update('lamp', () => 'new'))
+  expect(rows.get('lamp')).toBe('new')
+})

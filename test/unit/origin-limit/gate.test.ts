@@ -115,7 +115,7 @@ describe('a gate', () => {
     const second = call('r2', 'refresh')
     call('u1')
     call('u2')
-    second.promote()
+    second.setUrgency('user')
     for (let i = 0; i < 4; i++) await answer()
     expect(events).toEqual(['u1', 'u2', 'r2', 'r1'])
   })
