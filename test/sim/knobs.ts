@@ -92,6 +92,8 @@ export interface Knobs {
   readonly machinePauses: boolean
   /** Faults end one after the other, so that members wake behind a split, or stay paused when it ends. */
   readonly partialEnds: boolean
+  /** A slow origin takes longer than the mesh waits for a member, and sometimes longer than `loadTimeout`. */
+  readonly longLoads: boolean
   /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
   readonly starved: boolean
   /** Links carry less than the members want to send (`narrow-links.ts`). No seed chooses this. */
@@ -157,6 +159,7 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     stalls: half() || half(),
     machinePauses: half(),
     partialEnds: half(),
+    longLoads: half(),
     starved: false,
     narrow: false
   }

@@ -12,6 +12,7 @@ interface OriginHooks {
 
 /** Every third period of this length is an outage. */
 const OUTAGE_MS = 3_000
+export const LONG_LOAD_MS_MAX = 13_000
 
 /** The text of a failure, followed by the number of the call. So a checker knows which failure a caller has got. */
 const FAILURE = 'the origin is unwell, call '
@@ -69,7 +70,7 @@ export class Origin {
     const row = this.#rows.get(key) ?? 1
     const failsByChance = this.#knobs.failingOrigin && !this.isHealthy && this.#random.float() < 0.2
     const fails = failsByChance || this.#isDown
-    const takesMs = this.#knobs.slowOrigin ? this.#random.float() * 3_000 : 5 + this.#random.float() * 50
+    const takesMs = this.#drawLoadMs()
     await this.#hooks.sleep(this.#isDown ? 1 : takesMs)
     call.endedMs = this.#hooks.now()
     call.row = row
@@ -77,6 +78,13 @@ export class Origin {
     this.#hooks.ended(call)
     if (fails) throw failureOf(call)
     return row
+  }
+
+  #drawLoadMs(): number {
+    const { slowOrigin, longLoads } = this.#knobs
+    if (!slowOrigin) return 5 + this.#random.float() * 50
+    const isLong = longLoads && !this.isHealthy && this.#random.float() < 0.25
+    return this.#random.float() * (isLong ? LONG_LOAD_MS_MAX : 3_000)
   }
 
   get #isDown(): boolean {

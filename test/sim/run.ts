@@ -51,7 +51,7 @@ import { holdersOf, storedKeysOf, transferCountOf } from './inspect.ts'
 import { chooseKnobs, isPeaceful, type Knobs } from './knobs.ts'
 import { Ledger } from './ledger.ts'
 import { Losses } from './losses.ts'
-import { Origin } from './origin.ts'
+import { LONG_LOAD_MS_MAX, Origin } from './origin.ts'
 import { Paths } from './paths.ts'
 import { declareShop, Shop } from './shop.ts'
 import { GRACE_ENDS_MS } from './starvation.ts'
@@ -232,6 +232,7 @@ class Simulation {
     this.#trouble.narrowLinks.end()
     while (this.#trouble.narrowLinks.areFull) await this.#advance(100)
     this.#trouble.endAllFaults()
+    if (this.#knobs.slowOrigin && this.#knobs.longLoads) await this.#advance(LONG_LOAD_MS_MAX)
     await this.#advance(SETTLE_MS + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     this.#tellCheckers(checker => checker.viewsSettled?.(this.#views()))
     const isStarved = (index: number): boolean => this.#cluster.partsOf(index).membership.peers.isStarved

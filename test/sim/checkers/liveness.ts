@@ -12,7 +12,7 @@ const LATE_MS_MAX = 2_000
 
 /**
  * Each read ends within 6 s, whatever fails meanwhile. The time begins anew when its member wakes, and when a call of the
- * origin for the key begins or ends.
+ * origin for the key begins, ends or is aborted.
  *
  * After the faults, all calls end, every read succeeds, and all members return the same value of a key. A member that waits
  * for a lost segment may load by itself, and the mesh does not store that.
@@ -31,6 +31,7 @@ export function liveness(
   return {
     originCallBegan: loads,
     originCallEnded: loads,
+    originCallAborted: loads,
     callEnded: call => {
       const { kind, cache, key, member, beganMs, endedMs, failed = 'an answer' } = call
       if (!isRead(call)) return
