@@ -31,8 +31,6 @@ const UNKNOWN_BACK_OFF_MS = 100
 const LOCAL_RESULTS_MAX = 1_000
 const LOCAL_RESULT_MS = 2_000
 const LOCAL_RESULT_BYTES_MAX = 64 * 1024
-/** How long a load may take if this member has not declared the cache. */
-export const LOAD_MS_MAX = 10 * 60_000
 
 export interface LoadResultsDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'stats' | 'cacheEvents' | 'topology' | 'versions'> {

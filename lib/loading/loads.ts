@@ -21,7 +21,7 @@ import type { LoadReason, MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { LOAD_MS_MAX, LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
+import { LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
 import type { Origin } from './origin.ts'
 import { type Loader, refused } from './run-loader.ts'
 import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
@@ -151,8 +151,8 @@ export class Loads {
 
   /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (PROTOCOL F8). */
   limitWaitForStore(request: LoadRequest, onLate: Respond): Cancel {
-    const { catalog, clock } = this.#deps
-    const waitMs = catalog.definition(request.namespace)?.loadTimeoutMs ?? LOAD_MS_MAX
+    const { versions, clock } = this.#deps
+    const waitMs = versions.loadTimeoutMs(request.namespace)
     return clock.after(waitMs, () => {
       const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_STORE.`
       onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
@@ -291,12 +291,12 @@ export class Loads {
 
   /** The lease ends with its load, with the link of its holder, or when the load must be over (PROTOCOL F2). */
   #grant(load: PendingLoad, holder: PeerId): MessageOf<'lease'> {
-    const { singleFlight, meshClock, clock, catalog, instanceId } = this.#deps
+    const { singleFlight, meshClock, clock, versions, instanceId } = this.#deps
     const { reason, namespace, key } = load
     singleFlight.lease(load, meshClock.stamp(), holder)
     this.#note(load, `leased to ${holder}, ${reason}`)
     // The load may wait at the gate for as long as it may run.
-    const loadMs = 2 * (catalog.definition(namespace)?.loadTimeoutMs ?? LOAD_MS_MAX)
+    const loadMs = 2 * versions.loadTimeoutMs(namespace, holder)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
     load.promote = () => this.#tellAwaited(holder, load.stamp)
     return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }

@@ -6,7 +6,7 @@
  * its result for two seconds. If this member becomes primary, it uses that result or joins the load (PROTOCOL F4).
  */
 import { decodeKey } from '../codec/keys.ts'
-import { isGoodEnough, LOAD_MS_MAX, storedReply } from '../loading/load-results.ts'
+import { isGoodEnough, storedReply } from '../loading/load-results.ts'
 import type { Partitions } from '../partition/partitions.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -75,9 +75,10 @@ export class BackupReads {
 
   /** That member loads for all callers. If it does not answer, each caller loads. */
   #loadAt(loader: PeerId, request: BackupRead, respond: Respond): Cancel {
-    const { client } = this.#deps
+    const { client, versions } = this.#deps
     respond({ type: 'waiting' })
-    const limits = { timeoutMs: client.answersWithinMs(loader), loadMs: LOAD_MS_MAX * 2 }
+    const loadMs = 2 * versions.loadTimeoutMs(request.namespace, loader)
+    const limits = { timeoutMs: client.answersWithinMs(loader), loadMs }
     const call = client.begin(loader, request, limits, reply =>
       respond(reply instanceof CallFailed ? { type: 'absent' } : reply)
     )

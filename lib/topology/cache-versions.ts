@@ -23,6 +23,8 @@ import type { CacheCatalog, CacheDefinition } from './cache-definition.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []
+/** The time for a load of a cache that no member has declared. */
+const LOAD_MS_MAX = 10 * 60_000
 
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
@@ -99,6 +101,12 @@ export class CacheVersions {
   /** How much other regions have to do with the cache. Undefined if no member has declared it. */
   regionsOf(namespace: string): RegionMode | undefined {
     return this.declared(namespace)?.regions
+  }
+
+  /** The `loadTimeout` of a member. It may be another one than here, for example in a worker or during a deploy. */
+  loadTimeoutMs(namespace: string, member = this.#deps.self): number {
+    const version = this.#declared.get(namespace)
+    return (version?.members.get(member) ?? version?.cache)?.loadTimeoutMs ?? LOAD_MS_MAX
   }
 
   hasStore(namespace: string, member: PeerId): boolean {
@@ -186,10 +194,9 @@ function newVersion(): DeclaredVersion {
 }
 
 function declaredOf(definition: CacheDefinition): DeclaredCache {
-  const { namespace, load, store, existsKeys, persist, bytesMax, regions, backups } = definition
-  const { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs } = definition
-  const times = { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs }
-  const hasLoader = load !== undefined
-  const hasStore = store !== undefined
-  return { namespace, hasStore, hasLoader, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
+  const { namespace, load, store, merge, existsKeys, persist, bytesMax, regions, backups } = definition
+  const { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs, loadTimeoutMs } = definition
+  const times = { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs, loadTimeoutMs }
+  const functions = { hasLoader: load !== undefined, hasStore: store !== undefined, hasMerge: merge !== undefined }
+  return { namespace, ...functions, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
 }

@@ -142,3 +142,14 @@ it.each([
   await t.until(products(t, 1).update('lamp', () => 'new'))
   expect(rows.get('lamp')).toBe('new')
 })
+
+it('a lease lasts for the loadTimeout of its holder, also if the primary has a shorter one', async () => {
+  const t = await formed(2, {
+    seed: 9714,
+    start: (m, index) => m.cache('products', { ttl: '1h', loadTimeout: index === 0 ? '1s' : '60s' })
+  })
+  const key = keyOf(t, 0)
+  await t.until(products(t, 1).getOrSet(key, () => t.sleep('15s').then(() => 'report')))
+  await t.run('100ms')
+  expect(await t.until(products(t, 0).get(key))).toBe('report')
+})

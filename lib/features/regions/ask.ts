@@ -12,7 +12,6 @@ import type { Context } from '../../topology/context.ts'
 
 /** The way there and back. After that, this region loads by itself. */
 const ANSWER_MS_MAX = 500
-const LOAD_MS_MAX = 10_000
 
 type Value = MessageOf<'regionValue'>['value']
 export type ForeignValue = NonNullable<Value>
@@ -48,9 +47,10 @@ export function askInTurn(
     return () => {}
   }
   const [region, contact] = next
-  const { client } = deps
+  const { client, versions } = deps
+  const loadMs = versions.loadTimeoutMs(request.namespace)
   let cancel: Cancel = () => {}
-  const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs: LOAD_MS_MAX }, reply => {
+  const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs }, reply => {
     const value = reply instanceof CallFailed || reply.type !== 'regionValue' ? undefined : reply.value
     if (value === undefined || isOutdated(region, value)) cancel = askInTurn(deps, others, question)
     else onEnd(resultFrom(deps, request.namespace, value))
@@ -75,7 +75,8 @@ function resultFrom({ versions }: Pick<Context, 'versions'>, namespace: string, 
   }
 }
 
-export interface AnswerDeps extends Pick<Context, 'self' | 'client' | 'server' | 'meshClock' | 'topology' | 'outbox'> {
+export interface AnswerDeps
+  extends Pick<Context, 'self' | 'client' | 'server' | 'meshClock' | 'topology' | 'outbox' | 'versions'> {
   readonly primary: Pick<Primary, 'loads'>
 }
 
@@ -96,7 +97,8 @@ export function readFor(
   if (primary === undefined) return void onReply({ type: 'absent' })
   if (mayLoad) respond({ type: 'waiting' })
   if (primary === self) return server.serve(self, read, onReply)
-  const call = client.begin(primary, read, { timeoutMs: ANSWER_MS_MAX, loadMs: LOAD_MS_MAX }, onReply)
+  const loadMs = deps.versions.loadTimeoutMs(namespace, primary)
+  const call = client.begin(primary, read, { timeoutMs: ANSWER_MS_MAX, loadMs }, onReply)
   return () => client.cancel(call)
 }
 

@@ -51,17 +51,18 @@ export class ForeignChanges {
     const { store, catalog, versions } = this.#deps
     const { namespace, key } = change
     const own = store.record(namespace, key)
-    const definition = catalog.definition(namespace)
-    const backups = own?.backups ?? versions.declared(namespace)?.backups ?? change.value?.backups ?? 1
+    const declared = versions.declared(namespace)
+    const backups = own?.backups ?? declared?.backups ?? change.value?.backups ?? 1
     if (!this.#isCopy(change)) {
       // Only the declaration says whether a later write stays.
       const isLaterWrite = own?.kind === 'value' && own.isNews && own.stamp >= change.stamp
-      if (isLaterWrite && versions.declared(namespace) === undefined && this.#deps.awaitsCaches()) return undefined
+      if (isLaterWrite && declared === undefined && this.#deps.awaitsCaches()) return undefined
       return this.#drop(change, own, backups, region) ? backups : 0
     }
     // The region has not heard of a later clear, whose tombstone in the store may have ended.
     if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
-    if (definition === undefined && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
+    const mayGetMerge = declared?.hasMerge !== false && catalog.definition(namespace) === undefined
+    if (mayGetMerge && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
     if (own !== undefined && this.#isToMerge(own, change, region)) {
       // If both regions merged, their results would meet again. This one waits until the other has its value.
       if (region < this.#deps.region && this.#deps.followerOf(region)?.mustWait(own.partition)) return undefined

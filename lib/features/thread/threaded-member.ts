@@ -72,7 +72,7 @@ export class ThreadedMember extends LocalMember {
     this.modules.catalog.declared.on(({ name, merge }) => {
       if (merge === undefined) return
       const message = `the cache '${name}' has the option merge, and a thread with keys (thread: true) does not have it. The guide about busy applications says what to do.`
-      this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, message)
+      this.warn('CACHEMESH_THREAD', message)
     })
   }
 

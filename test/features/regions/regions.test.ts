@@ -74,6 +74,22 @@ describe('two regions', () => {
     }
   )
 
+  it('copy at once to a new member that does not declare the cache, if it has no merge', async () => {
+    const t = await formed(3, {
+      seed: 63,
+      start: (member, index) => index !== 1 && member.cache('products', { ttl: '1h', regions: 'copy' }),
+      options: index => ({ region: index < 2 ? 'eu' : 'us' })
+    })
+    await t.until(mesh(t, 1).leave())
+    t.restart(1)
+    await t.run('2s')
+    for (const index of [0, 2]) {
+      await t.until(products(t, index).setMany(KEYS.map(key => [key, index])))
+      await t.run('500ms')
+    }
+    expect(await t.until(products(t, 0).getMany(KEYS))).toEqual(KEYS.map(() => 2))
+  })
+
   it('do not lag while steady writes arrive in time', async () => {
     const { t } = await twoRegions(62)
     for (let i = 0; i < 100; i++, await t.run(20)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 6)))

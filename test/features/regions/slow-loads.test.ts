@@ -1,7 +1,7 @@
 /** A load reads its row when it begins, and may end long after the replica of the database has caught up. */
 import { expect, it } from 'vitest'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
-import { products } from '../../scenario/story.ts'
+import { products, times } from '../../scenario/story.ts'
 
 it('a slow load keeps an old row of a replica for 10 s only, after a clear in another region', async () => {
   let row = 'old'
@@ -22,4 +22,20 @@ it('a slow load keeps an old row of a replica for 10 s only, after a clear in an
   row = 'new'
   await t.run('11s')
   expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
+})
+
+it('the region that has changed a key has the whole loadTimeout to load it for another one', async () => {
+  const t: Cluster = cluster(4, {
+    seed: 9741,
+    options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    start: (member, index) => {
+      const load = (_: string) => t.sleep('15s').then(() => (index < 2 ? 'from eu' : 'from us'))
+      member.cache('products', { ttl: '1h', loadTimeout: '60s', load })
+    }
+  })
+  await t.run('25s')
+  const keys = times(8, i => `p${i}`)
+  await t.until(products(t, 0).deleteMany(keys))
+  await t.run('1s')
+  expect(await t.until(products(t, 2).getMany(keys))).toEqual(keys.map(() => 'from eu'))
 })
