@@ -50,8 +50,8 @@ interface StoredSession {
 
 type CreateSession = (request: object, stored: object) => StoredSession & { readonly id: string }
 
-/** The sessions that `express-session` has read from a store, with their ids and their `originalMaxAge` then. */
-const restored = new WeakMap<object, { readonly id: string; readonly maxAgeMs: number }>()
+/** The sessions that `express-session` has read or saved, with their ids and their `originalMaxAge` then. */
+const onceStored = new WeakMap<object, { readonly id: string; readonly maxAgeMs: number }>()
 
 /**
  * `Store` is the class that the store extends: `session.Store` for `express-session`, which needs its methods, and
@@ -77,8 +77,12 @@ export function sessionStore<Base extends EventEmitter>(
       answer(callback, async () => {
         const lifetime = lifetimeOf(session, ttl)
         if (lifetime === 0) await sessions.delete(id)
-        else if (restored.get(session)?.id === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
-        else await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
+        else if (onceStored.get(session)?.id === id) await replaceIfThere(sessions, id, session).catch(unlessWritten)
+        else {
+          await sessions.set(id, JSON.stringify(session), { ttl: lifetime }).catch(unlessWritten)
+          // Its request may save it again, after a logout.
+          if ('id' in session && session.id === id) noteStored(id, session)
+        }
       }),
     compareAndSet: (id, generation, session, callback) =>
       answer(callback, async () => {
@@ -124,10 +128,14 @@ function notingRestored<Base extends object>(base: Base & { createSession?: Crea
   if (create === undefined) return base
   base.createSession = (request, stored) => {
     const session = create(request, stored)
-    restored.set(session, { id: session.id, maxAgeMs: maxAgeMsOf(session) })
+    noteStored(session.id, session)
     return session
   }
   return base
+}
+
+function noteStored(id: string, session: object): void {
+  onceStored.set(session, { id, maxAgeMs: maxAgeMsOf(session) })
 }
 
 /** A request may end after a logout. Its save must not bring the session back. */
@@ -139,7 +147,7 @@ function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSessio
 
 /** `express-session` does not count this as a change. */
 function hasNewMaxAge(session: StoredSession): boolean {
-  const before = restored.get(session)
+  const before = onceStored.get(session)
   return before !== undefined && Math.abs(maxAgeMsOf(session) - before.maxAgeMs) > DRIFT_MS_MAX
 }
 

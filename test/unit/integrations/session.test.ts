@@ -177,6 +177,16 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.get('a', done))).toBeUndefined()
   })
 
+  it('does not let the request that has made a session bring it back after the logout', async () => {
+    const { t, stores } = await startStores(39)
+    const [first, second] = stores as Two
+    const made = { id: 'a', user: 'Ann', cookie: {} }
+    await call(t, done => first.set('a', made, done))
+    await call(t, done => second.destroy('a', done))
+    await call(t, done => first.set('a', made, done))
+    expect(await call(t, done => second.get('a', done))).toBeUndefined()
+  })
+
   it('gives a changed session of express-session a copy, and the time of its cookie', async () => {
     const { t, stores } = await startStores(40)
     const [first, second] = stores as Two
