@@ -59,6 +59,12 @@ export class Revalidations {
     })
   }
 
+  /** Until a process has heard of the first round, it makes new pages from old data. The second round ends these too. */
+  async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
+    await this.add(tags, durations)
+    await this.add(tags, durations)
+  }
+
   /** Without durations, older values are outdated at once. It fails if the mesh does, because the caller must know. */
   async add(tags: readonly string[], durations?: Durations): Promise<void> {
     await Promise.all(tags.map(tag => this.#add(keyOf(tag), durations)))

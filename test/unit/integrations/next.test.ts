@@ -47,7 +47,10 @@ it('shares entries by default only with processes in the same folder', async () 
     const cwd = vi.spyOn(process, 'cwd').mockReturnValue(folder)
     // With another query, the module runs again, as in another process.
     const path = `../../../lib/integrations/next.ts?${++imports}`
-    return (await import(path).finally(() => cwd.mockRestore())).default
+    const imported: UseCacheHandler = (await import(path).finally(() => cwd.mockRestore())).default
+    // Only a revalidation waits for the start of the mesh.
+    await imported.updateTags([])
+    return imported
   }
   onTestFinished(async () => {
     for (const name of ['next-e7c7ea0b', 'next-33d170f3']) await (await sharedMesh({ name })).leave()
@@ -55,8 +58,6 @@ it('shares entries by default only with processes in the same folder', async () 
   await (await handlerIn('/srv/shop')).set('menu', Promise.resolve(entryOf('tea')))
   expect(await textOf(await (await handlerIn('/srv/shop')).get('menu', []))).toBe('tea')
   const staging = await handlerIn('/srv/staging')
-  // A read does not wait for the start of the mesh, but a write does.
-  await staging.set('other', Promise.resolve(entryOf('coffee')))
   expect(await staging.get('menu', [])).toBeUndefined()
 })
 
@@ -307,7 +308,7 @@ describe('a build', () => {
     expect([await read(), await read()]).toEqual([built, built])
     await server.revalidateTag('drinks')
     expect(await read()).toBeNull()
-    await server.set('/menu', { ...value, html: 'coffee' }, {})
+    await new handler(buildOf('1', { '/menu': built })).set('/menu', { ...value, html: 'coffee' }, {})
     expect(await read()).toMatchObject({ value: { html: 'coffee' } })
     expect(await server.get('/other', { kind: 'APP_PAGE' })).toBeNull()
   })
@@ -352,18 +353,49 @@ it('is a miss while the mesh fails or does not answer, but a lost revalidation i
   expect(warn).toHaveBeenCalledExactlyOnceWith(expect.stringContaining('the port is taken'), expect.anything())
   await expect(failing.updateTags(['drinks'])).rejects.toThrow('the port is taken')
   const silent = useCacheHandler(new NextMesh(() => new Promise(() => {})))
+  await silent.set('menu', Promise.resolve(entryOf('tea')))
   expect(await silent.get('menu', [])).toBeUndefined()
 })
 
 it('ends a page whose tag was revalidated during its render', async () => {
   const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': 'drinks' } }
   const read = (request = new handler({})) => request.get('/menu', { kind: 'APP_PAGE' })
-  const [first, second] = [new handler({}), new handler({})]
-  await read(first)
+  const first = new handler({})
+  // Next may ask another handler of the same request.
+  await read()
   await responses.revalidateTag('drinks')
   await sleep(5)
   await first.set('/menu', page, {})
+  const second = new handler({})
   expect(await read(second)).toBeNull()
   await second.set('/menu', page, {})
   expect(await read()).toMatchObject({ value: page })
+})
+
+it('ends a page whose render began before its process had heard of a revalidation', async () => {
+  const t = cluster(2, { seed: 12 })
+  await t.run('3s')
+  const [here, there] = t.meshes.map(member => new Revalidations(member)) as [Revalidations, Revalidations]
+  const tags = ['tea', 'coffee', 'milk', 'juice']
+  const fetchedAt = nowMs()
+  for (const tag of tags) {
+    await t.until(there.stateOf([tag], fetchedAt))
+    const revalidated = here.revalidate([tag])
+    let renderedAt = fetchedAt
+    for (let at = nowMs(); (await t.until(there.stateOf([tag], fetchedAt))) === 'fresh'; at = nowMs()) {
+      renderedAt = at
+      await t.run(0.2)
+    }
+    await t.until(revalidated)
+    await t.run('100ms')
+    expect(await t.until(there.stateOf([tag], renderedAt))).toBe('expired')
+  }
+})
+
+it('keeps the page of a later res.revalidate when a slow render ends', async () => {
+  const slow = new handler({})
+  await sleep(5)
+  await new handler({}).set('/menu', { kind: 'PAGES', html: 'new' }, {})
+  await slow.set('/menu', { kind: 'PAGES', html: 'old' }, {})
+  expect(await responses.get('/menu', { kind: 'PAGES' })).toMatchObject({ value: { html: 'new' } })
 })
