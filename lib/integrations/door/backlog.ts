@@ -12,6 +12,8 @@ import type { Trouble } from './warnings.ts'
 const BYTES_MAX = 128 * 1024 ** 2
 /** For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap ends the process. */
 const HELD_BYTES_MAX = 256 * 1024 ** 2
+/** The bytes of values lie outside of the heap, and many clients may send large ones at once. So they may take 1 GB. */
+export const VALUE_BYTE_WEIGHT = 1 / 4
 const FULL_MS_MAX = 2_000
 const CHECK_EVERY_BYTES = 4 * 1024 ** 2
 const CHECK_EVERY_MS = 250
@@ -41,7 +43,7 @@ export class Backlog {
     return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
   }
 
-  /** The requests and subscriptions of this client take so much of the heap now. */
+  /** The requests and subscriptions of this client take so much memory now. */
   holds(client: Reader, bytes: number): void {
     this.#heldBytes += bytes - (this.#held.get(client) ?? 0)
     if (bytes === 0) this.#held.delete(client)

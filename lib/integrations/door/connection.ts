@@ -33,7 +33,7 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly hasQuietCommands: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
-  /** The heap that waiting requests and subscriptions take. The bytes of values lie outside of it. */
+  /** The memory of waiting requests and subscriptions. The bytes of values count with `VALUE_BYTE_WEIGHT`. */
   readonly heldBytes: number
   receive(piece: Buffer): void
   /** Undefined if the next command is not complete. Throws if the rest of the stream cannot be read. */

@@ -1,4 +1,6 @@
 /** Reads lines and blocks of bytes from the pieces of a stream. They are put together only when all of one is here. */
+import { VALUE_BYTE_WEIGHT } from './backlog.ts'
+
 const NOTHING = Buffer.alloc(0)
 const [RETURN, NEWLINE] = [0x0d, 0x0a]
 /** The objects of a piece, which may have a single byte. */
@@ -35,7 +37,7 @@ export class Input {
   }
 
   get heldBytes(): number {
-    return this.#later.length * PIECE_OVERHEAD_BYTES
+    return this.#later.length * PIECE_OVERHEAD_BYTES + this.#length * VALUE_BYTE_WEIGHT
   }
 
   /** True if so many bytes are here. They are then in `bytes`. */

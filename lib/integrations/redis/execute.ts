@@ -1,4 +1,5 @@
 /** Runs the commands of one client, and turns errors into replies. */
+import { VALUE_BYTE_WEIGHT } from '../door/backlog.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'
@@ -59,7 +60,8 @@ export class ClientSession implements Session {
   }
 
   get heldBytes(): number {
-    return this.subscribedBytes + (this.batch?.length ? this.#batchObjects * OBJECT_BYTES : 0)
+    const ofBatch = this.#batchObjects * OBJECT_BYTES + this.#batchBytes * VALUE_BYTE_WEIGHT
+    return this.subscribedBytes + (this.batch?.length ? ofBatch : 0)
   }
 
   execute(request: Request): Answer {

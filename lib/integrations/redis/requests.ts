@@ -4,6 +4,7 @@
  *   *2\r\n$3\r\nGET\r\n$4\r\nlamp\r\n   a list of arguments, as all libraries send it
  *   GET lamp\r\n                        a line, as a person types it
  */
+import { VALUE_BYTE_WEIGHT } from '../door/backlog.ts'
 import { Input } from '../door/input.ts'
 import { Refusal } from './replies.ts'
 
@@ -28,10 +29,10 @@ const [RETURN, STAR, DOLLAR, DASH, ZERO] = [0x0d, 0x2a, 0x24, 0x2d, 0x30]
 export class RequestReader {
   limits: RequestLimits
   readonly #input = new Input()
-  /** The arguments of the request that is under way, how many it lacks, and the bytes that it may still have. */
+  /** The arguments of the request that is under way, how many it lacks, and the bytes of those that it has. */
   #arguments: Buffer[] = []
   #missing = 0
-  #bytesLeft = 0
+  #bytes = 0
   /** The length of the argument that is under way. */
   #length: number | undefined
 
@@ -44,7 +45,7 @@ export class RequestReader {
   }
 
   get heldBytes(): number {
-    return this.#input.heldBytes + this.#arguments.length * OBJECT_BYTES
+    return this.#input.heldBytes + this.#arguments.length * OBJECT_BYTES + this.#bytes * VALUE_BYTE_WEIGHT
   }
 
   /** The arguments of the next request, or undefined if it is not complete. Throws a `Refusal` if it cannot be read. */
@@ -56,7 +57,6 @@ export class RequestReader {
       const isList = input.bytes[input.at] === STAR
       const end = input.lineEnd(LINE_BYTES_MAX, isList ? LONG_LIST_COUNT : LONG_INLINE)
       if (end === undefined) return undefined
-      this.#bytesLeft = this.limits.bytesMax
       if (isList) this.#missing = this.#readCount(end, this.limits.argumentsMax, 'multibulk')
       else this.#arguments = wordsOf(input.line(end))
       // Redis ignores a request without arguments.
@@ -67,6 +67,7 @@ export class RequestReader {
   #take(): readonly Buffer[] {
     const taken = this.#arguments
     this.#arguments = []
+    this.#bytes = 0
     return taken
   }
 
@@ -78,12 +79,12 @@ export class RequestReader {
         const end = input.lineEnd(LINE_BYTES_MAX, LONG_BULK_COUNT)
         if (end === undefined) return false
         if (input.bytes[input.at] !== DOLLAR) throw broken(`expected '$', got '${input.line(end).charAt(0)}'`)
-        this.#length = this.#readCount(end, this.#bytesLeft, 'bulk')
-        this.#bytesLeft -= this.#length
+        this.#length = this.#readCount(end, this.limits.bytesMax - this.#bytes, 'bulk')
       }
       const argument = input.block(this.#length, 2)
       if (argument === undefined) return false
       this.#arguments.push(argument)
+      this.#bytes += argument.length
       this.#length = undefined
       this.#missing--
     }

@@ -32,8 +32,12 @@ it('cuts off only the client that holds the most, and only beyond the limit', ()
 })
 
 const NAMES = Array.from({ length: 1_000 }, (_, i) => `n${i}`).join(' ')
+const LARGE = `$500000\r\n${'x'.repeat(500_000)}`
 
 it.each([
+  ['half a value', `*2\r\n$4\r\nECHO\r\n${LARGE}`, '\r\n'],
+  ['half a request with many values', `*51\r\n${`$10000\r\n${'x'.repeat(10_000)}\r\n`.repeat(50)}`, '$1\r\nx\r\n'],
+  ['the values of a batch', `MULTI\r\n${`ECHO ${'x'.repeat(10_000)}\r\n`.repeat(50)}`, 'EXEC\r\n'],
   ['half a request with tiny arguments', `*1001\r\n${'$1\r\nx\r\n'.repeat(1_000)}`, '$1\r\nx\r\n'],
   ['a batch', `MULTI\r\n${'PING\r\n'.repeat(1_000)}`, 'EXEC\r\n'],
   ['channels', `SUBSCRIBE ${NAMES} n1\r\n`, 'UNSUBSCRIBE other\r\nUNSUBSCRIBE\r\n'],
