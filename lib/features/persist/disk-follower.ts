@@ -17,7 +17,6 @@
 import type { Partitions } from '../../partition/partitions.ts'
 import type { LogState } from '../../partition/state/entries.ts'
 import { bytesOfEntry } from '../../partition/state/entries.ts'
-import { forkOf } from '../../partition/state/history.ts'
 import type { WriteLog } from '../../partition/write-log.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import { namesBytes } from '../../rpc/frame.ts'
@@ -65,7 +64,7 @@ export class DiskFollower {
       // The files may have an older value of the key, which lacks the tag that has removed this one.
       if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
     })
-    // By the next write, a new copy may have the same history, and lack records that the files still have.
+    // A log gets another past only by a cut. Its history does not tell, because a new copy may have the same one.
     deps.partitions.cut.on(({ partition, position }) => {
       if (position < (this.#positions[partition] as number)) this.#logs[partition] = undefined
     })
@@ -174,7 +173,7 @@ export class DiskFollower {
     const log = partitions.logOf(partition)
     const known = this.#logs[partition]
     const position = this.#positions[partition] as number
-    const isWhole = known === undefined || !goesOn(log, known, position)
+    const isWhole = known === undefined || log.depth !== known.depth
     if (isWhole) {
       this.#isPartial[partition] = 0
       if (this.#inFile[partition] === IN_FILE.nothing) this.#inFile[partition] = IN_FILE.beginning
@@ -219,10 +218,4 @@ export class DiskFollower {
       this.#dropped.delete(partition)
     }
   }
-}
-
-/** The log has only grown since then, perhaps under another primary. The files have it up to this position. */
-function goesOn(log: LogState, known: LogState, position: number): boolean {
-  if (log.depth !== known.depth) return false
-  return log.history === known.history || forkOf(log, { history: known.history, upTo: position }) >= position
 }
