@@ -477,13 +477,21 @@ export class Read implements OpenRead {
 
   /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
   #storedNow(): Promise<Answer | undefined> {
-    const where = this.#localLoad?.hasMeshFailed === true ? ({ isLocal: true } as const) : undefined
+    const where = this.#isMeshStillDown() ? ({ isLocal: true } as const) : undefined
     const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
     return new Promise(resolve => {
       // Without a stored value, the callers get the result of the load, even if it is a failure.
       read.callers.push({ resolve, reject: () => resolve(undefined), clearLimits: undefined, isWaiting: true })
       read.begin()
     })
+  }
+
+  /** The mesh may have recovered during a load here. And a process that has just woken cannot tell yet. */
+  #isMeshStillDown(): boolean {
+    const { topology } = this.#deps
+    if (this.#localLoad?.hasMeshFailed !== true || !topology.isCertain()) return false
+    const primary = topology.primaryOf(this.partition)
+    return primary === undefined || !topology.isHealthy(primary)
   }
 
   // ── the end ──

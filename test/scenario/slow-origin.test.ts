@@ -153,3 +153,19 @@ it('a lease lasts for the loadTimeout of its holder, also if the primary has a s
   await t.run('100ms')
   expect(await t.until(products(t, 0).get(key))).toBe('report')
 })
+
+it.each([0, 9_000])('staleIfError holds for a reader that stands still, if loads fail after %d ms', async ms => {
+  const load = (_: string) => t.sleep(ms).then(() => Promise.reject(new Error('down')))
+  const t: Cluster = await formed(4, {
+    seed: 9715,
+    start: m => void m.cache('products', { ttl: '1s', staleIfError: '1h', load })
+  })
+  const keys = times(30, i => `p${i}`)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
+  await t.run('2s')
+  const reads = Promise.all(keys.map(key => products(t, 1).get(key)))
+  t.pause(1)
+  await t.run('8s')
+  t.resume(1)
+  expect(await t.until(reads)).toEqual(keys.map(() => 'old'))
+})
