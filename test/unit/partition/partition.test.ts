@@ -226,3 +226,26 @@ test('a backup that still catches up counts no ended record behind its last comp
   for (const position of [5, 9]) backup.recordEnded(position, { namespace: 'n', stamp: position })
   expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
 })
+
+test('the losses of a half copy do not end a record that its primary brings later', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const record = emptyLog().recordOf('kept', ['w'])
+  const history = [{ stamp: 0.5, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  const gone = {
+    position: 3,
+    stamp: 0,
+    caches: [{ namespace: record.namespace, stamp: record.stamp + 1, position: 3 }]
+  }
+  partition.othersChanged(['b', 'c'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, gone })
+  partition.otherLogs.fetched('b', { entries: [], isComplete: true, gone, prints: [] })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, gone })
+  partition.otherLogs.fetched('c', {
+    entries: [{ position: 1, record, writes: [] }],
+    isComplete: false,
+    gone,
+    prints: undefined
+  })
+  expect([...log.records.keys()]).toEqual(['kept'])
+})
