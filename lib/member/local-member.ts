@@ -366,10 +366,11 @@ export class LocalMember implements Mesh {
     const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
     if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
     for (const life of lives) life.resigning?.()
+    const held = partitions.held()
     if (this.#settings.weight > 0) membership.resign()
     for (const life of lives) await life.resigned?.()
     await this.#finishCalls(untilMs)
-    const remaining = await partitions.handOver(untilMs)
+    const remaining = await partitions.handOver(untilMs, held)
     const hasHandedOver = this.modules.store.size === 0
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates } = this.modules

@@ -169,3 +169,13 @@ it.each([0, 9_000])('staleIfError holds for a reader that stands still, if loads
   t.resume(1)
   expect(await t.until(reads)).toEqual(keys.map(() => 'old'))
 })
+
+it('leave counts the records that have moved while it waited for a load', async () => {
+  const { t, origin } = await withOrigin(2, { ttl: '1h' })
+  await t.until(products(t, 0).setMany(times(50, i => [`stored ${i}`, 'row'])))
+  origin.takesMs = 3_000
+  const read = products(t, 1).get(keyOf(t, 0))
+  await t.run('100ms')
+  expect(await t.until(mesh(t, 0).leave())).toMatchObject({ records: 50, remaining: { records: 0 } })
+  await t.until(read)
+})
