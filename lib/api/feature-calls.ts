@@ -3,6 +3,7 @@
  * that an application sees, so its types and options are in one place.
  */
 import { orAborted } from '../base/async.ts'
+import type { WaitLimits } from '../client/reads.ts'
 import type { WriteClient } from '../client/write.ts'
 import type { Key } from '../codec/keys.ts'
 import type { ChangeOf, ReplyTo } from '../rpc/messages.ts'
@@ -14,11 +15,11 @@ import type { Topic } from './topic.ts'
 import type { UpdateQueue } from './update.ts'
 
 export interface FeatureCalls {
-  /** Makes a write of a cache with a `store`, in the origin and in the cache. `timeoutMs` is that of the caller. */
+  /** Makes a write of a cache with a `store`, in the origin and in the cache. */
   writeWithStore<W extends StorableWrite>(
     definition: CacheDefinition,
     write: W,
-    timeoutMs?: number
+    limits: WaitLimits
   ): Promise<ReplyTo<W>>
   /** The rest of a `flush` with `regions: true`. `acked` backups have the writes already. */
   flushRegions(cache: string, acked: number, timeoutMs: number): Promise<void>
@@ -62,6 +63,6 @@ export function sendWrite<W extends StorableWrite>(
   return orAborted(options?.signal, () =>
     definition.store === undefined
       ? deps.writeClient.run(definition, write, timeoutMs ?? defaultTimeoutMs(deps.timeoutMs))
-      : deps.calls.writeWithStore(definition, write, timeoutMs)
+      : deps.calls.writeWithStore(definition, write, { timeoutMs, signal: options?.signal })
   )
 }

@@ -38,7 +38,7 @@ export function originWrites(modules: Modules): Feature {
   moved.abandoned.on(write => void onAbandoned(write))
   links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
-    calls: { writeWithStore: (definition, write, timeoutMs) => writes.run(definition, write, timeoutMs) },
+    calls: { writeWithStore: (...call) => writes.run(...call) },
     changes: new OriginChanges({ ...modules, behind, tokens, moved }),
     loads: {
       isStorePending: (namespace, key) => behind.isPending(namespace, key),

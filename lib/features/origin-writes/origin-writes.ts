@@ -23,7 +23,7 @@ import { readOptionsOf, removeOf } from '../../api/requests.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
-import type { Reads } from '../../client/reads.ts'
+import type { Reads, WaitLimits } from '../../client/reads.ts'
 import type { WriteClient } from '../../client/write.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
@@ -50,6 +50,12 @@ export interface OriginWritesDeps
 
 type IssuedToken = MessageOf<'tokenIssued'>
 
+interface Limits {
+  readonly leftMs: () => number
+  /** It ends only the wait for a busy key. A write with a token goes on. */
+  readonly signal: AbortSignal | undefined
+}
+
 export class OriginWrites {
   /** Write-throughs under way. If this member left them behind, their tokens would block their keys until they expire. */
   running = 0
@@ -61,16 +67,22 @@ export class OriginWrites {
     this.#deps = deps
   }
 
-  async run<W extends Write>(definition: CacheDefinition, write: W, timeoutMs?: number): Promise<ReplyTo<W>> {
+  async run<W extends Write>(
+    definition: CacheDefinition,
+    write: W,
+    { timeoutMs, signal }: WaitLimits
+  ): Promise<ReplyTo<W>> {
     const { clock, writeClient } = this.#deps
     const [beganMs, callMs] = [clock.monotonic(), defaultTimeoutMs(this.#deps.timeoutMs)]
-    const leftOf = (defaultMs: number) => () => Math.max(1, beganMs + (timeoutMs ?? defaultMs) - clock.monotonic())
-    const through = () => this.#through(definition, write, leftOf(throughMs(definition, write, callMs)))
+    const limitsOf = (defaultMs: number): Limits => ({
+      leftMs: () => Math.max(1, beganMs + (timeoutMs ?? defaultMs) - clock.monotonic()),
+      signal
+    })
+    const through = () => this.#through(definition, write, limitsOf(throughMs(definition, write, callMs)))
     if (definition.writeBehind === undefined || expectsNoRow(write) || !this.#mayHaveQueue(write)) return through()
-    const leftMs = leftOf(callMs)
     const queued: Write & { origin: 'behind' } = { ...write, origin: 'behind' }
-    const reply = await this.#whenFree(definition, write.key, leftMs, async () => {
-      const reply = await writeClient.run(definition, queued, leftMs())
+    const reply = await this.#whenFree(definition, write.key, limitsOf(callMs), async leftMs => {
+      const reply = await writeClient.run(definition, queued, leftMs)
       return reply.type === 'keyBusy' ? undefined : reply
     })
     return reply.type === 'noQueue' ? through() : (reply as ReplyTo<W>)
@@ -82,18 +94,18 @@ export class OriginWrites {
     return primary === undefined || this.#deps.versions.hasStore(namespace, primary)
   }
 
-  async #through<W extends Write>(definition: CacheDefinition, write: W, leftMs: () => number): Promise<ReplyTo<W>> {
+  async #through<W extends Write>(definition: CacheDefinition, write: W, limits: Limits): Promise<ReplyTo<W>> {
     if (this.isClosing) throw memberIsClosing(definition)
     const { topology, tokens } = this.#deps
     const viewHash = topology.viewHash()
     let issued: IssuedToken | undefined
     this.running++
     try {
-      issued = await this.#takeToken(definition, write, leftMs)
+      issued = await this.#takeToken(definition, write, limits)
       // Only a comparison can get no token.
       if (issued === undefined) return DIFFERS as never
       const { fencingToken, stamp } = issued
-      return await this.#withToken(definition, { ...write, origin: 'through', fencingToken }, stamp, leftMs)
+      return await this.#withToken(definition, { ...write, origin: 'through', fencingToken }, stamp, limits)
     } finally {
       this.running--
       const { namespace, key } = write
@@ -108,7 +120,7 @@ export class OriginWrites {
     definition: CacheDefinition,
     write: W,
     stamp: number,
-    leftMs: () => number
+    { leftMs }: Limits
   ): Promise<ReplyTo<W>> {
     let isStored = false
     try {
@@ -136,9 +148,9 @@ export class OriginWrites {
   }
 
   /** Undefined if the key had another version. */
-  async #takeToken(definition: CacheDefinition, write: Write, leftMs: () => number): Promise<IssuedToken | undefined> {
-    const issued = await this.#whenFree(definition, write.key, leftMs, async () => {
-      const reply = await this.#deps.writeClient.run(definition, tokenRequest(write, leftMs()), leftMs())
+  async #takeToken(definition: CacheDefinition, write: Write, limits: Limits): Promise<IssuedToken | undefined> {
+    const issued = await this.#whenFree(definition, write.key, limits, async leftMs => {
+      const reply = await this.#deps.writeClient.run(definition, tokenRequest(write, leftMs), leftMs)
       return reply.state === 'busy' ? undefined : reply
     })
     if (issued.state === 'full') throw overloaded(definition)
@@ -149,15 +161,20 @@ export class OriginWrites {
   async #whenFree<T>(
     definition: CacheDefinition,
     key: string,
-    leftMs: () => number,
-    ask: () => Promise<T | undefined>
+    { leftMs, signal }: Limits,
+    ask: (leftMs: number) => Promise<T | undefined>
   ): Promise<T> {
     const { random, clock } = this.#deps
     for (let attempts = 0; attempts === 0 || leftMs() > 1; attempts++) {
-      const reply = await ask()
+      signal?.throwIfAborted()
+      const askedMs = clock.monotonic()
+      const reply = await ask(leftMs())
       if (reply !== undefined) return reply
       const pauseMs = Math.min(BUSY_PAUSE_MS_MIN * 2 ** attempts, BUSY_PAUSE_MS_MAX) * (0.5 + random.float() / 2)
-      await pause(clock, Math.min(pauseMs, leftMs()))
+      // Without time for its reply, a question would fail as if the primary were missing.
+      const replyMs = Math.min(BUSY_PAUSE_MS_MIN + 2 * (clock.monotonic() - askedMs), BUSY_PAUSE_MS_MAX)
+      if (leftMs() < pauseMs + replyMs) break
+      await pause(clock, pauseMs)
     }
     throw keyIsBusy(definition, key)
   }

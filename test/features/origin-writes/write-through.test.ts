@@ -49,6 +49,37 @@ const cached = (t: Cluster, key: string) => t.until(products(t, 0).get(key, { lo
 const contestedStores = (t: Cluster): number =>
   t.meshes.reduce((sum, member) => sum + member.stats().storesContestedTotal, 0)
 
+describe('a write that waits for a busy key', () => {
+  async function withBusyKey() {
+    const { t, origin } = await startMesh(1996)
+    const key = keyOf(t, 0)
+    origin.beforeMs = () => 3_000
+    const first = products(t, 2).update(key, () => 'first')
+    await t.run('100ms')
+    return { t, origin, key, first }
+  }
+
+  it('does not call store after its caller has aborted it', async () => {
+    const { t, origin, key, first } = await withBusyKey()
+    const aborter = new AbortController()
+    void t.sleep('1s').then(() => aborter.abort(new Error('gone')))
+    await expect(t.until(products(t, 1).set(key, 'second', { signal: aborter.signal }))).rejects.toThrow('gone')
+    await t.until(first)
+    await t.run('1s')
+    expect(origin.calls).toBe(1)
+  })
+
+  it('times out as a conflict, and does not blame the primary', async () => {
+    const { t, key } = await withBusyKey()
+    const codeOf = (timeout: number) =>
+      products(t, 1)
+        .set(key, 'second', { timeout })
+        .catch(({ code }) => code)
+    const codes = await t.until(Promise.all(times(300, i => codeOf(20 + i))))
+    expect(new Set(codes)).toEqual(new Set(['ERR_MESH_CONFLICT']))
+  })
+})
+
 describe('write-through', () => {
   it('lets a set in between the updates of a loop at the primary', async () => {
     const t: Cluster = await withProducts(2, 1997, { load: () => 0, store: () => t.sleep(10) })
