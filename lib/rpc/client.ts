@@ -143,7 +143,7 @@ export class Client {
     call.spare = latency.room.spareFor(request)
     const departure = latency.room.has(call.spare) ? outbox.post(peer, call.id, request) : undefined
     if (departure === undefined) {
-      this.#deps.stats.requestsOverloadedTotal++
+      if (outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
       call.onEnd(new CallFailed('overloaded', false))
       return call
     }

@@ -100,6 +100,10 @@ export class Outbox {
     this.#lanes.delete(peer)
   }
 
+  isOpen(peer: PeerId): boolean {
+    return this.#lanes.has(peer)
+  }
+
   /** Returns undefined if the message was refused, because there is no link, it is too large, or too much waits. */
   post(peer: PeerId, call: number, message: Message): Departure | undefined {
     const lanes = this.#lanes.get(peer)

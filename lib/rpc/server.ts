@@ -199,7 +199,7 @@ export class Server {
 
   /** If even this message finds no room, the caller waits until its deadline. */
   #refuse(peer: PeerId, call: number, mayHaveChanged = false): void {
-    this.#deps.stats.requestsOverloadedTotal++
+    if (this.#deps.outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
     // After `overloaded`, the caller would take its changes for not made.
     const reply = mayHaveChanged ? ({ type: 'internalError', reason: 'no room for the answer' } as const) : OVERLOADED
     this.#deps.outbox.post(peer, call, reply)
