@@ -137,3 +137,29 @@ it.each([
   const t = await formed(1, { seed: 1 })
   expect(() => mesh(t, 0).cache(name, { ttl: '1h', version })).toThrow(/without control characters, got/)
 })
+
+it('a member is not safe to stop after a split until the next primaries have its writes', async () => {
+  const t = await formed(3, {
+    seed: 9716,
+    options: { transferRate: '1mb' },
+    start: m => m.cache('products', { ttl: '1h' })
+  })
+  t.cut([1], [0, 2])
+  await t.run('12s')
+  await t.until(products(t, 1).setMany(times(1_000, i => [`p${i}`, 'x'.repeat(5_000)])))
+  t.heal()
+  for (let i = 0; i < 300 && !mesh(t, 1).health().safeToStop.ok; i++) await t.run('100ms')
+  expect(mesh(t, 1).health().safeToStop.ok).toBe(true)
+  t.crash(1)
+  await t.run('15s')
+  expect(await t.until(products(t, 0).size())).toBe(1_000)
+})
+
+it('a reply to a member that has crashed does not count as an overload', async () => {
+  const t = await formed(2, { seed: 9717, start: m => m.cache('products', { ttl: '1h' }) })
+  const key = keyOf(t, 0)
+  for (let i = 0; i < 20; i++, await t.run(0.5)) void products(t, 1).set(key, i, { backupAcks: 1 })
+  t.crash(1)
+  await t.run('10s')
+  expect(mesh(t, 0).stats().requestsOverloadedTotal).toBe(0)
+})

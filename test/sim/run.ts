@@ -239,9 +239,18 @@ class Simulation {
     if (this.#knobs.starved && this.#liveIndices().some(isStarved))
       throw new Violation('a grace ends', `a member is still starved at ${this.#cluster.now}`)
     await this.#checkStoredRecords()
+    this.#checkSafeToStop()
     const state = await this.#settledState()
     this.#tellCheckers(checker => checker.settled?.(state))
     this.#throwViolation()
+  }
+
+  /** A deploy that waits for this verdict would never go on. */
+  #checkSafeToStop(): void {
+    const members = this.#liveIndices().map(index => this.#cluster.meshes[index] as Mesh)
+    const unsafe = members.find(member => member.stats().partitionsWithoutBackup > 0)
+    if (unsafe !== undefined && members.length > 1)
+      throw new Violation('members may stop', `${unsafe.id} still counts partitions without a backup`)
   }
 
   /** Observes all stores, and each member that trusts its view again. Returns a function that stops the observation. */
