@@ -2,7 +2,7 @@
  * The mesh as the handlers of Next use it. No page fails or waits long because of it: after a failure or a second, Next
  * renders the page without the cache.
  */
-import { type Cache, isMeshError, type Mesh } from '../../index.ts'
+import { type Cache, isMeshError, type Mesh, type SetOptions } from '../../index.ts'
 import { Revalidations } from './revalidations.ts'
 
 const WAIT_MS_MAX = 1_000
@@ -11,9 +11,9 @@ const WAIT_MS_MAX = 1_000
 const STORED = { ttl: 'forever', maxValueBytes: '14mb', near: {}, values: 'copy', regions: 'copy' } as const
 
 /** If the cache refuses the value, the old one must go. Otherwise Next would show it after each new rendering. */
-export async function deleteIfRefused<T>(cache: Cache<T>, key: string, written: Promise<unknown>): Promise<void> {
+export async function replace<T>(cache: Cache<T>, key: string, value: T, options: SetOptions): Promise<void> {
   try {
-    await written
+    await cache.set(key, value, options)
   } catch (error) {
     if (isMeshError(error, 'ERR_MESH_VALUE') || isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) await cache.delete(key)
     throw error
@@ -50,16 +50,24 @@ export class NextMesh {
     return this.#joined
   }
 
-  /** Returns undefined, like a miss, if the work fails or takes too long. Slow work goes on, so a write may still be made. */
-  attempt<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
-    return new Promise(resolve => {
+  /** Returns undefined, like a miss, if the work fails or takes too long. */
+  read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
+    return new Promise((resolve, reject) => {
       const timer = setTimeout(() => resolve(undefined), WAIT_MS_MAX).unref()
-      void this.joined()
-        .then(work)
-        .catch((error: Error) => void this.#warn(error))
-        .then(resolve)
+      void this.write(work)
+        .then(resolve, reject)
         .finally(() => clearTimeout(timer))
     })
+  }
+
+  /** Waits for the work to end. A failure costs only the cached value. */
+  async write<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
+    try {
+      return await work(await this.joined())
+    } catch (error) {
+      this.#warn(error as Error)
+      return undefined
+    }
   }
 
   #warn({ message }: Error): void {

@@ -12,9 +12,12 @@ import {
   type ResponseValue,
   type StoredResponse
 } from './build.ts'
-import { deleteIfRefused, type Joined, type NextMesh } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
+
+/** Keys whose first `get` a handler remembers. The handler for images lives as long as its process. */
+const ASKED_MAX = 4_096
 
 /** `beganAt`: its render has read no data before this time. A page of the build has none. */
 type MeshResponse = StoredResponse & { readonly beganAt?: number }
@@ -37,42 +40,39 @@ export type ResponseHandler = new (context: BuildContext) => ResponseCache
 export function responseHandler(mesh: NextMesh): ResponseHandler {
   return class implements ResponseCache {
     readonly #build: Build
-    /**
-     * A revalidation from now on must end the results of this request. The time of `get` would not do, because Next may ask
-     * another handler, or none.
-     */
-    readonly #beganAt = nowMs()
+    /** Next asks for a key before it renders. A revalidation from then on must end the result. */
+    readonly #askedAt = new Map<string, number>()
+    /** This time counts if Next has asked another handler of the request, or none. */
+    readonly #madeAt = nowMs()
 
     constructor(context: BuildContext) {
       this.#build = buildOf(context)
     }
 
     async get(key: string, context: ReadContext): Promise<StoredResponse | null> {
+      if (this.#askedAt.size >= ASKED_MAX) this.#askedAt.clear()
+      if (!this.#askedAt.has(key)) this.#askedAt.set(key, nowMs())
       const built = this.#build.has(context) ? () => this.#build.page(key, context) : undefined
       const shell = context.isFallback ? await built?.() : undefined
       if (shell?.value?.html === '') return neverOld(shell)
       const storedKey = this.#keyOf(key, context.kind === 'FETCH')
-      const usable = await mesh.attempt(joined => usableResponse(joined, storedKey, context, built))
+      const usable = await mesh.read(joined => usableResponse(joined, storedKey, context, built))
       return usable ?? null
     }
 
     async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
       const { fetchCache = false, cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
-      // The handler for images lives as long as its process.
-      const beganAt = value?.kind === 'IMAGE' ? nowMs() : this.#beganAt
+      const beganAt = this.#askedAt.get(key) ?? this.#madeAt
+      this.#askedAt.delete(key)
       const response = { value, beganAt, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
-      // Only `pages/` has the value null.
+      await mesh.write(joined =>
+        replace(responsesOf(joined), storedKey, response, { ttl: ttlOf(cacheControl?.expire) })
+      )
+      // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
-      await mesh.attempt(async joined => {
-        try {
-          await storeResponse(joined, storedKey, response)
-        } finally {
-          // The new page may be evicted, and that of the build must not come back then.
-          if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
-            await joined.revalidations.add([storedKey])
-        }
-      })
+      if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
+        await mesh.write(({ revalidations }) => revalidations.add([storedKey]))
     }
 
     async revalidateTag(tags: string | readonly string[], durations?: Durations): Promise<void> {
@@ -92,17 +92,6 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
 /** Next makes a shell without content during the build only. Later it fails, so such a shell must not get old. */
 function neverOld(shell: StoredResponse): StoredResponse {
   return { ...shell, lastModified: nowMs(), cacheControl: { revalidate: false, expire: undefined } }
-}
-
-/** In `pages/`, `res.revalidate` renders a page anew, and names no tag. So a slow render must not replace one that began later. */
-function storeResponse(joined: Joined, key: string, response: MeshResponse): Promise<void> {
-  const { value, cacheControl, beganAt = 0 } = response
-  const [responses, options] = [responsesOf(joined), { ttl: ttlOf(cacheControl?.expire) }]
-  const isInPages = value === null || value.kind === 'PAGES' || value.kind === 'REDIRECT'
-  const written = isInPages
-    ? responses.update(key, stored => ((stored?.beganAt ?? 0) > beganAt ? undefined : response), options)
-    : responses.set(key, response, options)
-  return deleteIfRefused(responses, key, written)
 }
 
 type ReadBuilt = () => Promise<StoredResponse | undefined>

@@ -59,7 +59,7 @@ export class Revalidations {
     })
   }
 
-  /** Until a process has heard of the first round, it makes new pages from old data. The second round ends these too. */
+  /** Adds the tags twice. Until a process has heard of the first time, it makes new pages from old data. */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)
     await this.add(tags, durations)

@@ -3,7 +3,7 @@
  * process has rendered is there for all of them.
  */
 import { shortKey } from '../short-key.ts'
-import { deleteIfRefused, type Joined, type NextMesh } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
@@ -35,7 +35,7 @@ export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
   return {
     async get(key, softTags) {
       await pending.get(key)
-      return mesh.attempt(joined => usable(joined, key, softTags))
+      return mesh.read(joined => usable(joined, key, softTags))
     },
 
     async set(key, pendingEntry) {
@@ -75,10 +75,7 @@ async function store(mesh: NextMesh, key: string, pendingEntry: Promise<UseCache
   const entry = await complete(pendingEntry)
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
-  await mesh.attempt(joined => {
-    const [entries, storedKey] = [entriesOf(joined), shortKey(key)]
-    return deleteIfRefused(entries, storedKey, entries.set(storedKey, entry, { ttl: ttlOf(entry.expire) }))
-  })
+  await mesh.write(joined => replace(entriesOf(joined), shortKey(key), entry, { ttl: ttlOf(entry.expire) }))
 }
 
 /** Returns undefined if the rendering has failed. Next reports that itself, and half a value is worth nothing. */

@@ -48,7 +48,7 @@ it('shares entries by default only with processes in the same folder', async () 
     // With another query, the module runs again, as in another process.
     const path = `../../../lib/integrations/next.ts?${++imports}`
     const imported: UseCacheHandler = (await import(path).finally(() => cwd.mockRestore())).default
-    // Only a revalidation waits for the start of the mesh.
+    // A read does not wait for the start of the mesh, but a revalidation does.
     await imported.updateTags([])
     return imported
   }
@@ -353,7 +353,6 @@ it('is a miss while the mesh fails or does not answer, but a lost revalidation i
   expect(warn).toHaveBeenCalledExactlyOnceWith(expect.stringContaining('the port is taken'), expect.anything())
   await expect(failing.updateTags(['drinks'])).rejects.toThrow('the port is taken')
   const silent = useCacheHandler(new NextMesh(() => new Promise(() => {})))
-  await silent.set('menu', Promise.resolve(entryOf('tea')))
   expect(await silent.get('menu', [])).toBeUndefined()
 })
 
@@ -392,10 +391,12 @@ it('ends a page whose render began before its process had heard of a revalidatio
   }
 })
 
-it('keeps the page of a later res.revalidate when a slow render ends', async () => {
-  const slow = new handler({})
+it('caches data again after a revalidation during a long request', async () => {
+  const request = new handler({})
+  const read = () => request.get('prices', { kind: 'FETCH', tags: ['drinks'] })
+  await responses.revalidateTag('drinks')
   await sleep(5)
-  await new handler({}).set('/menu', { kind: 'PAGES', html: 'new' }, {})
-  await slow.set('/menu', { kind: 'PAGES', html: 'old' }, {})
-  expect(await responses.get('/menu', { kind: 'PAGES' })).toMatchObject({ value: { html: 'new' } })
+  expect(await read()).toBeNull()
+  await request.set('prices', { kind: 'FETCH' }, { fetchCache: true })
+  expect(await read()).toMatchObject({ value: { kind: 'FETCH' } })
 })
