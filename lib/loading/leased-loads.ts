@@ -49,7 +49,8 @@ export class LeasedLoads {
 
   constructor(deps: LeasedLoadsDeps) {
     this.#deps = deps
-    deps.loads.leaseAwaited.on(lease => this.#running.get(nameOf(lease))?.promote())
+    // The notice may come in the same turn as its lease, before the read has begun the load.
+    deps.loads.leaseAwaited.on(lease => deps.clock.defer(() => this.#running.get(nameOf(lease))?.promote()))
   }
 
   /** Loads that wait at the gate or run. */
@@ -77,7 +78,7 @@ export class LeasedLoads {
     })
   }
 
-  /** The callers in this member have given up. Otherwise their load would make later callers time out too. */
+  /** The callers in this member have given up. Their load goes behind the others, so that later callers do not time out too. */
   demote(lease: Omit<Lease, 'primary'>): void {
     this.#running.get(nameOf(lease))?.demote()
   }

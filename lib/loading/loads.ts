@@ -287,6 +287,7 @@ export class Loads {
   #leaseTo(load: PendingLoad, waiter: Waiter): void {
     load.waiters.delete(waiter)
     waiter.respond(this.#grant(load, waiter.peer))
+    if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.promote()
   }
 
   /** The lease ends with its load, with the link of its holder, or when the load must be over (PROTOCOL F2). */
@@ -298,12 +299,14 @@ export class Loads {
     // The load may wait at the gate for as long as it may run.
     const loadMs = 2 * versions.loadTimeoutMs(namespace, holder)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
-    load.promote = () => this.#tellAwaited(holder, load.stamp)
+    let callers = 0
+    load.promote = () => this.#tellAwaited(holder, load.stamp, ++callers)
     return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
   }
 
-  /** Each caller causes a notice, because the first one may overtake a lease that comes with a large value. */
-  #tellAwaited(holder: PeerId, lease: number): void {
+  /** The first notice may overtake a lease that comes with a large value. So callers 2, 4, 8 and so on cause one too. */
+  #tellAwaited(holder: PeerId, lease: number, callers: number): void {
+    if (!Number.isInteger(Math.log2(callers))) return
     const { self, instanceId, outbox } = this.#deps
     const notice = { type: 'leaseAwaited', lease, instanceId } as const
     if (holder === self) this.leaseAwaited.emit(notice)

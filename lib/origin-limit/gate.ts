@@ -156,8 +156,7 @@ class Gate {
     this.#enter(call, urgency)
     return {
       setUrgency: next => {
-        const lane = this.#laneOf(next)
-        if (lane.get(call.number) === undefined && this.#remove(call)) this.#append(call, lane)
+        if (this.#laneOf(next).get(call.number) === undefined && this.#remove(call)) this.#move(call, next)
       },
       abort: () => {
         isAborted = true
@@ -173,7 +172,17 @@ class Gate {
     const lane = this.#laneOf(urgency)
     this.#append(call, lane)
     this.#goOn()
-    if (lane.get(call.number) === undefined) return
+    if (lane.get(call.number) !== undefined) this.#limitWait(call)
+  }
+
+  /** A user that has just come must not be refused because the call has waited long as a refresh. */
+  #move(call: QueuedCall, urgency: Urgency): void {
+    this.#append(call, this.#laneOf(urgency))
+    if (urgency === 'user') this.#limitWait(call)
+  }
+
+  #limitWait(call: QueuedCall): void {
+    call.cancelTimer()
     call.cancelTimer = this.#deps.clock.after(this.definition.loadTimeoutMs, () => {
       if (this.#remove(call)) this.#refuse(call, 'late')
     })

@@ -23,8 +23,8 @@ import type { CacheCatalog, CacheDefinition } from './cache-definition.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []
-/** The time for a load of a cache that no member has declared. */
-const LOAD_MS_MAX = 10 * 60_000
+/** A handle without options has the default `loadTimeout`. */
+const UNDECLARED_LOAD_MS = 10_000
 
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
@@ -103,10 +103,11 @@ export class CacheVersions {
     return this.declared(namespace)?.regions
   }
 
-  /** The `loadTimeout` of a member. It may be another one than here, for example in a worker or during a deploy. */
+  /** The `loadTimeout` of a member. If it has not declared the cache, it uses the default, or lets a peer load. */
   loadTimeoutMs(namespace: string, member = this.#deps.self): number {
     const version = this.#declared.get(namespace)
-    return (version?.members.get(member) ?? version?.cache)?.loadTimeoutMs ?? LOAD_MS_MAX
+    const ownMs = version?.members.get(member)?.loadTimeoutMs
+    return ownMs ?? Math.max(UNDECLARED_LOAD_MS, version?.cache?.loadTimeoutMs ?? 0)
   }
 
   hasStore(namespace: string, member: PeerId): boolean {

@@ -118,14 +118,32 @@ it('a getOrSet does not wait behind loads whose callers have all given up', asyn
   }
   for (let i = 0; i < 20; i++) void getOrSet(0, `abandoned ${i}`, 100)
   await t.run('20ms')
-  void getOrSet(0, 'shared', 80)
-  await t.run('20ms')
-  void getOrSet(1, 'shared', 1_000)
+  const shared = keyOf(t, 0)
+  for (const timeout of [80, 1_000]) void getOrSet(0, shared, timeout)
   await t.run('100ms')
   void getOrSet(0, 'later', 1_000)
   await t.run('6s')
-  expect(loaded.slice(1, 3)).toEqual(['shared', 'later'])
+  expect(loaded.slice(1, 3)).toEqual([shared, 'later'])
   expect(await t.until(products(t, 0).size())).toBe(22)
+})
+
+it('a lease that is granted again stays urgent for the callers that waited already', async () => {
+  const t = await formed(3, { seed: 9718, start: m => m.cache('products', { ttl: '1h', loadConcurrency: 1 }) })
+  const [shared, loaded] = [keyOf(t, 0), [] as string[]]
+  const getOrSet = (key: string, timeout: number) => {
+    const load = () => t.sleep('2s').then(() => `row ${loaded.push(key)}`)
+    void orOurError(products(t, 1).getOrSet(key, load, { timeout }))
+    return t.run('20ms')
+  }
+  await getOrSet('first', 9_000)
+  void products(t, 2).getOrSet(shared, () => 'never')
+  await t.run('20ms')
+  for (const timeout of [500, 9_000]) await getOrSet(shared, timeout)
+  t.crash(2)
+  await t.run('1s')
+  await getOrSet('later', 9_000)
+  await t.run('9s')
+  expect(loaded).toEqual(['first', shared, 'later'])
 })
 
 it.each([
@@ -143,13 +161,19 @@ it.each([
   expect(rows.get('lamp')).toBe('new')
 })
 
-it('a lease lasts for the loadTimeout of its holder, also if the primary has a shorter one', async () => {
+it.each([
+  ['the loadTimeout of its holder', '60s', '30s'],
+  ['the default loadTimeout if its holder has no options', undefined, '8s']
+] as const)('a lease lasts for %s, not for that of the primary', async (_, ofHolder, loadTime) => {
   const t = await formed(2, {
     seed: 9714,
-    start: (m, index) => m.cache('products', { ttl: '1h', loadTimeout: index === 0 ? '1s' : '60s' })
+    start: (m, index) => {
+      const loadTimeout = index === 0 ? '1s' : ofHolder
+      if (loadTimeout !== undefined) m.cache('products', { ttl: '1h', loadTimeout })
+    }
   })
   const key = keyOf(t, 0)
-  await t.until(products(t, 1).getOrSet(key, () => t.sleep('15s').then(() => 'report')))
+  await t.until(products(t, 1).getOrSet(key, () => t.sleep(loadTime).then(() => 'report'), { ttl: '1h' }))
   await t.run('100ms')
   expect(await t.until(products(t, 0).get(key))).toBe('report')
 })

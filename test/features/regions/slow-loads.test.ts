@@ -24,18 +24,19 @@ it('a slow load keeps an old row of a replica for 10 s only, after a clear in an
   expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
 })
 
-it('the region that has changed a key has the whole loadTimeout to load it for another one', async () => {
+it('the region that has changed a key may wait and load for loadTimeout each, also for another region', async () => {
   const t: Cluster = cluster(4, {
     seed: 9741,
     options: index => ({ region: index < 2 ? 'eu' : 'us' }),
     start: (member, index) => {
       const load = (_: string) => t.sleep('15s').then(() => (index < 2 ? 'from eu' : 'from us'))
-      member.cache('products', { ttl: '1h', loadTimeout: '60s', load })
+      member.cache('products', { ttl: '1h', loadTimeout: '20s', loadConcurrency: 4, load })
     }
   })
   await t.run('25s')
   const keys = times(8, i => `p${i}`)
   await t.until(products(t, 0).deleteMany(keys))
   await t.run('1s')
-  expect(await t.until(products(t, 2).getMany(keys))).toEqual(keys.map(() => 'from eu'))
+  const reads = Promise.all(keys.map(key => products(t, 2).get(key)))
+  expect(await t.until(reads)).toEqual(keys.map(() => 'from eu'))
 })

@@ -120,6 +120,17 @@ describe('a gate', () => {
     expect(events).toEqual(['u1', 'u2', 'r2', 'r1'])
   })
 
+  it('lets a promoted refresh wait for loadTimeout again', () => {
+    declare({ loadTimeout: '3s' })
+    const refresh = call('a', 'refresh')
+    clock.pass(2_999)
+    refresh.setUrgency('user')
+    clock.pass(2_999)
+    expect(events).toEqual([])
+    clock.pass(1)
+    expect(events).toEqual(['a late 0'])
+  })
+
   it('refuses a call that has waited for loadTimeout', () => {
     declare({ loadTimeout: '3s' })
     call('a')
