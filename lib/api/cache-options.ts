@@ -209,7 +209,10 @@ export const CACHE_OPTIONS = {
     const advice = 'It gets the key and the value, undefined after a delete, and writes it to the origin.'
     return { store: functionOf<CacheDefinition['store']>(given, what, advice) }
   }),
-  /** After this time a call of `store` is aborted and counts as failed. Default '10s'. */
+  /**
+   * After this time a call of `store` is aborted and counts as failed. A write-through has 10 s more by default, or
+   * `loadTimeout` more if that is longer and it makes a row. Default '10s'.
+   */
   storeTimeout: option('10s' as Duration, (given, what) => ({ storeTimeoutMs: timerMs(given, what) })),
   /** The primary of the key calls `store` after the write has returned, if it has declared one. Default false. */
   writeBehind: option(false as boolean | WriteBehindOptions, (given, what, { checked }) => ({

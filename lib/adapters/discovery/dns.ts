@@ -150,8 +150,8 @@ async function ipAddresses(servers: NameServers, name: string, port: number): Pr
 }
 
 /**
- * Some name servers drop AAAA questions, and each name of the search list would use up most of the time. So the wait is
- * short if the A question has found members, or has shown that the name does not exist.
+ * Some name servers drop AAAA questions, and each name of the search list would use up most of the time. So AAAA gets
+ * only a moment if the A question shows that the name does not exist. If it has found members, AAAA gets a second try.
  */
 async function emptyIfLate(ipv6: Promise<string[]>, ipv4: Promise<string[]>): Promise<string[]> {
   const [answer] = await Promise.allSettled([ipv4])

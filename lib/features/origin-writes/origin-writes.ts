@@ -52,7 +52,7 @@ type IssuedToken = MessageOf<'tokenIssued'>
 
 interface Limits {
   readonly leftMs: () => number
-  /** It ends only the wait for a busy key. A write with a token goes on. */
+  /** After an abort, the writer does not ask for its key again. A write with a token goes on. */
   readonly signal: AbortSignal | undefined
 }
 

@@ -64,7 +64,7 @@ export class DiskFollower {
       // The files may have an older value of the key, which lacks the tag that has removed this one.
       if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
     })
-    // A log gets another past only by a cut. Its history does not tell, because a new copy may have the same one.
+    // The history of a log does not show each cut, because a new copy may have the same history.
     deps.partitions.cut.on(({ partition, position }) => {
       if (position < (this.#positions[partition] as number)) this.#logs[partition] = undefined
     })
