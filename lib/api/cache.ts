@@ -300,7 +300,7 @@ export interface CacheEvents<K extends Key = string> {
   invalidate: { readonly key: K } | { readonly tag: string } | { readonly clear: true }
   /**
    * A value of this member was dropped to make room, or because its time was over. The next read or sweep finds an
-   * expired value, so its event may be late. A write may prevent the event, and a move may lose or repeat it.
+   * expired value, so its event may be late. A write may prevent it. Moves may lose or repeat it.
    */
   evict: { readonly key: K; readonly reason: 'size' | 'ttl' }
   /** A key of this member is read so often that its readers may keep it near for a moment. */
