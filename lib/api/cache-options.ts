@@ -210,8 +210,8 @@ export const CACHE_OPTIONS = {
     return { store: functionOf<CacheDefinition['store']>(given, what, advice) }
   }),
   /**
-   * After this time a call of `store` is aborted and counts as failed. A write-through has 10 s more by default, or
-   * `loadTimeout` more if that is longer and it makes a row. Default '10s'.
+   * After this time a call of `store` is aborted and counts as failed. By default, the whole write-through has 10 s more.
+   * An `update` that makes a row has at least `loadTimeout` more. Default '10s'.
    */
   storeTimeout: option('10s' as Duration, (given, what) => ({ storeTimeoutMs: timerMs(given, what) })),
   /** The primary of the key calls `store` after the write has returned, if it has declared one. Default false. */

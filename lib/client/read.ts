@@ -486,7 +486,7 @@ export class Read implements OpenRead {
     })
   }
 
-  /** The mesh may have recovered during a load here. And a process that has just woken cannot tell yet. */
+  /** The mesh may have recovered during the local load. After a stall, this member does not know yet, so it asks again. */
   #isMeshStillDown(): boolean {
     const { topology } = this.#deps
     if (this.#localLoad?.hasMeshFailed !== true || !topology.isCertain()) return false

@@ -296,8 +296,7 @@ export class Loads {
     const { reason, namespace, key } = load
     singleFlight.lease(load, meshClock.stamp(), holder)
     this.#note(load, `leased to ${holder}, ${reason}`)
-    // The load may wait at the gate for as long as it may run.
-    const loadMs = 2 * versions.loadTimeoutMs(namespace, holder)
+    const loadMs = versions.loadWaitMs(namespace, holder)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
     let callers = 0
     load.promote = () => this.#tellAwaited(holder, load.stamp, ++callers)

@@ -77,7 +77,7 @@ export class BackupReads {
   #loadAt(loader: PeerId, request: BackupRead, respond: Respond): Cancel {
     const { client, versions } = this.#deps
     respond({ type: 'waiting' })
-    const loadMs = 2 * versions.loadTimeoutMs(request.namespace, loader)
+    const loadMs = versions.loadWaitMs(request.namespace, loader)
     const limits = { timeoutMs: client.answersWithinMs(loader), loadMs }
     const call = client.begin(loader, request, limits, reply =>
       respond(reply instanceof CallFailed ? { type: 'absent' } : reply)

@@ -110,6 +110,11 @@ export class CacheVersions {
     return ownMs ?? Math.max(UNDECLARED_LOAD_MS, version?.cache?.loadTimeoutMs ?? 0)
   }
 
+  /** How long to wait for a load of a member. The load may wait at the gate for as long as it may run. */
+  loadWaitMs(namespace: string, member?: PeerId): number {
+    return 2 * this.loadTimeoutMs(namespace, member)
+  }
+
   hasStore(namespace: string, member: PeerId): boolean {
     return this.#declared.get(namespace)?.members.get(member)?.hasStore === true
   }

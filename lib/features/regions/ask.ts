@@ -48,7 +48,7 @@ export function askInTurn(
   }
   const [region, contact] = next
   const { client, versions } = deps
-  const loadMs = 2 * versions.loadTimeoutMs(request.namespace)
+  const loadMs = versions.loadWaitMs(request.namespace)
   let cancel: Cancel = () => {}
   const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs }, reply => {
     const value = reply instanceof CallFailed || reply.type !== 'regionValue' ? undefined : reply.value
@@ -97,7 +97,7 @@ export function readFor(
   if (primary === undefined) return void onReply({ type: 'absent' })
   if (mayLoad) respond({ type: 'waiting' })
   if (primary === self) return server.serve(self, read, onReply)
-  const loadMs = 2 * deps.versions.loadTimeoutMs(namespace, primary)
+  const loadMs = deps.versions.loadWaitMs(namespace, primary)
   const call = client.begin(primary, read, { timeoutMs: ANSWER_MS_MAX, loadMs }, onReply)
   return () => client.cancel(call)
 }

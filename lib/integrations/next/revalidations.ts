@@ -59,7 +59,7 @@ export class Revalidations {
     })
   }
 
-  /** Adds the tags twice. Until a process has heard of the first time, it makes new pages from old data. */
+  /** Adds the tags twice. Processes render pages from old data until the first write arrives. The second one ends these pages. */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)
     await this.add(tags, durations)
