@@ -50,7 +50,9 @@ export class LeasedLoads {
   constructor(deps: LeasedLoadsDeps) {
     this.#deps = deps
     // The notice may come in the same turn as its lease, before the read has begun the load.
-    deps.loads.leaseAwaited.on(lease => deps.clock.defer(() => this.#running.get(nameOf(lease))?.promote()))
+    deps.loads.leaseAwaited.on(notice =>
+      deps.clock.defer(() => this.#running.get(nameOf(notice))?.setAwaited(notice.isAwaited))
+    )
   }
 
   /** Loads that wait at the gate or run. */

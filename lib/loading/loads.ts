@@ -50,7 +50,7 @@ export interface LoadsDeps
 }
 
 export class Loads {
-  /** A caller waits at the primary for the load that this member runs under this lease. */
+  /** Says whether callers wait at the primary for the load that this member runs under this lease. */
   readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
   readonly #deps: LoadsDeps
   readonly #results: LoadResults
@@ -88,7 +88,7 @@ export class Loads {
       respond: freshness === 'warm' ? withoutValue(respond) : respond
     })
     if (running === undefined) this.#findWorker(load)
-    else if (freshness !== 'warm') load.promote()
+    else if (freshness !== 'warm') load.setAwaited(true)
     if (load.waiters.has(waiter)) waiter.respond({ type: 'waiting' })
     // The waiter may have joined another load since, and then it has another `withdraw`.
     return () => waiter.withdraw()
@@ -274,7 +274,7 @@ export class Loads {
       urgency: waiters.size > 0 && reason !== 'warm' ? 'user' : 'refresh'
     })
     load.stop = running.abort
-    load.promote = running.promote
+    load.setAwaited = running.setAwaited
     load.unawaitedMs = running.unawaitedMs
     void running.done.then(result => {
       // The load was aborted meanwhile.
@@ -287,7 +287,7 @@ export class Loads {
   #leaseTo(load: PendingLoad, waiter: Waiter): void {
     load.waiters.delete(waiter)
     waiter.respond(this.#grant(load, waiter.peer))
-    if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.promote()
+    if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.setAwaited(true)
   }
 
   /** The lease ends with its load, with the link of its holder, or when the load must be over (PROTOCOL F2). */
@@ -299,15 +299,18 @@ export class Loads {
     const loadMs = versions.loadWaitMs(namespace, holder)
     load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
     let callers = 0
-    load.promote = () => this.#tellAwaited(holder, load.stamp, ++callers)
+    load.setAwaited = isAwaited => {
+      callers = isAwaited ? callers + 1 : 0
+      this.#tellAwaited(holder, load.stamp, callers)
+    }
     return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
   }
 
   /** The first notice may overtake a lease that comes with a large value. So callers 2, 4, 8 and so on cause one too. */
   #tellAwaited(holder: PeerId, lease: number, callers: number): void {
-    if (!Number.isInteger(Math.log2(callers))) return
+    if (callers > 0 && !Number.isInteger(Math.log2(callers))) return
     const { self, instanceId, outbox } = this.#deps
-    const notice = { type: 'leaseAwaited', lease, instanceId } as const
+    const notice = { type: 'leaseAwaited', lease, instanceId, isAwaited: callers > 0 } as const
     if (holder === self) this.leaseAwaited.emit(notice)
     else outbox.post(holder, 0, notice)
   }
@@ -344,8 +347,8 @@ export class Loads {
   #removeWaiter(load: PendingLoad, waiter: Waiter): void {
     const { singleFlight, stats, clock } = this.#deps
     load.waiters.delete(waiter)
-    if (load.waiters.size > 0 || load.background || load.holder !== undefined) return
-    if (singleFlight.byLease(load.stamp) !== load) return
+    if (load.waiters.size > 0 || singleFlight.byLease(load.stamp) !== load) return
+    if (load.background || load.holder !== undefined) return load.setAwaited(false)
     load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return

@@ -49,9 +49,9 @@ export interface Running {
   readonly done: Promise<LoadResult>
   /** No caller waits for the load any more. */
   abort(): void
-  /** A caller waits for the load now, so it goes ahead of refreshes. */
-  promote(): void
-  /** The callers that began the load wait no more. Unless it was promoted, it goes on as a refresh. */
+  /** Whether callers that have joined the load wait for it. Then it goes ahead of refreshes. */
+  setAwaited(isAwaited: boolean): void
+  /** The callers that began the load wait no more. Unless others do, it goes on as a refresh. */
   demote(): void
   /** How much longer the load may go on without callers (PROTOCOL F5). */
   unawaitedMs(): number
@@ -80,7 +80,7 @@ export class Origin {
     void load.done.then(result => this.#ended(run, result))
     return {
       done: load.done,
-      promote: () => call.promote(load),
+      setAwaited: isAwaited => call.setAwaited(load, isAwaited),
       demote: () => call.demote(load),
       abort: () => call.abort(load),
       unawaitedMs: () => call.unawaitedMs()
@@ -128,12 +128,12 @@ class KeyLoad {
   settle: (result: LoadResult) => void = () => {}
   chosen: Chosen = {}
   isWanted = true
-  isUrgent: boolean
-  wasPromoted = false
+  hasFirstCallers: boolean
+  hasJoinedCallers = false
 
   constructor(run: OriginRun) {
     this.run = run
-    this.isUrgent = run.urgency === 'user'
+    this.hasFirstCallers = run.urgency === 'user'
     this.done = new Promise(resolve => {
       this.settle = resolve
     })
@@ -197,19 +197,18 @@ class LoaderCall {
     return load
   }
 
-  promote(load: KeyLoad): void {
-    load.isUrgent = true
-    load.wasPromoted = true
-    this.#call?.setUrgency('user')
+  setAwaited(load: KeyLoad, isAwaited: boolean): void {
+    load.hasJoinedCallers = isAwaited
+    this.#call?.setUrgency(this.#urgency)
   }
 
   demote(load: KeyLoad): void {
-    load.isUrgent = load.wasPromoted
+    load.hasFirstCallers = false
     this.#call?.setUrgency(this.#urgency)
   }
 
   get #urgency(): Urgency {
-    return this.#loads.some(({ isUrgent }) => isUrgent) ? 'user' : 'refresh'
+    return this.#loads.some(load => load.hasFirstCallers || load.hasJoinedCallers) ? 'user' : 'refresh'
   }
 
   /**

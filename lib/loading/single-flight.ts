@@ -62,8 +62,8 @@ export class PendingLoad {
   lastMode: Waiter['mode'] | undefined
   /** Stops the timer of the lease, the loader, or the wait for another load. */
   stop: () => void = doNothing
-  /** A caller waits for the load now, so it goes ahead of refreshes. */
-  promote: () => void = doNothing
+  /** See `Running.setAwaited`. */
+  setAwaited: (isAwaited: boolean) => void = doNothing
   /** See `Running.unawaitedMs`. */
   unawaitedMs: (() => number) | undefined
 
@@ -132,7 +132,7 @@ export class SingleFlight {
     this.#leasedLoads.delete(load.stamp)
     load.stamp = stamp
     load.holder = holder
-    load.promote = doNothing
+    load.setAwaited = doNothing
     this.#leasedLoads.set(stamp, load)
   }
 

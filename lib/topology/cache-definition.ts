@@ -19,6 +19,8 @@ import type { LoadReason } from '../rpc/messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
 import type { RegionMode } from '../store/record.ts'
 
+export const DEFAULT_LOAD_TIMEOUT_MS = 10_000
+
 export type May<T> = T | PromiseLike<T>
 
 /** The version of a value as text. Later versions are greater. It can serve as an ETag. */

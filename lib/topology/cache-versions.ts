@@ -19,12 +19,10 @@ import type { Outbox } from '../rpc/outbox.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import type { RegionMode } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import type { CacheCatalog, CacheDefinition } from './cache-definition.ts'
+import { type CacheCatalog, type CacheDefinition, DEFAULT_LOAD_TIMEOUT_MS } from './cache-definition.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []
-/** A handle without options has the default `loadTimeout`. */
-const UNDECLARED_LOAD_MS = 10_000
 
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
@@ -107,7 +105,7 @@ export class CacheVersions {
   loadTimeoutMs(namespace: string, member = this.#deps.self): number {
     const version = this.#declared.get(namespace)
     const ownMs = version?.members.get(member)?.loadTimeoutMs
-    return ownMs ?? Math.max(UNDECLARED_LOAD_MS, version?.cache?.loadTimeoutMs ?? 0)
+    return ownMs ?? Math.max(DEFAULT_LOAD_TIMEOUT_MS, version?.cache?.loadTimeoutMs ?? 0)
   }
 
   /** How long to wait for a load of a member. The load may wait at the gate for as long as it may run. */

@@ -118,6 +118,7 @@ it('a getOrSet does not wait behind loads whose callers have all given up', asyn
   }
   for (let i = 0; i < 20; i++) void getOrSet(0, `abandoned ${i}`, 100)
   await t.run('20ms')
+  for (let i = 10; i < 20; i++) void getOrSet(1, `abandoned ${i}`, 60)
   const shared = keyOf(t, 0)
   for (const timeout of [80, 1_000]) void getOrSet(0, shared, timeout)
   await t.run('100ms')
