@@ -24,7 +24,7 @@ answer({
   },
   join: async () => {
     await startMember(member)
-    tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health(), storedBytes: member.modules.store.bytes }))
+    tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health(), held: member.modules.partitions.held() }))
     return member.health()
   },
   ready: options => member.ready(options),

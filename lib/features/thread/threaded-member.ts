@@ -15,7 +15,7 @@ import { pause, unlessAborted } from '../../base/async.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import { LocalMember } from '../../member/local-member.ts'
-import type { Remaining } from '../../observe/stats.ts'
+import type { Rebalanced, Remaining } from '../../observe/stats.ts'
 import type { DiscoverySource, Remake } from '../../ports/discovery.ts'
 import type { Thread } from '../../ports/thread.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
@@ -27,6 +27,7 @@ const CLOSE_MS_MAX = 3_000
 /** The thread reports twice a second. It hangs if so many checks in a row find no new report. */
 const SILENT_CHECKS_MAX = 5
 const CHECK_EVERY_MS = 1_000
+const NOTHING: Rebalanced = { partitions: 0, records: 0, bytes: 0 }
 const FINE: Verdict = { ok: true, reasons: [] }
 const HANGS: Verdict = {
   ok: false,
@@ -53,7 +54,7 @@ export type ThreadAnswers = {
 
 export interface ThreadNews {
   readonly health?: Health
-  readonly storedBytes?: number
+  readonly held?: Rebalanced
   readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
 }
 
@@ -61,7 +62,7 @@ export class ThreadedMember extends LocalMember {
   readonly #thread: Thread<ThreadAnswers>
   /** Undefined until the thread has joined, and after it has left. */
   #threadHealth: Health | undefined
-  #threadBytes = 0
+  #threadHeld = NOTHING
   #silentChecks = 0
   #isLeaving = false
 
@@ -100,10 +101,10 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, storedBytes = this.#threadBytes, line }: ThreadNews): void {
+  hear({ health = this.#threadHealth, held = this.#threadHeld, line }: ThreadNews): void {
     this.#silentChecks = 0
     this.#threadHealth = health
-    this.#threadBytes = storedBytes
+    this.#threadHeld = held
     if (line !== undefined) this.modules.log[line.level](line.fields, line.message)
   }
 
@@ -112,7 +113,7 @@ export class ThreadedMember extends LocalMember {
   }
 
   protected override get storedBytes(): number {
-    return this.#threadBytes
+    return this.#threadHeld.bytes
   }
 
   override health(): Health {
@@ -150,7 +151,17 @@ export class ThreadedMember extends LocalMember {
     const before = isLast ? await super.leaveWithin(leftMs()) : undefined
     const handedOver = await this.#threadLeaves(leftMs())
     const own = before ?? (await super.leaveWithin(leftMs()))
-    return handedOver ?? own
+    return handedOver ?? { ...own, remaining: this.#reportLoss() }
+  }
+
+  #reportLoss(): Remaining['remaining'] {
+    const { partitions, records } = this.#threadHeld
+    if (records > 0)
+      this.warn(
+        'CACHEMESH_THREAD',
+        `the thread with the keys has crashed or hangs, and has not handed over up to ${records} records: those without a backup are lost`
+      )
+    return { partitions, records }
   }
 
   /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
@@ -168,6 +179,7 @@ export class ThreadedMember extends LocalMember {
     if (this.#threadHealth === undefined || this.state !== 'ready') return
     const reason = `${message}. This process has lost its keys, and only uses those of others. Restart it soon.`
     this.#threadHealth = { live: { ok: false, reasons: [reason] }, ready: FINE, safeToStop: FINE }
+    this.#threadHeld = NOTHING
     this.modules.log.warn({ code: 'CACHEMESH_THREAD' }, reason)
   }
 }

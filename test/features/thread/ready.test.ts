@@ -65,11 +65,23 @@ it('leaves although its thread cannot end, because its disk hangs', async () => 
   expect(leaving.state).toBe('fulfilled')
 })
 
+it.each([
+  ['crashes', () => Promise.reject(new Error('The thread has ended'))],
+  ['hangs', () => new Promise<never>(() => {})]
+])('reports the records of a thread that %s while it leaves', async (_, leave) => {
+  const t = await formed(2, { seed: 11 })
+  vi.spyOn(mesh(t, 0), 'leave').mockImplementation(leave)
+  const member = await application(t, () => [THREAD_ADDRESS])
+  member.hear({ held: { partitions: 2, records: 3, bytes: 300 } })
+  expect((await t.until(member.leave())).remaining).toEqual({ partitions: 2, records: 3 })
+  expect(member.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_THREAD' }])
+})
+
 it('gives its thread the time that the values there need to move', async () => {
   const t = await formed(2, { seed: 9 })
   const leave = vi.spyOn(mesh(t, 0), 'leave')
   const member = await application(t, () => [THREAD_ADDRESS])
-  member.hear({ storedBytes: 256 * 1024 ** 2 })
+  member.hear({ held: { partitions: 1, records: 256, bytes: 256 * 1024 ** 2 } })
   await t.until(member.leave())
   expect(leave).toHaveBeenCalledWith({ deadline: expect.closeTo(16_000) })
 })
