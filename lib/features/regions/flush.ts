@@ -26,6 +26,8 @@ export interface RegionFlushDeps extends Pick<Context, 'clock' | 'meshClock' | '
   readonly store: Pick<Store, 'lastPosition'>
   readonly partitions: Pick<Partitions, 'syncing'>
   readonly followers: readonly RegionFollower[]
+  /** The names of the other regions. A member without keys has no followers for them. */
+  readonly others: readonly string[]
 }
 
 export class RegionFlush {
@@ -44,6 +46,9 @@ export class RegionFlush {
     const regions = this.#deps.followers.map(({ region, sinceMs }) => ({ region, sinceMs }))
     const missing = await this.missing(regions, timeoutMs)
     if (missing.length > 0) throw notHeard(cache, acked, missing)
+    // Without data members, nobody was asked.
+    const { topology, others } = this.#deps
+    if (topology.dataMembers().length === 0 && others.length > 0) throw notHeard(cache, acked, others)
   }
 
   /** Returns those of the regions that have not heard of all changes in time, and members that cannot tell. */

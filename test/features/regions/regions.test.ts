@@ -892,6 +892,19 @@ describe('flush with regions', () => {
     expect(found.value).toBe(2)
   })
 
+  it('fails if the last data member has left with untold changes', async () => {
+    const t = await formed(3, {
+      seed: 19,
+      start: member => member.cache('products', { ttl: '1d', regions: 'copy' }),
+      options: index => ({ region: index < 2 ? 'eu' : 'us', weight: index === 0 ? 0 : 1 })
+    })
+    t.cut([0, 1], [2])
+    await t.until(products(t, 0).set('k', 1))
+    await t.until(products(t, 0).flush())
+    await t.until(mesh(t, 1).leave())
+    await expect(t.until(products(t, 0).flush({ regions: true }))).rejects.toMatchObject({ missing: ['us'] })
+  })
+
   it('waits in a member without keys too', async () => {
     const t = await formed(3, {
       seed: 66,
