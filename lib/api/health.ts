@@ -38,13 +38,15 @@ export interface HealthFacts
   readonly state: 'joining' | 'ready' | 'leaving' | 'left'
   /** Members that can hold keys, this one included. */
   readonly dataMembers: number
+  /** A data member is joining, or is cut off. It would go on without the files of this one (PROTOCOL D2). */
+  readonly isAnyPending: boolean
   readonly minMembers: number
   /** Why other members refuse the clock of this one. */
   readonly clockRefusal: string | undefined
 }
 
 export function healthOf(facts: HealthFacts): Health {
-  const { state, members, dataMembers, minMembers, refusedBy, clockRefusal } = facts
+  const { state, members, dataMembers, isAnyPending, minMembers, refusedBy, clockRefusal } = facts
   const { viewUncertain, partitionsWithoutBackup, storesPending, records, diskBytes, diskLagMs } = facts
   return {
     live: verdict([[state === 'left', 'This member has left the mesh.']]),
@@ -62,6 +64,10 @@ export function healthOf(facts: HealthFacts): Health {
       [
         dataMembers === 1 && records > 0 && diskBytes === 0,
         `No other member can hold its ${records} values, so they end with it.`
+      ],
+      [
+        dataMembers === 1 && records > 0 && diskBytes > 0 && isAnyPending,
+        'Another member is joining or cannot be reached, and would go on without the values in the files of this one.'
       ],
       [
         dataMembers === 1 && diskLagMs > DISK_LAG_MS_MAX,

@@ -301,8 +301,10 @@ export class LocalMember implements Mesh {
     // A newcomer has copies before it has a weight.
     const isNewcomer = membership.self.weight === 0 && membership.self.nextWeight > 0
     const dataMembers = topology.dataMembers().length + (isNewcomer ? 1 : 0)
-    const { minMembers } = this.#settings
-    return healthOf({ ...this.stats(), state, members, dataMembers, minMembers, clockRefusal: links.clockRefusal })
+    const isJoining = ({ id, weight, nextWeight }: MemberRecord): boolean => id !== this.id && nextWeight > weight
+    const isAnyPending = topology.losses.isAnyCutOff() || topology.members().some(isJoining)
+    const [{ minMembers }, { clockRefusal }] = [this.#settings, links]
+    return healthOf({ ...this.stats(), state, members, dataMembers, isAnyPending, minMembers, clockRefusal })
   }
 
   hotKeys(): HotKey[] {
