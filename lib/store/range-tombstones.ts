@@ -34,6 +34,8 @@ type Sums = Record<Measure, number>
 const LATEST_BYTES_MAX = 2 * 1024 ** 2
 /** Missed tombstones may be outdated. If they outnumber the table by more than this, the peer gets the table instead. */
 const OUTDATED_MAX = 1_024
+/** The tombstones of a cache are sorted again when more than this part of them has arrived since. */
+const UNSORTED_SHARE_MAX = 1 / 4
 
 /** The text of a tombstone for a whole cache, or for all of its tagged records. */
 const ALL = ''
@@ -70,6 +72,7 @@ export interface TombstoneTarget {
 /** Tombstones by their text, and the sum of their bytes. Delete a text before you set it again. */
 class ByText extends Map<string, RangeTombstone> {
   bytes = 0
+  #unsorted = 0
   readonly #ofAllCaches: Sums
 
   constructor(ofAllCaches: Sums) {
@@ -79,6 +82,7 @@ class ByText extends Map<string, RangeTombstone> {
 
   override set(text: string, tombstone: RangeTombstone): this {
     this.#count(tombstone, 1)
+    this.#unsorted++
     return super.set(text, tombstone)
   }
 
@@ -86,6 +90,15 @@ class ByText extends Map<string, RangeTombstone> {
     const known = this.get(text)
     if (known !== undefined) this.#count(known, -1)
     return super.delete(text)
+  }
+
+  /** Brings old ones to the front. A member that joins may get a new tombstone before all older ones. */
+  sortIfDue(): void {
+    if (this.#unsorted <= this.size * UNSORTED_SHARE_MAX) return
+    this.#unsorted = 0
+    const sorted = [...this.values()].sort((a, b) => agesFromMs(a) - agesFromMs(b))
+    super.clear()
+    for (const tombstone of sorted) super.set(tombstone.text, tombstone)
   }
 
   #count(tombstone: RangeTombstone, by: 1 | -1): void {
@@ -98,7 +111,7 @@ class ByText extends Map<string, RangeTombstone> {
 
 /** The tombstones of one cache, for prefixes or for tags. */
 interface Group {
-  /** In the order of their arrival. */
+  /** By age, and the latest ones in the order of their arrival. */
   readonly byText: ByText
   /** The lengths that its texts have had. A key has at most one prefix of each length. */
   readonly lengths: Set<number>
@@ -218,6 +231,7 @@ export class RangeTombstones {
     const { prefix, tag } = this.#groups
     for (const groups of [prefix, tag])
       for (const [namespace, { byText }] of groups) {
+        byText.sortIfDue()
         // A tombstone that a peer has sent late lasts a little longer than its time.
         removeWhile(byText, one => agesFromMs(one) + this.ttlMs <= nowMs)
         if (byText.size === 0) groups.delete(namespace)
@@ -251,6 +265,7 @@ export class RangeTombstones {
     this.#stats.rangeTombstonesFoldedTotal++
     const groups = this.#groups[scope]
     const [namespace, { byText }] = [...groups].reduce((a, b) => (b[1].byText[measure] > a[1].byText[measure] ? b : a))
+    byText.sortIfDue()
     const [first, second] = byText.values()
     const oldest = (first?.text === ALL ? (second ?? first) : first) as RangeTombstone
     byText.delete(oldest.text)

@@ -135,3 +135,10 @@ it('a prolonged tombstone reaches peers again, and keeps the time by which regio
   ofPeer.expire(6_100)
   expect(ofPeer.since()).toEqual([])
 })
+
+it('a full table widens an old tombstone, even if a new one has arrived first', () => {
+  store.addRangeTombstone(tombstone('snew', 90, { atMs: 90 }))
+  for (let i = 0; i < PREFIXES_MAX; i++) store.addRangeTombstone(tombstone(`sold ${i}`, 10, { atMs: 10 }))
+  expect(stats.rangeTombstonesFoldedTotal).toBeGreaterThan(0)
+  expect(store.tombstoneOver({ namespace: 'n', key: 'skept' }, 50)).toBeUndefined()
+})
