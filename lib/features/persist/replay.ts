@@ -9,12 +9,16 @@ import type { Modules } from '../../member/build-member.ts'
 import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/state/entries.ts'
 import { goneOf, joined } from '../../partition/state/gone-records.ts'
 import { DamagedFile } from '../../ports/disk.ts'
+import { entryBytes } from '../../store/record.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
 /** The last second before the end may be missing here, and another member may have it. */
 const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
+/** Only new records need the room of covered ones. So a sweep waits for records of this part of the used memory. */
+const SWEEP_AFTER_SHARE = 1 / 64
+const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 /** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
 const VOID_STAMP = 1
 
@@ -32,6 +36,7 @@ export class Replay {
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
   #sweptMs = 0
+  #unsweptBytes = 0
 
   constructor(deps: ReplayDeps) {
     this.#deps = deps
@@ -55,12 +60,15 @@ export class Replay {
     store.mergeRangeTombstones(tombstones, atMs)
     if (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
     this.#sweptMs = atMs
+    this.#unsweptBytes = 0
     store.expire(atMs)
   }
 
-  /** Hours of the files pass in seconds. So covered records must go at once, even if a serving store would take its time. */
+  /** Hours of the files pass in seconds. So covered records must make room sooner than in a serving store. */
   get #isSweepDue(): boolean {
-    return this.#deps.store.mayHaveCovered || this.#deps.store.isBehind
+    const { store } = this.#deps
+    const needsRoom = this.#unsweptBytes >= Math.min(store.bytes * SWEEP_AFTER_SHARE, SWEEP_AFTER_BYTES_MAX)
+    return store.isBehind || (store.mayHaveCovered && needsRoom)
   }
 
   /** The parts that count, now that this one has come. */
@@ -108,6 +116,7 @@ export class Replay {
       this.hasVoidRecords = true
       return
     }
+    this.#unsweptBytes += entryBytes(record)
     for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)
@@ -124,7 +133,7 @@ export class Replay {
       throw new DamagedFile('they are from the future by the clock of this machine')
     meshClock.filesUntilMs = atMs
     // Range tombstones must remove their records before they end.
-    while (this.#isSweepDue) {
+    while (store.mayHaveCovered || store.isBehind) {
       store.expire(atMs)
       await pause(clock, 0)
     }

@@ -1,5 +1,5 @@
 /** Files with a stream of invalidations, or with more values than the store has room for. */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { Signal } from '../../../lib/base/signal.ts'
 import type { DiskFrame } from '../../../lib/features/persist/frame.ts'
 import { Replay, type ReplayDeps } from '../../../lib/features/persist/replay.ts'
@@ -30,6 +30,7 @@ function afterClears(): { store: Store; replay: Replay } {
   const clock = { after: (_: number, fn: () => void) => fn() }
   const replay = new Replay({
     isVoid: () => false,
+    writeLog: new WriteLog(),
     store,
     partitions,
     clock,
@@ -41,10 +42,29 @@ function afterClears(): { store: Store; replay: Replay } {
   return { store, replay }
 }
 
-it('the next frames free the memory of cleared records', () => {
+it('later frames free the memory of cleared records', () => {
   const { store, replay } = afterClears()
-  for (let i = 0; i < 4; i++) replay.apply(frameOf([]))
+  for (let i = 1; i <= 4; i++) replay.apply({ ...frameOf([]), atMs: 100 + i * 60_000 })
   expect(store.size).toBe(RECORDS - CLEARS)
+})
+
+it('cleared records make room for new ones at once', () => {
+  const { store, replay } = afterClears()
+  for (let partition = 1; partition <= 4; partition++) {
+    const record = { namespace: 'n', key: `new ${partition}`, kind: 'value', stamp: 3, backups: 0, expiresAtMs: 1e9 }
+    const entries = [{ position: 1, record: { ...record, bytes: new Uint8Array(300_000) }, writes: [] }]
+    const parts = [{ partition, isWhole: true, isComplete: true, dropped: [], entries }]
+    replay.apply({ ...frameOf([]), parts } as unknown as DiskFrame)
+  }
+  expect(store.size).toBe(RECORDS - CLEARS + 4)
+})
+
+it('steady invalidations do not cost a sweep for each frame', () => {
+  const { store, replay } = afterClears()
+  const sweeps = vi.spyOn(store, 'expire')
+  for (let i = 0; i < 100; i++)
+    replay.apply(frameOf([{ kind: 'tag', namespace: 'n', text: `tag ${i}`, stamp: 2, atMs: 100 }]))
+  expect(sweeps).not.toHaveBeenCalled()
 })
 
 it('no cleared record is left at the end of the files', async () => {
