@@ -18,7 +18,7 @@ import type { Key } from '../codec/keys.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import { Gossip, type GossipDeps } from '../rpc/gossip.ts'
-import { CHANGES_MAX, type Changed, changesGossip, DELETED } from '../rpc/gossip-messages.ts'
+import { CHANGES_MAX, type Changed, type Changes, changesGossip, DELETED } from '../rpc/gossip-messages.ts'
 import { freshUntil } from '../store/lifetime.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
@@ -42,7 +42,7 @@ export interface NearCachesDeps
 export class NearCaches {
   readonly #deps: NearCachesDeps
   readonly #caches = new Map<string, NearCache>()
-  readonly #gossip: Gossip<readonly Changed[]>
+  readonly #gossip: Gossip<Changes>
   readonly hotKeys: HotKeys
   readonly #tombstones = { added: 0 }
   #unsubscribe: Cancel | undefined
@@ -53,7 +53,7 @@ export class NearCaches {
   /** The latest of these times. */
   #lastReaderUntilMs = Number.NEGATIVE_INFINITY
   /** Changes for the next message, and the characters of their caches and keys. */
-  #changes: Changed[] = []
+  #unsent: { keys: Changed[]; tombstones: RangeTombstone[] } = { keys: [], tombstones: [] }
   #text = 0
   #cancelTimer: Cancel | undefined
 
@@ -100,8 +100,10 @@ export class NearCaches {
   }
 
   #listen(): void {
-    this.#unsubscribe ??= this.#gossip.listen(changes => {
-      for (const change of changes) this.#apply(change)
+    this.#unsubscribe ??= this.#gossip.listen(({ keys, tombstones }) => {
+      for (const change of keys) this.#apply(change)
+      // If a tombstone is new to the store, `cleared` runs.
+      for (const tombstone of tombstones) this.#deps.store.addRangeTombstone(tombstone)
     })
   }
 
@@ -138,13 +140,14 @@ export class NearCaches {
     this.#changedAtMs[partition] = nowMs
     if (nowMs >= (this.#readersUntilMs[partition] as number)) return
     const expiresAtMs = record.kind === 'tombstone' ? DELETED : freshUntil(record)
-    this.#tell({ kind: 'key', namespace, key, stamp, expiresAtMs })
+    this.#tell(this.#unsent.keys, { namespace, key, stamp, expiresAtMs }, key)
   }
 
   /** The store has a new range or tag tombstone. It covers near entries too, and readers must hear of it. */
-  cleared({ kind, namespace, text, stamp }: RangeTombstone): void {
+  cleared(tombstone: RangeTombstone): void {
+    const { kind, namespace, text } = tombstone
     const hasReaders = this.#deps.clock.monotonic() < this.#lastReaderUntilMs
-    if (hasReaders) this.#tell({ kind, namespace, key: text, stamp, expiresAtMs: DELETED })
+    if (hasReaders) this.#tell(this.#unsent.tombstones, tombstone, text)
     this.#tombstones.added++
     this.#noteChange(namespace)
     const { cacheEvents } = this.#deps
@@ -152,19 +155,19 @@ export class NearCaches {
       cacheEvents.tell('invalidate', namespace, kind === 'tag' ? { tag: text } : { clear: true })
   }
 
-  #tell(change: Changed): void {
-    this.#changes.push(change)
-    this.#text += change.namespace.length + change.key.length
-    if (this.#text >= MESSAGE_TEXT_MAX || this.#changes.length === CHANGES_MAX) this.#publish()
+  #tell<Change extends Changed | RangeTombstone>(list: Change[], change: Change, text: string): void {
+    list.push(change)
+    this.#text += change.namespace.length + text.length
+    if (this.#text >= MESSAGE_TEXT_MAX || list.length === CHANGES_MAX) this.#publish()
     else this.#cancelTimer ??= this.#deps.clock.after(GATHER_MS, () => this.#publish())
   }
 
   #publish(): void {
     this.#cancelTimer?.()
     this.#cancelTimer = undefined
-    this.#gossip.tell(this.#changes)
-    this.#deps.stats.invalidationsSentTotal += this.#changes.length
-    this.#changes = []
+    this.#gossip.tell(this.#unsent)
+    this.#deps.stats.invalidationsSentTotal += this.#unsent.keys.length + this.#unsent.tombstones.length
+    this.#unsent = { keys: [], tombstones: [] }
     this.#text = 0
   }
 
@@ -206,13 +209,8 @@ export class NearCaches {
     if (topology.primaryOfKey(namespace, key) !== topology.self) cacheEvents.tell('invalidate', namespace, { key })
   }
 
-  /** A tombstone goes into the store. If it is new there, `cleared` runs. */
   #apply(change: Changed): void {
-    const { kind, namespace, key, stamp, expiresAtMs } = change
-    if (kind !== 'key') {
-      this.#deps.store.addRangeTombstone({ kind, namespace, text: key, stamp, atMs: this.#deps.meshClock.now() })
-      return
-    }
+    const { namespace, key, expiresAtMs } = change
     this.#noteChange(namespace, key)
     const wasHere = this.#caches.get(namespace)?.changed(change) === true
     if (wasHere && expiresAtMs === DELETED) this.#tellRemoved(namespace, key)

@@ -4,44 +4,29 @@
  * Applications publish messages to topics. A number for each batch of one publisher shows duplicates.
  */
 import { Malformed } from '../base/bytes.ts'
-import {
-  bytes,
-  type Field,
-  keyText,
-  listOf,
-  namespaceText,
-  object,
-  oneOf,
-  peerText,
-  real,
-  type ValueOf
-} from './fields.ts'
+import { bytes, type Field, keyText, listOf, namespaceText, object, peerText, real, type ValueOf } from './fields.ts'
+import { tombstone } from './partition-messages.ts'
 
 /** Changes in one message. */
 export const CHANGES_MAX = 4_096
 /** The `expiresAtMs` of a change that leaves no value. */
 export const DELETED = 0
 
-export const changesGossip = listOf(
-  object({
-    /**
-     * `key`: this key has changed. The other kinds are range and tag tombstones, which kill all records below the
-     * stamp:
-     * - `prefix`: those whose key begins with `key`
-     * - `tag`: those with the tag `key`
-     * - `tagged`: those with any tag
-     */
-    kind: oneOf('key', 'prefix', 'tag', 'tagged'),
-    namespace: namespaceText,
-    key: keyText,
-    stamp: real,
-    /** A new expiry is a change too, although the stamp stays the same. */
-    expiresAtMs: real
-  }),
-  CHANGES_MAX,
-  'changes'
-)
-export type Changed = ValueOf<typeof changesGossip>[number]
+const changed = object({
+  namespace: namespaceText,
+  key: keyText,
+  stamp: real,
+  /** A new expiry is a change too, although the stamp stays the same. */
+  expiresAtMs: real
+})
+export type Changed = ValueOf<typeof changed>
+
+export const changesGossip = object({
+  keys: listOf(changed, CHANGES_MAX, 'changes'),
+  /** They go into the store of the receiver, so they need all their fields (PROTOCOL R4). */
+  tombstones: listOf(tombstone, CHANGES_MAX, 'tombstones')
+})
+export type Changes = ValueOf<typeof changesGossip>
 
 /** Larger data belongs into a cache, and its key into the message. */
 export const TOPIC_MESSAGE_BYTES_MAX = 64 * 1024
