@@ -123,9 +123,19 @@ export class Outbox {
       frame.answerBytes += size
       queue.answerBytes += size
     }
+    if (queue === lanes.bulk && isOnlyValue(message)) frame.readCall = call
     if (frame.builder.bytes < FULL_BYTES || queue === lanes.bulk) this.#flushLater(lanes)
     else this.#flush(peer, 'data', queue)
     return isAdded ? frame.departure : this.#refuseOutgrown(message)
+  }
+
+  /** A reader has given up. If its value is large and still waits, it would only make the next ones late too. */
+  dropValue(peer: PeerId, call: number): void {
+    const queue = this.#lanes.get(peer)?.bulk
+    const frame = queue?.frames.find(({ readCall }) => readCall === call)
+    if (queue === undefined || frame === undefined) return
+    queue.frames.splice(queue.frames.indexOf(frame), 1)
+    this.#countQueued(queue, -frame.builder.bytes)
   }
 
   #refuseOutgrown({ type }: Message): undefined {
@@ -198,16 +208,17 @@ export class Outbox {
     }
   }
 
-  /** The last frame of the lane if `size` more bytes fit, and otherwise a new one. */
+  /** The last frame of the lane if `size` more bytes fit, and otherwise a new one. A large message shares none. */
   #openFrame(queue: LaneQueue, size: number): OutgoingFrame {
-    const last = queue.frames.at(-1)
+    const last = size > BULK_FROM_BYTES ? undefined : queue.frames.at(-1)
     // The first frame of a blocked lane was offered to the transport and not taken, so it may still grow.
     const hasRoom = last !== undefined && last.builder.bytes + size <= SHARED_FRAME_BYTES_MAX
     if (hasRoom && last.builder.version === queue.version) return last
     const frame = {
       builder: new FrameBuilder(this.#memoryFor(size), queue.version),
       departure: { sent: false },
-      answerBytes: 0
+      answerBytes: 0,
+      readCall: undefined
     }
     queue.frames.push(frame)
     this.#countQueued(queue, frame.builder.bytes)
@@ -226,6 +237,11 @@ export class Outbox {
   }
 }
 
+/** A lease must arrive, so that the reader gives it back. */
+function isOnlyValue(message: Message): boolean {
+  return message.type === 'loaded' || (message.type === 'hit' && message.details?.lease === undefined)
+}
+
 function reservedBytesFor({ type }: Message): number {
   if (type === 'overloaded' || type === 'internalError') return REFUSALS_RESERVE_BYTES
   return type === 'changed' || type === 'waiting' ? ANSWERS_RESERVE_BYTES : 0
@@ -242,6 +258,8 @@ interface OutgoingFrame {
   /** A call may refer to this for as long as a load takes. So it must not hold the memory of the frame. */
   readonly departure: { sent: boolean }
   answerBytes: number
+  /** The call of a read, if the frame has nothing but its value. */
+  readCall: number | undefined
 }
 
 /** The frames that wait in one lane of a peer. */

@@ -153,6 +153,7 @@ export class Server {
     const withdraw = open?.get(call)
     open?.delete(call)
     withdraw?.()
+    this.#deps.outbox.dropValue(peer, call)
   }
 
   linkDown(peer: PeerId): void {
