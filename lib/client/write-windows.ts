@@ -23,6 +23,10 @@ const OPEN_MAX = 16_384
 /** Half of a lane, and half of all lanes together (`rpc/outbox.ts`). Replies and copies need the rest. */
 const OPEN_BYTES_MAX = 16 * 1024 ** 2
 const OPEN_BYTES_TOTAL_MAX = 64 * 1024 ** 2
+/** On a narrow link, a window shrinks to the bytes that arrive within this time. More would all arrive too late. */
+const UNDER_WAY_MS = 500
+/** A process with long turns looks like a narrow link. A lane carries about this much in one turn. */
+const OPEN_BYTES_MIN = 512 * 1024
 /** These two limits hold for all windows together. */
 const WAITING_MAX = 131_072
 const WAITING_BYTES_MAX = 256 * 1024 ** 2
@@ -32,6 +36,8 @@ export interface Claim {
   readonly window: Window
   /** 0 once the primary has them. */
   bytes: number
+  /** When the write began, and the bytes of its window then. Undefined if they were few. */
+  began: { readonly atMs: number; readonly openBytes: number } | undefined
 }
 
 interface Window {
@@ -41,6 +47,7 @@ interface Window {
   late: number
   open: number
   openBytes: number
+  bytesMax: number
 }
 
 interface WaitingWrite extends Wait {
@@ -56,11 +63,13 @@ export class WriteWindows {
   /** The keys of the late writes, by their record names. */
   readonly #lateKeys = new Map<string, { readonly window: Window; count: number }>()
   readonly #deadlines: Deadlines<WaitingWrite>
+  readonly #clock: Clock
   #openBytes = 0
   #waitingBytes = 0
   #lastNumber = 0
 
   constructor(clock: Clock) {
+    this.#clock = clock
     this.#deadlines = new Deadlines(clock, write => this.#endWait(write, false))
   }
 
@@ -72,7 +81,7 @@ export class WriteWindows {
   /** `primary` is undefined if it is no other member. Such a write mostly needs no room. */
   claim(name: RecordKey, primary: PeerId | undefined, bytes: number): Claim | undefined {
     const window = this.waitingIn(name) ?? (primary === undefined ? undefined : this.#windowOf(primary, bytes))
-    return window && { window, bytes }
+    return window && { window, bytes, began: undefined }
   }
 
   /** False if the write must wait. */
@@ -99,6 +108,7 @@ export class WriteWindows {
 
   /** The primary has the write. It may wait there for a backup that hangs, but its bytes have left the link. */
   arrived(claim: Claim): void {
+    this.#resize(claim)
     claim.window.openBytes -= claim.bytes
     this.#openBytes -= claim.bytes
     claim.bytes = 0
@@ -114,13 +124,22 @@ export class WriteWindows {
       if (windows.get(window.primary) === window) windows.delete(window.primary)
   }
 
+  /** All bytes that were under way when the write began have arrived with it. That shows the speed of the link. */
+  #resize({ window, began, bytes }: Claim): void {
+    if (began === undefined || bytes === 0) return
+    const bytesPerMs = began.openBytes / (this.#clock.monotonic() - began.atMs)
+    window.bytesMax = Math.min(Math.max(bytesPerMs * UNDER_WAY_MS, OPEN_BYTES_MIN), OPEN_BYTES_MAX)
+  }
+
   /** Beyond the total, each window keeps room for one request. So it never waits for the primaries of other windows. */
-  #takeRoom({ window, bytes }: Claim): boolean {
-    const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? OPEN_BYTES_MAX : BULK_FROM_BYTES
+  #takeRoom(claim: Claim): boolean {
+    const { window, bytes } = claim
+    const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES
     if (window.open >= OPEN_MAX || window.openBytes >= bytesMax) return false
     window.open++
     window.openBytes += bytes
     this.#openBytes += bytes
+    if (window.openBytes >= OPEN_BYTES_MIN) claim.began = { atMs: this.#clock.monotonic(), openBytes: window.openBytes }
     return true
   }
 
@@ -152,7 +171,7 @@ export class WriteWindows {
     const windows = bytes > BULK_FROM_BYTES ? this.#large : this.#small
     let window = windows.get(primary)
     if (window === undefined) {
-      window = { primary, waiting: new RisingMap(), late: 0, open: 0, openBytes: 0 }
+      window = { primary, waiting: new RisingMap(), late: 0, open: 0, openBytes: 0, bytesMax: OPEN_BYTES_MAX }
       windows.set(primary, window)
     }
     return window

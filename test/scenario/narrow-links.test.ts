@@ -188,3 +188,40 @@ it.each([
   await flood(t, 2)
   expect(mesh(t, 0).members.filter(({ relay }) => relay !== undefined)).toHaveLength(1)
 })
+
+/** Makes calls at a steady rate, whether or not earlier ones have ended. The outcomes come when all have. */
+async function steadily(t: Cluster, perSecond: number, seconds: number, call: (i: number) => Promise<unknown>) {
+  const outcomes: Promise<string>[] = []
+  for (let i = 0; i < perSecond * seconds; i++) {
+    outcomes.push(
+      call(i).then(
+        () => 'ok',
+        error => error.code
+      )
+    )
+    await t.run(1_000 / perSecond)
+  }
+  return async () => new Set(await t.until(Promise.all(outcomes)))
+}
+
+it('writes beyond the speed of a link are refused, and the others succeed', async () => {
+  const t = await withProducts(2, 20, { backups: 0 }, ROOMY)
+  const [key, value] = [keyOf(t, 0), new Uint8Array(50_000)]
+  const write = () => products(t, 1).set(key, value)
+  narrow(t, 1)
+  await steadily(t, 40, 10, write)
+  const outcomes = await steadily(t, 40, 5, write)
+  expect(await outcomes()).toEqual(new Set(['ok', 'ERR_MESH_OVERLOADED']))
+})
+
+it('reads succeed soon after a peak, because values without a reader are not sent', async () => {
+  const t = await withProducts(2, 21, { backups: 0 }, ROOMY)
+  const key = keyOf(t, 0)
+  await t.until(products(t, 0).set(key, MEGABYTE))
+  const read = () => products(t, 1).get(key, { timeout: '3s' })
+  narrow(t, 4)
+  await steadily(t, 10, 10, read)
+  await steadily(t, 2, 5, read)
+  const outcomes = await steadily(t, 2, 5, read)
+  expect(await outcomes()).toEqual(new Set(['ok']))
+})
