@@ -207,10 +207,13 @@ export class ForeignChanges {
     const lifetime = kind === 'tag' ? { tags: encodeTags([text], 'a tag') } : undefined
     // The tombstone of a copy has the same stamp, and covers only lower ones.
     const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
-    if (known !== undefined && (known.foreignStamp === stamp || known.stamp > stamp + CLOCKS_APART_STAMPS)) return
     const mode = versions.regionsOf(namespace)
     const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
-    const coveredStamp = hasCopies ? stamp : stamp + stampOf(REPLICA_MS_MAX)
+    // A clear that is passed on may be one of this region, whose later values must stay.
+    const keepsStamp = hasCopies || clear.foreignStamp !== undefined
+    const marginStamps = known?.foreignStamp === stamp ? 0 : CLOCKS_APART_STAMPS
+    if (known !== undefined && (keepsStamp || known.stamp > stamp + marginStamps)) return
+    const coveredStamp = keepsStamp ? stamp : stamp + stampOf(REPLICA_MS_MAX)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
     store.addRangeTombstone({ ...clear, ...own })
   }

@@ -161,7 +161,7 @@ export class RegionFollower {
     const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
-    this.#addClears(lost.filter(mayBeTold))
+    this.#addClears(lost.filter(mayBeTold).map(withFirstStamp))
   }
 
   /** Partitions with changes that the region has not confirmed. */
@@ -469,6 +469,11 @@ export class RegionFollower {
 /** A tombstone that was folded for this region covers more than was cleared. Other regions have heard the exact ones. */
 export function mayBeTold({ foreignStamp, isFolded }: RangeTombstone): boolean {
   return foreignStamp === undefined || isFolded !== true
+}
+
+/** The later stamp of a tombstone from another region counts only here. */
+export function withFirstStamp(tombstone: RangeTombstone): RangeTombstone {
+  return { ...tombstone, stamp: tombstone.foreignStamp ?? tombstone.stamp }
 }
 
 /** The region that has changed the key. Its tombstone here names it. */

@@ -28,7 +28,7 @@ import type { Progress } from './cursors.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
-import { changedIn, mayBeTold, RegionFollower } from './region-follower.ts'
+import { changedIn, mayBeTold, RegionFollower, withFirstStamp } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
 
 const TICK_MS = 1_000
@@ -121,13 +121,13 @@ export class Regions implements NewsReader {
   }
 
   #cleared(tombstone: RangeTombstone): void {
-    const { namespace, atMs, foreignStamp, stamp } = tombstone
+    const { namespace, atMs, foreignStamp } = tombstone
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
     const isNews =
       foreignStamp === undefined ||
       (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > this.#deps.tombstoneTtlMs / 2)
     if (!isNews || !mayBeTold(tombstone) || this.#modeOf(namespace) === 'none') return
-    for (const follower of this.#followers) follower.cleared({ ...tombstone, stamp: foreignStamp ?? stamp })
+    for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
 
   isUntold(namespace: string, partition: number, position: number): boolean {
