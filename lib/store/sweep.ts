@@ -12,7 +12,7 @@
  *
  * A sweep that *hurries* runs every 20 ms, and may take a third of a core. So it hurries only
  * - while it finds many dead records,
- * - for one lap after a first tombstone, and after one for a whole cache,
+ * - for one lap after a first tombstone, and after one for all of a large cache,
  * - and if a tombstone could end before its records are gone. A newcomer would get these records, but refuse the tombstone.
  *
  * A member that lags behind may have an older value of the key, without the tag. So each removal is reported (`cleared`).
@@ -51,9 +51,14 @@ export class Sweep {
   }
 
   /** There is another tombstone. The lap that has begun does not count. */
-  seekCovered({ kind, text }: RangeTombstone): void {
-    if (!this.mayHaveCovered || (kind === 'prefix' && text === '')) this.#hurriedRowsLeft = this.#index.records.rows.end
+  seekCovered({ kind, namespace, text }: RangeTombstone): void {
+    const freesMuch = kind === 'prefix' && text === '' && this.#isLarge(namespace)
+    if (!this.mayHaveCovered || freesMuch) this.#hurriedRowsLeft = this.#index.records.rows.end
     this.#lapsLeft = 2
+  }
+
+  #isLarge(namespace: string): boolean {
+    return (this.#index.usages.get(namespace)?.bytes ?? 0) > this.#index.bytes * DEAD_SHARE_MIN
   }
 
   /** A tombstone may still cover records. */

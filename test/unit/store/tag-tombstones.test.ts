@@ -194,6 +194,11 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     expect(store.isBehind).toBe(true)
   })
 
+  it('does not hurry after a clear of a cache that has little of the memory', () => {
+    store.addRangeTombstone(tombstone('', 9, { kind: 'prefix', namespace: 'small' }))
+    expect(store.isBehind).toBe(false)
+  })
+
   it('hurries if a tombstone could end before its records are gone', () => {
     const hurries = [300, 600].map(ms => {
       store.expire(NOW_MS + ms)
