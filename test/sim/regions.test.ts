@@ -68,6 +68,14 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
     await expectFound(/merged carts keep all items/)
   })
 
+  it('a clear that comes back from another region, and counts as a new one', async () => {
+    const { clear } = ForeignChanges.prototype
+    plant(ForeignChanges.prototype, 'clear', function (this: ForeignChanges, tombstone, isCopiedThere) {
+      clear.call(this, { ...tombstone, foreignStamp: undefined }, isCopiedThere)
+    })
+    await expectFound(/later values stay/, { files: true, ends: 1 })
+  })
+
   it('a flush that waits for nothing', async () => {
     plant(RegionFollower.prototype, 'hasHeard', () => true)
     await expectFound(/flush waits for all regions/)

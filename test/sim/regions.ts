@@ -12,6 +12,7 @@ import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { orOurError } from '../scenario/story.ts'
 import { RegionCarts } from './region-carts.ts'
+import { RegionDrafts } from './region-drafts.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 24 }, (_, i) => `k${i}`)
@@ -55,6 +56,7 @@ class RegionHistory implements History {
   readonly #t: Cluster
   readonly #random: Random
   readonly #carts: RegionCarts
+  readonly #drafts: RegionDrafts
   readonly #flushes: Random
   readonly #ends: Random
   readonly #knobs: RegionKnobs
@@ -95,6 +97,7 @@ class RegionHistory implements History {
     })
     this.#t = t
     this.#random = chosen
+    this.#drafts = new RegionDrafts(t)
     this.#flushes = chosen.fork('flushes')
     this.#carts = new RegionCarts(t, chosen.fork('carts'), this.#knobs.regions > 2)
   }
@@ -107,6 +110,7 @@ class RegionHistory implements History {
 
   #declare(mesh: Mesh): void {
     RegionCarts.declare(mesh)
+    RegionDrafts.declare(mesh, this.#knobs.regions)
     const limit = this.#knobs.floods ? { maxBytes: FLOODED_BYTES } : {}
     mesh.cache('notes', { ...limit, ttl: '1d', backupAcks: 1, regions: 'copy' })
     const load = async (key: string): Promise<number | undefined> => {
@@ -134,6 +138,7 @@ class RegionHistory implements History {
         else if (this.#random.float() < 0.4) await this.#change()
         else this.#read()
         if (steps % 4 === 0) this.#carts.add(this.#pick(this.#live()))
+        if (steps % 20 === 1) await this.#addDraft()
         await this.#t.run(this.#random.integer(80))
       }
       if (!this.#isCalm && this.#ends.float() < this.#knobs.ends)
@@ -209,6 +214,11 @@ class RegionHistory implements History {
     }
   }
 
+  #addDraft(): Promise<void> {
+    const index = this.#pick(this.#live())
+    return this.#drafts.add(regionOf(index), index)
+  }
+
   #read(): void {
     this.#calls++
     const key = this.#pick(KEYS)
@@ -276,6 +286,7 @@ class RegionHistory implements History {
     if (this.#knobs.files) await this.#t.run(WRITTEN_MS)
     else await this.#tellAll(region)
     for (const index of members) this.#t.crash(index)
+    if (!this.#knobs.files) this.#drafts.forget(region)
     await this.#changeFor(this.#ends.integer(4_000))
     for (const index of members) {
       this.#t.restart(index)
@@ -329,6 +340,7 @@ class RegionHistory implements History {
         throw new Error(`regions converge: in round ${round}, members read ${values} for ${key}, which is ${row}`)
     }
     await this.#carts.judge(this.#live())
+    await this.#drafts.judge()
     for (const index of this.#live())
       for (let note = 0; note < this.#notes; note++)
         if ((await this.#t.until(this.#notesAt(index).get(`${note}`))) === undefined)
