@@ -10,6 +10,7 @@ import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
+import { bytesOfTombstones } from '../store/range-tombstones.ts'
 import { entryBytes } from '../store/record.ts'
 import type { Context } from '../topology/context.ts'
 import type { RateLimiter } from './rate-limiter.ts'
@@ -25,6 +26,8 @@ const RETRY_MS = 20
  */
 const PAUSE_MS_MAX = 1_000
 const FETCHES_MAX = 8
+/** A new link gets one question for each epoch. Beyond these bytes, only the first one carries the tombstones. */
+const REPEATED_BYTES_MAX = 16 * 1024
 
 export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
   readonly pace: RateLimiter
@@ -53,6 +56,8 @@ export class Inquiries {
   readonly #toAsk = new Map<PeerId, Map<number, Set<Partition>>>()
   /** The next pause for each member that has refused a question. */
   readonly #pausesMs = new Map<PeerId, number>()
+  /** By member: the questions that wait until an earlier one has brought it many tombstones. */
+  readonly #held = new Map<PeerId, (() => void)[]>()
   #waiting: Fetch[] = []
   #running = 0
   #isStopped = false
@@ -93,17 +98,22 @@ export class Inquiries {
 
   #askFor(peer: PeerId, stamp: number, partitions: readonly Partition[]): void {
     const { client, topology, tombstoneNews, clock } = this.#deps
-    const news = tombstoneNews.unsentTo(peer)
-    const numbers = partitions.map(({ number }) => number)
-    const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
-    const { isNew } = topology.losses
-    const request = { type: 'ask', ...hashes, stamp, isNew, partitions: numbers, tombstones: news.tombstones } as const
     const askAgain = (): void => {
       for (const partition of partitions)
         if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
           this.ask(partition, peer)
     }
+    const held = this.#held.get(peer)
+    if (held !== undefined) return void held.push(askAgain)
+    const news = tombstoneNews.unsentTo(peer)
+    const numbers = partitions.map(({ number }) => number)
+    const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
+    const { isNew } = topology.losses
+    const request = { type: 'ask', ...hashes, stamp, isNew, partitions: numbers, tombstones: news.tombstones } as const
+    const isLarge = bytesOfTombstones(news.tombstones) > REPEATED_BYTES_MAX
+    if (isLarge) this.#held.set(peer, [])
     client.transfer(peer, request, reply => {
+      if (isLarge) this.#releaseHeld(peer)
       const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
       this.#pausesMs.delete(peer)
       if (this.#isStopped || (reply instanceof CallFailed && reply.end === 'lost')) return
@@ -116,6 +126,12 @@ export class Inquiries {
         void within(clock, pauseMs, topology.syncViewWith(peer)).then(() => clock.after(RETRY_MS, askAgain))
       }
     })
+  }
+
+  #releaseHeld(peer: PeerId): void {
+    const held = this.#held.get(peer) ?? []
+    this.#held.delete(peer)
+    if (!this.#isStopped) for (const ask of held) ask()
   }
 
   #answered(peer: PeerId, stamp: number, partitions: readonly Partition[], reply: MessageOf<'states'>): void {

@@ -18,7 +18,7 @@ import type { WriteLog } from './write-log.ts'
 
 const PAGE_BYTES_MAX = 512 * 1024
 
-export interface PeerRequestsDeps extends Pick<Context, 'server' | 'stats' | 'topology'> {
+export interface PeerRequestsDeps extends Pick<Context, 'clock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
   readonly fullBackups: FullBackups
   readonly writeLog: WriteLog
@@ -61,9 +61,16 @@ export class PeerRequests {
   }
 
   release(): void {
-    const askers = this.#askers ?? []
+    const askers = this.#askers?.values()
     this.#askers = undefined
-    for (const answer of askers) answer()
+    // One in each turn, because each may bring all tombstones.
+    const answerNext = (): void => {
+      const answer = askers?.next().value
+      if (answer === undefined) return
+      answer()
+      this.#deps.clock.defer(answerNext)
+    }
+    answerNext()
   }
 
   #follow(peer: PeerId, part: MessageOf<'follow'>['parts'][number]): Receipt {

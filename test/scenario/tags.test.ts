@@ -4,6 +4,7 @@
  */
 import { describe, expect, it, vi } from 'vitest'
 import type { PartialError } from '../../lib/base/errors.ts'
+import type { LocalMember } from '../../lib/member/local-member.ts'
 import { Sweep } from '../../lib/store/sweep.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
@@ -372,4 +373,22 @@ it('a loader may choose its tags and its TTL in two calls of store', async () =>
   expect(await t.until(products(t, 1).getEntry('hat'))).toMatchObject({ tags: ['red'] })
   await t.run('61s')
   expect(await t.until(products(t, 2).has('hat'))).toBe(false)
+})
+
+it('a new link carries many tombstones once, and not with the question for each epoch', async () => {
+  const t = await withProducts(5, 9801)
+  await t.until(products(t, 0).setMany(times(100, i => [`key ${i}`, i])))
+  for (const index of [4, 3, 2]) await t.until(mesh(t, index).leave())
+  const tags = times(900, i => `tag ${i}`)
+  for (let i = 0; i < tags.length; i += 30) await t.until(products(t, 0).invalidateTag(tags.slice(i, i + 30)))
+  await t.run('3s')
+  const transfer = vi.spyOn((mesh(t, 0) as LocalMember).modules.client, 'transfer')
+  t.disconnect(0, 1)
+  await t.run('3s')
+  const carried = transfer.mock.calls.flatMap(([, request]) =>
+    request.type === 'ask' ? request.tombstones.length : []
+  )
+  expect(carried.length).toBeGreaterThan(1)
+  expect(carried.filter(count => count > 0)).toEqual([tags.length])
+  expect(mesh(t, 0).stats().partitionsSyncing).toBe(0)
 })
