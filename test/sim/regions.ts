@@ -340,7 +340,6 @@ class RegionHistory implements History {
         throw new Error(`regions converge: in round ${round}, members read ${values} for ${key}, which is ${row}`)
     }
     await this.#carts.judge(this.#live())
-    await this.#drafts.judge()
     for (const index of this.#live())
       for (let note = 0; note < this.#notes; note++)
         if ((await this.#t.until(this.#notesAt(index).get(`${note}`))) === undefined)
@@ -348,6 +347,7 @@ class RegionHistory implements History {
     // A change may be told twice (PROTOCOL R2), and not again and again.
     if ((await this.#sentWhileIdle()) > 0 && (await this.#sentWhileIdle()) > 0)
       throw new Error('no change goes in circles: some were sent again and again in an idle time')
+    await this.#drafts.judge()
   }
 
   async #sentWhileIdle(): Promise<number> {
