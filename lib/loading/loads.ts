@@ -348,10 +348,11 @@ export class Loads {
     const { singleFlight, stats, clock } = this.#deps
     load.waiters.delete(waiter)
     if (load.waiters.size > 0 || singleFlight.byLease(load.stamp) !== load) return
-    if (load.background || load.holder !== undefined) return load.setAwaited(false)
-    load.lastMode = waiter.mode
+    const goesOn = load.background || load.holder !== undefined
+    if (!goesOn) load.lastMode = waiter.mode
     // The callers may have taken the stale value after `softTimeout`.
     if (this.#results.previous(load.namespace, load.key)?.stale === true) return
+    if (goesOn) return load.setAwaited(false)
     const unawaitedMs = load.unawaitedMs?.() ?? 0
     if (unawaitedMs > 0) return void clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))
     stats.loadsAbortedTotal++

@@ -41,7 +41,7 @@ interface GatedWork {
 
 /** A call that waits at the gate or runs. */
 export interface GatedCall {
-  /** If a waiting call gets another urgency, it goes to the end of that queue. */
+  /** A call that loses its users keeps its place until its turn comes, because the next user of a popular key comes soon. */
   setUrgency(urgency: Urgency): void
   /** The call keeps its permit until it has ended, because the origin is busy until then. */
   abort(): void
@@ -107,6 +107,7 @@ export class OriginGates {
 interface QueuedCall {
   /** Its place in the order of arrival. */
   number: number
+  urgency: Urgency
   /** Calls the origin in a moment, and calls `end` when that is over. */
   readonly start: (end: (outcome: CallOutcome) => void) => void
   readonly refuse: GatedWork['refuse']
@@ -152,11 +153,12 @@ class Gate {
       running = begin()
       void running.over.then(outcome => end(isAborted ? 'aborted' : outcome))
     })
-    const call: QueuedCall = { number: 0, start, refuse, cancelTimer: () => {} }
+    const call: QueuedCall = { number: 0, urgency, start, refuse, cancelTimer: () => {} }
     this.#enter(call, urgency)
     return {
       setUrgency: next => {
-        if (this.#laneOf(next).get(call.number) === undefined && this.#remove(call)) this.#move(call, next)
+        call.urgency = next
+        if (next === 'user' && this.#refreshes.delete(call.number)) this.#promote(call)
       },
       abort: () => {
         isAborted = true
@@ -176,9 +178,9 @@ class Gate {
   }
 
   /** A user that has just come must not be refused because the call has waited long as a refresh. */
-  #move(call: QueuedCall, urgency: Urgency): void {
-    this.#append(call, this.#laneOf(urgency))
-    if (urgency === 'user') this.#limitWait(call)
+  #promote(call: QueuedCall): void {
+    this.#append(call, this.#users)
+    this.#limitWait(call)
   }
 
   #limitWait(call: QueuedCall): void {
@@ -258,13 +260,20 @@ class Gate {
   }
 
   #takeFirst(): QueuedCall | undefined {
-    const lane = this.#users.size > 0 ? this.#users : this.#refreshes
-    const call = lane.first === undefined ? undefined : lane.get(lane.first)
-    if (call !== undefined) this.#remove(call)
-    return call
+    for (let call = shift(this.#users); call !== undefined; call = shift(this.#users)) {
+      if (call.urgency === 'user') return call
+      this.#append(call, this.#refreshes)
+    }
+    return shift(this.#refreshes)
   }
 
   #remove({ number }: QueuedCall): boolean {
     return this.#users.delete(number) || this.#refreshes.delete(number)
   }
+}
+
+function shift(lane: RisingMap<QueuedCall>): QueuedCall | undefined {
+  const call = lane.first === undefined ? undefined : lane.get(lane.first)
+  if (call !== undefined) lane.delete(call.number)
+  return call
 }

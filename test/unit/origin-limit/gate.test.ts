@@ -120,6 +120,16 @@ describe('a gate', () => {
     expect(events).toEqual(['u1', 'u2', 'r2', 'r1'])
   })
 
+  it('keeps the place of a call that has a user again before its turn', async () => {
+    declare({ loadConcurrency: 3 })
+    const [abandoned, popular] = [call('abandoned'), call('popular')]
+    call('later')
+    for (const one of [abandoned, popular]) one.setUrgency('refresh')
+    popular.setUrgency('user')
+    for (let i = 0; i < 3; i++) await answer()
+    expect(events).toEqual(['popular', 'later', 'abandoned'])
+  })
+
   it('lets a promoted refresh wait for loadTimeout again', () => {
     declare({ loadTimeout: '3s' })
     const refresh = call('a', 'refresh')
