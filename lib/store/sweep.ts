@@ -57,8 +57,10 @@ export class Sweep {
     this.#lapsLeft = 2
   }
 
+  /** Covered records count for the `maxBytes` of their cache too, and would push new values out. */
   #isLarge(namespace: string): boolean {
-    return (this.#index.usages.get(namespace)?.bytes ?? 0) > this.#index.bytes * DEAD_SHARE_MIN
+    const usage = this.#index.usages.get(namespace)
+    return usage !== undefined && usage.bytes > Math.min(this.#index.bytes, usage.bytesMax) * DEAD_SHARE_MIN
   }
 
   /** A tombstone may still cover records. */

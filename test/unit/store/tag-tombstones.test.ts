@@ -194,9 +194,14 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     expect(store.isBehind).toBe(true)
   })
 
-  it('does not hurry after a clear of a cache that has little of the memory', () => {
+  it.each([
+    [1e7, false],
+    [1_000, true]
+  ])('hurries after a clear of a small cache only if that needs the room: maxBytes %i', (bytesMax, hurries) => {
+    store.limit('small', bytesMax)
+    store.put({ ...record('k', 5, ['other']), namespace: 'small' })
     store.addRangeTombstone(tombstone('', 9, { kind: 'prefix', namespace: 'small' }))
-    expect(store.isBehind).toBe(false)
+    expect(store.isBehind).toBe(hurries)
   })
 
   it('hurries if a tombstone could end before its records are gone', () => {
