@@ -211,10 +211,12 @@ export class ForeignChanges {
     const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
     // A clear that is passed on may be one of this region, whose later values must stay.
     const keepsStamp = hasCopies || clear.foreignStamp !== undefined
-    const marginStamps = known?.foreignStamp === stamp ? 0 : CLOCKS_APART_STAMPS
+    const marginStamps = (known?.foreignStamp ?? 0) >= stamp ? 0 : CLOCKS_APART_STAMPS
     if (known !== undefined && (keepsStamp || known.stamp > stamp + marginStamps)) return
     const coveredStamp = keepsStamp ? stamp : stamp + stampOf(REPLICA_MS_MAX)
-    const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp: stamp }
+    // It may replace a clear that was made a moment later, and must be told again in its place (PROTOCOL R8).
+    const foreignStamp = Math.max(stamp, known?.foreignStamp ?? known?.stamp ?? 0)
+    const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp }
     store.addRangeTombstone({ ...clear, ...own })
   }
 }

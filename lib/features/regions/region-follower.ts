@@ -106,6 +106,8 @@ export class RegionFollower {
   #sinceMs = 0
   /** When the region last confirmed anything, by the mesh clock. */
   #heardMs: number
+  /** The clears that it has confirmed just before that. After a cut, they may have been made long ago. */
+  #lastConfirmed: { readonly atMs: number; readonly tombstones: readonly RangeTombstone[] }[] = []
   #clears: Clears
   readonly #clearsUnderWay = new Set<Clears>()
   /** The files have the clears of this list up to this number. */
@@ -162,6 +164,9 @@ export class RegionFollower {
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
     this.#addClears(lost.filter(mayBeTold).map(withFirstStamp))
+    // They count as passed on, because the region may have had them for days, and its later values must stay.
+    for (const { tombstones } of this.#lastConfirmed.splice(0))
+      this.#addClears(tombstones.map(tombstone => ({ ...tombstone, foreignStamp: tombstone.stamp })))
   }
 
   /** Partitions with changes that the region has not confirmed. */
@@ -346,7 +351,7 @@ export class RegionFollower {
       this.#bytesUnderWay -= bytes
       const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
       if (tombstones.length > 0) this.#clearsUnderWay.delete(clears)
-      if (isAnswer) this.#heardMs = this.#deps.meshClock.now()
+      if (isAnswer) this.#confirmed(tombstones)
       else this.#addClears(tombstones, clears.sinceMs)
       if (reply instanceof CallFailed && reply.end === 'timeout') this.#deps.contacts.drop(contact)
       // After a reset, the region gets these parts again, with those before them.
@@ -354,6 +359,12 @@ export class RegionFollower {
     })
     // A full link refuses at once, and would get the same clears again in this turn, for ever.
     return this.#batches === batches
+  }
+
+  #confirmed(tombstones: readonly RangeTombstone[]): void {
+    this.#heardMs = this.#deps.meshClock.now()
+    this.#lastConfirmed = this.#lastConfirmed.filter(({ atMs }) => atMs > this.#heardMs - UNWRITTEN_MS_MAX)
+    if (tombstones.length > 0) this.#lastConfirmed.push({ atMs: this.#heardMs, tombstones })
   }
 
   #copiedCachesOf(tombstones: readonly RangeTombstone[]): readonly string[] {

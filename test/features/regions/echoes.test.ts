@@ -1,4 +1,4 @@
-/** An invalidation must not come back from another region, and remove the values that were written after it. */
+/** An invalidation that is told again must remove the values from before it, and none that were written after it. */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, products, times } from '../../scenario/story.ts'
@@ -59,3 +59,24 @@ it('a later value stays if other regions pass the clear on after a long cut', as
   await t.run('40s')
   expect(await t.until(products(t, 0).get('lamp'))).toBe('new')
 })
+
+it.each([600, 1_500])(
+  'a region that crashes just after a cut hears again of a clear %i ms after its own',
+  async gapMs => {
+    const t = await withRegions(['eu', 'us'])
+    const hasLamp = () => t.until(products(t, 0).has('lamp'))
+    t.cut([0], [1])
+    await t.until(products(t, 0).clear())
+    await t.until(products(t, 0).set('lamp', 'old'))
+    await t.run(gapMs)
+    await t.until(products(t, 1).clear())
+    await t.run('6s')
+    t.heal()
+    for (let i = 0; i < 2_000 && (await hasLamp()); i++) await t.run('10ms')
+    await t.run('60ms')
+    t.crash(0)
+    t.restart(0)
+    await t.run('20s')
+    expect(await hasLamp()).toBe(false)
+  }
+)
