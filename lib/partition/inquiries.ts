@@ -26,7 +26,7 @@ const RETRY_MS = 20
  */
 const PAUSE_MS_MAX = 1_000
 const FETCHES_MAX = 8
-/** A new link gets one question for each epoch. Beyond these bytes, only the first one carries the tombstones. */
+/** A new link gets one question for each epoch. Beyond these bytes, the others wait until the first has carried the tombstones. */
 const REPEATED_BYTES_MAX = 16 * 1024
 
 export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
