@@ -16,7 +16,7 @@ import {
   type BehindTerms,
   type CacheDefinition,
   counterNamespaceOf,
-  DEFAULT_LOAD_TIMEOUT_MS,
+  DEFAULT_LOAD_TIMEOUT,
   type Entry,
   type LoadContext,
   type LoadManyContext,
@@ -118,7 +118,7 @@ export const CACHE_OPTIONS = {
     negativeTtlMs: given === undefined ? Math.min(ttlMs, NEGATIVE_TTL_MS) : durationMs(given, what, 'zero')
   })),
   /** After this time a load is aborted, and its callers get an error. Default '10s'. */
-  loadTimeout: option(DEFAULT_LOAD_TIMEOUT_MS as Duration, (given, what) => ({ loadTimeoutMs: timerMs(given, what) })),
+  loadTimeout: option(DEFAULT_LOAD_TIMEOUT as Duration, (given, what) => ({ loadTimeoutMs: timerMs(given, what) })),
   /** After this time a caller gets the old value, if a stale window allows it. The load goes on. Default none. */
   softTimeout: option(undefined as Duration | undefined, (given, what) => ({
     softTimeoutMs: given === undefined ? Number.POSITIVE_INFINITY : timerMs(given, what)

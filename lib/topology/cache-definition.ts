@@ -19,7 +19,7 @@ import type { LoadReason } from '../rpc/messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
 import type { RegionMode } from '../store/record.ts'
 
-export const DEFAULT_LOAD_TIMEOUT_MS = 10_000
+export const DEFAULT_LOAD_TIMEOUT = '10s'
 
 export type May<T> = T | PromiseLike<T>
 

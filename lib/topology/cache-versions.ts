@@ -11,6 +11,7 @@
  * A member also stores values of caches that only others have declared. It learns their options in the same way.
  */
 import { Signal } from '../base/signal.ts'
+import { durationMs } from '../base/units.ts'
 import { NAMESPACES_MAX } from '../placement/partitioner.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Links } from '../rpc/links.ts'
@@ -19,10 +20,11 @@ import type { Outbox } from '../rpc/outbox.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import type { RegionMode } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import { type CacheCatalog, type CacheDefinition, DEFAULT_LOAD_TIMEOUT_MS } from './cache-definition.ts'
+import { type CacheCatalog, type CacheDefinition, DEFAULT_LOAD_TIMEOUT } from './cache-definition.ts'
 import type { Topology } from './topology.ts'
 
 const NONE: readonly string[] = []
+const UNDECLARED_LOAD_MS = durationMs(DEFAULT_LOAD_TIMEOUT, 'loadTimeout')
 
 interface DeclaredVersion {
   /** The present members that have declared it, and how. */
@@ -105,7 +107,7 @@ export class CacheVersions {
   loadTimeoutMs(namespace: string, member = this.#deps.self): number {
     const version = this.#declared.get(namespace)
     const ownMs = version?.members.get(member)?.loadTimeoutMs
-    return ownMs ?? Math.max(DEFAULT_LOAD_TIMEOUT_MS, version?.cache?.loadTimeoutMs ?? 0)
+    return ownMs ?? Math.max(UNDECLARED_LOAD_MS, version?.cache?.loadTimeoutMs ?? 0)
   }
 
   /** How long to wait for a load of a member. The load may wait at the gate for as long as it may run. */
