@@ -39,14 +39,14 @@ export interface HealthFacts
   /** Members that can hold keys, this one included. */
   readonly dataMembers: number
   /** A data member is joining, or is cut off. It would go on without the files of this one (PROTOCOL D2). */
-  readonly isAnyPending: boolean
+  readonly isAnyJoiningOrCutOff: boolean
   readonly minMembers: number
   /** Why other members refuse the clock of this one. */
   readonly clockRefusal: string | undefined
 }
 
 export function healthOf(facts: HealthFacts): Health {
-  const { state, members, dataMembers, isAnyPending, minMembers, refusedBy, clockRefusal } = facts
+  const { state, members, dataMembers, isAnyJoiningOrCutOff, minMembers, refusedBy, clockRefusal } = facts
   const { viewUncertain, partitionsWithoutBackup, storesPending, records, diskBytes, diskLagMs } = facts
   return {
     live: verdict([[state === 'left', 'This member has left the mesh.']]),
@@ -66,7 +66,7 @@ export function healthOf(facts: HealthFacts): Health {
         `No other member can hold its ${records} values, so they end with it.`
       ],
       [
-        dataMembers === 1 && records > 0 && diskBytes > 0 && isAnyPending,
+        dataMembers === 1 && records > 0 && diskBytes > 0 && isAnyJoiningOrCutOff,
         'Another member is joining or cannot be reached, and would go on without the values in the files of this one.'
       ],
       [

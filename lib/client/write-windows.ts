@@ -124,7 +124,7 @@ export class WriteWindows {
       if (windows.get(window.primary) === window) windows.delete(window.primary)
   }
 
-  /** All bytes that were under way when the write began have arrived with it. If it has failed, the link is no faster. */
+  /** Estimates the speed of the link: the bytes ahead of this write, divided by its time. A failed write counts too. */
   #resize({ window, began, bytes }: Claim): void {
     if (began === undefined || bytes === 0) return
     const bytesPerMs = began.openBytes / (this.#clock.monotonic() - began.atMs)

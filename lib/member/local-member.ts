@@ -302,9 +302,9 @@ export class LocalMember implements Mesh {
     const isNewcomer = membership.self.weight === 0 && membership.self.nextWeight > 0
     const dataMembers = topology.dataMembers().length + (isNewcomer ? 1 : 0)
     const isJoining = ({ id, weight, nextWeight }: MemberRecord): boolean => id !== this.id && nextWeight > weight
-    const isAnyPending = topology.losses.isAnyCutOff() || topology.members().some(isJoining)
+    const isAnyJoiningOrCutOff = topology.losses.isAnyCutOff() || topology.members().some(isJoining)
     const [{ minMembers }, { clockRefusal }] = [this.#settings, links]
-    return healthOf({ ...this.stats(), state, members, dataMembers, isAnyPending, minMembers, clockRefusal })
+    return healthOf({ ...this.stats(), state, members, dataMembers, isAnyJoiningOrCutOff, minMembers, clockRefusal })
   }
 
   hotKeys(): HotKey[] {

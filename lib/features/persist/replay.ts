@@ -16,7 +16,7 @@ import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './
 const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
-/** Only new records need the room of covered ones. So a sweep waits for records of this part of the used memory. */
+/** Only new records need the room of covered ones. So a sweep waits until they make up this share of the used memory. */
 const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 /** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */

@@ -209,12 +209,12 @@ export class ForeignChanges {
     const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
     const mode = versions.regionsOf(namespace)
     const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
-    // A clear that is passed on may be one of this region, whose later values must stay.
+    // A clear with a `foreignStamp` was passed on. This region may have made it, and values written after it must stay.
     const keepsStamp = hasCopies || clear.foreignStamp !== undefined
     const marginStamps = (known?.foreignStamp ?? 0) >= stamp ? 0 : CLOCKS_APART_STAMPS
     if (known !== undefined && (keepsStamp || known.stamp > stamp + marginStamps)) return
     const coveredStamp = keepsStamp ? stamp : stamp + stampOf(REPLICA_MS_MAX)
-    // It may replace a clear that was made a moment later, and must be told again in its place (PROTOCOL R8).
+    // The new tombstone may replace `known`. If it is told again (PROTOCOL R8), it must cover both clears.
     const foreignStamp = Math.max(stamp, known?.foreignStamp ?? known?.stamp ?? 0)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp }
     store.addRangeTombstone({ ...clear, ...own })

@@ -164,7 +164,7 @@ export class RegionFollower {
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
     this.#addClears(lost.filter(mayBeTold).map(withFirstStamp))
-    // They count as passed on, because the region may have had them for days, and its later values must stay.
+    // With a `foreignStamp`, the region does not raise the stamp. So values that it wrote after the clear stay.
     for (const { tombstones } of this.#lastConfirmed.splice(0))
       this.#addClears(tombstones.map(tombstone => ({ ...tombstone, foreignStamp: tombstone.stamp })))
   }
@@ -482,7 +482,7 @@ export function mayBeTold({ foreignStamp, isFolded }: RangeTombstone): boolean {
   return foreignStamp === undefined || isFolded !== true
 }
 
-/** The later stamp of a tombstone from another region counts only here. */
+/** This region raises the stamp of a foreign tombstone. Other regions must get the original one (PROTOCOL R4). */
 export function withFirstStamp(tombstone: RangeTombstone): RangeTombstone {
   return { ...tombstone, stamp: tombstone.foreignStamp ?? tombstone.stamp }
 }
