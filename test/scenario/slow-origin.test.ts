@@ -128,6 +128,22 @@ it('a getOrSet does not wait behind loads whose callers have all given up', asyn
   expect(await t.until(products(t, 0).size())).toBe(22)
 })
 
+it('a getOrSet of a stale value keeps its place in the queue once a second caller has taken that value', async () => {
+  const options = { ttl: '1s', staleIfError: '1h', softTimeout: '50ms', loadConcurrency: 1 } as const
+  const t = await formed(2, { seed: 9719, start: m => m.cache('products', options) })
+  await t.until(products(t, 0).set('stale', 'old'))
+  await t.run('2s')
+  const loaded: string[] = []
+  const getOrSet = (key: string) =>
+    products(t, 1).getOrSet(key, () => t.sleep('1s').then(() => `row ${loaded.push(key)}`))
+  void getOrSet('first')
+  await t.run('20ms')
+  for (let i = 0; i < 2; i++) expect(await t.until(getOrSet('stale'))).toBe('old')
+  void getOrSet('later')
+  await t.run('4s')
+  expect(loaded).toEqual(['first', 'stale', 'later'])
+})
+
 it('a lease that is granted again stays urgent for the callers that waited already', async () => {
   const t = await formed(3, { seed: 9718, start: m => m.cache('products', { ttl: '1h', loadConcurrency: 1 }) })
   const [shared, loaded] = [keyOf(t, 0), [] as string[]]
