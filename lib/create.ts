@@ -10,7 +10,7 @@ import { nodeTracing } from './adapters/diagnostics.ts'
 import { dns } from './adapters/discovery/dns.ts'
 import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
-import { announcedHosts, besideFirstPort, formatAddress, parseAddress, parseListen } from './adapters/listen-address.ts'
+import { announcedHosts, besideFirstPort } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
 import {
   detachHere,
@@ -32,6 +32,7 @@ import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/
 import type { Ports } from './member/build-context.ts'
 import type { MakeFeature } from './member/build-member.ts'
 import { LocalMember } from './member/local-member.ts'
+import { formatAddress, parseAddress, parseListen } from './ports/address.ts'
 import type { DiscoverySource, Remake } from './ports/discovery.ts'
 import { type Logger, noLog } from './ports/runtime.ts'
 

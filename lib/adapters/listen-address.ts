@@ -11,52 +11,13 @@ import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os'
 import { got, MeshError } from '../base/errors.ts'
+import { formatAddress, parseListen, readRange } from '../ports/address.ts'
 import type { Address } from '../ports/transport.ts'
-
-export interface ListenAddress {
-  readonly host: string
-  readonly portFrom: number
-  readonly portTo: number
-}
-
-const PORT_MAX = 65_535
-
-/** Parses `host:port` or `host:from-to`, with an IPv6 host in brackets. Port 0 means any free port. */
-export function parseListen(text: string): ListenAddress {
-  const { host, port } = splitHostPort(text)
-  const range = /^(\d{1,5})(?:-(\d{1,5}))?$/.exec(port ?? '')
-  const portFrom = Number(range?.[1])
-  const portTo = Number(range?.[2] ?? range?.[1])
-  if (host === '' || range === null || portTo > PORT_MAX || portFrom > portTo)
-    throw new MeshError(
-      'ERR_MESH_LISTEN',
-      `listen must be 'host:port' or 'host:from-to' with ports up to ${PORT_MAX} (an IPv6 host in brackets), got ${got(text)}`
-    )
-  return { host, portFrom, portTo }
-}
 
 /** The rest of a range, or any free port in place of a single one. Discovery mostly names only the first port. */
 export function besideFirstPort(listen: string): string {
   const { host, portFrom, portTo } = parseListen(listen)
-  return portFrom === portTo || portFrom === 0
-    ? formatAddress(host, 0)
-    : `${formatAddress(host, portFrom + 1)}-${portTo}`
-}
-
-/** Parses an address to dial. */
-export function parseAddress(address: Address): { host: string; port: number } {
-  const { host, port } = splitHostPort(address)
-  const number = /^\d{1,5}$/.test(port ?? '') ? Number(port) : Number.NaN
-  if (host === '' || !(number >= 1 && number <= PORT_MAX))
-    throw new MeshError(
-      'ERR_MESH_OPTION',
-      `an address must be 'host:port' with an IPv6 host in brackets, got ${got(address)}`
-    )
-  return { host, port: number }
-}
-
-export function formatAddress(host: string, port: number): Address {
-  return isIP(host) === 6 ? `[${host}]:${port}` : `${host}:${port}`
+  return portFrom === portTo ? formatAddress(host, 0) : `${formatAddress(host, portFrom + 1)}-${portTo}`
 }
 
 /** The IP address to listen on. A name is looked up once. */
@@ -120,14 +81,13 @@ export function announced(hosts: readonly { host: string; port: number }[], boun
 }
 
 function parseAnnounce(text: string): { host: string; port: number } {
-  const parts = isIP(text) !== 0 ? { host: text, port: '0' } : splitHostPort(text)
-  const port = /^\d{1,5}$/.test(parts.port ?? '0') ? Number(parts.port ?? '0') : Number.NaN
-  if (parts.host === '' || !(port >= 0 && port <= PORT_MAX) || isWildcard(parts.host))
+  const range = readRange(text) ?? readRange(isIP(text) === 6 ? `[${text}]:0` : `${text}:0`)
+  if (range === undefined || range.portFrom !== range.portTo || isWildcard(range.host))
     throw new MeshError(
       'ERR_MESH_LISTEN',
       `announce must hold addresses others can dial, 'host:port' or 'host' for the port listened on, got ${got(text)}`
     )
-  return { host: parts.host, port }
+  return { host: range.host, port: range.portFrom }
 }
 
 /** An address without the name of a network interface. An IPv4 address on an IPv6 socket becomes a plain one. */
@@ -149,14 +109,4 @@ function routableHosts(listenIp: string, interfaces: NodeJS.Dict<NetworkInterfac
   ]
   const v6 = listenIp === '::' ? hostsOf('IPv6') : []
   return v6.length > 0 ? v6 : hostsOf('IPv4')
-}
-
-function splitHostPort(text: string): { host: string; port: string | undefined } {
-  const bracketed = /^\[([^\]]*)\](?::(.*))?$/.exec(text)
-  if (bracketed !== null) {
-    const host = bracketed[1] ?? ''
-    return { host: isIP(host) === 6 ? host : '', port: bracketed[2] }
-  }
-  const plain = /^([A-Za-z0-9._-]*)(?::(.*))?$/.exec(text)
-  return { host: plain?.[1] ?? '', port: plain?.[2] }
 }

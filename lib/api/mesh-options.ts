@@ -5,9 +5,9 @@
 import { MeshError, refuse } from '../base/errors.ts'
 import { type Bytes, byteCount, type Duration, durationMs } from '../base/units.ts'
 import { asSource } from '../discovery/sources.ts'
+import { isLoopback, parseListen } from '../ports/address.ts'
 import type { Discovery, DiscoverySource } from '../ports/discovery.ts'
 import type { Logger } from '../ports/runtime.ts'
-import { isLoopback } from '../ports/transport.ts'
 import { WEIGHT_MAX } from '../rpc/fields.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
 import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
@@ -240,16 +240,8 @@ function checkListen(listen: unknown, around: Surroundings): string | false {
     )
   }
   const address = listen ?? '127.0.0.1:0'
-  const match =
-    typeof address === 'string' ? /^(?:\[[0-9a-fA-F:.]+\]|[^\s:[\]]+):(\d{1,5})(?:-(\d{1,5}))?$/.exec(address) : null
-  const [from, to] = [Number(match?.[1]), Number(match?.[2] ?? match?.[1])]
-  if (match !== null && to <= 65_535 && from <= to && (from > 0 || to === 0)) return address as string
-  return refuse(
-    'listen',
-    "'host:port', 'host:from-to' or false",
-    listen,
-    "Write '127.0.0.1:0', '10.0.0.5:7700' or '0.0.0.0:7700-7731'; an IPv6 host needs brackets."
-  )
+  parseListen(address)
+  return address as string
 }
 
 function checkSecrets(given: unknown, listen: string | false, isInsecure: boolean): readonly string[] {

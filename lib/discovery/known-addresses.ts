@@ -10,7 +10,8 @@
  *   one side of each link has dialled the other, so it knows the right address.
  */
 import { LRUCache } from 'lru-cache'
-import { type Address, isLoopback, type PeerId } from '../ports/transport.ts'
+import { isLoopback } from '../ports/address.ts'
+import type { Address, PeerId } from '../ports/transport.ts'
 
 const ADDRESSES_MAX = 4096
 

@@ -20,7 +20,8 @@
  * - those of this machine: any user of it may listen there, and refuse everybody
  * - those from a range of ports: another mesh may use a part of the range
  */
-import { type Address, isLoopback, STRANGERS } from '../ports/transport.ts'
+import { hostOf, isLoopback } from '../ports/address.ts'
+import { type Address, STRANGERS } from '../ports/transport.ts'
 
 /** About ten minutes. The usual deadlines of a deploy are over then. */
 export const TIED_ROUNDS_MAX = 120
@@ -38,10 +39,6 @@ export function refusalsIn(
   }
   const elsewhere = [...new Set(named)].filter(address => !isLoopback(address) && !ownHosts.has(hostOf(address)))
   return elsewhere.filter(isRefused).length
-}
-
-function hostOf(address: Address): string {
-  return address.slice(0, address.lastIndexOf(':'))
 }
 
 export class Refusals {

@@ -6,6 +6,7 @@
  */
 import { orAborted, whenAborted } from '../base/async.ts'
 import { got, MeshError } from '../base/errors.ts'
+import { formatAddress, readRange } from '../ports/address.ts'
 import { type Discovery, type DiscoverySource, remakeable } from '../ports/discovery.ts'
 import type { Clock } from '../ports/runtime.ts'
 import type { Address } from '../ports/transport.ts'
@@ -67,17 +68,16 @@ export async function findInTime(
 
 /** Turns `host:7700-7731` into 32 addresses. A plain `host:port` stays as it is. */
 export function expandRange(address: string): Address[] {
-  const match = /^([\w.-]+|\[[^\]]+\]):(\d{1,5})(?:-(\d{1,5}))?$/.exec(address)
-  const from = Number(match?.[2])
-  const to = Number(match?.[3] ?? from)
-  if (match === null || from < 1 || to > 65_535 || from > to || to - from >= RANGE_MAX) {
+  const range = readRange(address)
+  if (range === undefined || range.portFrom === 0 || range.portTo - range.portFrom >= RANGE_MAX) {
     throw new MeshError(
       'ERR_MESH_OPTION',
       `Expected an address as 'host:port' or 'host:from-to' (at most ${RANGE_MAX} ports), got '${address}'. ` +
         "Write it like '10.0.0.5:7700' or 'cache.internal:7700-7731'; an IPv6 host needs brackets."
     )
   }
-  return Array.from({ length: to - from + 1 }, (_, i) => `${match[1]}:${from + i}`)
+  const { host, portFrom, portTo } = range
+  return Array.from({ length: portTo - portFrom + 1 }, (_, i) => formatAddress(host, portFrom + i))
 }
 
 /**

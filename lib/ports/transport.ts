@@ -99,14 +99,6 @@ export class NobodyListens extends Error {
   }
 }
 
-/**
- * True if only this host can be there. A name other than `localhost` may belong to any host, whatever it resolves to.
- */
-export function isLoopback(address: Address): boolean {
-  const host = address.slice(0, address.lastIndexOf(':'))
-  return host === 'localhost' || host === '[::1]' || /^127(\.(25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3}$/.test(host)
-}
-
 /** The transport of a member that is alone by choice: it has an id and no links. */
 export function noTransport(self: PeerId): Transport {
   return {

@@ -1,14 +1,7 @@
 import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, test } from 'vitest'
-import {
-  announced,
-  announcedHosts,
-  besideFirstPort,
-  formatAddress,
-  parseAddress,
-  parseListen,
-  plainHost
-} from '../../lib/adapters/listen-address.ts'
+import { announced, announcedHosts, besideFirstPort, plainHost } from '../../lib/adapters/listen-address.ts'
+import { formatAddress, parseAddress, parseListen } from '../../lib/ports/address.ts'
 
 const REFUSAL = expect.objectContaining({ code: 'ERR_MESH_LISTEN' })
 
@@ -17,11 +10,12 @@ test('the option listen takes a port, a range of ports or an IPv6 host', () => {
   expect(parseListen('0.0.0.0:7700-7731')).toEqual({ host: '0.0.0.0', portFrom: 7700, portTo: 7731 })
   expect(parseListen('[::1]:80')).toEqual({ host: '::1', portFrom: 80, portTo: 80 })
   const wrong = ['', '7700', 'host', 'host:', 'host:x', 'host:7-6', 'host:65536', 'host:1-65536', '::1:80', '[x]:1']
-  for (const bad of wrong) expect(() => parseListen(bad), bad).toThrow(REFUSAL)
+  for (const bad of [...wrong, 'host:0-9', '[fe80::1%eth0]:1'])
+    expect(() => parseListen(bad), bad).toThrow('Expected listen to be')
 })
 
 test('an address stays the same when it is parsed and formatted again', () => {
-  for (const address of ['127.0.0.1:1', '[::1]:65535', 'cache.internal:7700']) {
+  for (const address of ['127.0.0.1:1', '[::1]:65535', '[fe80::1%eth0]:1', 'cache.internal:7700']) {
     const { host, port } = parseAddress(address)
     expect(formatAddress(host, port)).toBe(address)
   }

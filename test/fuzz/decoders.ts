@@ -8,7 +8,6 @@
 
 import { FrameReader } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { decodeGreeting, encodeGreeting, type Greeting } from '../../lib/adapters/libp2p/links.ts'
-import { formatAddress, parseAddress, parseListen } from '../../lib/adapters/listen-address.ts'
 import { ByteReader, ByteWriter, Malformed } from '../../lib/base/bytes.ts'
 import { type ErrorCode, isMeshError } from '../../lib/base/errors.ts'
 import { inspect } from '../../lib/codec/check-encodable.ts'
@@ -19,6 +18,7 @@ import { expandRange } from '../../lib/discovery/sources.ts'
 import { MemcachedConversation } from '../../lib/integrations/memcached/conversation.ts'
 import { Refusal } from '../../lib/integrations/redis/replies.ts'
 import { RequestReader } from '../../lib/integrations/redis/requests.ts'
+import { formatAddress, parseAddress, parseListen } from '../../lib/ports/address.ts'
 import { readWhole } from '../../lib/rpc/fields.ts'
 import { type Frame, FrameBuilder, readFrame } from '../../lib/rpc/frame.ts'
 import { changesGossip, type Published, TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../lib/rpc/gossip-messages.ts'
@@ -163,7 +163,7 @@ export const DECODERS: readonly Decoder[] = [
     isRefusal: neverRefuses,
     judge: outcome => judgeFailure(outcome)
   },
-  addressDecoder('listen', NESTED, parseListen, 'ERR_MESH_LISTEN'),
+  addressDecoder('listen', NESTED, parseListen, 'ERR_MESH_OPTION'),
   // A range has up to 256 ports, and each address repeats the host.
   addressDecoder('range', 1_024, expandRange, 'ERR_MESH_OPTION'),
   {

@@ -25,6 +25,7 @@ import { assert } from '../../base/assert.ts'
 import { MeshError } from '../../base/errors.ts'
 import { interned } from '../../base/strings.ts'
 import { errorText } from '../../base/thrown.ts'
+import { parseListen } from '../../ports/address.ts'
 import type { PubSub } from '../../ports/pubsub.ts'
 import type { Logger } from '../../ports/runtime.ts'
 import {
@@ -37,7 +38,7 @@ import {
   type PeerId,
   type Transport
 } from '../../ports/transport.ts'
-import { announced, announcedHosts, parseListen, resolveHost } from '../listen-address.ts'
+import { announced, announcedHosts, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
 import { Libp2pLinks } from './links.ts'
 import { type MeshNode, meshNode, relayOf } from './node.ts'

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { bareDefinition, cacheDefinition, counterDefinition } from '../../../lib/api/cache-options.ts'
 import { MESH_OPTIONS, meshSettings, optionsInBuild, type Surroundings } from '../../../lib/api/mesh-options.ts'
 import { seeds } from '../../../lib/discovery/sources.ts'
-import { isLoopback } from '../../../lib/ports/transport.ts'
+import { isLoopback } from '../../../lib/ports/address.ts'
 import { ACKS_ALL } from '../../../lib/rpc/fields.ts'
 import { refusalOf } from '../refusal.ts'
 

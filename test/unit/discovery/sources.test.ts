@@ -28,9 +28,12 @@ describe('seeds', () => {
     }
   )
 
-  it.each(['::1:7700', 'http://a:7700', ' a:7700', 'a:1,b:1'])('"%s" is refused, because no dial takes it', address => {
-    expect(refusalOf(() => seeds([address])).code).toBe('ERR_MESH_OPTION')
-  })
+  it.each(['::1:7700', 'http://a:7700', ' a:7700', 'a:1,b:1', '[10.0.0.5]:7700', '[host]:7700'])(
+    '"%s" is refused, because no dial takes it',
+    address => {
+      expect(refusalOf(() => seeds([address])).code).toBe('ERR_MESH_OPTION')
+    }
+  )
 
   it('of one port stay as they are', () => {
     expect(expandRange('host.name:7700')).toEqual(['host.name:7700'])
