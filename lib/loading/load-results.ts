@@ -134,7 +134,9 @@ export class LoadResults {
     const { namespace, key, partition, stamp } = load
     const { bytes, negative, backups, keep, isForeign } = result
     const ttlMsMax = isForeign ? result.ttlMs : loadRules.ttlMsMax({ namespace, key, lifetime: keep }, stampMs(stamp))
-    const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), keep)
+    // An early refresh of a doubtful row might get the old one again, and would keep it for the whole TTL.
+    const terms = keep !== undefined && ttlMsMax < result.ttlMs ? { ...keep, ahead: 0 } : keep
+    const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), terms)
     // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
     const record = {
       namespace,
