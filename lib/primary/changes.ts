@@ -192,9 +192,10 @@ export class Changes {
     const reply = { type: 'touched', existed: true } as const
     const regions = versions.regionsOf(request.namespace) ?? found.regions
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
-    const isNews = regions === 'copy' || store.isUntold(request.namespace, request.key)
+    const isCopied = regions === 'copy'
     if (expiry.expiresAtMs < found.expiresAtMs)
-      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews, regions }) }
+      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews: isCopied, regions }) }
+    const isNews = isCopied || store.isUntold(request.namespace, request.key)
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
     const backups = Math.max(found.backups, request.backups)
     const record = store.shadowed({ ...found, ...expiry, isNews, regions, backups }, found)
