@@ -32,8 +32,8 @@ import { mayBeGone } from './state/gone-records.ts'
 import { verdictOf } from './state/verdict.ts'
 import type { WriteLog } from './write-log.ts'
 
-/** The time that a value has left does not shrink on its way from another region. */
-export const WAY_MS_MAX = 1_000
+/** A copy from another region is written with a TTL, so it may end a little later than its original. */
+export const SAME_END_MS = 100
 /** A tombstone tells the end of a record to members whose older record is not known here. */
 const NOTICE_MS = 1_000
 
@@ -225,7 +225,7 @@ export class StoreLog implements Log {
     const expiry = expiryWithTags(longer, { ...PLAIN_TERMS, tags })
     const later = own.stamp > other.stamp ? own : other
     const isNothingNew =
-      Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + WAY_MS_MAX >= expiry.expiresAtMs
+      Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + SAME_END_MS >= expiry.expiresAtMs
     // Three regions that merge at once would answer each new version with another one, for ever.
     if (isNothingNew && writes.length === 0) return undefined
     // Equal loaded or touched values only get the longer lifetime. A new version would replace a write of another region.

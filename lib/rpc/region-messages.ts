@@ -34,8 +34,14 @@ export const CHANGES_MAX = 65_536
 
 /** `ttlMs`: the time until it is stale. */
 const value = { bytes: valueBytes, ttlMs: real, tags: bytes(TAGS_BYTES_MAX, 'tags') }
-/** A region that starts may not have declared the cache yet. */
-const copy = { ...value, backups }
+const copy = {
+  bytes: value.bytes,
+  /** By the mesh clock. A TTL would grow on each way, while two regions change the key in turn. */
+  freshUntilMs: real,
+  tags: value.tags,
+  /** A region that starts may not have declared the cache yet. */
+  backups
+}
 
 /** Since when another region serves without a break, as far as the sender knows. 0 if it does not know. */
 const start = { region: regionName, sinceMs: real }

@@ -139,7 +139,7 @@ function files(): Sample[] {
   const { type: _, ...progress } = fullMessage('regionPositions') as Message
   return [
     ['file', { ...facts, bookmarks: [Uint8Array.of(5)], tombstones: [], parts }],
-    ['bookmark', progress]
+    ['bookmark', { ...progress, replacesClears: true }]
   ]
 }
 

@@ -2,11 +2,12 @@
  * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *bookmark* has the same cursors and clears
  * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
  *
- *     wire version u8 · region · since when it serves · cursors that have changed · new untold clears
+ *     wire version u8 · region · since when it serves · cursors that have changed · untold clears · whether they replace all others
  */
-import { object } from '../../rpc/fields.ts'
+import { flag, object } from '../../rpc/fields.ts'
 import { readStored, writeStored } from '../../rpc/frame.ts'
 import { CHANGES_MAX, REGION_LAYOUTS } from '../../rpc/region-messages.ts'
+import { RangeTombstones } from '../../store/range-tombstones.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
@@ -15,7 +16,12 @@ import type { RegionFollower } from './region-follower.ts'
 /** So many cursors fit into a message or a bookmark, even with all their forgotten caches. */
 export const CURSORS_MAX = 1_024
 
-const BOOKMARK = object(REGION_LAYOUTS.regionPositions)
+const BOOKMARK = object({ ...REGION_LAYOUTS.regionPositions, replacesClears: flag })
+
+interface Bookmark extends Progress {
+  /** The clears of earlier bookmarks count no more. A region that heard them again would drop later values too (R4). */
+  readonly replacesClears: boolean
+}
 
 interface DroppedChange {
   readonly namespace: string
@@ -23,7 +29,7 @@ interface DroppedChange {
   readonly position: number
 }
 
-interface BookmarksDeps extends Pick<Context, 'versions'> {
+interface BookmarksDeps extends Pick<Context, 'versions' | 'stats'> {
   readonly store: Pick<Store, 'lastPosition'>
   readonly followers: readonly RegionFollower[]
 }
@@ -32,6 +38,8 @@ export class Bookmarks {
   readonly #deps: BookmarksDeps
   /** The last cursors in the files, by region. They wait here, because the files may prove to be void. */
   readonly #found = new Map<string, { readonly sinceMs: number; readonly cursors: Map<number, Cursor> }>()
+  /** The clears in the files that each region has not confirmed. */
+  readonly #clears = new Map<RegionFollower, RangeTombstones>()
   /** The last dropped change of each partition and cache. */
   readonly #dropped = new Map<string, DroppedChange>()
 
@@ -44,10 +52,13 @@ export class Bookmarks {
     for (const follower of followers) {
       const { region, sinceMs, cursors } = follower
       const positions = cursors.takeUnsaved(CURSORS_MAX).map(cursor => this.#forFiles(cursor))
+      const { clears, replacesClears } = follower.takeUnsavedClears()
       // Their names may be as private as the values.
-      const clears = follower.takeUnsavedClears().filter(({ namespace }) => versions.isPersisted(namespace) !== false)
-      if (positions.length + clears.length > 0)
-        return writeBookmark({ region, sinceMs, positions, tombstones: clears.slice(0, CHANGES_MAX) })
+      const tombstones = clears
+        .filter(({ namespace }) => versions.isPersisted(namespace) !== false)
+        .slice(0, CHANGES_MAX)
+      if (positions.length + tombstones.length > 0 || replacesClears)
+        return writeBookmark({ region, sinceMs, positions, tombstones, replacesClears })
     }
     return undefined
   }
@@ -65,11 +76,13 @@ export class Bookmarks {
   }
 
   read(bookmark: Uint8Array): void {
-    const { region, sinceMs, positions, tombstones } = readBookmark(bookmark)
+    const { region, sinceMs, positions, tombstones, replacesClears } = readBookmark(bookmark)
     const follower = this.#deps.followers.find(follower => follower.region === region)
     if (follower === undefined) return
-    // A clear has happened, even if the files prove to be void.
-    for (const tombstone of tombstones) follower.cleared(tombstone)
+    if (replacesClears) this.#clears.delete(follower)
+    const clears = this.#clears.get(follower) ?? new RangeTombstones(Number.POSITIVE_INFINITY, this.#deps.stats)
+    for (const tombstone of tombstones) clears.add(tombstone, 0)
+    this.#clears.set(follower, clears)
     const { cursors, sinceMs: knownMs } = this.#found.get(region) ?? { sinceMs, cursors: new Map<number, Cursor>() }
     // The region has started anew, so only the forgotten caches still count.
     if (sinceMs !== knownMs) for (const [partition, cursor] of cursors) cursors.set(partition, atStart(cursor))
@@ -90,6 +103,9 @@ export class Bookmarks {
       return { region, sinceMs, positions: held.filter(isWorthTelling), tombstones: [] }
     })
     const dropped = [...this.#dropped.values()]
+    // A clear has happened, even if the files prove to be void.
+    for (const [follower, clears] of this.#clears) for (const tombstone of clears.since()) follower.cleared(tombstone)
+    this.#clears.clear()
     this.#found.clear()
     this.#dropped.clear()
     return { regions, dropped }
@@ -100,11 +116,11 @@ function atStart(cursor: Cursor): Cursor {
   return { ...cursor, epoch: 0, member: '', position: 0 }
 }
 
-export function writeBookmark(progress: Progress): Uint8Array {
-  return writeStored(BOOKMARK, progress)
+export function writeBookmark(bookmark: Bookmark): Uint8Array {
+  return writeStored(BOOKMARK, bookmark)
 }
 
 /** Throws `Malformed`. */
-export function readBookmark(bytes: Uint8Array): Progress {
+export function readBookmark(bytes: Uint8Array): Bookmark {
   return readStored(BOOKMARK, bytes)
 }

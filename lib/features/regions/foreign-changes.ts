@@ -5,7 +5,7 @@
  * Then the later version wins, or what `merge` makes of both, as after a split.
  */
 import { encodeTags, isTag } from '../../codec/tags.ts'
-import { WAY_MS_MAX } from '../../partition/log.ts'
+import { SAME_END_MS } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { Primary } from '../../primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
@@ -59,8 +59,11 @@ export class ForeignChanges {
       if (isLaterWrite && declared === undefined && this.#deps.awaitsCaches()) return undefined
       return this.#drop(change, own, backups, region) ? backups : 0
     }
-    // The region has not heard of a later clear, whose tombstone in the store may have ended.
-    if (this.#deps.followerOf(region)?.isCleared({ namespace, key, lifetime: change.value }, change.stamp)) return 0
+    if (this.#hasEnded(change, region)) {
+      // It has replaced older values, and these may last longer or lack its invalidated tag.
+      this.#copy({ ...change, value: undefined }, own, backups, region)
+      return backups
+    }
     const mayGetMerge = declared?.hasMerge !== false && catalog.definition(namespace) === undefined
     if (mayGetMerge && this.#isOtherValue(own, change) && this.#deps.awaitsCaches()) return undefined
     if (own !== undefined && this.#isToMerge(own, change, region)) {
@@ -106,6 +109,15 @@ export class ForeignChanges {
     })
   }
 
+  /** The copy was deleted, it has expired on its way, or a later clear covers it. */
+  #hasEnded({ namespace, key, stamp, value }: ForeignChange, region: string): boolean {
+    const { store, meshClock, followerOf } = this.#deps
+    if (value === undefined || value.freshUntilMs <= meshClock.now()) return true
+    const target = { namespace, key, lifetime: value }
+    // If the region has not heard of the clear, its tombstone in the store may have ended.
+    return store.tombstoneOver(target, stamp) !== undefined || followerOf(region)?.isCleared(target, stamp) === true
+  }
+
   #isCopied(namespace: string): boolean {
     return isCopied(this.#deps.versions.regionsOf(namespace))
   }
@@ -131,9 +143,10 @@ export class ForeignChanges {
   }
 
   #merge(own: StoredRecord, { stamp, value }: ForeignChange): boolean {
-    const { bytes, ttlMs, tags } = value as NonNullable<ForeignChange['value']>
+    const { bytes, freshUntilMs, tags } = value as NonNullable<ForeignChange['value']>
     const keep = keepTermsOf(this.#deps.versions.declared(own.namespace), tags)
-    const expiry = expiryFrom(this.#deps.meshClock.now(), ttlMs, keep)
+    const nowMs = this.#deps.meshClock.now()
+    const expiry = expiryFrom(nowMs, freshUntilMs - nowMs, keep)
     return this.#deps.partitions.mergeValues(own, { ...own, bytes, stamp, ...expiry })
   }
 
@@ -162,7 +175,7 @@ export class ForeignChanges {
 
   /** The later version stays, also that of a copy in another version of the cache. */
   #copy(change: ForeignChange, own: StoredRecord | undefined, backups: number, region: string): void {
-    const { store, versions, primary, followerOf } = this.#deps
+    const { store, versions, primary, meshClock, followerOf } = this.#deps
     const { namespace, key, stamp, value } = change
     const order = own === undefined ? -1 : own.stamp - stamp || orderOf(own, value)
     if (order > 0) return
@@ -176,7 +189,8 @@ export class ForeignChanges {
       .filter(other => !this.#isCopied(other) || store.stampOf(other, key) < stamp)
     const remove = (): void => void primary.perform(removeOf(namespace, key, backups), mark, others)
     if (value === undefined) return remove()
-    const { bytes, ttlMs, tags } = value
+    const { bytes, freshUntilMs, tags } = value
+    const ttlMs = freshUntilMs - meshClock.now()
     const keep = keepTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
     if (primary.perform(write, mark, others).type === 'tooLarge') remove()
@@ -186,7 +200,7 @@ export class ForeignChanges {
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
     if (value === undefined) return false
     // The copy has ended here, and its tombstone may last longer than the touched value (PROTOCOL C3).
-    return own.kind === 'tombstone' || this.#deps.meshClock.now() + value.ttlMs > freshUntil(own) + WAY_MS_MAX
+    return own.kind === 'tombstone' || value.freshUntilMs > freshUntil(own) + SAME_END_MS
   }
 
   /** The other region may not know the versions of the cache that are in use here (PROTOCOL T8). */

@@ -112,6 +112,8 @@ export class RegionFollower {
   readonly #clearsUnderWay = new Set<Clears>()
   /** The files have the clears of this list up to this number. */
   #savedClears: { readonly of: Clears; readonly added: number } | undefined
+  /** The region has confirmed clears that the files may have. */
+  #hasConfirmedClears = false
   /** How often the positions have gone back to 0. */
   #resets = 0
   #batches = 0
@@ -215,11 +217,13 @@ export class RegionFollower {
     return this.#allClears.flatMap(({ tombstones }) => tombstones.since())
   }
 
-  /** Those of them that the files may lack. */
-  takeUnsavedClears(): readonly RangeTombstone[] {
-    const [saved, { tombstones }] = [this.#savedClears, this.#clears]
+  /** Those of them that the files may lack. After a confirmation, they replace the clears in the files. */
+  takeUnsavedClears(): { readonly clears: readonly RangeTombstone[]; readonly replacesClears: boolean } {
+    const [saved, replacesClears, { tombstones }] = [this.#savedClears, this.#hasConfirmedClears, this.#clears]
     this.#savedClears = { of: this.#clears, added: tombstones.addedTotal }
-    return saved?.of === this.#clears ? tombstones.since(saved.added) : this.clears
+    this.#hasConfirmedClears = false
+    const addsToSaved = saved?.of === this.#clears && !replacesClears
+    return { clears: addsToSaved ? tombstones.since(saved.added) : this.clears, replacesClears }
   }
 
   saveAllAgain(): void {
@@ -364,7 +368,9 @@ export class RegionFollower {
   #confirmed(tombstones: readonly RangeTombstone[]): void {
     this.#heardMs = this.#deps.meshClock.now()
     this.#lastConfirmed = this.#lastConfirmed.filter(({ atMs }) => atMs > this.#heardMs - UNWRITTEN_MS_MAX)
-    if (tombstones.length > 0) this.#lastConfirmed.push({ atMs: this.#heardMs, tombstones })
+    if (tombstones.length === 0) return
+    this.#lastConfirmed.push({ atMs: this.#heardMs, tombstones })
+    this.#hasConfirmedClears = true
   }
 
   #copiedCachesOf(tombstones: readonly RangeTombstone[]): readonly string[] {
@@ -471,8 +477,9 @@ export class RegionFollower {
   #changeOf(record: StoredRecord): Part['changes'][number] {
     const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
     const hasCopy = kind === 'value' && !negative && this.#modeOf(record) === 'copy'
-    const ttlMs = hasCopy ? freshUntil(record) - this.#deps.meshClock.now() : 0
-    const value = ttlMs > 0 ? { bytes, ttlMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
+    const freshUntilMs = freshUntil(record)
+    const isFresh = hasCopy && freshUntilMs > this.#deps.meshClock.now()
+    const value = isFresh ? { bytes, freshUntilMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }
   }
 }

@@ -122,10 +122,11 @@ export class Regions implements NewsReader {
 
   #cleared(tombstone: RangeTombstone): void {
     const { namespace, atMs, foreignStamp } = tombstone
+    const lateMs = this.#deps.tombstoneTtlMs / 2
+    // A region would take a forgotten clear for a new one. Bookmarks and peers name the old clears that it lacks.
+    if (this.#deps.meshClock.now() - atMs > lateMs) return
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
-    const isNews =
-      foreignStamp === undefined ||
-      (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > this.#deps.tombstoneTtlMs / 2)
+    const isNews = foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
     if (!isNews || !mayBeTold(tombstone) || this.#modeOf(namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
