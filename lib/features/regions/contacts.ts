@@ -7,6 +7,7 @@
  * nothing inside of them.
  */
 
+import { within } from '../../base/async.ts'
 import { errorText } from '../../base/thrown.ts'
 import { expandEach, findInTime } from '../../discovery/sources.ts'
 import type { DiscoverySource } from '../../ports/discovery.ts'
@@ -23,6 +24,8 @@ const AWAKE_MS_MAX = TICK_MS + 500
 const QUIET_MS = 600_000
 /** The addresses that one search tries. */
 const DIALS_MAX = 32
+/** A region that starts waits only 5 s for a contact. So the first search waits only this long for each address. */
+const NEXT_DIAL_MS = 500
 /** Twice as long as changes take after a cut. */
 const STEADY_MS = 10_000
 
@@ -37,6 +40,8 @@ export class Contacts {
   readonly #contacts = new Map<PeerId, { readonly region: string; readonly upAtMs: number }>()
   /** Why the latest dial to each region has failed. */
   readonly #failures = new Map<string, string>()
+  /** The last answer of each source. The members are still there while DNS fails. */
+  readonly #lastFound = new Map<DiscoverySource, Address[]>()
   #cancelTick: Cancel = () => {}
   #isRunning = false
   readonly #stopped = new AbortController()
@@ -52,7 +57,7 @@ export class Contacts {
 
   start(): void {
     this.#isRunning = true
-    this.#tick()
+    this.#tick(true)
   }
 
   stop(): void {
@@ -93,38 +98,41 @@ export class Contacts {
     this.#deps.transport.close(contact, 'silent for too long')
   }
 
-  #tick(): void {
+  #tick(isFirst = false): void {
     const { clock, links, outbox } = this.#deps
     for (const contact of this.#contacts.keys())
       if (clock.monotonic() - links.heardAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
       else outbox.beat(contact)
-    this.#search()
+    this.#search(isFirst)
     this.#cancelTick = clock.after(TICK_MS, () => this.#tick())
   }
 
-  #search(): void {
-    for (const region of this.#deps.sources.keys()) if (this.in(region) === undefined) void this.#dialOneIn(region)
+  #search(isFirst = false): void {
+    for (const region of this.#deps.sources.keys())
+      if (this.in(region) === undefined) void this.#dialOneIn(region, isFirst)
   }
 
   /** Any member will do. So each one picks by chance, and they spread over the region. A dial that hangs blocks no other. */
-  async #dialOneIn(region: string): Promise<void> {
-    const { random, transport, log } = this.#deps
+  async #dialOneIn(region: string, isFirst: boolean): Promise<void> {
+    const { clock, random, transport, log } = this.#deps
     const found = await this.#addressesIn(region)
     for (let dials = 0; dials < DIALS_MAX && found.length > 0 && this.in(region) === undefined; dials++) {
       const [address = ''] = found.splice(random.integer(found.length), 1)
-      try {
-        return void (await transport.connect(address, { anew: true }))
-      } catch (err) {
-        // The next tick tries again, and `regions.ts` warns if it takes long.
-        this.#failures.set(region, `${address}: ${errorText(err)}`)
-        log.debug({ err, region }, 'this member has no link to another region')
-        // Most ports of a range are free, and a region that starts waits only 5 s for a contact.
-        if (!(err instanceof NobodyListens)) return
-      }
+      const isOver = transport.connect(address, { anew: true }).then(
+        () => true,
+        (err: unknown) => {
+          // The next tick tries again, and `regions.ts` warns if it takes long.
+          this.#failures.set(region, `${address}: ${errorText(err)}`)
+          log.debug({ err, region }, 'this member has no link to another region')
+          // Most ports of a range are free.
+          return !isFirst && !(err instanceof NobodyListens)
+        }
+      )
+      if (await (isFirst ? within(clock, NEXT_DIAL_MS, isOver) : isOver)) return
     }
   }
 
-  /** A source that fails costs only its own addresses, and a wrong address only itself. */
+  /** A source that fails keeps its last answer, and a wrong address costs only itself. */
   async #addressesIn(region: string): Promise<Address[]> {
     const { clock, sources, throttledLog } = this.#deps
     const find = async (source: DiscoverySource): Promise<Address[]> => {
@@ -133,9 +141,11 @@ export class Contacts {
         const line = { err, type: what, code: 'CACHEMESH_DISCOVERY', quietMs: QUIET_MS }
         const message = `${what} failed and will be asked again: ${errorText(err)}. If it goes on, check that source.`
         if (this.#isRunning) throttledLog.warn(line, message)
-        return []
+        return this.#lastFound.get(source) ?? []
       }
-      return expandEach(await findInTime(source, clock, { signal: this.#stopped.signal }).catch(failed), failed)
+      const found = await findInTime(source, clock, { signal: this.#stopped.signal }).catch(failed)
+      this.#lastFound.set(source, found)
+      return expandEach(found, failed)
     }
     return (await Promise.all((sources.get(region) ?? []).map(find))).flat()
   }

@@ -37,6 +37,25 @@ it('a wrong address of a region is logged, and the other addresses of its source
   expect(warnings).toEqual([expect.stringContaining("got 'no-port'")])
 })
 
+it('a member finds a new contact by the last answer of a source that fails now', async () => {
+  let isBroken = false
+  const { t, flush } = await started([() => (isBroken ? Promise.reject(new Error('ESERVFAIL')) : ['member-0:7700'])])
+  isBroken = true
+  t.restart(0)
+  await t.run('1m')
+  await expect(flush()).resolves.toBeDefined()
+})
+
+it.each(times(6, i => i))('a region that starts has a contact if only machine %i of six answers', async alive => {
+  const t = await formed(6, { seed: 3, options: { region: 'us' } })
+  for (const index of times(6, i => i)) if (index !== alive) t.losePower(index)
+  await t.run('20s')
+  const options = { region: 'eu', regions: { us: [() => times(6, i => `member-${i}:7700`)] } }
+  const member = newcomer(t, { name: 'nobody', find: () => [] }, { options })
+  await t.until(member.start())
+  expect(member.modules.links.regionOf(`member-${alive}`)).toBe('us')
+})
+
 /** The rows that a member of eu reads, one every 3 s. Its contact in the other region has no keys. */
 async function withKeylessContact(regions: readonly string[], isThirdCut = false) {
   const t = await formed(regions.length, {
