@@ -29,6 +29,8 @@ const ALONE_QUIET_MS = 600_000
 const LINKED_QUIET_MS = 3_600_000
 /** The number of addresses of one source that a round dials at once. */
 const DIALS_MAX = 32
+/** A member that is alone dials the next ones after this time. Silent addresses must not use up the time of a start. */
+const NEXT_DIALS_MS = 500
 
 export interface DiscoveryDeps extends Pick<Runtime, 'mesh' | 'clock' | 'random' | 'stats' | 'log' | 'throttledLog'> {
   readonly transport: Transport
@@ -174,7 +176,7 @@ export class Discovery {
 
   /** Dials the addresses of one source. `seen` and `failed` collect the addresses and the errors of the whole round. */
   async #dialNew(named: readonly Address[], seen: Set<Address>, failed: Map<Address, unknown>): Promise<void> {
-    const { isKnown, isOther, others } = this.#deps
+    const { transport, isKnown, isOther, others } = this.#deps
     const isAlone = others() === 0
     const addresses: Address[] = []
     for (const address of expandEach(named, error => this.#failed('address', error))) {
@@ -185,8 +187,21 @@ export class Discovery {
       // The member there is in the view, and no other process is.
       else if (isAlone && (peer === undefined || !isOther(peer))) this.#aloneWarning.own.add(address)
     }
-    for (let i = 0; i < addresses.length; i += DIALS_MAX)
-      await Promise.all(addresses.slice(i, i + DIALS_MAX).map(address => this.#dial(address, failed)))
+    await this.#dialAll(addresses, failed)
+    // The system puts the nearest address of a name first. So with a name for all members, each would reach only itself.
+    const behind = addresses.flatMap(address => transport.addressesBehind?.(address) ?? [])
+    if (behind.length > 0) await this.#dialNew(behind, seen, failed)
+  }
+
+  async #dialAll(addresses: readonly Address[], failed: Map<Address, unknown>): Promise<void> {
+    const { clock, others } = this.#deps
+    const dials: Promise<void>[] = []
+    for (let i = 0; i < addresses.length; i += DIALS_MAX) {
+      if (i > 0) await within(clock, NEXT_DIALS_MS, Promise.all(dials))
+      if (i > 0 && others() > 0) await Promise.all(dials)
+      for (const address of addresses.slice(i, i + DIALS_MAX)) dials.push(this.#dial(address, failed))
+    }
+    await Promise.all(dials)
   }
 
   async #dial(address: Address, failed: Map<Address, unknown>): Promise<void> {

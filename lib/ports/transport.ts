@@ -47,6 +47,8 @@ export interface Transport {
   /** Closes every link and stops listening. A short deadline limits how long frames taken before are still flushed. */
   stop(): Promise<void>
   connect(address: Address, how?: { readonly anew: boolean }): Promise<PeerId>
+  /** If the latest dial of this address has found several machines behind its name: their addresses. It reached one at most. */
+  addressesBehind?(address: Address): readonly Address[]
   connectThrough(relay: PeerId, peer: PeerId): Promise<void>
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean
   close(peer: PeerId, reason: string): void

@@ -75,6 +75,31 @@ test.each([
   expect([String(error), error instanceof NoAnswer]).toEqual([expect.stringContaining(code), mayHaveMember])
 })
 
+test('the dials to one host share a lookup while it runs, so that those of the application need not wait', async () => {
+  const { transport } = await member()
+  const fail = (_name: string, _options: unknown, done: (error: Error) => void) => setImmediate(done, new Error('no'))
+  const lookup = vi.spyOn(dns, 'lookup').mockImplementation(fail as never)
+  cleanups.push(() => lookup.mockRestore())
+  for (const round of [1, 2]) {
+    await Promise.allSettled([7700, 7701, 7702].map(port => transport.connect(`cache.invalid:${port}`)))
+    expect(lookup).toHaveBeenCalledTimes(round)
+  }
+})
+
+test.each([
+  [['127.0.0.1', '127.0.0.2'], 2],
+  [['127.0.0.1', '127.0.0.1', '::1'], 0]
+])('a name with the addresses %j has %i machines to dial', async (ips, count) => {
+  const { transport, address } = await member()
+  const found = ips.map(ip => ({ address: ip, family: ip.includes(':') ? 6 : 4 }))
+  const answer = (_name: string, _options: unknown, done: () => void) => process.nextTick(done, null, found)
+  const lookup = vi.spyOn(dns, 'lookup').mockImplementation(answer as never)
+  cleanups.push(() => lookup.mockRestore())
+  const at = (host: string) => address.replace('127.0.0.1', host)
+  expect(await transport.connect(at('shop'))).toBe(transport.self)
+  expect(transport.addressesBehind?.(at('shop'))).toEqual(ips.slice(0, count).map(at))
+})
+
 describe('links', () => {
   test('a peer that connects again replaces its old link, even if that looks alive', async () => {
     const [a, b] = [await member(), await member()]

@@ -159,6 +159,16 @@ describe('a joining member', () => {
     expect(late.members).toHaveLength(3)
   })
 
+  it('finds the others although its discovery first names 200 silent machines', async () => {
+    const t = await formed(2, { seed: 9414, start: declare })
+    const connect = t.network.connect.bind(t.network)
+    const silence = () => t.sleep(DIAL_STEP_MS_MAX).then(() => Promise.reject(new NoAnswer()))
+    vi.spyOn(t.network, 'connect').mockImplementation((from, to) => (/^off/.test(to) ? silence() : connect(from, to)))
+    const late = newcomer(t, seeds([...times(200, i => `off-${i}:7700`), 'member-0:7700']))
+    await t.until(late.start())
+    expect(late.members).toHaveLength(3)
+  })
+
   it('finds the others at an address that has led to itself before', async () => {
     const t = await formed(2, { seed: 9407, start: declare })
     const late = newcomer(t, { name: 'balancer', find: () => ['balancer:7700'] })
@@ -169,6 +179,16 @@ describe('a joining member', () => {
     expect(late.members).toHaveLength(1)
     behind = 'member-0:7700'
     await t.run('3s')
+    expect(late.members).toHaveLength(3)
+  })
+
+  it('finds the others behind a name for all members, although a dial of that name leads to itself', async () => {
+    const t = await formed(2, { seed: 9415, start: declare })
+    const late = newcomer(t, seeds('shop:7700'))
+    const connect = t.network.connect.bind(t.network)
+    vi.spyOn(t.network, 'connect').mockImplementation((from, to) => connect(from, to.replace('shop', 'late')))
+    late.modules.transport.addressesBehind = address => (address === 'shop:7700' ? ['late:7700', 'member-0:7700'] : [])
+    await t.until(late.start())
     expect(late.members).toHaveLength(3)
   })
 

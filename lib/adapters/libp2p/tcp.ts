@@ -26,6 +26,7 @@ import { formatAddress, parseAddress } from '../../ports/address.ts'
 import type { Logger } from '../../ports/runtime.ts'
 import type { Address } from '../../ports/transport.ts'
 import { socketPath } from '../discovery/private-directory.ts'
+import { HostNames } from '../host-names.ts'
 import { plainHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
 import { type Admitted, admitDialer, dialMember, STEP_MS_MAX, StrangerError, step } from './handshake.ts'
@@ -46,6 +47,7 @@ export interface TcpInit {
 }
 
 export class Tcp {
+  readonly hostNames = new HostNames()
   readonly #node: MeshNode
   readonly #init: TcpInit
 
@@ -72,7 +74,8 @@ export class Tcp {
       // A socket file is only a shorter way, and may be missing or left over. TCP then decides, and gives the error.
       const byFile = path === undefined ? undefined : await open({ path }).catch(() => undefined)
       if (byFile !== undefined) return await dialBySocketFile(byFile, keys, privateKey)
-      return await dialMember(() => open({ host, port, noDelay: true }), keys, privateKey)
+      const place = { host, port, noDelay: true, lookup: this.hostNames.lookup }
+      return await dialMember(() => open(place), keys, privateKey)
     } finally {
       cancel()
     }

@@ -145,6 +145,10 @@ class Libp2pTransport implements Transport {
     return dial
   }
 
+  addressesBehind(address: Address): readonly Address[] {
+    return this.#tcp.hostNames.addressesBehind(address)
+  }
+
   async connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
     if (this.#state !== 'started') throw new Error('this transport does not run')
     if (this.#links.connectionTo(peer) !== undefined) return
