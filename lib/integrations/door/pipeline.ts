@@ -19,6 +19,10 @@ const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
 const DEPTH_MAX = 16
 /** Bytes of replies that wait for one before them. */
 const REPLIES_BYTES_MAX = 16 * 1024 ** 2
+/** With so many keys under way for all clients of this process, each client runs one command at a time. */
+const RUNNING_KEYS_MAX = 2_048
+/** All doors share it, as they share the thread of the application. */
+let runningKeys = 0
 
 /** The things that a command uses while it is under way. */
 export interface Use extends KeyUse {
@@ -140,6 +144,7 @@ export class Pipeline<Command, Reply> {
   /** False if the command cannot run together with those under way. */
   #join(command: Command): boolean {
     if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasRoomFor(0)) return false
+    if (runningKeys >= RUNNING_KEYS_MAX) return false
     const use = this.#runner.useOf(command)
     if (use?.group !== this.#openGroup) return false
     const step = this.#add(command, use)
@@ -172,7 +177,9 @@ export class Pipeline<Command, Reply> {
 
   #await(step: Step<Command, Reply>, answer: Promise<Reply>): void {
     step.state = 'running'
+    runningKeys += step.use.keys.length
     const onReply = (reply: Reply): void => {
+      runningKeys -= step.use.keys.length
       this.#end(step, reply)
       this.advance()
     }

@@ -6,6 +6,8 @@ import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 
 const PIECE_MS_MAX = 10
+/** In a shorter piece, the write of the replies costs more than the commands. */
+const PIECE_MS_MIN = 0.25
 /** All clients share the room for calls under way with the application. */
 const PIECE_ITEMS_MAX = 512
 
@@ -37,15 +39,19 @@ export async function inPieces<T, R>(
 }
 
 export class Turns {
+  /** The work that waits for the next turn, and shares its time. Otherwise 300 clients would make a turn of 3 s. */
+  static #resting = 0
   #startMs = performance.now()
 
   /** True if this work has kept others waiting. Then `next` lets them run. */
   get isOver(): boolean {
-    return performance.now() - this.#startMs > PIECE_MS_MAX
+    return performance.now() - this.#startMs > Math.max(PIECE_MS_MIN, PIECE_MS_MAX / (1 + Turns.#resting))
   }
 
   async next(): Promise<void> {
+    Turns.#resting++
     await nextTurn()
+    Turns.#resting--
     this.#startMs = performance.now()
   }
 }

@@ -67,6 +67,26 @@ it.each([
   expect([rounds, sent]).toEqual([expected, commands])
 })
 
+it('runs one command of a client at a time while other clients have thousands under way', async () => {
+  const clients = Array.from({ length: 12 }, () => piped(times(200, key => write(key))))
+  expect([clients[0]?.running.size, clients[11]?.running.size]).toEqual([200, 1])
+  for (const { running, end } of clients) while (running.size > 0) await end()
+  const later = piped(times(200, key => write(key)))
+  expect(later.running.size).toBe(200)
+  await later.end()
+})
+
+it('shares the time of a turn between the clients that wait for it', async () => {
+  vi.restoreAllMocks()
+  const now = vi.spyOn(performance, 'now').mockReturnValue(0)
+  const turns = new Turns()
+  now.mockReturnValue(2)
+  const others = Array.from({ length: 9 }, () => new Turns().next())
+  expect(turns.isOver).toBe(true)
+  await Promise.all(others)
+  expect(turns.isOver).toBe(false)
+})
+
 it('runs a read again if the door had no room for its reply, but no write', async () => {
   const commands = [read(1), read(2), write(3)]
   const { receiver, running, sent, end } = piped(commands)
