@@ -1,6 +1,6 @@
 /** Crashes one after the other lose no values, if all backups are in sync again before the next crash. */
 import { expect, it } from 'vitest'
-import { mesh, products, times, withProducts } from './story.ts'
+import { formed, mesh, products, times, withProducts } from './story.ts'
 
 const KEYS = times(400, i => `key-${i}`)
 
@@ -18,4 +18,19 @@ it('members that crash one after the other lose no values, because new backups g
     const found = await t.until(products<string>(t, 4).getMany(KEYS))
     expect(found.filter(value => value === undefined)).toHaveLength(0)
   }
+})
+
+it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a crash loses only the last writes', async () => {
+  const t = await formed(2, { seed: 9720, options: { memory: '256mb' }, start: m => m.cache('products', { ttl: '1h' }) })
+  Object.assign(t.network.faults, { delayMsMin: 50, delayMsMax: 50 })
+  const value = 'x'.repeat(50_000)
+  const keys = times(1_000, i => `k${i}`)
+  for (const key of keys) {
+    void products(t, 0).set(key, value)
+    await t.run('5ms')
+  }
+  await t.run('700ms')
+  t.crash(0)
+  await t.run('10s')
+  expect(await t.until(products(t, 1).size())).toBe(keys.length)
 })
