@@ -64,6 +64,10 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
   const store = new Store({ ...context, bytesMax: settings.memoryBytes, random: random.fork('store') })
   store.removalHooks.cacheEvents = context.cacheEvents
   store.removalHooks.isReplaced = namespace => context.versions.isReplaced(namespace)
+  context.meshClock.wentBack.on(() => {
+    store.rewind(context.meshClock.now())
+    membership.rewind()
+  })
   const writeLog = new WriteLog()
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },

@@ -130,6 +130,13 @@ export class Membership {
     this.#step({ type: 'weighed', change: { weight, seat, servesSinceMs } })
   }
 
+  /** The mesh clock has gone back. A start in the future would hide the next one from other regions (PROTOCOL R8). */
+  rewind(): void {
+    const { weight, servesSinceMs } = this.#protocol.self
+    const nowMs = this.#deps.meshClock.now()
+    if (weight > 0 && servesSinceMs > nowMs) this.#step({ type: 'weighed', change: { servesSinceMs: nowMs } })
+  }
+
   /** Tells the others which weight this member will have. They copy records for that (PROTOCOL P5). */
   planWeight(nextWeight: number): void {
     this.#step({ type: 'weighed', change: { nextWeight } })

@@ -254,8 +254,9 @@ export class Protocol {
   }
 
   #weightChanged(change: Partial<MemberRecord>): void {
-    const { weight, nextWeight } = { ...this.self, ...change }
-    const isNew = weight !== this.self.weight || nextWeight !== this.self.nextWeight
+    const { self } = this
+    const { weight, nextWeight, servesSinceMs } = { ...self, ...change }
+    const isNew = weight !== self.weight || nextWeight !== self.nextWeight || servesSinceMs < self.servesSinceMs
     if (isNew && this.self.status === 'alive') this.#announce(change)
   }
 

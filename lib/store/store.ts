@@ -435,6 +435,11 @@ export class Store {
     yield* keysIn(this.#index, { namespace, partition, nowMs }, keyPrefix)
   }
 
+  /** The mesh clock has gone back (PROTOCOL C1). By the old time, new records and clears would end too early. */
+  rewind(nowMs: number): void {
+    this.#index.nowMs = Math.min(this.#index.nowMs, nowMs)
+  }
+
   /** Does a bounded amount of maintenance, and returns the number of expired records. */
   expire(nowMs: number): number {
     this.#index.advance(nowMs)

@@ -181,6 +181,11 @@ export class MeshClock {
     return aheadMs <= 0 || this.#follow(peerMs, aheadMs)
   }
 
+  /** True if `hear` would certainly refuse this time. Nothing changes. */
+  isTooFarAhead(ms: number): boolean {
+    return (this.#isBound || this.#hasVersions) && ms - this.now() > CLOCK_LEAD_MS_MAX
+  }
+
   /** From now on, this clock shows the time of a peer, however far that is. Returns false if that time is invalid. */
   takeOver(peerMs: number): boolean {
     if (!(peerMs >= 0 && peerMs <= CLOCK_MS_MAX)) return false

@@ -405,3 +405,47 @@ it('a mesh that is ahead of all its wall clocks loses that lead with time', asyn
   await t.world.run(100_000)
   expect(beforeMs - leadMs()).toBeCloseTo(10, 0)
 })
+
+it.each([undefined, 'cache'])(
+  'a member that began alone with a later clock keeps and clears values (persist: %s)',
+  async persist => {
+    const t = await formed(2, {
+      seed: 9721,
+      options: { persist },
+      start: m => m.cache('products', { ttl: '5m', backups: 0 })
+    })
+    t.restart(1, { clockAheadMs: 120 * MINUTE_MS })
+    t.cut([0], [1])
+    await t.run('20s')
+    t.heal()
+    await t.run('20s')
+    await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'v'])))
+    await t.run('5s')
+    if (persist !== undefined) for (const member of [0, 1]) t.restart(member)
+    await t.run('20s')
+    expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
+    await t.until(products(t, 0).clear())
+    expect(await t.until(products(t, 0).size())).toBe(0)
+  }
+)
+
+it('files from the future leave neither their time nor their clears in a member', async () => {
+  const t = await formed(2, {
+    seed: 9722,
+    options: { persist: 'cache' },
+    start: m => m.cache('products', { ttl: '5m' })
+  })
+  t.crash(0)
+  t.restart(1, { clockAheadMs: 120 * MINUTE_MS })
+  await t.run('20s')
+  await t.until(products(t, 1).clear())
+  await t.run('2s')
+  t.crash(1)
+  for (const member of [0, 1]) {
+    t.restart(member, { clockAheadMs: 0 })
+    await t.run('20s')
+  }
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'v'])))
+  await t.run('5s')
+  expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
+})

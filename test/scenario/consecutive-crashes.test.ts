@@ -21,7 +21,11 @@ it('members that crash one after the other lose no values, because new backups g
 })
 
 it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a crash loses only the last writes', async () => {
-  const t = await formed(2, { seed: 9720, options: { memory: '256mb' }, start: m => m.cache('products', { ttl: '1h' }) })
+  const t = await formed(2, {
+    seed: 9720,
+    options: { memory: '256mb' },
+    start: m => m.cache('products', { ttl: '1h' })
+  })
   Object.assign(t.network.faults, { delayMsMin: 50, delayMsMax: 50 })
   const value = 'x'.repeat(50_000)
   const keys = times(1_000, i => `k${i}`)

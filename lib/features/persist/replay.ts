@@ -21,6 +21,7 @@ const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 /** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
 const VOID_STAMP = 1
+const FROM_FUTURE = 'they are from the future by the clock of this machine'
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
   /** The records of this cache must not come back. That may become true while the files are read. */
@@ -35,6 +36,8 @@ export class Replay {
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
+  /** Before its first version, a member may have had a later clock (PROTOCOL C1). The time of those frames does not count. */
+  #hasVersions = false
   #sweptMs = 0
   #unsweptBytes = 0
 
@@ -50,15 +53,18 @@ export class Replay {
   }
 
   apply(frame: DiskFrame): void {
-    const { store } = this.#deps
+    const { store, meshClock } = this.#deps
     const { atMs, bookmarks, tombstones, parts } = frame
+    this.#hasVersions ||= tombstones.length > 0 || parts.some(({ entries }) => entries.length > 0)
+    // `undo` cannot take a clear back, and one from the future would cover all new values in the mesh.
+    if (this.#hasVersions && meshClock.isTooFarAhead(atMs)) throw new DamagedFile(FROM_FUTURE)
     for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
     // The files go by partition, so a write may come before the eviction that has made room for it.
     store.withHeadroom(() => {
       for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     })
     store.mergeRangeTombstones(tombstones, atMs)
-    if (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS) return
+    if (!this.#hasVersions || (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS)) return
     this.#sweptMs = atMs
     this.#unsweptBytes = 0
     store.expire(atMs)
@@ -129,8 +135,7 @@ export class Replay {
     const { store, clock, meshClock, partitions } = this.#deps
     // New versions must be above those in the files, even if the clock of this machine was set back.
     const aheadMs = atMs + CLOCK_AHEAD_MS
-    if (aheadMs > meshClock.now() && !meshClock.hear(aheadMs))
-      throw new DamagedFile('they are from the future by the clock of this machine')
+    if (aheadMs > meshClock.now() && !meshClock.hear(aheadMs)) throw new DamagedFile(FROM_FUTURE)
     meshClock.filesUntilMs = atMs
     // Range tombstones must remove their records before they end.
     while (store.mayHaveCovered || store.isBehind) {
@@ -144,7 +149,9 @@ export class Replay {
   }
 
   undo(): void {
-    for (const partition of this.#deps.store.heldPartitions()) this.#cut(partition)
+    const { store, meshClock } = this.#deps
+    for (const partition of store.heldPartitions()) this.#cut(partition)
+    store.rewind(meshClock.now())
     this.#logs.clear()
   }
 
