@@ -155,17 +155,18 @@ export class Changes {
     for (const rules of this.#deps.changeRules) rules.removing?.(request)
     // A new version of an old value would win over the one that others wrote during a stall (PROTOCOL Q8).
     if (request.soft && found !== undefined && !this.#deps.topology.losses.mayBeReplaced(found))
-      return this.#soften(request, found)
+      return this.#soften(request, found, mark)
     const record = this.delete(request, mark)
     return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
   }
 
   /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (PROTOCOL T6). */
-  #soften(request: ChangeOf<'remove'>, found: StoredRecord): Made<MessageOf<'removed'>> {
+  #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Made<MessageOf<'removed'>> {
     const nowMs = this.#deps.meshClock.now()
     const existed = freshUntil(found) > nowMs
     const expiry = softened(found, nowMs, this.#deps.versions.declared(request.namespace))
-    const record = expiry === undefined ? this.delete(request) : this.put(request, 'value', found.bytes, expiry)
+    const record =
+      expiry === undefined ? this.delete(request, mark) : this.put(request, 'value', found.bytes, expiry, mark)
     return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
   }
 

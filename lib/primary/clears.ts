@@ -138,8 +138,10 @@ export class Clears {
     const { primary, meshClock } = this.#deps
     if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) return
     const { namespace, key, backups } = record
+    // Another region may have replaced this copy with one that lacks the tag. That one must win.
+    const stamp = soft && record.regions === 'copy' ? record.stamp + 1 : undefined
     // The clear meets the other versions of the key too, and they may have other tags.
-    primary.removeInVersion({ namespace, key, soft, row: '', backups })
+    primary.removeInVersion({ namespace, key, soft, row: '', backups }, { isNews: true, stamp })
   }
 }
 

@@ -28,6 +28,7 @@ export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes
 export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock' | 'topology'> {
   readonly region: string
   readonly store: Pick<Store, 'record' | 'stampOf' | 'positionOf' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
+  readonly softClears: Pick<Store, 'tombstoneOver'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly partitions: Pick<Partitions, 'mergeValues'>
   /**
@@ -111,11 +112,12 @@ export class ForeignChanges {
 
   /** The copy was deleted, it has expired on its way, or a later clear covers it. */
   #hasEnded({ namespace, key, stamp, value }: ForeignChange, region: string): boolean {
-    const { store, meshClock, followerOf } = this.#deps
+    const { store, softClears, meshClock, followerOf } = this.#deps
     if (value === undefined || value.freshUntilMs <= meshClock.now()) return true
     const target = { namespace, key, lifetime: value }
+    if ([store, softClears].some(clears => clears.tombstoneOver(target, stamp))) return true
     // If the region has not heard of the clear, its tombstone in the store may have ended.
-    return store.tombstoneOver(target, stamp) !== undefined || followerOf(region)?.isCleared(target, stamp) === true
+    return followerOf(region)?.isCleared(target, stamp) === true
   }
 
   #isCopied(namespace: string): boolean {
@@ -227,7 +229,9 @@ export class ForeignChanges {
     const keepsStamp = hasCopies || clear.foreignStamp !== undefined
     const marginStamps = (known?.foreignStamp ?? 0) >= stamp ? 0 : CLOCKS_APART_STAMPS
     if (known !== undefined && (keepsStamp || known.stamp > stamp + marginStamps)) return
-    const coveredStamp = keepsStamp ? stamp : stamp + stampOf(REPLICA_MS_MAX)
+    // A cut stops the replica too, so all rows up to now may be old. But values that cannot be loaded again must stay.
+    const lateMs = versions.isLoadable(namespace) ? Number.POSITIVE_INFINITY : REPLICA_MS_MAX
+    const coveredStamp = keepsStamp ? stamp : stamp + stampOf(lateMs)
     // The new tombstone may replace `known`. If it is told again (PROTOCOL R8), it must cover both clears.
     const foreignStamp = Math.max(stamp, known?.foreignStamp ?? known?.stamp ?? 0)
     const own = { stamp: Math.min(meshClock.stamp(), coveredStamp), atMs: meshClock.now(), foreignStamp }

@@ -85,7 +85,8 @@ export class Regions implements NewsReader {
     const knowsAllBut = (asker: string | undefined): boolean =>
       deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
     const modeOf = (namespace: string): RegionMode | undefined => this.#modeOf(namespace)
-    new Gateway({ ...deps, knowsAllBut, modeOf, changes: new ForeignChanges({ ...deps, followerOf, awaitsCaches }) })
+    const changes = new ForeignChanges({ ...deps, followerOf, awaitsCaches, softClears: this.#softClears })
+    new Gateway({ ...deps, knowsAllBut, modeOf, changes })
     const contacts = new Contacts(deps)
     this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(

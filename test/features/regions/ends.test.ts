@@ -1,13 +1,14 @@
-/** Changes of a value that another region has too. */
+/** A value ends in both regions when it should, and no earlier: by its TTL, a clear or a tag. */
 import { expect, it } from 'vitest'
+import type { CacheOptions } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, mesh, products } from '../../scenario/story.ts'
 
-async function twoRegions(options: { regions?: 'copy'; refreshAhead?: number }): Promise<Cluster> {
+async function twoRegions(options: Partial<CacheOptions<unknown, string>>, persist?: string): Promise<Cluster> {
   const t = await formed(2, {
     seed: 1,
     faults: { betweenRegionsMs: 75 },
-    options: index => ({ region: index === 0 ? 'eu' : 'us', persist: 'cache', tombstoneTtl: '1m' }),
+    options: index => ({ region: index === 0 ? 'eu' : 'us', persist, tombstoneTtl: '1m' }),
     start: member => member.cache('products', { ttl: '1h', ...options })
   })
   await t.run('20s')
@@ -28,7 +29,7 @@ it.each([0, 1])('a copy ends the older value although region %i has invalidated 
 })
 
 it('a region that restarts from its files tells only the clears that the other one lacks', async () => {
-  const t = await twoRegions({ regions: 'copy' })
+  const t = await twoRegions({ regions: 'copy' }, 'cache')
   await t.until(mesh(t, 0).invalidateTag('sale'))
   await t.run('2s')
   await t.until(products(t, 1).set('lamp', 'new', { tags: ['sale'] }))
@@ -78,4 +79,57 @@ it('a copy keeps its running TTL while two regions change it in turn', async () 
   }
   await t.run('2s')
   expect(await t.until(products(t, 0).has('lamp'))).toBe(false)
+})
+
+it.each([false, true])('a region that began alone with a later clock has the copies (restart: %s)', async restarts => {
+  const t = await twoRegions({ regions: 'copy' })
+  t.restart(1, { clockAheadMs: 3_600_000 })
+  t.cut([0], [1])
+  await t.run('20s')
+  t.heal()
+  await t.run('1m')
+  await t.until(products(t, 0).set('lamp', 'new', { ttl: '5m' }))
+  await t.run('5s')
+  if (restarts) t.restart(1)
+  await t.run('30s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
+})
+
+it('a soft invalidation spares a newer copy without the tag', async () => {
+  const t = await twoRegions({ regions: 'copy', staleWhileRevalidate: '1m' })
+  await t.until(products(t, 0).set('lamp', 'old', { tags: ['sale'] }))
+  await t.run('2s')
+  t.cut([0], [1])
+  await t.until(products(t, 1).set('lamp', 'new'))
+  await t.run('3s')
+  await t.until(products(t, 0).invalidateTag('sale', { soft: true }))
+  t.heal()
+  await t.run('20s')
+  for (const region of [0, 1]) expect(await t.until(products(t, region).get('lamp'))).toBe('new')
+})
+
+it('a soft invalidation ends a large copy that it has overtaken', async () => {
+  const t = await twoRegions({ regions: 'copy', staleWhileRevalidate: '1m' })
+  t.network.faults.bytesPerSecond = 100_000
+  await t.until(products(t, 1).set('lamp', 'x'.repeat(200_000), { tags: ['sale'] }))
+  await t.run('300ms')
+  await t.until(products(t, 0).invalidateTag('sale', { soft: true }))
+  for (let i = 0; i < 40; i++) {
+    await t.run('100ms')
+    expect(await t.until(products(t, 0).has('lamp'))).toBe(false)
+  }
+})
+
+it.each([
+  ['ends the rows that the other region has loaded', { load: () => 'new' }, 'new'],
+  ['spares the later values of a cache without a loader', {}, 'old']
+])('a clear during a long cut %s', async (_, options, expected) => {
+  const t = await twoRegions(options)
+  t.cut([0], [1])
+  await t.until(products(t, 0).clear())
+  await t.run('15s')
+  await t.until(products(t, 1).getOrSet('lamp', () => 'old'))
+  t.heal()
+  await t.run('30s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe(expected)
 })
