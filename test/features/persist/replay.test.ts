@@ -34,7 +34,7 @@ function afterClears(): { store: Store; replay: Replay } {
     store,
     partitions,
     clock,
-    meshClock: { now: () => 1e6 }
+    meshClock: { now: () => 1e6, isTooFarAhead: () => false }
   } as unknown as ReplayDeps)
   for (let i = 0; i < CLEARS; i++)
     replay.apply(frameOf([{ kind: 'prefix', namespace: 'n', text: `s${(i % 2) * 15_000 + i}.`, stamp: 2, atMs: 100 }]))
@@ -78,6 +78,7 @@ it('no deleted value comes back from a partition that has found no room', () => 
   store.setRole(0, false)
   const partitions = { givenUp: new Signal(), ended: new Signal() }
   const replay = new Replay({
+    meshClock: { isTooFarAhead: () => false },
     isVoid: () => false,
     store,
     partitions,
