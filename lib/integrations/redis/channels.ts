@@ -3,8 +3,9 @@
  * door. A door listens to it only while one of its clients has subscribed.
  */
 import type { Topic } from '../../index.ts'
+import { Turns } from '../door/turns.ts'
 import { checkName, matcherOf } from './glob.ts'
-import { Push, Refusal, type Reply } from './replies.ts'
+import { memoryOf, Push, Refusal, type Reply, Written } from './replies.ts'
 import { type Answer, type Request, type Session, wordOf } from './session.ts'
 
 /** The names that one client may have. Each message is compared with all patterns. */
@@ -14,9 +15,14 @@ const PATTERNS_BYTES_MAX = 16 * 1024
 /** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
 const FLUSH_EVERY_BYTES = 1024 ** 2
 const MESSAGE_OVERHEAD_BYTES = 128
+/** Messages that wait for a later turn. More are delivered at once. */
+const WAITING_BYTES_MAX = 8 * 1024 ** 2
 
 /** The name of the channel, and the text. */
 export type ChannelMessage = readonly [channel: Uint8Array, text: Uint8Array]
+
+type Heard = readonly [channel: Buffer, text: Buffer]
+type Copy = readonly [client: Session, pattern?: string]
 
 export class Channels {
   readonly #topic: Topic<ChannelMessage>
@@ -25,6 +31,9 @@ export class Channels {
   /** The clients of each channel, and those with a pattern. So a message does not look at all other clients. */
   readonly #byChannel = new Map<string, Set<Session>>()
   readonly #withPatterns = new Set<Session>()
+  readonly #waiting: Heard[] = []
+  readonly #turns = new Turns()
+  #waitingBytes = 0
   #stop: (() => void) | undefined
   #bytesSinceFlush = 0
   #flushing: Promise<void> | undefined
@@ -40,7 +49,7 @@ export class Channels {
     this.#topic.publish([channel, text])
     this.#bytesSinceFlush += channel.length + text.length + MESSAGE_OVERHEAD_BYTES
     if (this.#bytesSinceFlush >= FLUSH_EVERY_BYTES) this.#flushing = this.#flush()
-    return this.#copiesOf(channel, text).length
+    return this.#copiesOf(channel).length
   }
 
   async #flush(): Promise<void> {
@@ -67,10 +76,33 @@ export class Channels {
     if (this.#clients.size === 0) {
       this.#stop?.()
       this.#stop = undefined
-    } else
-      this.#stop ??= this.#topic.on(([channel, text]) => {
-        for (const [client, copy] of this.#copiesOf(Buffer.from(channel), Buffer.from(text))) client.push(copy)
-      })
+    } else this.#stop ??= this.#topic.on(([channel, text]) => this.#hear([Buffer.from(channel), Buffer.from(text)]))
+  }
+
+  /** Thousands of messages may come in one turn, and each may have hundreds of clients. */
+  async #hear(message: Heard): Promise<void> {
+    this.#waitingBytes += memoryOf(message)
+    if (this.#waiting.push(message) > 1) return
+    for (let first = this.#waiting[0]; first !== undefined; first = this.#waiting[0]) {
+      if (this.#turns.isOver && this.#waitingBytes < WAITING_BYTES_MAX) await this.#turns.next()
+      this.#waiting.shift()
+      this.#waitingBytes -= memoryOf(first)
+      this.#deliver(...first)
+    }
+  }
+
+  /** Each form of a message is written once. Writing it for each of some hundred clients would hold up the process. */
+  #deliver(channel: Buffer, text: Buffer): void {
+    const forms = { 2: new Map<string | undefined, Written>(), 3: new Map<string | undefined, Written>() }
+    for (const [client, pattern] of this.#copiesOf(channel)) {
+      let written = forms[client.protocol].get(pattern)
+      if (written === undefined) {
+        const head = pattern === undefined ? ['message'] : ['pmessage', Buffer.from(pattern, 'latin1')]
+        written = new Written(new Push([[...head, channel, text]]), client.protocol)
+        forms[client.protocol].set(pattern, written)
+      }
+      client.push(written)
+    }
   }
 
   /** The names that the clients of this door have subscribed to, once for each client. */
@@ -79,15 +111,10 @@ export class Channels {
   }
 
   /** A client gets a message once for its channel, and once for each pattern. */
-  #copiesOf(channel: Buffer, text: Buffer): (readonly [Session, Push])[] {
-    const message = new Push([['message', channel, text]])
-    const copies = [...(this.#byChannel.get(channel.toString('latin1')) ?? [])].map(
-      client => [client, message] as const
-    )
+  #copiesOf(channel: Buffer): Copy[] {
+    const copies = [...(this.#byChannel.get(channel.toString('latin1')) ?? [])].map((client): Copy => [client])
     for (const client of this.#withPatterns)
-      for (const [pattern, matches] of client.patterns)
-        if (matches(channel))
-          copies.push([client, new Push([['pmessage', Buffer.from(pattern, 'latin1'), channel, text]])])
+      for (const [pattern, matches] of client.patterns) if (matches(channel)) copies.push([client, pattern])
     return copies
   }
 }
