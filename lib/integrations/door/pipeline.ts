@@ -19,10 +19,10 @@ const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
 const DEPTH_MAX = 16
 /** Bytes of replies that wait for one before them. */
 const REPLIES_BYTES_MAX = 16 * 1024 ** 2
-/** With so many keys under way for all clients of this process, each client runs one command at a time. */
+/** The clients with commands under way have equal shares of so many keys, and at least one command each. */
 const RUNNING_KEYS_MAX = 2_048
 /** All doors share it, as they share the thread of the application. */
-let runningKeys = 0
+let runningClients = 0
 
 /** The things that a command uses while it is under way. */
 export interface Use extends KeyUse {
@@ -84,6 +84,7 @@ export class Pipeline<Command, Reply> {
   #turns = new Turns()
   /** The group whose commands may join those under way. Undefined if none may. */
   #openGroup: string | undefined
+  #running = 0
   #commandBytes = 0
   #replyBytes = 0
   #isResting = false
@@ -144,7 +145,7 @@ export class Pipeline<Command, Reply> {
   /** False if the command cannot run together with those under way. */
   #join(command: Command): boolean {
     if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasRoomFor(0)) return false
-    if (runningKeys >= RUNNING_KEYS_MAX) return false
+    if ((this.#order?.size ?? 0) * runningClients >= RUNNING_KEYS_MAX) return false
     const use = this.#runner.useOf(command)
     if (use?.group !== this.#openGroup) return false
     const step = this.#add(command, use)
@@ -177,9 +178,9 @@ export class Pipeline<Command, Reply> {
 
   #await(step: Step<Command, Reply>, answer: Promise<Reply>): void {
     step.state = 'running'
-    runningKeys += step.use.keys.length
+    if (this.#running++ === 0) runningClients++
     const onReply = (reply: Reply): void => {
-      runningKeys -= step.use.keys.length
+      if (--this.#running === 0) runningClients--
       this.#end(step, reply)
       this.advance()
     }

@@ -67,9 +67,10 @@ it.each([
   expect([rounds, sent]).toEqual([expected, commands])
 })
 
-it('runs one command of a client at a time while other clients have thousands under way', async () => {
-  const clients = Array.from({ length: 12 }, () => piped(times(200, key => write(key))))
-  expect([clients[0]?.running.size, clients[11]?.running.size]).toEqual([200, 1])
+it('gives a client its share of the keys while other clients have thousands under way', async () => {
+  const clients = Array.from({ length: 32 }, () => piped(times(200, key => write(key))))
+  // A command of an earlier test may still count.
+  expect(clients[31]?.running.size).toSatisfy((share: number) => share > 32 && share <= 64)
   for (const { running, end } of clients) while (running.size > 0) await end()
   const later = piped(times(200, key => write(key)))
   expect(later.running.size).toBe(200)
@@ -105,6 +106,7 @@ it('begins no waiting command while the client is behind', async () => {
   receiver.isBehind = false
   pipeline.advance()
   expect(running.size).toBe(1)
+  await end()
 })
 
 it.each([read, write])('keeps few large replies behind a slow command', async kind => {
