@@ -21,7 +21,7 @@
  * `keys` is weakly consistent: each partition is listed as it was when its page was made. A key that exists the whole
  * time is listed once, also while members join and leave. A key that comes or goes meanwhile may be listed or not.
  */
-import { unlessAborted } from '../base/async.ts'
+import { unlessAborted, within } from '../base/async.ts'
 import { MeshError, PartialError } from '../base/errors.ts'
 import type { MemberRecord } from '../membership/view.ts'
 import { PARTITIONS } from '../placement/hash.ts'
@@ -33,10 +33,12 @@ import type { Store } from '../store/store.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import { type AskDeps, askMember } from './ask-member.ts'
-import { listOf, type Names, noDataMember, unexpected } from './call-errors.ts'
+import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
 
 /** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
 const PAGES_AT_ONCE_MAX = 16
+/** For all listings of this member. A page takes some milliseconds, so hundreds at once would stall every member. */
+const ROUNDS_AT_ONCE_MAX = 4
 
 export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
@@ -49,6 +51,8 @@ type DataMember = Pick<MemberRecord, 'id' | 'instanceId'>
 
 export class Broadcast {
   readonly #deps: BroadcastDeps
+  /** The ends of the latest rounds. A new round waits for the first of them. */
+  readonly #roundEnds = Array.from({ length: ROUNDS_AT_ONCE_MAX }, () => Promise.resolve(true))
 
   constructor(deps: BroadcastDeps) {
     this.#deps = deps
@@ -164,8 +168,24 @@ export class Broadcast {
     return { keys: listed().map(({ key }) => key), next }
   }
 
+  /** The wait for other rounds is a part of `timeoutMs`. */
+  #round(unseen: Set<number>, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
+    const { clock, topology } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    const before = this.#roundEnds.shift() as Promise<boolean>
+    const round = within(clock, timeoutMs, before).then(isFree => {
+      const leftMs = endMs - clock.monotonic()
+      if (!isFree || leftMs <= 0) throw overloaded(definition, topology.self)
+      return this.#nextPages(unseen, definition, prefix, leftMs)
+    })
+    // A member answers itself within the turn.
+    const nextTurn = () => new Promise<boolean>(resolve => clock.defer(() => resolve(true)))
+    this.#roundEnds.push(Promise.allSettled([before, round]).then(nextTurn))
+    return round
+  }
+
   /** Asks the primaries of the first unseen partitions for a page each. The partitions of these pages leave `unseen`. */
-  async #round(
+  async #nextPages(
     unseen: Set<number>,
     definition: Definition,
     prefix: string,

@@ -1,6 +1,7 @@
 /** `keys`, `entries` and `size` are exact while members join, leave and crash, because a listing waits for moving records. */
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import type { LocalMember } from '../../lib/member/local-member.ts'
 import { formed, mesh, products, times } from './story.ts'
 
 const KEYS = times(1_000, i => `key-${i}`).sort()
@@ -64,4 +65,19 @@ it('a cursor is continued by any member, and lists each key once, while a member
   expect(found.sort()).toEqual(keys)
   expect(calls).toBeGreaterThan(3)
   expect(await t.until(products(t, 0).scan(999_999))).toEqual({ keys: [], cursor: 0 })
+})
+
+it('many listings at once ask for a few pages at a time', async () => {
+  const t = await formed(2, { seed: 8_510, start: member => member.cache('products', { ttl: '1h' }) })
+  await t.until(products<number>(t, 0).set('key', 1))
+  const { client } = (mesh(t, 0) as LocalMember).modules
+  const ask = client.ask.bind(client)
+  let [open, most] = [0, 0]
+  vi.spyOn(client, 'ask').mockImplementation((member, request, terms) => {
+    if (request.type !== 'keys') return ask(member, request, terms)
+    most = Math.max(most, ++open)
+    return ask(member, request, terms).finally(() => open--)
+  })
+  expect(await t.until(Promise.all(times(20, () => products(t, 0).size())))).toEqual(times(20, () => 1))
+  expect(most).toBe(4)
 })
