@@ -274,3 +274,13 @@ test.skipIf(process.platform !== 'linux')('a directory that cannot be made is an
   const announcing = local({ dir: '/proc/shop/members' }).announce?.({ mesh: 'shop', id: 'a', addresses: [] })
   await expect(announcing).rejects.toThrow("mkdir '/proc/shop'")
 })
+
+test('no search begins while the disk has not answered the one before', async () => {
+  const [a, b] = [await announced('a', []), await announced('b', ['127.0.0.1:2'])]
+  // A search looks at its signal before each file.
+  const reads = vi.spyOn(signal, 'throwIfAborted')
+  expect(await Promise.all([find(a.source), find(a.source)])).toEqual([['127.0.0.1:2'], ['127.0.0.1:2']])
+  expect(reads).toHaveBeenCalledOnce()
+  await b.leave()
+  expect(await find(a.source)).toEqual([])
+})

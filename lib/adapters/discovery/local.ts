@@ -86,6 +86,8 @@ export function local(o: LocalOptions = {}): DiscoverySource {
 export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource {
   let own: { mesh: string; id: PeerId; dir: string } | undefined
   let hasWarned = false
+  /** On a disk that hangs, each further search would take one of the four threads that Node has for the whole process. */
+  let search: Promise<readonly Member[]> | undefined
   const known = new Map<string, MemberFile>()
   let failure: { readonly error: unknown; isReported: boolean } | undefined
   return {
@@ -103,7 +105,10 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
         throw failure.error
       }
       if (own === undefined) return []
-      const members = await readMembers(own.dir, own.id, known, signal)
+      search ??= readMembers(own.dir, own.id, known, signal).finally(() => {
+        search = undefined
+      })
+      const members = await search
       const stranger = members.find(({ project = o.project }) => project !== o.project)
       if (stranger !== undefined && o.project !== undefined && !hasWarned) {
         hasWarned = true
