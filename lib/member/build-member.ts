@@ -64,10 +64,6 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
   const store = new Store({ ...context, bytesMax: settings.memoryBytes, random: random.fork('store') })
   store.removalHooks.cacheEvents = context.cacheEvents
   store.removalHooks.isReplaced = namespace => context.versions.isReplaced(namespace)
-  context.meshClock.wentBack.on(() => {
-    store.rewind(context.meshClock.now())
-    membership.rewind()
-  })
   const writeLog = new WriteLog()
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
@@ -146,6 +142,7 @@ function connect(modules: Modules): void {
     server.release()
     topology.changed()
   })
+  modules.meshClock.wentBack.on(() => clockWentBack(modules))
   links.up.on(({ peer, hello, relay }) => {
     membership.linkUp(peer, hello, relay)
     partitions.linkUp(peer)
@@ -168,6 +165,14 @@ function connect(modules: Modules): void {
   // A record from a peer or from the disk may be the only sign of a version that nobody declares any more.
   store.cacheAdded.on(namespace => topology.learnVersion(namespace))
   versions.learned.on(({ namespace, bytesMax }) => store.limit(namespace, bytesMax))
+}
+
+/** The times that these modules have noted may lie in the future now (PROTOCOL C1). */
+function clockWentBack({ meshClock, store, topology, membership, partitions }: Modules): void {
+  store.rewind(meshClock.now())
+  topology.losses.rewind()
+  membership.rewind()
+  partitions.rewind()
 }
 
 /** Running loads are closed before the records move. */

@@ -177,6 +177,15 @@ export class RecentLosses {
     this.#restart = { members, backMs: this.#deps.nowMs() }
   }
 
+  /** The mesh clock has gone back (PROTOCOL C1). A time in the future would refuse writes for longer than a minute. */
+  rewind(): void {
+    const nowMs = this.#deps.nowMs()
+    this.#joinedMs = Math.min(this.#joinedMs, nowMs)
+    this.#restart.backMs = Math.min(this.#restart.backMs, nowMs)
+    this.#wokeMs = Math.min(this.#wokeMs, nowMs)
+    this.wokeStamp = Math.min(this.wokeStamp, stampOf(nowMs))
+  }
+
   // ── losses and stalls that a new member is told ──
 
   /** This member has joined so recently that losses from before may still count. */

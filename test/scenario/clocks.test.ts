@@ -449,3 +449,54 @@ it('files from the future leave neither their time nor their clears in a member'
   await t.run('5s')
   expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
+
+describe('a member that began alone with another clock', () => {
+  const AHEAD_MS = 120 * MINUTE_MS
+  const set = (t: Cluster, member: number, value = 'v') =>
+    t.until(products(t, member).setMany(KEYS.map(key => [key, value])))
+  const withFiles = (count: number) =>
+    formed(count, { seed: 1, options: { persist: 'cache' }, start: m => m.cache('products', { ttl: '5m' }) })
+
+  async function beginAlone(t: Cluster, others: number[], clockAheadMs: number): Promise<void> {
+    t.restart(1, { clockAheadMs })
+    t.cut(others, [1])
+    await t.run('20s')
+    t.heal()
+    await t.run('90s')
+  }
+
+  it('brings later values back from its files', async () => {
+    const t = await withFiles(2)
+    await t.until(products(t, 0).invalidateTag('x'))
+    await t.run('3s')
+    await beginAlone(t, [0], AHEAD_MS)
+    await set(t, 0)
+    await t.run('5s')
+    t.crash(0)
+    t.restart(1, { clockAheadMs: 0 })
+    await t.run('20s')
+    expect(await t.until(products(t, 1).size())).toBe(KEYS.length)
+  })
+
+  it('waits only a minute for members that are not back', async () => {
+    const t = await withFiles(5)
+    await t.run('3s')
+    times(5, member => t.crash(member))
+    for (const member of [0, 2]) t.restart(member)
+    await t.run('15s')
+    await beginAlone(t, [0, 2], AHEAD_MS)
+    await t.until(Promise.all(KEYS.map(key => products(t, 0).update(key, () => 'v'))))
+    expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
+  })
+
+  it('merges after a later split', async () => {
+    const t = await formed(2, { seed: 1, start: m => m.cache('products', { ttl: '5m', merge: () => 'both' }) })
+    await beginAlone(t, [0], AHEAD_MS)
+    t.cut([0], [1])
+    await t.run('15s')
+    for (const member of [0, 1]) await set(t, member, `by ${member}`)
+    t.heal()
+    await t.run('30s')
+    expect(await t.until(Promise.all(KEYS.map(key => products(t, 0).get(key))))).toEqual(KEYS.map(() => 'both'))
+  })
+})

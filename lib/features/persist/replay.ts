@@ -10,6 +10,7 @@ import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } fro
 import { goneOf, joined } from '../../partition/state/gone-records.ts'
 import { DamagedFile } from '../../ports/disk.ts'
 import { entryBytes } from '../../store/record.ts'
+import { stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
 /** The last second before the end may be missing here, and another member may have it. */
@@ -36,8 +37,6 @@ export class Replay {
   readonly #deps: ReplayDeps
   /** The state of each log that is here in full. A part that is whole replaces all of it. */
   readonly #logs = new Map<number, LogState>()
-  /** Before its first version, a member may have had a later clock (PROTOCOL C1). The time of those frames does not count. */
-  #hasVersions = false
   #sweptMs = 0
   #unsweptBytes = 0
 
@@ -55,16 +54,17 @@ export class Replay {
   apply(frame: DiskFrame): void {
     const { store, meshClock } = this.#deps
     const { atMs, bookmarks, tombstones, parts } = frame
-    this.#hasVersions ||= tombstones.length > 0 || parts.some(({ entries }) => entries.length > 0)
     // `undo` cannot take a clear back, and one from the future would cover all new values in the mesh.
-    if (this.#hasVersions && meshClock.isTooFarAhead(atMs)) throw new DamagedFile(FROM_FUTURE)
+    if (tombstones.some(({ stamp }) => meshClock.isTooFarAhead(stampMs(stamp)))) throw new DamagedFile(FROM_FUTURE)
+    // The clock may have gone back between two frames (PROTOCOL C1).
+    store.rewind(atMs)
     for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
     // The files go by partition, so a write may come before the eviction that has made room for it.
     store.withHeadroom(() => {
       for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
     })
     store.mergeRangeTombstones(tombstones, atMs)
-    if (!this.#hasVersions || (!this.#isSweepDue && atMs - this.#sweptMs < SWEEP_EVERY_MS)) return
+    if (!this.#isSweepDue && Math.abs(atMs - this.#sweptMs) < SWEEP_EVERY_MS) return
     this.#sweptMs = atMs
     this.#unsweptBytes = 0
     store.expire(atMs)

@@ -78,7 +78,6 @@ it('no deleted value comes back from a partition that has found no room', () => 
   store.setRole(0, false)
   const partitions = { givenUp: new Signal(), ended: new Signal() }
   const replay = new Replay({
-    meshClock: { isTooFarAhead: () => false },
     isVoid: () => false,
     store,
     partitions,
