@@ -97,9 +97,9 @@ it.each([
 it('is not safe to stop while a backup answers, but is far behind', async () => {
   const t = await formed(2, { seed: 9606, start, faults: { delayMsMin: 40, delayMsMax: 40 } })
   await t.run('5s')
-  await t.until(products(t, 0).setMany(keysOf(t, 0, 30).map(key => [key, 'x'.repeat(100_000)])))
+  await t.until(products(t, 0).setMany(keysOf(t, 0, 60).map(key => [key, 'x'.repeat(100_000)])))
   await t.run('500ms')
-  expect(mesh(t, 1).stats().records).toBeLessThan(30)
+  expect(mesh(t, 1).stats().records).toBeLessThan(60)
   expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
 })
 
