@@ -31,7 +31,7 @@ export class HostNames {
 
   async #lookUp(name: string, options: LookupOptions): Promise<Found> {
     this.#shared.delete(name)
-    // `net.connect` would call this function too, and applications replace it to cache its answers.
+    // Applications may replace `dns.lookup` with a cache. `dns.promises` would bypass it.
     const found = await new Promise<Found>((resolve, reject) =>
       dns.lookup(name, { ...options, all: true }, (error, all) => (error ? reject(error) : resolve(all as Found)))
     )

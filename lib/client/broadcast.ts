@@ -178,7 +178,7 @@ export class Broadcast {
       if (!isFree || leftMs <= 0) throw overloaded(definition, topology.self)
       return this.#nextPages(unseen, definition, prefix, leftMs)
     })
-    // A member answers itself within the turn.
+    // This member answers its own requests at once. Without a pause, all waiting rounds would run in one turn.
     const nextTurn = () => new Promise<boolean>(resolve => clock.defer(() => resolve(true)))
     this.#roundEnds.push(Promise.allSettled([before, round]).then(nextTurn))
     return round

@@ -47,7 +47,7 @@ export interface Transport {
   /** Closes every link and stops listening. A short deadline limits how long frames taken before are still flushed. */
   stop(): Promise<void>
   connect(address: Address, how?: { readonly anew: boolean }): Promise<PeerId>
-  /** If the latest dial of this address has found several machines behind its name: their addresses. It reached one at most. */
+  /** A host name may stand for several machines, and a dial reaches only one. Returns all that the latest dial has looked up. */
   addressesBehind?(address: Address): readonly Address[]
   connectThrough(relay: PeerId, peer: PeerId): Promise<void>
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean

@@ -124,7 +124,7 @@ export class Contacts {
           // The next tick tries again, and `regions.ts` warns if it takes long.
           this.#failures.set(region, `${address}: ${errorText(err)}`)
           log.debug({ err, region }, 'this member has no link to another region')
-          // Most ports of a range are free.
+          // The first search goes on after any failure. Later ones only skip free ports, of which a range has many.
           return !isFirst && !(err instanceof NobodyListens)
         }
       )

@@ -61,7 +61,7 @@ export class ForeignChanges {
       return this.#drop(change, own, backups, region) ? backups : 0
     }
     if (this.#hasEnded(change, region)) {
-      // It has replaced older values, and these may last longer or lack its invalidated tag.
+      // The copy counts as a delete, because the value that it replaces may last longer or lack the invalidated tag.
       this.#copy({ ...change, value: undefined }, own, backups, region)
       return backups
     }
