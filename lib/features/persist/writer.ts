@@ -226,8 +226,8 @@ export class DiskWriter {
     const { disk, follower, topology } = this.#deps
     let frames = 0
     for (; frames < framesMax; frames++) {
-      // Only the older files may have the partitions that a leaving member has given away.
-      if (topology.state === 'leaving' || this.#isClosing) return false
+      // Only the older files may have the bookmarks of a joining member, and the partitions that a leaving one gave away.
+      if (topology.state !== 'ready' || this.#isClosing) return false
       const parts = follower.rest()
       if (parts === undefined) break
       await this.#append({ ...NO_CHANGES, parts })

@@ -24,7 +24,12 @@ async function twoRegions(seed: number) {
   const t = await formed(4, {
     ...{ seed, newIds: true, faults: { betweenRegionsMs: 80 } },
     start: member => void member.on('ready', () => declare(member)),
-    options: index => ({ region: EU.includes(index) ? 'eu' : 'us', persist: 'cache', tombstoneTtl: '20s' })
+    options: index => ({
+      region: EU.includes(index) ? 'eu' : 'us',
+      persist: 'cache',
+      tombstoneTtl: '20s',
+      memory: '128mb'
+    })
   })
   await t.run('7s')
   const cache = (region: number[], name: string): Cache<unknown> => mesh(t, region[0] as number).cache(name)
@@ -85,6 +90,29 @@ describe('a restart from the files during a cut', () => {
       await end(EU, 'crash')
       await start(EU)
     }
+    await heal()
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
+  it('keeps an invalidation through a second crash during the start, although the files are due to shrink', async () => {
+    const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
+    await read(US, 'rows')
+    t.cut(EU, US)
+    origin.row = 2
+    await t.until(cache(EU, 'rows').invalidateTag('all'))
+    await t.run('30s')
+    const large = mesh(t, 0).cache('large', { ttl: '1d', regions: false })
+    for (const key of KEYS) await t.until(large.set(key, new Uint8Array(300_000)))
+    await t.run('3s')
+    await t.until(large.clear())
+    await end(EU, 'leave')
+    // Each of them waits for the other one.
+    for (const index of EU) {
+      t.restart(index)
+      await t.run('4s')
+      t.crash(index)
+    }
+    await start(EU)
     await heal()
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
