@@ -39,6 +39,8 @@ import { listOf, type Names, noDataMember, overloaded, unexpected } from './call
 const PAGES_AT_ONCE_MAX = 16
 /** For all listings of this member. A page takes some milliseconds, so hundreds at once would stall every member. */
 const ROUNDS_AT_ONCE_MAX = 4
+/** Those that run and those that wait. Each listing keeps a set of all its unseen partitions. */
+const OPEN_ROUNDS_MAX = 1_024
 
 export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
   readonly store: Pick<Store, 'addRangeTombstone'>
@@ -53,6 +55,7 @@ export class Broadcast {
   readonly #deps: BroadcastDeps
   /** The ends of the latest rounds. A new round waits for the first of them. */
   readonly #roundEnds = Array.from({ length: ROUNDS_AT_ONCE_MAX }, () => Promise.resolve(true))
+  #openRounds = 0
 
   constructor(deps: BroadcastDeps) {
     this.#deps = deps
@@ -171,6 +174,8 @@ export class Broadcast {
   /** The wait for other rounds is a part of `timeoutMs`. */
   #round(unseen: Set<number>, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
     const { clock, topology } = this.#deps
+    if (this.#openRounds >= OPEN_ROUNDS_MAX) return Promise.reject(overloaded(definition, topology.self))
+    this.#openRounds++
     const endMs = clock.monotonic() + timeoutMs
     const before = this.#roundEnds.shift() as Promise<boolean>
     const round = within(clock, timeoutMs, before).then(isFree => {
@@ -181,7 +186,7 @@ export class Broadcast {
     // This member answers its own requests at once. Without a pause, all waiting rounds would run in one turn.
     const nextTurn = () => new Promise<boolean>(resolve => clock.defer(() => resolve(true)))
     this.#roundEnds.push(Promise.allSettled([before, round]).then(nextTurn))
-    return round
+    return round.finally(() => this.#openRounds--)
   }
 
   /** Asks the primaries of the first unseen partitions for a page each. The partitions of these pages leave `unseen`. */

@@ -81,3 +81,13 @@ it('many listings at once ask for a few pages at a time', async () => {
   expect(await t.until(Promise.all(times(20, () => products(t, 0).size())))).toEqual(times(20, () => 1))
   expect(most).toBe(4)
 })
+
+it('a member refuses more than 1,024 listings at once, and takes new ones after them', async () => {
+  const t = await formed(1, { seed: 8_511, start: member => member.cache('products', { ttl: '1h' }) })
+  const scanEnd = () => products(t, 0).scan(4_095)
+  const results = await t.until(Promise.allSettled(times(1_025, scanEnd)))
+  expect(results.filter(({ status }) => status === 'rejected')).toMatchObject([
+    { reason: { code: 'ERR_MESH_OVERLOADED' } }
+  ])
+  expect(await t.until(scanEnd())).toEqual({ keys: [], cursor: 0 })
+})
