@@ -303,6 +303,8 @@ export class Membership {
       case 'close':
         return this.#deps.transport.close(effect.peer, effect.reason)
       case 'gossip':
+        // Members that refuse this one would give it partitions.
+        if (this.#deps.links.clockRefusal !== undefined) return
         return this.#gossip.tell({ teller: this.self.id, records: effect.records })
       case 'viewSyncEnded':
         return this.#viewSyncEnded(effect.peer)

@@ -209,7 +209,11 @@ export class Protocol {
       case 'linkUp':
         return this.#linkUp(event.record, event.relay, nowMs)
       case 'linkRefused':
-        return this.#withPeer(event.peer, peerState => this.#reconnects.dialFailed(peerState, nowMs))
+        return this.#withPeer(event.peer, peerState => {
+          this.#reconnects.dialFailed(peerState, nowMs)
+          // Its gossip may have made it a member, and no dial of it fails.
+          this.#failureDetector.fallSilent(peerState, nowMs)
+        })
       case 'linkDown':
         return this.#withPeer(event.peer, peerState => this.#linkDown(peerState, nowMs))
       case 'heard':

@@ -77,6 +77,8 @@ export function parseVersion(text: unknown): number | undefined {
 export class MeshClock {
   /** This member has taken over a lower clock. Times that were over may lie ahead again. */
   readonly wentBack = new Signal<void>()
+  /** This member has come back with its files. */
+  isFromFiles = false
   readonly #clock: Clock
   #offsetMs: number
   #rate = 1
@@ -84,7 +86,7 @@ export class MeshClock {
   /** Records have stamps of this clock, so it must not go back. */
   #hasVersions = false
   /** The versions from the files of this member reach up to this time, so the clock must not go back behind it. */
-  filesUntilMs = Number.NEGATIVE_INFINITY
+  #filesUntilMs = Number.NEGATIVE_INFINITY
   /** This member has joined a mesh that serves, and has the clock of that mesh. */
   #isBound = false
   /** How far peers had moved this clock at `#movedAtMs`. */
@@ -95,11 +97,6 @@ export class MeshClock {
     this.#clock = clock
     // A machine without a battery may start in 1970.
     this.#offsetMs = Math.max(0, clock.wall() - EPOCH_MS) - clock.monotonic()
-  }
-
-  /** This member has come back with its files. */
-  get isFromFiles(): boolean {
-    return Number.isFinite(this.filesUntilMs)
   }
 
   /** Milliseconds since 2020. Never below a version that this member has made or received. */
@@ -167,7 +164,7 @@ export class MeshClock {
    * `isFirst`: the peer has not heard of this member yet. It may take over this clock, so this one does not follow.
    */
   hear(peerMs: number, isJoining = false, isFirst = false): boolean {
-    const isBehindFiles = peerMs < this.filesUntilMs
+    const isBehindFiles = peerMs < this.#filesUntilMs
     const isFree = !this.#isBound && !this.#hasVersions && !isBehindFiles
     const aheadMs = peerMs - this.#clock.monotonic() * this.#rate - this.#offsetMs
     if (isFree && (isJoining || (aheadMs > 0 && !isFirst))) {
@@ -181,9 +178,11 @@ export class MeshClock {
     return aheadMs <= 0 || this.#follow(peerMs, aheadMs)
   }
 
-  /** True if `hear` would certainly refuse this time. Nothing changes. */
-  isTooFarAhead(ms: number): boolean {
-    return (this.#isBound || this.#hasVersions) && ms - this.now() > CLOCK_LEAD_MS_MAX
+  /** The files have versions up to this time. False if this clock cannot go `leadMs` beyond it. */
+  hearFiles(untilMs: number, leadMs = 0): boolean {
+    if (untilMs + leadMs > this.now() && !this.hear(untilMs + leadMs)) return false
+    this.#filesUntilMs = Math.max(this.#filesUntilMs, untilMs)
+    return true
   }
 
   /** From now on, this clock shows the time of a peer, however far that is. Returns false if that time is invalid. */

@@ -457,13 +457,50 @@ describe('a member that began alone with another clock', () => {
   const withFiles = (count: number) =>
     formed(count, { seed: 1, options: { persist: 'cache' }, start: m => m.cache('products', { ttl: '5m' }) })
 
-  async function beginAlone(t: Cluster, others: number[], clockAheadMs: number): Promise<void> {
+  async function beginAlone(t: Cluster, others: number[], clockAheadMs: number, aloneMs = 20_000): Promise<void> {
     t.restart(1, { clockAheadMs })
     t.cut(others, [1])
-    await t.run('20s')
+    await t.run(aloneMs)
     t.heal()
     await t.run('90s')
   }
+
+  it('remembers its deletes if the others have older files', async () => {
+    const t = await withFiles(2)
+    await set(t, 0)
+    await t.run('3s')
+    t.crash(0)
+    await t.run('9s')
+    await t.until(products(t, 1).deleteMany(KEYS))
+    await t.run('3s')
+    t.restart(1, { clockAheadMs: AHEAD_MS })
+    t.restart(0)
+    t.cut([0], [1])
+    await t.run('20s')
+    await t.until(products(t, 0).set('own', 1))
+    t.heal()
+    await t.run('40s')
+    expect(await t.until(products(t, 0).size())).toBe(1)
+  })
+
+  it('stays apart until its restart if it has read a clear from the future', async () => {
+    const t = await withFiles(3)
+    for (const member of [0, 2]) t.crash(member)
+    t.restart(1, { clockAheadMs: AHEAD_MS })
+    await t.run('10s')
+    await t.until(products(t, 1).clear())
+    await t.world.run(15 * MINUTE_MS)
+    t.crash(1)
+    for (const member of [0, 2]) t.restart(member)
+    await t.run('20s')
+    await beginAlone(t, [0, 2], 0, 9_000)
+    await set(t, 0)
+    await check(t, 'v', [0, 2])
+    expect(memberCounts(t)).toEqual([2, 1, 2])
+    t.restart(1)
+    await t.run('20s')
+    await check(t, 'v')
+  })
 
   it('brings later values back from its files', async () => {
     const t = await withFiles(2)

@@ -54,8 +54,8 @@ export class Replay {
   apply(frame: DiskFrame): void {
     const { store, meshClock } = this.#deps
     const { atMs, bookmarks, tombstones, parts } = frame
-    // `undo` cannot take a clear back, and one from the future would cover all new values in the mesh.
-    if (tombstones.some(({ stamp }) => meshClock.isTooFarAhead(stampMs(stamp)))) throw new DamagedFile(FROM_FUTURE)
+    // `undo` cannot take a clear back, so the clock must stay above it. It would cover all new values otherwise.
+    if (tombstones.some(({ stamp }) => !meshClock.hearFiles(stampMs(stamp)))) throw new DamagedFile(FROM_FUTURE)
     // The clock may have gone back between two frames (PROTOCOL C1).
     store.rewind(atMs)
     for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
@@ -134,9 +134,8 @@ export class Replay {
   async end(atMs: number): Promise<void> {
     const { store, clock, meshClock, partitions } = this.#deps
     // New versions must be above those in the files, even if the clock of this machine was set back.
-    const aheadMs = atMs + CLOCK_AHEAD_MS
-    if (aheadMs > meshClock.now() && !meshClock.hear(aheadMs)) throw new DamagedFile(FROM_FUTURE)
-    meshClock.filesUntilMs = atMs
+    if (!meshClock.hearFiles(atMs, CLOCK_AHEAD_MS)) throw new DamagedFile(FROM_FUTURE)
+    meshClock.isFromFiles = true
     // Range tombstones must remove their records before they end.
     while (store.mayHaveCovered || store.isBehind) {
       store.expire(atMs)
