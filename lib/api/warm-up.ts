@@ -12,9 +12,14 @@ import { checkIterable } from './call-options.ts'
 
 /** Keys that are checked or loaded at the same time. */
 const AT_ONCE_MAX = 64
+/** The calls of one cache have equal shares of so many keys, and at least one each. */
+const ALL_AT_ONCE_MAX = 256
 const PROGRESS_EVERY_MS = 100
 const DEFAULT_RATE = 1_000
-/** Late timers are made up for. A longer stall is not, because the origin would get all missed keys at once. */
+/**
+ * Late timers are made up for. A longer stall is not, because the origin would get all missed keys at once. The calls of
+ * one cache share this time. Otherwise each long turn would cause the next one.
+ */
 const CATCH_UP_MS_MAX = 100
 
 export interface Warmed {
@@ -35,6 +40,8 @@ export interface WarmUpTerms {
   readonly rate: number
   /** Further loads would only wait for the origin, and fail if that takes long. */
   readonly loadsMax: number
+  /** The calls of this cache that are under way, this one included. */
+  readonly calls: () => number
   readonly signal: AbortSignal | undefined
   /** Returns true if the key was loaded, and false if it needed no load. */
   readonly warm: (key: Key) => Promise<boolean>
@@ -42,7 +49,7 @@ export interface WarmUpTerms {
 }
 
 export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUpTerms): Promise<Warmed> {
-  const { cache, keys, rate, loadsMax, signal, warm, onProgress } = terms
+  const { cache, keys, rate, loadsMax, calls, signal, warm, onProgress } = terms
   const counts = { loaded: 0, present: 0, failed: 0 }
   const running = new Set<Promise<void>>()
   let dueAtMs = clock.monotonic()
@@ -76,11 +83,11 @@ export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUp
       if (done === true) break
       checkGoing()
       const waitMs = dueAtMs - clock.monotonic()
-      dueAtMs = Math.max(dueAtMs, clock.monotonic() - CATCH_UP_MS_MAX) + 1_000 / rate
+      dueAtMs = Math.max(dueAtMs, clock.monotonic() - CATCH_UP_MS_MAX / calls()) + 1_000 / rate
       if (waitMs > 0) await unlessAborted(signal, () => pause(clock, waitMs))
       const work = warmOne(value).finally(() => running.delete(work))
       running.add(work)
-      if (running.size >= Math.min(AT_ONCE_MAX, loadsMax)) await Promise.race(running)
+      while (running.size >= Math.min(AT_ONCE_MAX, loadsMax, ALL_AT_ONCE_MAX / calls())) await Promise.race(running)
     }
   } catch (reason) {
     // The stream is closed, because it may hold a connection. The call does not wait for that, because the stream may

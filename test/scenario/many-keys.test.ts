@@ -122,3 +122,34 @@ describe('the later batches of a write', () => {
     expect(calls.map(({ error }) => error)).toMatchObject(times(2, () => ({ code: 'ERR_MESH_PARTIAL' })))
   })
 })
+
+it('many calls of warm share the keys under way', async () => {
+  const { t, cache } = await withOrigin(9711, { loadConcurrency: 1_000 })
+  let taken = 0
+  function* counted(name: string): Iterable<string> {
+    for (const key of keys(10, name)) {
+      taken++
+      yield key
+    }
+  }
+  const calls = Promise.all(times(100, i => cache.warm(counted(`call ${i}`))))
+  await t.run('50ms')
+  expect(taken).toBe(300)
+  expect(await t.until(calls)).toEqual(times(100, () => ({ loaded: 10, present: 0, failed: 0 })))
+})
+
+it('many calls of warm do not each make up for a long turn', async () => {
+  const t = await withProducts(1, 9712, { load: () => 'v' } as never)
+  const cache = products(t, 0) as LoadingCache<unknown>
+  await t.until(cache.set('lamp', 'v'))
+  const takenAt = new Map<number, number>()
+  function* lamps(): Iterable<string> {
+    for (let i = 0; i < 100; i++) {
+      takenAt.set(t.now, (takenAt.get(t.now) ?? 0) + 1)
+      yield 'lamp'
+    }
+  }
+  t.slow(0, '100ms')
+  await t.until(Promise.all(times(20, () => cache.warm(lamps()))))
+  expect(Math.max(...takenAt.values())).toBeLessThan(200)
+})
