@@ -1,3 +1,5 @@
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
 import fs from 'node:fs'
 import { chown, mkdtemp, readdir, readFile, rename, rm, stat, utimes, writeFile } from 'node:fs/promises'
 import { syncBuiltinESMExports } from 'node:module'
@@ -178,21 +180,26 @@ describe('files on a real disk', () => {
     expect(await found(nextProcess(folder), 60_000)).toEqual(['latest'])
   })
 
+  it('that a deploy has left do not take the place of discarded ones', async () => {
+    const spare = await writtenFile()
+    const long = new Date(Date.now() - 10_000)
+    for (const each of [spare, join(spare, '..')]) await utimes(each, long, long)
+    const disk = nextProcess(folder)
+    await disk.begin()
+    await disk.discard()
+    expect(await found()).toEqual([])
+  })
+
   it('are discarded even if the process has no free file descriptor, so no old value comes back', async () => {
     await writtenFile()
     const disk = nextProcess(folder)
     await disk.open(0)
     await disk.begin()
     await disk.append(Buffer.from('later frame'))
-    // Only a folder must be opened before it can be removed.
-    const remove = fs.promises.rm
-    const removing = vi.spyOn(fs.promises, 'rm').mockImplementation(async (path, options) => {
-      if ((await stat(path)).isDirectory()) throw new Error('EMFILE: too many open files, scandir')
-      await remove(path, options)
-    })
+    const listing = vi.spyOn(fs.promises, 'readdir').mockRejectedValue(new Error('EMFILE: too many open files'))
     syncBuiltinESMExports()
     await expect(disk.discard()).rejects.toThrow('EMFILE')
-    removing.mockRestore()
+    listing.mockRestore()
     syncBuiltinESMExports()
     expect(await found()).toEqual([])
   })
@@ -214,6 +221,18 @@ describe('files on a real disk', () => {
     await rename(join(ended.folder, name), join(ended.folder, name.replace(`.${process.pid}.`, `.${process.ppid}.`)))
     expect(await found()).toEqual(['frame'])
     await ended.discard()
+  })
+
+  it.skipIf(process.platform !== 'linux')('are taken over from a zombie', async () => {
+    const parent = spawn('sh', ['-c', 'sleep 60 & echo $!; exec sleep 60'])
+    onTestFinished(() => void parent.kill())
+    const pid = Number(String(await once(parent.stdout, 'data')))
+    const killed = nodeDisk(folder, 'shop', pid)
+    await killed.begin()
+    await killed.append(Buffer.from('frame'))
+    process.kill(pid, 'SIGKILL')
+    await expect.poll(() => found(), { timeout: 3_000 }).toEqual(['frame'])
+    await killed.discard()
   })
 
   it.skipIf(process.platform !== 'linux')('fail at once where no folder can be made', async () => {

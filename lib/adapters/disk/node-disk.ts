@@ -13,7 +13,7 @@
  *
  * All folders belong to this user. Another user could plant values in his own ones.
  */
-import { readFileSync } from 'node:fs'
+import { existsSync, readFileSync } from 'node:fs'
 import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
@@ -121,8 +121,10 @@ class NodeDisk implements Disk {
     const paths = this.#paths.splice(0)
     // A full disk may say only now that it has not taken the last bytes.
     await file?.close().catch(() => {})
-    if (setAside) await rename(this.#own, `${this.#own}.${SET_ASIDE}`)
-    else for (const path of [...paths, this.#own]) await rm(path, { recursive: true, force: true })
+    if (setAside) return rename(this.#own, `${this.#own}.${SET_ASIDE}`)
+    for (const path of paths) await rm(path, { recursive: true, force: true })
+    // The empty folder stays. Otherwise the next process would take older files, which a deploy has left.
+    if (existsSync(this.#own)) for (const path of await this.#logs()) await rm(path, { recursive: true, force: true })
   }
 
   async close(): Promise<void> {
@@ -243,7 +245,9 @@ function hasEnded({ name, silentMs, isComplete }: Left): boolean {
 function startOf(pid: number): string | undefined {
   try {
     // It is the 20th field behind the name, which may have any characters.
-    return /^.*\)(?: \S+){19} (\d+)/s.exec(readFileSync(`/proc/${pid}/stat`, 'latin1'))?.[1]
+    const [, state, start] = /^.*\) (\S)(?: \S+){18} (\d+)/s.exec(readFileSync(`/proc/${pid}/stat`, 'latin1')) ?? []
+    // A killed process keeps its id until its parent asks for it, and in a container that may never happen.
+    return state === 'Z' ? 'ended' : start
   } catch {
     // The process has ended, or the system is not Linux.
     return undefined
