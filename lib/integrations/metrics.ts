@@ -77,7 +77,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'partitionsWithoutBackup',
     'Partitions with too few copies.',
-    'Stays above 0: the next crash could lose values. Start another process. Copies that find no room do not count here, so watch the evictions too.'
+    'Stays above 0: the next crash could lose values. Start another process, or look for an overloaded one (`CACHEMESH_BUSY`). Copies that find no room do not count here, so watch the evictions too.'
   ),
   ofMember(
     'requestsTimedOutTotal',
