@@ -49,6 +49,11 @@ export function stampOf(meshMs: number): number {
   return meshMs * COUNTS_PER_MS
 }
 
+/** Compares a time of the mesh clock with one of the wall clock. */
+export function isFarAhead(meshMs: number, wallMs: number): boolean {
+  return meshMs - (wallMs - EPOCH_MS) > WALL_LEAD_MS_MAX
+}
+
 /** All texts of two digits to the base 36. */
 const DIGIT_PAIRS = Array.from({ length: 36 ** 2 }, (_, i) => i.toString(36).padStart(2, '0'))
 const PAIR = DIGIT_PAIRS.length
@@ -143,7 +148,7 @@ export class MeshClock {
 
   /** Chooses the rate by these readings of both clocks. The time itself stays as it is. */
   steer(monotonicMs: number, wallMs: number): void {
-    const rate = this.at(monotonicMs) - (wallMs - EPOCH_MS) > WALL_LEAD_MS_MAX ? SLOW_RATE : 1
+    const rate = isFarAhead(this.at(monotonicMs), wallMs) ? SLOW_RATE : 1
     this.#offsetMs += monotonicMs * (this.#rate - rate)
     this.#rate = rate
   }

@@ -10,7 +10,7 @@ import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } fro
 import { goneOf, joined } from '../../partition/state/gone-records.ts'
 import { DamagedFile } from '../../ports/disk.ts'
 import { entryBytes } from '../../store/record.ts'
-import { stampMs } from '../../store/version.ts'
+import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
 /** The last second before the end may be missing here, and another member may have it. */
@@ -133,6 +133,8 @@ export class Replay {
   /** The logs count from now on, as those of a member that has stood still. */
   async end(atMs: number): Promise<void> {
     const { store, clock, meshClock, partitions } = this.#deps
+    // A crash loop would move the clock further ahead with each start (PROTOCOL D4).
+    if (isFarAhead(atMs, clock.wall())) await pause(clock, CLOCK_AHEAD_MS)
     // New versions must be above those in the files, even if the clock of this machine was set back.
     if (!meshClock.hearFiles(atMs, CLOCK_AHEAD_MS)) throw new DamagedFile(FROM_FUTURE)
     meshClock.isFromFiles = true

@@ -27,7 +27,7 @@ function afterClears(): { store: Store; replay: Replay } {
   for (let i = 0; i < RECORDS; i++)
     store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false, regions: 'none' })
   const partitions = { givenUp: new Signal(), ended: new Signal() }
-  const clock = { after: (_: number, fn: () => void) => fn() }
+  const clock = { after: (_: number, fn: () => void) => fn(), wall: () => Date.now() }
   const replay = new Replay({
     isVoid: () => false,
     writeLog: new WriteLog(),
