@@ -201,7 +201,10 @@ export class Followers<P extends Primary> {
 
   /** The log has changes behind this position that a member of this rank needs. */
   has(rank: number, after = 0): boolean {
-    return this.#deps.store.hasChanges(this.#number, rank, after)
+    const { store } = this.#deps
+    if (store.hasChanges(this.#number, rank, after)) return true
+    // The losses of a log without records need a copy too. An old log may still have these records (PROTOCOL P7).
+    return rank <= 1 && this.#primary.log.gone.last.position > after && !store.hasChanges(this.#number, 0, 0)
   }
 
   /** The rank of a replica, or the higher one that it will have soon. -1 for all other members. */

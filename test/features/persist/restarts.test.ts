@@ -510,6 +510,21 @@ it('no process evicts while all leave and one of them has a slow update', async 
   expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
 })
 
+it('spare files bring no deleted value back after a rolling deploy, even into an empty partition', async () => {
+  const t = await onDisks(3, 9480, {}, { tombstoneTtl: '20s' })
+  await write(t, 'old')
+  await t.until(mesh(t, 2).leave())
+  await t.until(products(t, 0).deleteMany(KEYS))
+  await t.run('40s')
+  for (const index of [0, 1]) {
+    await t.until(mesh(t, index).leave())
+    await startAll(t, [index])
+  }
+  killAll(t)
+  await startAll(t)
+  expect(await countOf(t, 'old')).toBe(0)
+})
+
 it('counters go on', async () => {
   const start = (member: Mesh): unknown => member.counter('visits', { ttl: '1h' })
   const t = await formed(2, { seed: 9418, start, options: { persist: 'cache' } })
@@ -642,6 +657,18 @@ it('versions rise, even if the clock of the machine is behind after each restart
     await t.run('100ms')
   }
   expect(versions).toEqual([...versions].sort())
+})
+
+it('a crash loop does not move the clock further and further ahead', async () => {
+  const t = await onDisks(1, 9481)
+  const leadMs = (): number => t.partsOf(0).meshClock.now() - t.now
+  const beforeMs = leadMs()
+  for (let start = 0; start < 25; start++) {
+    t.restart(0, { clockAheadMs: 0 })
+    await t.until(new Promise(resolve => mesh(t, 0).on('ready', resolve)))
+    await t.run('50ms')
+  }
+  expect(leadMs() - beforeMs).toBeLessThan(23_000)
 })
 
 it('two members with the same files share the keys, and agree', async () => {
