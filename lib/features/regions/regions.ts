@@ -76,7 +76,7 @@ export class Regions implements NewsReader {
 
   constructor(deps: RegionsDeps) {
     this.#deps = deps
-    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, tombstone => this.#cleared(tombstone))
+    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, deps.stats, tombstone => this.#softened(tombstone))
     const followerOf = (region: string): RegionFollower | undefined => this.#followerOf(region)
     const awaitsCaches = (): boolean => {
       this.#hasAwaitedCaches = true
@@ -119,6 +119,16 @@ export class Regions implements NewsReader {
     const mode = this.#modeOf(namespace) ?? change.regions
     if (mode === 'none' || mode === 'copy' || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
+  }
+
+  /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */
+  #softened(tombstone: RangeTombstone): void {
+    if (this.#modeOf(tombstone.namespace) === 'none') return
+    this.#cleared(tombstone)
+    const joining = this.#deps.topology.members().filter(({ weight, nextWeight }) => weight === 0 && nextWeight > 0)
+    const peers = joining.map(({ id }) => id)
+    for (const { region, sinceMs } of this.#followers)
+      this.#post(peers, { region, sinceMs, positions: [], tombstones: [tombstone] })
   }
 
   #cleared(tombstone: RangeTombstone): void {

@@ -133,3 +133,25 @@ it.each([
   await t.run('30s')
   expect(await t.until(products(t, 1).get('lamp'))).toBe(expected)
 })
+
+it('an untold soft clear outlasts its members, if their successor was joining meanwhile', async () => {
+  const t = await formed(3, {
+    seed: 1,
+    options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    start: member => member.cache('products', { ttl: '1h', staleWhileRevalidate: '1m', load: () => 'old' })
+  })
+  t.crash(1)
+  await t.run('20s')
+  await t.until(products(t, 2).get('lamp'))
+  for (let i = 0; i < 9; i++) await t.until(products(t, 0).get(`chair-${i}`))
+  t.cut([0, 1], [2])
+  t.restart(1)
+  await t.run('150ms')
+  expect(mesh(t, 0).members.map(({ weight }) => weight)).toContain(0)
+  await t.until(products(t, 0).clear({ soft: true }))
+  await t.run('5s')
+  await t.until(mesh(t, 0).leave())
+  t.heal()
+  await t.run('10s')
+  expect(await t.until(products(t, 2).has('lamp'))).toBe(false)
+})
