@@ -134,7 +134,7 @@ export class Topology {
   /** False while the only members that could take the records of this one are still joining. */
   hasSuccessor(): boolean {
     const others = this.members().filter(
-      ({ id, nextWeight }) => id !== this.self && nextWeight > 0 && this.isHealthy(id)
+      ({ id, nextWeight }) => id !== this.self && nextWeight > 0 && !this.isSuspect(id)
     )
     return others.length === 0 || others.some(({ weight }) => weight > 0)
   }

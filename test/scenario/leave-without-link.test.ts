@@ -98,3 +98,14 @@ it('a member that has stalled takes the word of a leaving one that nobody has de
   expect(mesh(t, 0).state).toBe('leaving')
   expect(declaredDead).not.toHaveBeenCalled()
 })
+
+it.each(times(8, i => i))('the mesh goes on if its last member leaves during a greeting (seed %i)', async seed => {
+  const t = cluster(2, { seed, newIds: true })
+  t.crash(1)
+  await t.run('10s')
+  const sinceMs = t.partsOf(0).topology.servesSinceMs()
+  mesh(t, 0).on('join', () => void mesh(t, 0).leave())
+  t.restart(1)
+  await t.run('10s')
+  expect(t.partsOf(1).topology.servesSinceMs()).toBe(sinceMs)
+})
