@@ -24,6 +24,7 @@ import {
   type EvictedRecord,
   type Lack,
   type Log,
+  type LostRecord,
   type MergeTerms,
   type OtherRecords,
   type PageOptions
@@ -127,10 +128,10 @@ export class StoreLog implements Log {
     return this.#deps.store.namesIn(partition, rank).map(printOf)
   }
 
-  dropOthers(partition: number, { prints, fork, depth, gone }: OtherRecords): readonly EvictedRecord[] {
+  dropOthers(partition: number, { prints, fork, depth, gone }: OtherRecords): readonly LostRecord[] {
     const { store } = this.#deps
     const kept = new Set(prints)
-    const dropped: EvictedRecord[] = []
+    const dropped: LostRecord[] = []
     for (const { namespace, key } of store.namesIn(partition, depth)) {
       const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
       if (record === undefined) continue
@@ -139,7 +140,7 @@ export class StoreLog implements Log {
       if (isLater && store.positionOf(namespace, key) <= fork) store.renew(namespace, key)
       if (isLater) continue
       this.#drop({ partition, namespace, key })
-      dropped.push({ namespace, key, stamp: record.stamp })
+      dropped.push({ namespace, key, stamp: record.stamp, backups: record.backups })
       this.#tellGone(record)
     }
     return dropped

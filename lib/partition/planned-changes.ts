@@ -14,7 +14,6 @@ import type { PeerId } from '../ports/transport.ts'
 import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
-import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
 import type { Ranked } from './state/followers.ts'
 import type { Partition } from './state/partition.ts'
@@ -25,7 +24,6 @@ const ANSWER_MS_MAX = 2_000
 const KEEP_MS_MAX = 500
 
 export interface PlannedChangesDeps extends Pick<Context, 'self' | 'clock' | 'client' | 'server' | 'topology'> {
-  readonly store: Pick<Store, 'heldPartitions'>
   readonly partitionAt: (number: number) => Partition
   /** The features of this member may delay a planned change (`member/feature.ts`). */
   readonly allowsWeight: () => boolean
@@ -52,7 +50,7 @@ export class PlannedChanges {
     this.#isWatching = true
     const untilMs = clock.monotonic() + KEEP_MS_MAX
     let isReady = this.#isPrepared()
-    // Each look visits all partitions with records, while reads wait. So it is rare.
+    // Each look visits all own partitions, while reads wait. So it is rare.
     for (; !isReady && clock.monotonic() < untilMs; isReady = this.#isPrepared()) await pause(clock, ASK_EVERY_MS)
     this.#isWatching = false
     for (const respond of this.#askers) respond({ type: 'prepared', isReady })
@@ -145,12 +143,12 @@ export class PlannedChanges {
     })
   }
 
-  /** The replicas of the next table have all records of which this member is primary. */
+  /** The replicas of the next table have all records and losses of which this member is primary. */
   #isPrepared(): boolean {
-    const { topology, store, partitionAt, allowsWeight } = this.#deps
+    const { topology, self, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>
-      !topology.isPrimaryOf(number) || partitionAt(number).followers.isPrepared()
-    return allowsWeight() && store.heldPartitions().every(isPrepared)
+      partitionAt(number).log.isEmpty || partitionAt(number).followers.isPrepared()
+    return allowsWeight() && topology.table().partitionsOf(self).every(isPrepared)
   }
 }
 

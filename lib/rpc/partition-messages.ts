@@ -93,7 +93,8 @@ const history = listOf(
 const gone = object({
   position: real,
   caches: listOf(object({ namespace: namespaceText, stamp: real, position: real }), 16, 'caches'),
-  stamp: real
+  stamp: real,
+  backups
 })
 
 /** The state of a log (`LogState` in `partition/state/entries.ts`). */

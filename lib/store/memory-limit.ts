@@ -57,6 +57,7 @@ export interface Evicted {
   readonly key: string
   readonly partition: number
   readonly stamp: number
+  readonly backups: number
 }
 
 interface GivenUp {
@@ -64,8 +65,8 @@ interface GivenUp {
   readonly bytes: number
 }
 
-/** The cache and the version of a record that is gone. */
-export type Loss = Pick<Evicted, 'namespace' | 'stamp'>
+/** The cache, the version and the number of backups of a record that is gone. */
+export type Loss = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
 export interface RemovalHooks {
   /** An own or unread record has made room. A tombstone may have taken its place, or a record with fewer backups. */
@@ -204,7 +205,8 @@ export class Evictor {
     if (hasEnded && !this.isUntold(id))
       this.hooks.ended?.(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
-        stamp: records.stampOf(id)
+        stamp: records.stampOf(id),
+        backups: records.backupsOf(id)
       })
     this.#retire(usage, id, nowMs)
   }
@@ -333,7 +335,13 @@ export class Evictor {
     if (this.hooks.evicted === undefined) return
     const { records } = this.#index
     const [partition, stamp] = [records.partitionOf(id), records.stampOf(id)]
-    this.#pending.push({ namespace: usage.name, key: records.key(id), partition, stamp })
+    this.#pending.push({
+      namespace: usage.name,
+      key: records.key(id),
+      partition,
+      stamp,
+      backups: records.backupsOf(id)
+    })
   }
 
   /** A negative record is no value, so it causes no event. */

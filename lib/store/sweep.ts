@@ -91,16 +91,16 @@ export class Sweep {
   dropIfCovered(id: number): number {
     if (!this.isCovered(id)) return id
     const { records } = this.#index
-    const [partition, position, stamp] = [records.partitionOf(id), records.rows.positionOf(id), records.stampOf(id)]
+    const [partition, position] = [records.partitionOf(id), records.rows.positionOf(id)]
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
     const name = { namespace: usage.name, key: records.key(id) }
+    const loss = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
     if (isRemoved) this.#evictor.hooks.vanished?.(name, partition, position)
     // A value counts also if its tombstone stays, because the end of that one counts only older versions.
-    if (isRemoved || wasValue)
-      this.#evictor.hooks.cleared?.(partition, position, { namespace: usage.name, stamp }, isLate)
+    if (isRemoved || wasValue) this.#evictor.hooks.cleared?.(partition, position, loss, isLate)
     return isRemoved ? NO_RECORD : id
   }
 

@@ -15,6 +15,7 @@ import {
   type Log,
   type LogPage,
   type LogState,
+  type LostRecord,
   type MergeTerms,
   type OtherRecords,
   type Part,
@@ -146,7 +147,7 @@ export class ModelLog implements Log {
       if ((this.records.get(key)?.record.stamp ?? 0) <= stamp) this.records.delete(key)
   }
 
-  dropOthers(_: number, { prints, fork, depth, gone }: OtherRecords): EvictedRecord[] {
+  dropOthers(_: number, { prints, fork, depth, gone }: OtherRecords): LostRecord[] {
     const missing = [...this.records.values()].filter(
       entry => !prints.includes(printOf(entry)) && entry.record.backups >= depth
     )
@@ -154,7 +155,7 @@ export class ModelLog implements Log {
     for (const { record } of dropped) this.records.delete(record.key)
     for (const entry of missing)
       if (!dropped.includes(entry) && entry.position <= fork) this.put(entry.record, entry.writes)
-    return dropped.map(({ record }) => ({ namespace: '', key: record.key, stamp: record.stamp }))
+    return dropped.map(({ record }) => record)
   }
 
   printsIn(_ = NUMBER, rank = 0): number[] {
@@ -565,7 +566,7 @@ export class World {
     const record = log.records.get(key)?.record
     if (partition.role !== 'primary' || record === undefined) return
     log.records.delete(key)
-    partition.evicted({ namespace: '', key, stamp: record.stamp })
+    partition.evicted(record)
   }
 
   #comeOrGo(): void {

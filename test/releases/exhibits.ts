@@ -132,7 +132,11 @@ function files(): Sample[] {
   const parts = [
     {
       ...part,
-      log: { ...log, gone: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6 }, stamp: 7 }
+      log: {
+        ...log,
+        gone: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6, backups: 2 },
+        stamp: 7
+      }
     }
   ]
   const facts = { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4 }

@@ -113,11 +113,11 @@ export class Replay {
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
     const { store, writeLog, isVoid } = this.#deps
-    const { partition, namespace } = record
+    const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
       // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
-      store.removalHooks.cleared?.(partition, position, { namespace, stamp: VOID_STAMP }, false)
+      store.removalHooks.cleared?.(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
       store.drop(namespace, record.key)
       this.hasVoidRecords = true
       return

@@ -33,14 +33,18 @@ export interface LogState extends Course {
   readonly stamp: number
 }
 
+export type LostRecord = EvictedRecord & Loss
+
 /** The records that were evicted or cleared, or whose tombstones have ended (`gone-records.ts`). */
 export interface Gone {
   /** The position of the last loss. */
   readonly position: number
   /** The highest version of them in each of a few caches, and the position of its last loss. */
-  readonly caches: readonly (Loss & { readonly position: number })[]
+  readonly caches: readonly (Omit<Loss, 'backups'> & { readonly position: number })[]
   /** The highest version in all other caches together. */
   readonly stamp: number
+  /** The most backups that one of them had. So many followers must know of the losses, even without any record. */
+  readonly backups: number
 }
 
 /** Entries that a member lacks: all behind `after`, and older ones with fewer backups than `below`. */
@@ -136,12 +140,12 @@ export interface Log {
   /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
   printsIn(partition: number, rank: number): readonly number[]
   /** Removes the records that another log no longer has. */
-  dropOthers(partition: number, other: OtherRecords): readonly EvictedRecord[]
+  dropOthers(partition: number, other: OtherRecords): readonly LostRecord[]
   /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
   merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
 }
 
-export const NOTHING_GONE: Gone = { position: 0, caches: [], stamp: 0 }
+export const NOTHING_GONE: Gone = { position: 0, caches: [], stamp: 0, backups: 0 }
 /** The log of a member that has never had the partition. */
 export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, gone: NOTHING_GONE, stamp: 0 }
 

@@ -199,12 +199,10 @@ export class Followers<P extends Primary> {
     this.#deps.follow(this.#primary, other.id, isWrite)
   }
 
-  /** The log has changes behind this position that a member of this rank needs. */
+  /** The log has changes or losses behind this position that a member of this rank needs (PROTOCOL P7). */
   has(rank: number, after = 0): boolean {
-    const { store } = this.#deps
-    if (store.hasChanges(this.#number, rank, after)) return true
-    // The losses of a log without records need a copy too. An old log may still have these records (PROTOCOL P7).
-    return rank <= 1 && this.#primary.log.gone.last.position > after && !store.hasChanges(this.#number, 0, 0)
+    const { position, backups } = this.#primary.log.gone.last
+    return (position > after && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, after)
   }
 
   /** The rank of a replica, or the higher one that it will have soon. -1 for all other members. */

@@ -55,8 +55,13 @@ export class GoneRecords {
   }
 
   /** These losses happen at this position, even if the log that they come `from` has had them at an earlier one. */
-  note({ caches, stamp }: Gone, position: number, from?: LogState): void {
-    const moved = { position, caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })), stamp }
+  note({ caches, stamp, backups }: Gone, position: number, from?: LogState): void {
+    const moved = {
+      position,
+      caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })),
+      stamp,
+      backups
+    }
     if (from === undefined) return this.#add(moved)
     // Only the noted losses matter. A backup may have cleared older records of another cache ahead of its primary.
     this.#merged = { log: { ...from, gone: { ...from.gone, caches } }, without: this.against(from) }
@@ -133,8 +138,8 @@ export class GoneRecords {
   }
 }
 
-export function goneOf({ namespace, stamp }: Loss, position = 0): Gone {
-  return { position, caches: [{ namespace, stamp, position }], stamp: 0 }
+export function goneOf({ namespace, stamp, backups }: Loss, position = 0): Gone {
+  return { position, caches: [{ namespace, stamp, position }], stamp: 0, backups }
 }
 
 /** The losses that a log with this fork has not heard of. It has dropped the records of all earlier ones. */
@@ -148,11 +153,11 @@ export function goneUpTo(gone: Gone, fork: number): Gone {
   if (fork === 0) return NOTHING_GONE
   if (gone.position <= fork) return gone
   const caches = gone.caches.filter(({ position }) => position <= fork)
-  return { position: Math.max(0, ...caches.map(({ position }) => position)), caches, stamp: 0 }
+  return { ...gone, position: Math.max(0, ...caches.map(({ position }) => position)), caches, stamp: 0 }
 }
 
 /** False if the record is newer than all that are gone from its cache. */
-export function mayBeGone(gone: Gone, { namespace, stamp }: Loss): boolean {
+export function mayBeGone(gone: Gone, { namespace, stamp }: Omit<Loss, 'backups'>): boolean {
   return stamp <= gone.stamp || gone.caches.some(loss => loss.namespace === namespace && stamp <= loss.stamp)
 }
 
@@ -175,5 +180,5 @@ export function joined(a: Gone, b: Gone): Gone {
   const latestOther =
     caches.length > CACHES_MAX ? caches.sort((x, y) => y.stamp - x.stamp).splice(CACHES_MAX)[0] : undefined
   const stamp = Math.max(a.stamp, b.stamp, latestOther?.stamp ?? 0)
-  return { position: Math.max(a.position, b.position), caches, stamp }
+  return { position: Math.max(a.position, b.position), caches, stamp, backups: Math.max(a.backups, b.backups) }
 }

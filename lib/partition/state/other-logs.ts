@@ -12,12 +12,12 @@ import type { PeerId } from '../../ports/transport.ts'
 import {
   EMPTY_LOG,
   type Entry,
-  type EvictedRecord,
   type Gone,
   type Lack,
   type Log,
   type LogPage,
   type LogState,
+  type LostRecord,
   type MergeTerms,
   NOTHING_GONE
 } from './entries.ts'
@@ -46,7 +46,7 @@ export interface NewPrimary extends Primary {
   readonly isDoubted: boolean
   begin(lacked: number): number
   changed(record: Entry['record']): void
-  evicted(record: EvictedRecord): void
+  evicted(record: LostRecord): void
   noteGone(gone: Gone, from?: LogState): void
 }
 
@@ -263,7 +263,7 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** Drops the records that the other log should have, and may have lost. */
-  #dropMissing({ id, since, state }: Other, prints: readonly number[], gone: Gone): readonly EvictedRecord[] {
+  #dropMissing({ id, since, state }: Other, prints: readonly number[], gone: Gone): readonly LostRecord[] {
     const depth = changesFrom(id, state as LogState)
     return this.#deps.log.dropOthers(this.#primary.number, { prints, fork: since, depth, gone })
   }

@@ -23,7 +23,7 @@
  */
 import type { PeerId } from '../../ports/transport.ts'
 import type { Loss } from '../../store/memory-limit.ts'
-import type { Entry, EvictedRecord, Gone, LogState, Part, Receipt } from './entries.ts'
+import type { Entry, Gone, LogState, LostRecord, Part, Receipt } from './entries.ts'
 import { Followers, type FollowersDeps, type Other } from './followers.ts'
 import { goneOf } from './gone-records.ts'
 import { type Epoch, isBefore, isSameEpoch, lastEpoch, type NewEpoch, NO_EPOCH } from './history.ts'
@@ -193,7 +193,7 @@ export class Partition {
   }
 
   /** A record of this primary has made room, or one of its unread log. */
-  evicted(record: EvictedRecord): void {
+  evicted(record: LostRecord): void {
     this.log.noteGone(goneOf(record))
     const positions = this.followers.all.map(({ sent }) => sent)
     this.log.gone.list(record, positions)

@@ -510,6 +510,23 @@ it('no process evicts while all leave and one of them has a slow update', async 
   expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
 })
 
+it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', async () => {
+  const t = await withProducts(3, 9483, {}, { newIds: true, options: { persist: 'cache', tombstoneTtl: '20s' } })
+  const keys = times(3_000, i => `key-${i}`)
+  await t.until(mesh(t, 0).leave())
+  await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'] as const)))
+  await t.until(mesh(t, 2).leave())
+  await t.until(products(t, 1).deleteMany(keys))
+  await t.run('60s')
+  t.restart(0)
+  await t.until(mesh(t, 0).ready())
+  await t.until(mesh(t, 1).leave())
+  await t.run('3s')
+  killAll(t)
+  await startAll(t, [0, 2])
+  expect(await countOf(t, 'old', keys)).toBe(0)
+})
+
 it('spare files bring no deleted value back after a rolling deploy, even into an empty partition', async () => {
   const t = await onDisks(3, 9480, {}, { tombstoneTtl: '20s' })
   await write(t, 'old')
@@ -523,6 +540,36 @@ it('spare files bring no deleted value back after a rolling deploy, even into an
   killAll(t)
   await startAll(t)
   expect(await countOf(t, 'old')).toBe(0)
+})
+
+it('an empty partition keeps two backups of its deletes, if the values had two', async () => {
+  const t = await onDisks(4, 9484, { backups: 2 }, { tombstoneTtl: '20s' })
+  await write(t, 'old')
+  await t.until(mesh(t, 3).leave())
+  await t.until(products(t, 0).deleteMany(KEYS))
+  await t.run('40s')
+  await t.until(mesh(t, 0).leave())
+  await startAll(t, [0])
+  killAll(t)
+  await startAll(t, [0, 3])
+  expect(await countOf(t, 'old')).toBe(0)
+})
+
+it('values without backups come back with late members, also into partitions that were empty', async () => {
+  const t = await onDisks(3, 9482, { backups: 0 })
+  await write(t, 'old')
+  await t.until(products(t, 0).clear())
+  await t.run('3s')
+  await t.until(mesh(t, 2).leave())
+  await startAll(t, [2])
+  await write(t, 'new')
+  const others = times(2_000, i => `other-${i}`)
+  await write(t, 'other', others)
+  await t.until(products(t, 0).clear({ prefix: 'other' }))
+  await t.run('3s')
+  killAll(t)
+  for (const index of [0, 1, 2]) await startAll(t, [index])
+  expect(await countOf(t, 'new')).toBe(KEYS.length)
 })
 
 it('counters go on', async () => {

@@ -44,7 +44,7 @@ test('a member drops exactly the records that another log no longer has, however
     type: 'fetched',
     entries: [],
     isComplete: true,
-    gone: { position: 0, caches: [], stamp: RECORDS },
+    gone: { position: 0, caches: [], stamp: RECORDS, backups: 1 },
     prints,
     writers: []
   } as const

@@ -114,7 +114,7 @@ test.each([
   partition.changed(log.put(log.recordOf('k', ['w']), []))
   partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
   log.records.delete('k')
-  partition.cleared(1, { namespace: '', stamp: 1 }, isLate)
+  partition.cleared(1, { backups: 1, namespace: '', stamp: 1 }, isLate)
   expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
 })
 
@@ -145,7 +145,7 @@ test('a backup that has given its copy up gets no more parts', () => {
 
 test('files that end without a partition leave no loss that would end the records of others', () => {
   const partition = partitionAt('a', emptyLog())
-  partition.cleared(3, { namespace: 'n', stamp: 9 }, false)
+  partition.cleared(3, { backups: 1, namespace: 'n', stamp: 9 }, false)
   partition.restored(EMPTY_LOG)
   partition.take(EPOCH, [])
   expect(partition.log.state().gone).toEqual(NOTHING_GONE)
@@ -223,7 +223,7 @@ test('a backup that still catches up counts no ended record behind its last comp
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1, gone: undefined }
   backup.followed({ ...part, start, position: 5, isComplete: true })
   backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
-  for (const position of [5, 9]) backup.recordEnded(position, { namespace: 'n', stamp: position })
+  for (const position of [5, 9]) backup.recordEnded(position, { backups: 1, namespace: 'n', stamp: position })
   expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
 })
 
@@ -235,6 +235,7 @@ test('the losses of a half copy do not end a record that its primary brings late
   const gone = {
     position: 3,
     stamp: 0,
+    backups: 1,
     caches: [{ namespace: record.namespace, stamp: record.stamp + 1, position: 3 }]
   }
   partition.othersChanged(['b', 'c'])

@@ -74,7 +74,7 @@ describe('room in a store with copies', () => {
     expect(keysHeld(setup.store, 0)).toEqual(['k06', 'k07', 'k08', 'k09', 'k10', 'k11'])
     expect(keysHeld(setup.store, 1)).toHaveLength(14)
     expect(setup.evicted.map(({ key }) => key)).toEqual(['k00', 'k01', 'k02', 'k03', 'k04', 'k05'])
-    const first = { namespace: 'n', key: 'k00', partition: 0, ...stamped(1) }
+    const first = { namespace: 'n', key: 'k00', partition: 0, backups: 1, ...stamped(1) }
     expect(setup.evicted[0]).toEqual(first)
     expect([setup.givenUp, setup.stats.evictionsTotal]).toEqual([[], 6])
   })

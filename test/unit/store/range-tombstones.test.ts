@@ -61,7 +61,10 @@ describe('a range tombstone', () => {
     store.put({ ...record('sa', 5), isNews: true })
     store.addRangeTombstone(tombstone('sa', 9))
     for (const _ of [1, 2]) expect(store.record('n', 'sa')?.kind).not.toBe('value')
-    expect([store.size, cleared.mock.calls.map(([, , loss]) => loss)]).toEqual([1, [{ namespace: 'n', stamp: 5 }]])
+    expect([store.size, cleared.mock.calls.map(([, , loss]) => loss)]).toEqual([
+      1,
+      [{ namespace: 'n', stamp: 5, backups: 0 }]
+    ])
   })
 
   it('covers the array keys that begin with the same parts', () => {
