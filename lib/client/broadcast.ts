@@ -39,7 +39,7 @@ import { listOf, type Names, noDataMember, overloaded, unexpected } from './call
 const PAGES_AT_ONCE_MAX = 16
 /** For all listings of this member. A page takes some milliseconds, so hundreds at once would stall every member. */
 const ROUNDS_AT_ONCE_MAX = 4
-/** Those that run and those that wait. Each listing keeps a set of all its unseen partitions. */
+/** The rounds that run or wait. Each listing keeps a set of all its unseen partitions. */
 const OPEN_ROUNDS_MAX = 1_024
 
 export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {

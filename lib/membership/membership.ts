@@ -303,7 +303,7 @@ export class Membership {
       case 'close':
         return this.#deps.transport.close(effect.peer, effect.reason)
       case 'gossip':
-        // Members that refuse this one would give it partitions.
+        // Others refuse the clock of this member. Its gossip would still put it into their views, with partitions.
         if (this.#deps.links.clockRefusal !== undefined) return
         return this.#gossip.tell({ teller: this.self.id, records: effect.records })
       case 'viewSyncEnded':

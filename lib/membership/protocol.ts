@@ -211,7 +211,7 @@ export class Protocol {
       case 'linkRefused':
         return this.#withPeer(event.peer, peerState => {
           this.#reconnects.dialFailed(peerState, nowMs)
-          // Its gossip may have made it a member, and no dial of it fails.
+          // The peer may be in the view by gossip alone. It answers each dial, so it would never be suspected.
           this.#failureDetector.fallSilent(peerState, nowMs)
         })
       case 'linkDown':

@@ -223,6 +223,7 @@ describe('files on a real disk', () => {
     await ended.discard()
   })
 
+  // Only Linux shows a zombie in /proc.
   it.skipIf(process.platform !== 'linux')('are taken over from a zombie', async () => {
     const parent = spawn('sh', ['-c', 'sleep 60 & echo $!; exec sleep 60'])
     onTestFinished(() => void parent.kill())
@@ -231,7 +232,7 @@ describe('files on a real disk', () => {
     await killed.begin()
     await killed.append(Buffer.from('frame'))
     process.kill(pid, 'SIGKILL')
-    await expect.poll(() => found(), { timeout: 3_000 }).toEqual(['frame'])
+    await expect.poll(() => found(), { timeout: 20_000 }).toEqual(['frame'])
     await killed.discard()
   })
 

@@ -13,7 +13,7 @@
  *
  * All folders belong to this user. Another user could plant values in his own ones.
  */
-import { existsSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
@@ -123,8 +123,12 @@ class NodeDisk implements Disk {
     await file?.close().catch(() => {})
     if (setAside) return rename(this.#own, `${this.#own}.${SET_ASIDE}`)
     for (const path of paths) await rm(path, { recursive: true, force: true })
+    const unlisted = await this.#logs().catch((error: NodeJS.ErrnoException) => {
+      if (error.code === 'ENOENT') return []
+      throw error
+    })
     // The empty folder stays. Otherwise the next process would take older files, which a deploy has left.
-    if (existsSync(this.#own)) for (const path of await this.#logs()) await rm(path, { recursive: true, force: true })
+    for (const path of unlisted) await rm(path, { recursive: true, force: true })
   }
 
   async close(): Promise<void> {
@@ -241,7 +245,10 @@ function hasEnded({ name, silentMs, isComplete }: Left): boolean {
   return pid === process.pid ? silentMs > process.uptime() * 1_000 : !isRunning(pid)
 }
 
-/** When the process or thread began, in ticks since the start of the machine. Undefined if the system does not tell. */
+/**
+ * When the process or thread began, in ticks since the start of the machine. Undefined if the system does not tell. A
+ * zombie gets `'ended'`, which equals no time.
+ */
 function startOf(pid: number): string | undefined {
   try {
     // It is the 20th field behind the name, which may have any characters.

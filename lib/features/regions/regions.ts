@@ -123,7 +123,7 @@ export class Regions implements NewsReader {
 
   /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */
   #softened(tombstone: RangeTombstone): void {
-    if (this.#modeOf(tombstone.namespace) === 'none') return
+    if (!mayBeTold(tombstone) || this.#modeOf(tombstone.namespace) === 'none') return
     this.#cleared(tombstone)
     const joining = this.#deps.topology.members().filter(({ weight, nextWeight }) => weight === 0 && nextWeight > 0)
     const peers = joining.map(({ id }) => id)
