@@ -6,6 +6,7 @@
  * Many clients write a whole pipeline before they read. So the door reads ahead while their replies wait, up to a limit.
  */
 import type { Socket } from 'node:net'
+import { admission } from './admission.ts'
 import type { Backlog, Reader } from './backlog.ts'
 import type { Client } from './listen.ts'
 import { Pipeline, type Receiver, type Runner } from './pipeline.ts'
@@ -130,6 +131,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
         if (this.#backlog.isFull) await this.#backlog.untilRoom()
+        if (!admission.enter()) await admission.wait()
         this.#hasNewBytes = false
         await this.#pipeline.take(() => this.#nextCommand())
         this.#countHeld()

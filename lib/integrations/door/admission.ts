@@ -1,0 +1,53 @@
+/**
+ * Limits the clients that begin their commands in one turn. The others wait, in the order in which they came.
+ *
+ * `Turns` cuts the work of one client into pieces, but each of a thousand clients may have only one large command. In
+ * one turn, these would stop the application until the other members declare it dead.
+ */
+import { performance } from 'node:perf_hooks'
+import { setImmediate as nextTurn } from 'node:timers/promises'
+
+/** With less time, a door in a busy application would serve too few clients. */
+const TURN_MS_MAX = 25
+
+class Admission {
+  /** When the first client of this turn began. */
+  #startMs: number | undefined
+  /** A client waits only once at a time, so the limit on connections is the cap of this queue. */
+  #waiting = 0
+  #last = Promise.resolve()
+
+  /** False if the client has to `wait`. */
+  enter(): boolean {
+    if (this.#waiting > 0 || this.#isTurnFull) return false
+    if (this.#startMs === undefined) this.#beginTurn()
+    return true
+  }
+
+  /** Each turn admits at least one client. */
+  wait(): Promise<void> {
+    this.#waiting++
+    this.#last = this.#last.then(async () => {
+      if (this.#isTurnFull) {
+        await nextTurn()
+        this.#beginTurn()
+      }
+      this.#waiting--
+    })
+    return this.#last
+  }
+
+  get #isTurnFull(): boolean {
+    return this.#startMs !== undefined && performance.now() - this.#startMs > TURN_MS_MAX
+  }
+
+  #beginTurn(): void {
+    this.#startMs = performance.now()
+    setImmediate(() => {
+      this.#startMs = undefined
+    })
+  }
+}
+
+/** All doors share it, as they share the thread of the application. */
+export const admission = new Admission()
