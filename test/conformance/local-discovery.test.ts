@@ -1,4 +1,5 @@
 import { spawn } from 'node:child_process'
+import fs from 'node:fs'
 import {
   chmod,
   mkdir,
@@ -12,11 +13,13 @@ import {
   utimes,
   writeFile
 } from 'node:fs/promises'
+import { syncBuiltinESMExports } from 'node:module'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, test, vi } from 'vitest'
+import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { local, localSource } from '../../lib/adapters/discovery/local.ts'
 import { refreshSecret, secretRefresher, sharedSecret } from '../../lib/adapters/discovery/user-secret.ts'
+import { turn } from '../../lib/adapters/node-runtime.ts'
 import { createMesh } from '../../lib/create.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
 import { noLog } from '../../lib/ports/runtime.ts'
@@ -241,6 +244,27 @@ test('a member writes the secret again if somebody has removed it, and notices a
   await unlink(join(dir, 'secret'))
   await sharedSecret(dir)
   await expect(refreshSecret(dir, secret)).rejects.toThrow(/another process has made a new one, so restart/)
+})
+
+test('a directory that hangs keeps only one thread of Node', async () => {
+  const refresh = secretRefresher(dir, await sharedSecret(dir), noLog)
+  const { source } = await announced('a', [])
+  let answer = (): void => {}
+  const hanging = new Promise<undefined>(resolve => {
+    answer = () => resolve(undefined)
+  })
+  const spies = [vi.spyOn(fs.promises, 'mkdir').mockReturnValue(hanging), vi.spyOn(fs.promises, 'readdir')]
+  syncBuiltinESMExports()
+  onTestFinished(() => {
+    for (const spy of spies) spy.mockRestore()
+    syncBuiltinESMExports()
+  })
+  const work = Promise.all([refresh(), refresh(), refresh(), find(source)])
+  await turn()
+  const paths = spies.flatMap(spy => spy.mock.calls.map(([path]) => String(path)))
+  answer()
+  await work
+  expect(paths.filter(path => path.startsWith(dir))).toEqual([dir])
 })
 
 test('a member makes the directory of the secret again, and warns once while others can write there', async () => {

@@ -30,12 +30,12 @@ import { createHash } from 'node:crypto'
 import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes, writeFile } from 'node:fs/promises'
 import { hostname } from 'node:os'
 import { dirname, join } from 'node:path'
-import { clearInterval, setInterval } from 'node:timers'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
 import { isRunning, pidNamespace } from '../environment.ts'
 import { checkOptionNames } from './option-names.ts'
 import { makePrivateDirectory, socketPath, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
+import { oneAtATime, repeat } from './repeated-work.ts'
 
 const REFRESH_MS = 5_000
 const STALE_MS = 60_000
@@ -86,7 +86,7 @@ export function local(o: LocalOptions = {}): DiscoverySource {
 export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource {
   let own: { mesh: string; id: PeerId; dir: string } | undefined
   let hasWarned = false
-  /** On a disk that hangs, each further search would take one of the four threads that Node has for the whole process. */
+  /** Searches must not pile up while the disk hangs. */
   let search: Promise<readonly Member[]> | undefined
   const known = new Map<string, MemberFile>()
   let failure: { readonly error: unknown; isReported: boolean } | undefined
@@ -105,7 +105,8 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
         throw failure.error
       }
       if (own === undefined) return []
-      search ??= readMembers(own.dir, own.id, known, signal).finally(() => {
+      const { dir, id } = own
+      search ??= oneAtATime(dirname(dir), () => readMembers(dir, id, known, signal)).finally(() => {
         search = undefined
       })
       const members = await search
@@ -128,7 +129,7 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
       await writeMember(path, member)
       const stop = repeat(refreshMs, async () => {
         try {
-          await refresh(path, member)
+          await oneAtATime(dirname(dir), () => refresh(path, member))
           failure = undefined
         } catch (error) {
           // The timer tries again, and `find` reports the error.
@@ -146,20 +147,6 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
 
 function twoProjects(mesh: string, project: string, stranger: Member): string {
   return `two projects share the values of the mesh '${mesh}': this process belongs to ${project}, and process ${stranger.pid} to ${stranger.project}. Give one of them another name in createMesh. If they are one application, write discovery: [local()].`
-}
-
-/** Repeats some work until the returned function is called. That function waits for work that has begun. */
-function repeat(everyMs: number, work: () => Promise<void>): () => Promise<void> {
-  let running = Promise.resolve()
-  let hasStopped = false
-  const timer = setInterval(() => {
-    running = running.then(() => (hasStopped ? undefined : work()))
-  }, everyMs).unref()
-  return async () => {
-    hasStopped = true
-    clearInterval(timer)
-    await running
-  }
 }
 
 async function refresh(path: string, member: Member): Promise<void> {

@@ -9,10 +9,10 @@ import { randomBytes } from 'node:crypto'
 import { constants } from 'node:fs'
 import { type FileHandle, link, open, unlink, utimes, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { setInterval } from 'node:timers'
 import { MeshError } from '../../base/errors.ts'
 import type { Logger } from '../../ports/runtime.ts'
 import { makePrivateDirectory, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
+import { oneAtATime, repeat } from './repeated-work.ts'
 
 const FILE = 'secret'
 const SECRET_BYTES = 32
@@ -27,7 +27,7 @@ export async function userSecret(log: Logger): Promise<Uint8Array> {
   try {
     const dir = await userDirectory()
     const secret = await sharedSecret(dir)
-    if (!isRefreshing) setInterval(secretRefresher(dir, secret, log), REFRESH_MS).unref()
+    if (!isRefreshing) repeat(REFRESH_MS, secretRefresher(dir, secret, log))
     isRefreshing = true
     return Buffer.from(secret, 'base64')
   } catch (err) {
@@ -65,7 +65,7 @@ export function secretRefresher(dir: string, secret: string, log: Logger): () =>
   let hasWarned = false
   return async () => {
     try {
-      await refreshSecret(dir, secret)
+      await oneAtATime(dir, () => refreshSecret(dir, secret))
       hasWarned = false
     } catch (err) {
       if (hasWarned) return
