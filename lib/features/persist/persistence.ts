@@ -105,7 +105,10 @@ export class Persistence {
   /** A network disk may hang, and the application must start all the same. */
   #inTime<T>(work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
-      const tooLate = (): void => reject(new Error(`the disk has not answered within ${DISK_MS_MAX} ms`))
+      const tooLate = (): void => {
+        this.writer.retryAfter(work)
+        reject(new Error(`the disk has not answered within ${DISK_MS_MAX} ms, or Node's thread pool is busy`))
+      }
       const cancel = this.#deps.clock.after(DISK_MS_MAX, tooLate)
       work.then(resolve, reject).finally(cancel)
     })
@@ -197,14 +200,20 @@ export class Persistence {
   /** Ends the iteration in each case, because that closes the file. */
   async *#eachInTime(frames: AsyncIterable<Uint8Array>): AsyncIterable<Uint8Array> {
     const iterator = frames[Symbol.asyncIterator]()
+    let isReading = false
     try {
       for (;;) {
+        isReading = true
         const next = await this.#inTime(iterator.next())
+        isReading = false
         if (next.done === true) return
         yield next.value
       }
     } finally {
-      await this.#inTime(Promise.resolve(iterator.return?.()))
+      const closing = Promise.resolve(iterator.return?.())
+      // The file closes only after a read that hangs. The primaries must not wait for that read twice (PROTOCOL D3).
+      if (isReading) closing.catch(err => this.#deps.log.debug({ err }, 'a file could not be closed'))
+      else await this.#inTime(closing)
     }
   }
 }

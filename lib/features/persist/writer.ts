@@ -73,6 +73,9 @@ export class DiskWriter {
   #mustBeginFile = false
   /** Files that are not `kept` must be written anew: at once if somebody has taken them, and otherwise after a pause. */
   #state: 'kept' | 'taken' | 'broken' = 'kept'
+  /** The start has given up on these calls of the disk, but they go on. */
+  readonly #lateCalls: Promise<unknown>[] = []
+  #discarding: Promise<void> = Promise.resolve()
   #isClosing = false
   #isWriting = false
   #writing: Promise<void> = Promise.resolve()
@@ -146,15 +149,20 @@ export class DiskWriter {
         `this member cannot write its files in ${disk.folder}: ${errorText(error)}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
       )
     this.#state = 'broken'
-    void disk.discard().catch(err => log.debug({ err }, 'the files stay until the next try'))
+    this.#discarding = disk.discard().catch(err => log.debug({ err }, 'the files stay until the next try'))
     this.#fileBytes = 0
     this.#olderBytes = 0
+  }
+
+  /** The files begin anew as soon as this call ends. A late `open` takes over files whose values are old by then. */
+  retryAfter(lateCall: Promise<unknown>): void {
+    this.#lateCalls.push(lateCall)
   }
 
   async #write(): Promise<void> {
     const { clock, disk } = this.#deps
     for (let pauseMs = 0, isLast = false; !isLast; ) {
-      const ms = this.#state === 'broken' ? RETRY_MS : pauseMs
+      const ms = this.#state === 'broken' && this.#lateCalls.length === 0 ? RETRY_MS : pauseMs
       await new Promise<void>(resolve => {
         this.#endPause = resolve
         clock.after(this.#isClosing ? 0 : ms, resolve)
@@ -174,6 +182,8 @@ export class DiskWriter {
 
   async #beginAgain(): Promise<void> {
     const { disk, follower } = this.#deps
+    // These calls could otherwise remove the new file, or put old ones before it.
+    await Promise.allSettled([this.#discarding, ...this.#lateCalls.splice(0)])
     await disk.discard()
     if ((await disk.freeBytes()) < this.#bytesMax) throw new Error('the disk is too small')
     await disk.begin()

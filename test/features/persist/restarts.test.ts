@@ -925,6 +925,19 @@ describe('a disk', () => {
     expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
+  it('that hangs in a read delays the start by one deadline only', async () => {
+    const t = await onDisks(1, 9420)
+    await write(t, LARGE, NEIGHBOURS)
+    await t.run('2s')
+    killAll(t)
+    t.diskOf(0).delayMs = 500
+    t.restart(0)
+    await t.run('4s')
+    t.diskOf(0).delayMs = 60_000
+    await t.run('15s')
+    expect(mesh(t, 0).health().ready.ok).toBe(true)
+  })
+
   it('whose files are removed or taken over gets them again at once', async () => {
     const t = await onDisks(1, 9422)
     await write(t, 'value')
@@ -1004,6 +1017,22 @@ describe('a disk', () => {
     expire.mockRestore()
     expect(sweeps).toBeLessThan(30)
     expect(await countOf(t, LARGE, NEIGHBOURS)).toBe(NEIGHBOURS.length)
+  })
+
+  it('that has hung at the start gets new files as soon as it answers', async () => {
+    const t = await onDisks(1, 9420)
+    await write(t, 'old')
+    await t.run('2s')
+    killAll(t)
+    t.diskOf(0).delayMs = 12_000
+    t.restart(0)
+    await t.run('15s')
+    t.diskOf(0).delayMs = 0
+    await write(t, 'new')
+    await t.run('15s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
   it('that hangs does not keep a member from its start', async () => {
