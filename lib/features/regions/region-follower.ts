@@ -165,7 +165,7 @@ export class RegionFollower {
     const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
     const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
-    this.#addClears(lost.filter(mayBeTold).map(withFirstStamp))
+    this.#addClears(lost.filter(({ isFolded }) => !isFolded).map(withFirstStamp))
     // With a `foreignStamp`, the region does not raise the stamp. So values that it wrote after the clear stay.
     for (const { tombstones } of this.#lastConfirmed.splice(0))
       this.#addClears(tombstones.map(tombstone => ({ ...tombstone, foreignStamp: tombstone.stamp })))
@@ -482,11 +482,6 @@ export class RegionFollower {
     const value = isFresh ? { bytes, freshUntilMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }
   }
-}
-
-/** A tombstone that was folded for this region covers more than was cleared. Other regions have heard the exact ones. */
-export function mayBeTold({ foreignStamp, isFolded }: RangeTombstone): boolean {
-  return foreignStamp === undefined || isFolded !== true
 }
 
 /** This region raises the stamp of a foreign tombstone. Other regions must get the original one (PROTOCOL R4). */

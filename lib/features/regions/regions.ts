@@ -28,7 +28,7 @@ import type { Progress } from './cursors.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
-import { changedIn, mayBeTold, RegionFollower, withFirstStamp } from './region-follower.ts'
+import { changedIn, RegionFollower, withFirstStamp } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
 
 const TICK_MS = 1_000
@@ -123,7 +123,7 @@ export class Regions implements NewsReader {
 
   /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */
   #softened(tombstone: RangeTombstone): void {
-    if (!mayBeTold(tombstone) || this.#modeOf(tombstone.namespace) === 'none') return
+    if (tombstone.isFolded || this.#modeOf(tombstone.namespace) === 'none') return
     this.#cleared(tombstone)
     const joining = this.#deps.topology.members().filter(({ weight, nextWeight }) => weight === 0 && nextWeight > 0)
     const peers = joining.map(({ id }) => id)
@@ -138,7 +138,8 @@ export class Regions implements NewsReader {
     if (this.#deps.meshClock.now() - atMs > lateMs) return
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
     const isNews = foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
-    if (!isNews || !mayBeTold(tombstone) || this.#modeOf(namespace) === 'none') return
+    // A folded tombstone covers more than was cleared, and the regions get the exact ones anyway.
+    if (!isNews || tombstone.isFolded || this.#modeOf(namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
 

@@ -1532,6 +1532,18 @@ describe('a third region that is down', () => {
     expect(await t.until(carts(1).get('ada'))).toEqual(['new'])
   })
 
+  it('lets the others keep their newer rows when a table of tags is full', async () => {
+    const { t, carts } = await withoutThird(75, { load: () => ['lamp'], tags: () => ['other'] })
+    for (let round = 0; round < 66; round++)
+      await t.until(Promise.all(times(500, i => carts(0).invalidateTag(`${round} ${i}`))))
+    expect(mesh(t, 0).stats().rangeTombstonesFoldedTotal).toBeGreaterThan(0)
+    await t.run('2s')
+    await t.until(carts(1).get('ada'))
+    await t.until(carts(0).invalidateTag('one more'))
+    await t.run('1s')
+    expect(await t.until(carts(1).has('ada'))).toBe(true)
+  })
+
   it('passes on no clear that was folded for it', async () => {
     const { t, carts } = await withoutThird(74, { regions: 'copy' })
     await t.until(carts(0).set('ada', ['lamp']))
