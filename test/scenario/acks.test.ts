@@ -238,6 +238,18 @@ describe('flush', () => {
     return { t, cache, primary }
   }
 
+  it('does not wait for the ended tombstones of a cache without backups', async () => {
+    const start = (member: Mesh): unknown => times(2, backups => member.cache(`c${backups}`, { ttl: '1h', backups }))
+    const t = await formed(2, { seed: 8239, start, options: { tombstoneTtl: '20s' } })
+    const [copied, single] = [mesh(t, 0).cache('c1'), mesh(t, 0).cache('c0')]
+    const keys = times(1_000, i => `key-${i}`)
+    await t.until(copied.setMany(keys.map(key => [`kept-${key}`, 1])))
+    for (const cache of [copied, single]) await t.until(cache.deleteMany(keys))
+    await t.run('30s')
+    await t.until(copied.set('last', 1))
+    expect(await t.until(copied.flush())).toEqual({ acked: 1 })
+  })
+
   it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8238)
     await t.until(cache.flush({ backupAcks: 1 }))

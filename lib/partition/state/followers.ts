@@ -107,6 +107,8 @@ export class Other {
 
 export class Followers<P extends Primary> {
   all: readonly Other[] = NONE
+  /** The position of the last loss that all followers are told of. They hear of an ended tombstone only with a change. */
+  #toldLoss = 0
   readonly #primary: P
   readonly #number: number
   readonly #deps: FollowersDeps<P>
@@ -133,6 +135,7 @@ export class Followers<P extends Primary> {
 
   /** An epoch begins with these members, or ends with none. */
   reset(ids: readonly PeerId[]): void {
+    this.#toldLoss = 0
     this.all = ids.length === 0 ? NONE : ids.map(id => new Other(id, true))
   }
 
@@ -199,10 +202,10 @@ export class Followers<P extends Primary> {
     this.#deps.follow(this.#primary, other.id, isWrite)
   }
 
-  /** The log has changes or losses behind this position that a member of this rank needs (PROTOCOL P7). */
-  has(rank: number, after = 0): boolean {
+  /** The log has changes or losses that a member of this rank needs (PROTOCOL P7). */
+  has(rank: number): boolean {
     const { position, backups } = this.#primary.log.gone.last
-    return (position > after && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, after)
+    return (position > 0 && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, 0)
   }
 
   /** The rank of a replica, or the higher one that it will have soon. -1 for all other members. */
@@ -242,6 +245,7 @@ export class Followers<P extends Primary> {
 
   /** A record is gone, and each follower has to hear of it. */
   tellAll(): void {
+    this.#toldLoss = this.#last
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
   }
 
@@ -347,8 +351,9 @@ export class Followers<P extends Primary> {
 
   #isHeldBy(id: PeerId, rank: number, position: number): boolean {
     const other = this.find(id)
-    const isLevel = other?.phase === 'following' && other.isLevel
-    return isLevel && (other.held >= position || !this.has(rank, other.held))
+    if (other?.phase !== 'following' || !other.isLevel) return false
+    const { held } = other
+    return held >= position || (held >= this.#toldLoss && !this.#deps.store.hasChanges(this.#number, rank, held))
   }
 
   /** The position that this follower has confirmed. Undefined if it does not follow now. */
