@@ -27,6 +27,8 @@ export class GoneRecords {
    * hands, before the primary sweeps.
    */
   #cleared = NOTHING_GONE
+  /** The records that have ended behind the last complete part of a follower. They count from the next one on. */
+  #endedAhead = NOTHING_GONE
   /** The last log whose losses a merge has noted, and what `last` would be without them. */
   #merged: { readonly log: LogState; without: Gone } | undefined
   #listed: readonly Evicted[] = NONE
@@ -76,6 +78,7 @@ export class GoneRecords {
   /** This member goes on with another log, which has these losses. */
   adopt(gone: Gone): void {
     this.last = gone
+    this.#endedAhead = NOTHING_GONE
     this.#merged = undefined
   }
 
@@ -103,6 +106,16 @@ export class GoneRecords {
     this.#listedFrom = Math.max(position, this.#listedFrom)
   }
 
+  endedAhead(position: number, loss: Loss): void {
+    this.#endedAhead = joined(this.#endedAhead, goneOf(loss, position))
+  }
+
+  /** A follower has got a complete part. Its primary would tell of these losses only with the next change. */
+  caughtUp(): void {
+    if (this.#endedAhead.position > 0) this.#add(this.#endedAhead)
+    this.#endedAhead = NOTHING_GONE
+  }
+
   clearedAhead(loss: Loss): void {
     this.#cleared = joined(this.#cleared, goneOf(loss))
   }
@@ -126,6 +139,7 @@ export class GoneRecords {
 
   /** Another log goes on from this fork, and uses the later positions anew. Its primary has heard of these losses. */
   cut(fork: number): void {
+    this.#endedAhead = NOTHING_GONE
     this.#merged = undefined
     if (this.last.position <= fork) return
     const caches = this.last.caches.map(loss => ({ ...loss, position: Math.min(loss.position, fork) }))

@@ -220,6 +220,7 @@ export class OwnLog implements Course {
       }
     if (gone !== undefined) this.gone.followed(gone, this.upTo)
     if (isComplete) {
+      this.gone.caughtUp()
       this.#upTo = position
       this.#lacksBelow = 0
       this.#stamp = stamp

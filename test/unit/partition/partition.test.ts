@@ -217,7 +217,7 @@ test('a backup gets prints if the primary begins with a log that has lost a reco
   expect(partition.followers.partFor('b', 9)?.prints).toHaveLength(1)
 })
 
-test('a backup that still catches up counts no ended record behind its last complete part', () => {
+test('a backup that still catches up counts an ended record only when a complete part has reached it', () => {
   const backup = partitionAt('b', emptyLog())
   const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
   const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1, gone: undefined }
@@ -225,6 +225,8 @@ test('a backup that still catches up counts no ended record behind its last comp
   backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
   for (const position of [5, 9]) backup.recordEnded(position, { backups: 1, namespace: 'n', stamp: position })
   expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
+  backup.followed({ ...part, start: undefined, position: 9, isComplete: true })
+  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 9, position: 9 }])
 })
 
 test('the losses of a half copy do not end a record that its primary brings later', () => {
