@@ -555,6 +555,20 @@ it('an empty partition keeps two backups of its deletes, if the values had two',
   expect(await countOf(t, 'old')).toBe(0)
 })
 
+it('a member is safe to stop only when the deletes of its empty partitions have a backup again', async () => {
+  const t = await onDisks(4, 9485, {}, { tombstoneTtl: '20s' })
+  await write(t, 'old')
+  await t.until(mesh(t, 3).leave())
+  await t.until(products(t, 0).deleteMany(KEYS))
+  await t.run('40s')
+  t.crash(2)
+  while (t.partsOf(1).topology.table().ids.length > 2) await t.run(10)
+  await t.run(100)
+  expect(mesh(t, 1).health().safeToStop.ok).toBe(false)
+  await t.run('1s')
+  expect(mesh(t, 1).health().safeToStop.ok).toBe(true)
+})
+
 it('values without backups come back with late members, also into partitions that were empty', async () => {
   const t = await onDisks(3, 9482, { backups: 0 })
   await write(t, 'old')
