@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { DiskFollower } from '../../lib/features/persist/disk-follower.ts'
+import { GoneRecords } from '../../lib/partition/state/gone-records.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
 import { expectFoundIn } from './planted.ts'
@@ -24,4 +25,10 @@ it('random restarts find tombstones that are not written', { tags: ['long'] }, a
     return all && { ...all, parts: parts ?? [] }
   })
   await expectFoundIn(seed => runRestarts(seed, { knobs: { disks: 'usual' } }), /members read/)
+})
+
+it('random restarts find followers that ignore the losses of their primary', { tags: ['long'] }, async () => {
+  plant(GoneRecords.prototype, 'followed', () => {})
+  const knobs = { rounds: 0, filled: false, emptiedBy: 'deleteMany' } as const
+  await expectFoundIn(seed => runRestarts(seed, { knobs }), /old files/)
 })

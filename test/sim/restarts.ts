@@ -9,6 +9,9 @@
  *
  * In some histories the stores are well filled. The values and their backups fit into three members, but the values do not
  * fit into one. The mesh has room at each moment, so none of them may be lost.
+ *
+ * Some histories begin with old files. Their member is away while a cache is emptied, the tombstones end, and a deploy
+ * replaces all others. None of these values may come back (PROTOCOL P7).
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -33,6 +36,20 @@ const FILLING_KEYS = Array.from({ length: 120 }, (_, i) => `f${i}`)
 const FILLING = 'x'.repeat(2_000)
 /** Members with well-filled stores read their files for different times. */
 const READ_MS_MAX = 60
+const OLD_KEYS = Array.from({ length: 200 }, (_, i) => `o${i}`)
+/** Each way ends the old values of a cache. */
+const EMPTYINGS = {
+  deleteMany: cache => cache.deleteMany(OLD_KEYS),
+  tag: cache => cache.invalidateTag('old'),
+  clear: cache => cache.clear(),
+  expiry: cache =>
+    cache.setMany(
+      OLD_KEYS.map(key => [key, 'newer']),
+      { ttl: '1s' }
+    ),
+  eviction: cache => cache.setMany(OLD_KEYS.map(key => [key, FILLING]))
+} satisfies Record<string, (cache: Cache<string>) => Promise<unknown>>
+type Emptying = keyof typeof EMPTYINGS
 
 interface Change {
   /** Undefined for a delete. */
@@ -51,6 +68,10 @@ export interface DiskKnobs {
   readonly disks: (typeof DISKS)[number]
   /** The stores are well filled. */
   readonly filled: boolean
+  /** The history first empties a cache in this way, and brings old files back. */
+  readonly emptiedBy: Emptying | false
+  /** The emptied cache has so many backups. */
+  readonly backups: number
 }
 
 export function runRestarts(seed: number, { knobs = {} }: { readonly knobs?: Partial<DiskKnobs> } = {}): Promise<Run> {
@@ -66,20 +87,30 @@ class RestartHistory implements History {
   #lastValue = 0
 
   constructor(seed: number, knobs: Partial<DiskKnobs>) {
-    const filled = knobs.filled ?? cluster(1, { seed }).random.fork('filled').float() < FILLED_SHARE
+    const random = cluster(1, { seed }).random.fork('filled')
+    const filled = knobs.filled ?? random.float() < FILLED_SHARE
+    const way = this.#pick(Object.keys(EMPTYINGS) as Emptying[], random)
+    const backups = knobs.backups ?? this.#pick([2, 1, 0, 1, 2], random)
+    const emptiedBy = knobs.emptiedBy ?? (!filled && random.float() < 0.5 && way)
     this.#t = cluster(MEMBERS, {
       seed,
       start: mesh => {
         mesh.cache<number>('things', { ttl: '1h', backupAcks: 1, tags: value => [`t${value % 3}`] })
         if (filled) mesh.cache('filling', { ttl: '1h' })
+        if (emptiedBy) mesh.cache('emptied', { ttl: '1h', backups, maxBytes: '50kb', tags: () => ['old'] })
+        if (emptiedBy) mesh.cache('neighbours', { ttl: '1h', backups: 0 })
       },
-      options: { persist: 'cache', ...(filled && { memory: FILLED_MEMORY }) },
+      options: {
+        persist: 'cache',
+        ...(filled && { memory: FILLED_MEMORY }),
+        ...(emptiedBy && { tombstoneTtl: '30s' })
+      },
       newIds: seed % 2 === 1
     })
     this.#random = this.#t.random.fork('restarts')
     this.#disks = this.#t.random.fork('disks')
     const disks = this.#pick(filled ? DISKS.filter(kind => kind !== 'all full') : DISKS, this.#disks)
-    this.#knobs = { rounds: 5, disks, filled, ...knobs }
+    this.#knobs = { rounds: 5, disks: emptiedBy ? 'usual' : disks, filled, emptiedBy, backups, ...knobs }
     const full = { usual: 0, slow: 0, 'one full': 1, 'all full': MEMBERS }[this.#knobs.disks]
     for (let index = 0; index < full; index++) this.#t.diskOf(index).bytesMax = SMALL_DISK_BYTES
   }
@@ -93,6 +124,7 @@ class RestartHistory implements History {
   async play(): Promise<void> {
     await this.#t.run('3s')
     if (this.#knobs.filled) await this.#fill()
+    if (this.#knobs.emptiedBy) await this.#bringOldFiles(this.#knobs.emptiedBy)
     for (let round = 0; round < this.#knobs.rounds; round++) {
       await this.#write()
       await this.#pick([
@@ -200,6 +232,31 @@ class RestartHistory implements History {
     await this.#t.run(4_000)
     await this.#write()
     this.#t.restart(index)
+  }
+
+  async #bringOldFiles(emptiedBy: Emptying): Promise<void> {
+    const t = this.#t
+    const [away, ...others] = this.#order() as [number, ...number[]]
+    const emptied = (): Cache<string> => (t.meshes[this.#pick(others)] as Mesh).cache<string>('emptied')
+    await t.until(emptied().setMany(OLD_KEYS.map(key => [key, 'old'])))
+    // Some of the partitions keep records that need no backup.
+    const neighbours = Array.from({ length: 1_000 }, (_, i) => [`n${i}`, i] as const)
+    await t.until((t.meshes[away] as Mesh).cache('neighbours').setMany(neighbours))
+    await t.until((t.meshes[away] as Mesh).leave())
+    await t.until<unknown>(EMPTYINGS[emptiedBy](emptied()))
+    // The tombstones end during the deploy, or before it.
+    await t.run(this.#pick([25_000, 120_000]))
+    for (const rest = [...others]; rest.length > 0; ) {
+      const group = rest.splice(0, this.#pick([1, 2]))
+      const isKilled = group.length <= this.#knobs.backups && this.#random.float() < 0.5
+      if (!isKilled) await t.until(Promise.all(group.map(index => (t.meshes[index] as Mesh).leave())))
+      for (const index of group) t.restart(index)
+      await t.run(4_000)
+    }
+    await this.#endAll(index => t.crash(index))
+    await t.run(SETTLED_MS)
+    const back = (await t.until(emptied().getMany(OLD_KEYS))).filter(value => value === 'old').length
+    if (back > 0) throw new Error(`old files have brought ${back} values back after ${emptiedBy}`)
   }
 
   // ── the end of a round ──
