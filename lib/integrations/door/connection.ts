@@ -131,7 +131,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
         if (this.#backlog.isFull) await this.#backlog.untilRoom()
-        if (!admission.enter()) await admission.wait()
+        // A stranger would lose its connection while its password waits in line (`strangers.ts`).
+        if (!this.#conversation.isStranger && !admission.enter()) await admission.wait()
         this.#hasNewBytes = false
         await this.#pipeline.take(() => this.#nextCommand())
         this.#countHeld()

@@ -17,10 +17,10 @@ beforeEach(async () => {
 })
 
 /** A new client sends one command, which takes this long. */
-function send(command: string, takesMs: number): void {
+function send(command: string, takesMs: number, isStranger = false): void {
   const received: string[] = []
   const conversation: Conversation<string, string> = {
-    ...{ isOver: false, hasQuietCommands: false, heldBytes: 0 },
+    ...{ isOver: false, hasQuietCommands: false, heldBytes: 0, isStranger },
     ...{ useOf: () => undefined, refusalOf: String, bytesIn: () => 0 },
     receive: piece => received.push(`${piece}`),
     next: () => received.shift(),
@@ -62,4 +62,10 @@ it('a client does not overtake those that wait', async () => {
   for (const command of 'abc') send(command, 100)
   setImmediate(() => send('d', 1))
   expect(await turns(4)).toEqual(['a', 'b', 'c', 'd'])
+})
+
+it('a password does not wait in line', async () => {
+  for (const command of 'abc') send(command, 100)
+  send('p', 1, true)
+  expect(await turns(3)).toEqual(['ap', 'b', 'c'])
 })
