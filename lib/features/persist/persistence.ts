@@ -103,10 +103,11 @@ export class Persistence {
   }
 
   /** A network disk may hang, and the application must start all the same. */
-  #inTime<T>(work: Promise<T>): Promise<T> {
+  #inTime<T>(work: Promise<T>, { isRead = false } = {}): Promise<T> {
     return new Promise((resolve, reject) => {
       const tooLate = (): void => {
-        this.writer.retryAfter(work)
+        // A read may hang for ever, and cannot harm the new files.
+        this.writer.retryAfter(isRead ? Promise.resolve() : work)
         reject(new Error(`the disk has not answered within ${DISK_MS_MAX} ms, or Node's thread pool is busy`))
       }
       const cancel = this.#deps.clock.after(DISK_MS_MAX, tooLate)
@@ -204,7 +205,7 @@ export class Persistence {
     try {
       for (;;) {
         isReading = true
-        const next = await this.#inTime(iterator.next())
+        const next = await this.#inTime(iterator.next(), { isRead: true })
         isReading = false
         if (next.done === true) return
         yield next.value

@@ -1049,6 +1049,22 @@ describe('a disk', () => {
     expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
+  it('that never ends one read gets new files all the same', async () => {
+    const t = await onDisks(1, 9420)
+    const disk = t.diskOf(0)
+    const usedBy = disk.usedBy.bind(disk)
+    const all = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }
+    const open = async () => ({ all, latest: all })
+    vi.spyOn(disk, 'usedBy').mockImplementationOnce(process => ({ ...usedBy(process), open }))
+    t.restart(0)
+    await t.run('15s')
+    await write(t, 'new')
+    await t.run('2s')
+    killAll(t)
+    await startAll(t)
+    expect(await countOf(t, 'new')).toBe(KEYS.length)
+  })
+
   it('that hangs does not keep a member from its start', async () => {
     const t = await onDisks(1, 9420)
     await write(t, 'value')
