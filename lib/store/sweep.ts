@@ -51,8 +51,9 @@ export class Sweep {
   }
 
   /** There is another tombstone. The lap that has begun does not count. */
-  seekCovered({ kind, namespace, text }: RangeTombstone): void {
-    const freesMuch = kind === 'prefix' && text === '' && this.#isLarge(namespace)
+  seekCovered({ kind, namespace, text, isFolded }: RangeTombstone): void {
+    // A full table folds a tombstone with each clear, so the sweep would hurry for ever.
+    const freesMuch = kind === 'prefix' && text === '' && !isFolded && this.#isLarge(namespace)
     if (!this.mayHaveCovered || freesMuch) this.#hurriedRowsLeft = this.#index.records.rows.end
     this.#lapsLeft = 2
   }

@@ -194,6 +194,11 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     expect(store.isBehind).toBe(true)
   })
 
+  it('does not hurry when a full table folds its oldest prefix', () => {
+    for (let i = 0; i <= TOMBSTONES_MAX; i++) store.addRangeTombstone(tombstone(`p${i}`, 2, { kind: 'prefix' }))
+    expect([stats.rangeTombstonesFoldedTotal, store.isBehind]).toEqual([1, false])
+  })
+
   it.each([
     [1e7, false],
     [1_000, true]
