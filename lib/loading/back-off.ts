@@ -71,12 +71,14 @@ export class LoadBackoffs {
     return failed !== undefined && this.#clock.monotonic() - failed.untilMs < FORGET_AFTER_MS ? failed : undefined
   }
 
-  /** All keys of a cache with this prefix were cleared. */
+  /** All keys of a cache with this prefix were cleared. Old failures go too, or each later clear would look at them. */
   cleared(namespace: string, prefix: string): void {
     const range = rangeOf(prefix)
     const cache = recordName(namespace, '')
-    for (const name of this.#failedKeys.keys())
-      if (name.startsWith(cache) && isInRange(name.slice(cache.length), range)) this.#failedKeys.delete(name)
+    const oldMs = this.#clock.monotonic() - FORGET_AFTER_MS
+    for (const [name, { untilMs }] of this.#failedKeys.entries())
+      if (untilMs <= oldMs || (name.startsWith(cache) && isInRange(name.slice(cache.length), range)))
+        this.#failedKeys.delete(name)
   }
 
   forget(namespace: string, key: string): void {

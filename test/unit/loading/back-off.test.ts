@@ -1,4 +1,5 @@
-import { expect, it } from 'vitest'
+import { LRUCache } from 'lru-cache'
+import { expect, it, vi } from 'vitest'
 import { LoadBackoffs } from '../../../lib/loading/back-off.ts'
 import { ManualClock } from '../rpc/manual-clock.ts'
 
@@ -23,4 +24,19 @@ it('long keys count with their length', () => {
   const keys = Array.from({ length: 1_000 }, (_, i) => String(i).padEnd(8_000))
   for (const key of keys) loadBackoffs.failed('n', key, last, 100)
   expect(keys.filter(key => loadBackoffs.of('n', key) !== undefined).length).toBe(499)
+})
+
+it('a clear forgets old failures of all caches, so the next one need not look at them', () => {
+  const clock = new ManualClock()
+  const loadBackoffs = new LoadBackoffs(clock)
+  const last = { code: 'ERR_MESH_LOAD', bytes: new Uint8Array(0), failure: 'no' } as const
+  const set = vi.spyOn(LRUCache.prototype, 'set')
+  loadBackoffs.failed('n', 'old', last, 100)
+  const [table] = set.mock.contexts
+  set.mockRestore()
+  clock.pass(61_000)
+  loadBackoffs.failed('n', 'new', last, 100)
+  loadBackoffs.cleared('other', '')
+  expect(table).toHaveProperty('size', 1)
+  expect(loadBackoffs.of('n', 'new')).toBeDefined()
 })
