@@ -42,6 +42,8 @@ const DECLARED_MS_MAX = 5_000
 const READY_MS_MAX = 10_000
 /** The last changes are told by then. More may wait for ever, if callers go on or the other region has no data member. */
 const LAST_MS_MAX = 5_000
+/** A member that starts gets a whole table of older clears. They would fill the table of untold ones, and be folded. */
+const NEW_CLEAR_MS_MAX = 60_000
 
 export interface RegionsDeps
   extends ContactsDeps,
@@ -135,10 +137,10 @@ export class Regions implements NewsReader {
     const { namespace, atMs, foreignStamp } = tombstone
     const lateMs = this.#deps.tombstoneTtlMs / 2
     // A region would take a forgotten clear for a new one. Bookmarks and peers name the old clears that it lacks.
-    if (this.#deps.meshClock.now() - atMs > lateMs) return
+    if (this.#deps.meshClock.now() - atMs > Math.min(lateMs, NEW_CLEAR_MS_MAX)) return
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
     const isNews = foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
-    // A folded tombstone covers more than was cleared, and the regions get the exact ones anyway.
+    // A folded tombstone covers more than was cleared. The followers keep the exact ones (PROTOCOL R4).
     if (!isNews || tombstone.isFolded || this.#modeOf(namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }

@@ -9,7 +9,7 @@ const US = [2, 3]
 const KEYS = times(60, i => `k${i}`)
 const FLOOD = times(3_000, i => `x${i}`)
 
-async function twoRegions(seed: number) {
+async function twoRegions(seed: number, tombstoneTtl: '20s' | '1h' = '20s') {
   const origin = { row: 1, calls: 0 }
   const declare = (member: Mesh): void => {
     const options = { ttl: '1d', maxBytes: '64kb' } as const
@@ -27,7 +27,7 @@ async function twoRegions(seed: number) {
     options: index => ({
       region: EU.includes(index) ? 'eu' : 'us',
       persist: 'cache',
-      tombstoneTtl: '20s',
+      tombstoneTtl,
       memory: '128mb'
     })
   })
@@ -78,7 +78,33 @@ describe.each(['leave', 'crash'] as const)('a region that comes back with its fi
   })
 })
 
+it('a restart with a full table of tags costs the other region no loads', async () => {
+  const { t, origin, cache, read, end, start } = await twoRegions(6, '1h')
+  for (let round = 0; round < 66; round++) {
+    await t.until(Promise.all(times(500, i => cache(EU, 'rows').invalidateTag(`${round} ${i}`))))
+    await t.run('2s')
+  }
+  await read(US, 'rows')
+  await end(EU, 'leave')
+  await start(EU)
+  await read(US, 'rows')
+  expect(origin.calls).toBe(KEYS.length)
+})
+
 describe('a restart from the files during a cut', () => {
+  it('keeps an invalidation that is some minutes old', async () => {
+    const { t, origin, cache, read, end, start, heal } = await twoRegions(7, '1h')
+    await read(US, 'rows')
+    t.cut(EU, US)
+    origin.row = 2
+    await t.until(cache(EU, 'rows').invalidateTag('all'))
+    await t.run('2m')
+    await end(EU, 'crash')
+    await start(EU)
+    await heal()
+    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
+  })
+
   it.each([false, true])('keeps an invalidation that no store has any more, with soft: %s', async soft => {
     const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
     await read(US, 'rows')
