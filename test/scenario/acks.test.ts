@@ -250,6 +250,41 @@ describe('flush', () => {
     expect(await t.until(copied.flush())).toEqual({ acked: 1 })
   })
 
+  /** Two members have confirmed two keys of one partition. */
+  async function withCopiedKeys(seed: number) {
+    const start = (member: Mesh): void => {
+      member.cache('copied', { ttl: '1h', backups: 1 })
+      member.cache('single', { ttl: '1h', backups: 0, maxBytes: 8_000 })
+    }
+    const t = await formed(2, { seed, start, options: { tombstoneTtl: '10s' } })
+    const primary = t.meshes.findIndex(({ id }) => id === t.partsOf(0).topology.primaryOf(0))
+    const cache = mesh(t, primary).cache('copied')
+    await t.until(cache.setMany(keysOfOnePartition('sim', 'copied', 2).map(key => [key, 1])))
+    await t.run('2s')
+    return { t, cache, primary }
+  }
+
+  it('waits for a delete whose tombstone has ended before the backup got it', async () => {
+    const { t, cache, primary } = await withCopiedKeys(8240)
+    const [, deleted, large] = keysOfOnePartition('sim', 'copied', 3) as [string, string, string]
+    t.network.faults.bytesPerSecond = 10_000
+    await t.until(cache.set(large, 'x'.repeat(200_000), { ttl: '2s' }))
+    await t.run(50)
+    await expect(t.until(cache.delete(deleted))).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS' })
+    await t.run('8s')
+    await expect(t.until(cache.flush({ timeout: '1s' }))).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS' })
+    expect(mesh(t, primary).stats().partitionsWithoutBackup).toBe(1)
+    expect(await t.until(cache.flush({ timeout: '20s' }))).toEqual({ acked: 1 })
+  })
+
+  it('does not wait for the evictions of a cache without backups', async () => {
+    const { t, cache, primary } = await withCopiedKeys(8241)
+    const single = mesh(t, primary).cache('single')
+    t.pause(1 - primary)
+    for (const key of keysOfOnePartition('sim', 'single', 9)) await t.until(single.set(key, 'x'.repeat(2_000)))
+    expect(await t.until(cache.flush({ timeout: '1s' }))).toEqual({ acked: 1 })
+  })
+
   it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8238)
     await t.until(cache.flush({ backupAcks: 1 }))

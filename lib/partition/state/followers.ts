@@ -90,6 +90,8 @@ export class Other {
   /** While it gets the log in several parts: the last position when the first one left. */
   end = NO_END
   held = 0
+  /** The position of the last loss that it has to confirm. */
+  lastLoss = 0
   /** It has everything except for changes under way. */
   isLevel = false
   hasNoRoom = false
@@ -107,8 +109,6 @@ export class Other {
 
 export class Followers<P extends Primary> {
   all: readonly Other[] = NONE
-  /** The position of the last loss that all followers are told of. They hear of an ended tombstone only with a change. */
-  #toldLoss = 0
   readonly #primary: P
   readonly #number: number
   readonly #deps: FollowersDeps<P>
@@ -135,7 +135,6 @@ export class Followers<P extends Primary> {
 
   /** An epoch begins with these members, or ends with none. */
   reset(ids: readonly PeerId[]): void {
-    this.#toldLoss = 0
     this.all = ids.length === 0 ? NONE : ids.map(id => new Other(id, true))
   }
 
@@ -243,9 +242,15 @@ export class Followers<P extends Primary> {
       if (rank <= backups) this.#call(id, rank, replicas.length <= backups)
   }
 
+  /** A record with so many backups is gone. These backups may have an older one until they confirm this position. */
+  lost(position: number, backups: number): void {
+    for (const other of this.all)
+      if (other.phase === 'following' && other.rank <= backups) other.lastLoss = Math.max(other.lastLoss, position)
+  }
+
   /** A record is gone, and each follower has to hear of it. */
   tellAll(): void {
-    this.#toldLoss = this.#last
+    this.lost(this.#last, this.#primary.log.gone.last.backups)
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
   }
 
@@ -352,8 +357,8 @@ export class Followers<P extends Primary> {
   #isHeldBy(id: PeerId, rank: number, position: number): boolean {
     const other = this.find(id)
     if (other?.phase !== 'following' || !other.isLevel) return false
-    const { held } = other
-    return held >= position || (held >= this.#toldLoss && !this.#deps.store.hasChanges(this.#number, rank, held))
+    const { held, lastLoss } = other
+    return held >= position || (held >= lastLoss && !this.#deps.store.hasChanges(this.#number, rank, held))
   }
 
   /** The position that this follower has confirmed. Undefined if it does not follow now. */
