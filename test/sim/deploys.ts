@@ -16,6 +16,7 @@ import type { Random } from '../../lib/ports/runtime.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { type CacheName, Violation } from './checkers/checker.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { allBackupsExist } from './checkers/replica-count.ts'
 import { replicasConverge } from './checkers/replicas-converge.ts'
 import { partitionOfKey, storedKeysOf } from './inspect.ts'
@@ -147,6 +148,8 @@ class DeployHistory implements History {
       await this.#settle()
       await this.#t.until(Promise.all(this.#rows.flatMap(row => this.#members.map(member => this.#read(row, member)))))
     }
+    if (this.#knobs.shortTombstones) await this.#t.run(SHORT_TOMBSTONE_MS)
+    await expectHealthyEnd(this.#t)
   }
 
   // ── deploys and faults ──

@@ -12,6 +12,7 @@ import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { mesh, orOurError, times } from '../scenario/story.ts'
 import { Violation } from './checkers/checker.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { allBackupsExist } from './checkers/replica-count.ts'
 import { storedKeysOf } from './inspect.ts'
 import { WRITTEN_MS } from './restarts.ts'
@@ -101,6 +102,7 @@ class FullHistory implements History {
       await this.#callFor(CALLS_AFTER_MS)
       await this.#judge(`after '${event}'`)
     }
+    await expectHealthyEnd(this.#t)
   }
 
   // ── events ──

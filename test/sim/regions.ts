@@ -11,6 +11,7 @@ import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { orOurError } from '../scenario/story.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { RegionCarts } from './region-carts.ts'
 import { RegionDrafts } from './region-drafts.ts'
 import { type History, played, type Run } from './run.ts'
@@ -146,6 +147,7 @@ class RegionHistory implements History {
       await this.#endFaults()
       await this.#judge(round)
     }
+    await expectHealthyEnd(this.#t)
   }
 
   // ── the applications ──

@@ -17,6 +17,7 @@ import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'
 
 const KEYS = Array.from({ length: 16 }, (_, i) => `k${i}`)
@@ -138,6 +139,7 @@ class RestartHistory implements History {
       await this.#judge(round)
       if (this.#knobs.filled) await this.#judgeFilling(round)
     }
+    await expectHealthyEnd(this.#t, { badDisks: this.#knobs.disks !== 'usual' })
   }
 
   async #fill(): Promise<void> {

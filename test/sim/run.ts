@@ -28,6 +28,7 @@ import { copyingEnds } from './checkers/copying-ends.ts'
 import { countsAreExact } from './checkers/counts.ts'
 import { deletesStay } from './checkers/deletes.ts'
 import { noStaleReads } from './checkers/freshness.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { joinsAndLeavesLoseNothing } from './checkers/joins-and-leaves.ts'
 import { keysAreComplete } from './checkers/key-lists.ts'
 import { liveness } from './checkers/liveness.ts'
@@ -239,18 +240,10 @@ class Simulation {
     if (this.#knobs.starved && this.#liveIndices().some(isStarved))
       throw new Violation('a grace ends', `a member is still starved at ${this.#cluster.now}`)
     await this.#checkStoredRecords()
-    this.#checkSafeToStop()
     const state = await this.#settledState()
     this.#tellCheckers(checker => checker.settled?.(state))
     this.#throwViolation()
-  }
-
-  /** A deploy that waits for this verdict would never go on. */
-  #checkSafeToStop(): void {
-    const members = this.#liveIndices().map(index => this.#cluster.meshes[index] as Mesh)
-    const unsafe = members.find(member => member.stats().partitionsWithoutBackup > 0)
-    if (unsafe !== undefined && members.length > 1)
-      throw new Violation('members may stop', `${unsafe.id} still counts partitions without a backup`)
+    await expectHealthyEnd(this.#cluster, this.#knobs)
   }
 
   /** Observes all stores, and each member that trusts its view again. Returns a function that stops the observation. */

@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { Inquiries } from '../../lib/partition/inquiries.ts'
+import { Followers } from '../../lib/partition/state/followers.ts'
 import { plant } from '../plant.ts'
 import { withSeeds } from '../seeds.ts'
 import { expectFoundIn } from './planted.ts'
@@ -15,4 +16,11 @@ it('random splits find a primary that does not fetch the older records that it l
     fetch.call(this, partition, peer, { after, below: 0 })
   })
   await expectFoundIn(seed => runSplits(seed, { knobs: { longSplits: false } }), /values survive a split/)
+})
+
+it('random splits find a flush that waits for changes that a backup does not need', { tags: ['long'] }, async () => {
+  plant(Followers.prototype, 'copiesOf', function (this: typeof Followers.prototype, position) {
+    return { held: this.all.filter(({ held }) => held >= position).length, needed: this.all.length }
+  })
+  await expectFoundIn(runSplits, /a quiet mesh is healthy/)
 })

@@ -10,11 +10,13 @@ import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { mesh, orOurError } from '../scenario/story.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'
 
 const MEMBERS = [0, 1, 2, 3, 4, 5]
 /** The names tell the number of backups. */
 const CACHES = ['none', 'one', 'two']
+const TOMBSTONES_END_MS = 22_000
 
 export interface SplitKnobs {
   /** The splits last longer than tombstones. Nobody clears then, because such a split may forget a clear. */
@@ -76,6 +78,10 @@ class SplitHistory implements History {
       for (const key of this.#keys) await this.#judge(key, round)
       this.#invalidated.clear()
     }
+    // A new table makes all followers level. So only later changes show whether one stays behind.
+    await this.#changeSome()
+    if (this.#knobs.longSplits) await this.#t.run(TOMBSTONES_END_MS)
+    await expectHealthyEnd(this.#t)
   }
 
   async #split(): Promise<void> {
@@ -90,7 +96,7 @@ class SplitHistory implements History {
     await this.#changeSome()
     side = MEMBERS.filter(index => side.includes(index) !== this.#oneIn(3))
     if (this.#knobs.newSides) await this.#cut(side)
-    if (this.#knobs.longSplits) await this.#t.run('22s')
+    if (this.#knobs.longSplits) await this.#t.run(TOMBSTONES_END_MS)
     await this.#changeSome()
   }
 

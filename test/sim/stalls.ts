@@ -8,6 +8,7 @@ import type { Cache } from '../../lib/api/cache.ts'
 import type { Random } from '../../lib/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { mesh, orOurError, times } from '../scenario/story.ts'
+import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'
 import { GRACE_ENDS_MS, Starvation } from './starvation.ts'
 
@@ -85,6 +86,7 @@ class StallHistory implements History {
     starvation.end()
     await this.#t.run(15_000 + (this.#knobs.starved ? GRACE_ENDS_MS : 0))
     await this.#judge()
+    await expectHealthyEnd(this.#t)
   }
 
   /** Several members that stalled are never on the larger side together. They would trust each other. */

@@ -1,0 +1,47 @@
+/**
+ * The last check of a history: a healed and quiet mesh has nothing left to wait for. The other checkers judge values, and
+ * miss a member that waits for ever. This one acts, so it comes after them.
+ */
+import type { Cluster } from '../../../lib/testing.ts'
+import { keysOf, mesh } from '../../scenario/story.ts'
+import { Violation } from './checker.ts'
+
+const LAG_MS_MAX = 3_000
+/** A leave goes on without its copies after half of its deadline, which is 5 s at least. */
+const LEAVE_MS_MAX = 2_500
+
+interface Excuses {
+  /** A backup may have no room, so a flush may fail. */
+  readonly pressure?: boolean
+  /** Disks are slow or full, so they may lag. */
+  readonly badDisks?: boolean
+}
+
+export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excuses = {}): Promise<void> {
+  const live = [...t.meshes.keys()].filter(index => t.isAlive(index))
+  for (const index of live) {
+    const member = mesh(t, index)
+    const { ready, safeToStop } = member.health()
+    const { members, partitionsSyncing, diskLagMs, regionLagMs } = member.stats()
+    if (!ready.ok || (!safeToStop.ok && members > 1)) fail(index, [...ready.reasons, ...safeToStop.reasons])
+    if (partitionsSyncing > 0 || Math.max(badDisks ? 0 : diskLagMs, regionLagMs) > LAG_MS_MAX)
+      fail(index, { partitionsSyncing, diskLagMs, regionLagMs })
+  }
+  await t.until(Promise.all(live.map(index => flush(t, index).catch(error => pressure || fail(index, `${error}`)))))
+  const [leaver, beganMs] = [live[t.random.fork('end').integer(live.length)] as number, t.now]
+  if (live.length < 2) return
+  const { remaining } = await t.until(mesh(t, leaver).leave())
+  const leaveMs = t.now - beganMs
+  if (remaining.records > 0 || leaveMs >= LEAVE_MS_MAX) fail(leaver, { leaveMs, remaining })
+}
+
+/** The primary of the key answers for all its partitions and caches. A new cache has no writes at departed members. */
+async function flush(t: Cluster, index: number): Promise<void> {
+  const cache = mesh(t, index).cache('end', { ttl: '1h', backups: 2 })
+  await cache.setMany(keysOf(t, index, 1, { cache: 'end', by: index }).map(key => [key, 1]))
+  await cache.flush({ backupAcks: 2 })
+}
+
+function fail(index: number, what: unknown): never {
+  throw new Violation('a quiet mesh is healthy', `member ${index} reports ${JSON.stringify(what)}`)
+}
