@@ -1,6 +1,7 @@
 /** The streams of this primary, one for each linked member that it has something for (`follower-stream.ts`). */
 import type { PeerId } from '../ports/transport.ts'
 import type { Context } from '../topology/context.ts'
+import type { PartitionChange } from '../topology/partition-map.ts'
 import { FollowerStream, type FollowerStreamDeps } from './follower-stream.ts'
 import type { Part, Receipt } from './state/entries.ts'
 import { isSameEpoch } from './state/history.ts'
@@ -15,7 +16,7 @@ const NO_ROOM_MS = 60_000
 
 export interface FollowerStreamsDeps
   extends Omit<FollowerStreamDeps, 'restMs' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
-    Pick<Context, 'links'> {
+    Pick<Context, 'links' | 'topology'> {
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'contested'>
   readonly acks: Pick<WriteAcks, 'isAwaited'>
   readonly partitionAt: (number: number) => Partition
@@ -26,6 +27,8 @@ export class FollowerStreams {
   readonly #streams = new Map<PeerId, FollowerStream>()
   /** Followers that lag behind get their records from this time on. */
   #copyFromMs = 0
+  /** The same for members that have no partitions yet. */
+  #newcomersFromMs = 0
 
   constructor(deps: FollowerStreamsDeps) {
     this.#deps = deps
@@ -37,10 +40,10 @@ export class FollowerStreams {
   }
 
   #open(peer: PeerId): FollowerStream {
-    const { clock, acks, takeovers } = this.#deps
+    const { clock, acks, takeovers, topology } = this.#deps
     const stream = new FollowerStream(peer, {
       ...this.#deps,
-      restMs: () => this.#copyFromMs - clock.monotonic(),
+      restMs: () => (topology.table().has(peer) ? this.#copyFromMs : this.#newcomersFromMs) - clock.monotonic(),
       isAwaited: () => acks.isAwaited,
       onEpoch: stamp => takeovers.heardEpoch(stamp),
       onReceipt: (part, receipt) => this.#received(peer, part, receipt)
@@ -63,9 +66,14 @@ export class FollowerStreams {
     if (this.#deps.acks.isAwaited) for (const stream of this.#streams.values()) stream.schedule()
   }
 
-  /** The table has changed. All members have much to do now, and reads should find their new primary first. */
-  rest(): void {
-    this.#copyFromMs = this.#deps.clock.monotonic() + REST_MS
+  /**
+   * The table has changed. All members have much to do now, and reads should find their new primary first. Backups do not
+   * wait if only members without partitions have come or gone. Otherwise a crash loop would keep new backups empty.
+   */
+  rest({ before, after, joined, departed }: PartitionChange): void {
+    this.#newcomersFromMs = this.#deps.clock.monotonic() + REST_MS
+    const isOnlyUnplaced = before === after && joined.length + departed.length > 0
+    if (!isOnlyUnplaced) this.#copyFromMs = this.#newcomersFromMs
     this.#deps.fullBackups.tableChanged()
   }
 

@@ -38,3 +38,20 @@ it('a backup that needs 100 ms for each batch keeps up with 5 MB a second, so a 
   await t.run('10s')
   expect(await t.until(products(t, 1).size())).toBe(keys.length)
 })
+
+it('new backups get their copies while another process crashes again and again', async () => {
+  const t = await formed(4, { seed: 8201, newIds: true, start: m => m.cache('products', { ttl: '1h' }) })
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+  t.crash(3)
+  await t.run('2s')
+  t.crash(2)
+  for (let round = 0; round < 7; round++) {
+    t.restart(3)
+    await t.run(150)
+    t.crash(3)
+    await t.run(150)
+  }
+  t.crash(1)
+  await t.run('5s')
+  expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
+})
