@@ -13,7 +13,7 @@ const LEAVE_MS_MAX = 2_500
 interface Excuses {
   /** A backup may have no room, so a flush may fail. */
   readonly pressure?: boolean
-  /** Disks are slow or full, so they may lag. */
+  /** Disks are slow or full, so they may lag, and a leave waits for its files. */
   readonly badDisks?: boolean
 }
 
@@ -32,7 +32,7 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
   if (live.length < 2) return
   const { remaining } = await t.until(mesh(t, leaver).leave())
   const leaveMs = t.now - beganMs
-  if (remaining.records > 0 || leaveMs >= LEAVE_MS_MAX) fail(leaver, { leaveMs, remaining })
+  if (remaining.records > 0 || (leaveMs >= LEAVE_MS_MAX && !badDisks)) fail(leaver, { leaveMs, remaining })
 }
 
 /** The primary of the key answers for all its partitions and caches. A new cache has no writes at departed members. */
