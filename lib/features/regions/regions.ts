@@ -42,7 +42,7 @@ const DECLARED_MS_MAX = 5_000
 const READY_MS_MAX = 10_000
 /** The last changes are told by then. More may wait for ever, if callers go on or the other region has no data member. */
 const LAST_MS_MAX = 5_000
-/** A member that starts gets a whole table of older clears. They would fill the table of untold ones, and be folded. */
+/** Older clears of the store are not told. A member that starts may get so many that they would be folded. */
 const NEW_CLEAR_MS_MAX = 60_000
 
 export interface RegionsDeps

@@ -13,7 +13,7 @@ const TURN_MS_MAX = 25
 class Admission {
   /** When the first client of this turn began. */
   #startMs: number | undefined
-  /** A client waits only once at a time, so the limit on connections is the cap of this queue. */
+  /** Each client has at most one place. It keeps that place if it disconnects, because its commands still run. */
   #waiting = 0
   #last = Promise.resolve()
 

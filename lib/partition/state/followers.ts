@@ -243,14 +243,14 @@ export class Followers<P extends Primary> {
   }
 
   /** A record with so many backups is gone. These backups may have an older one until they confirm this position. */
-  lost(position: number, backups: number): void {
+  noteLoss(position: number, backups: number): void {
     for (const other of this.all)
       if (other.phase === 'following' && other.rank <= backups) other.lastLoss = Math.max(other.lastLoss, position)
   }
 
   /** A record is gone, and each follower has to hear of it. */
   tellAll(): void {
-    this.lost(this.#last, this.#primary.log.gone.last.backups)
+    this.noteLoss(this.#last, this.#primary.log.gone.last.backups)
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
   }
 

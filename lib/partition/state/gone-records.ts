@@ -111,7 +111,7 @@ export class GoneRecords {
   }
 
   /** A follower has got a complete part. Its primary would tell of these losses only with the next change. */
-  caughtUp(): void {
+  partCompleted(): void {
     if (this.#endedAhead.position > 0) this.#add(this.#endedAhead)
     this.#endedAhead = NOTHING_GONE
   }

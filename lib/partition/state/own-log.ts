@@ -220,7 +220,7 @@ export class OwnLog implements Course {
       }
     if (gone !== undefined) this.gone.followed(gone, this.upTo)
     if (isComplete) {
-      this.gone.caughtUp()
+      this.gone.partCompleted()
       this.#upTo = position
       this.#lacksBelow = 0
       this.#stamp = stamp

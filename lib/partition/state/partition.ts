@@ -221,7 +221,7 @@ export class Partition {
     // A follower that still catches up cannot tell which of the later records are gone.
     if (this.role !== 'follower' || position <= this.log.upTo) this.log.gone.ended(position, loss)
     else this.log.gone.endedAhead(position, loss)
-    this.followers.lost(position, loss.backups)
+    this.followers.noteLoss(position, loss.backups)
   }
 
   // ── following ──

@@ -2,6 +2,7 @@
  * The last check of a history: a healed and quiet mesh has nothing left to wait for. The other checkers judge values, and
  * miss a member that waits for ever. This one acts, so it comes after them.
  */
+import { isMeshError } from '../../../lib/base/errors.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysOf, mesh } from '../../scenario/story.ts'
 import { Violation } from './checker.ts'
@@ -27,7 +28,9 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
     if (partitionsSyncing > 0 || Math.max(badDisks ? 0 : diskLagMs, regionLagMs) > LAG_MS_MAX)
       fail(index, { partitionsSyncing, diskLagMs, regionLagMs })
   }
-  await t.until(Promise.all(live.map(index => flush(t, index).catch(error => pressure || fail(index, `${error}`)))))
+  const isExcused = (error: unknown): boolean => pressure === true && isMeshError(error, 'ERR_MESH_BACKUPS')
+  const flushes = live.map(index => flush(t, index).catch(error => isExcused(error) || fail(index, `${error}`)))
+  await t.until(Promise.all(flushes))
   const [leaver, beganMs] = [live[t.random.fork('end').integer(live.length)] as number, t.now]
   if (live.length < 2) return
   const { remaining } = await t.until(mesh(t, leaver).leave())
