@@ -26,6 +26,8 @@ import { DiskWriter } from './writer.ts'
 const OPEN_MS_MAX = 3_500
 /** After its start, a member waits this long for those that were here with it. */
 const OTHERS_MS_MAX = 5_000
+/** Members that leave together have ended within this time. Kubernetes kills them then. */
+const TOGETHER_MS_MAX = 30_000
 const DISK_MS_MAX = 10_000
 
 export interface PersistenceDeps
@@ -82,12 +84,21 @@ export class Persistence {
     partitions.requests.release()
     const last = restored?.last
     this.writer.start(last, restored?.bytes, restored?.frames)
-    const areOthersHere = (): boolean =>
-      countWithKeys(topology.members()) >= (last?.members ?? 0) || topology.isServed()
+    const members = last === undefined || this.#isOutlived(last) ? 0 : last.members
+    const areOthersHere = (): boolean => countWithKeys(topology.members()) >= members || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
     this.isReturning = false
-    if (last !== undefined) this.#cameBack(last.members)
+    this.#cameBack(members)
     return last?.seat
+  }
+
+  /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
+  #isOutlived({ atMs }: DiskFrame): boolean {
+    const { topology, meshClock } = this.#deps
+    if (topology.isServed() || meshClock.now() - atMs <= TOGETHER_MS_MAX) return false
+    return topology
+      .members()
+      .some(({ id, status, weight }) => status === 'leaving' && weight > 0 && topology.isReachable(id))
   }
 
   /** Some values may only be on the disks of processes that are still missing. */

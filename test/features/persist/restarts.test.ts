@@ -510,6 +510,23 @@ it('no process evicts while all leave and one of them has a slow update', async 
   expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
 })
 
+it('the last member hands its records to a process with spare files that starts while it leaves', async () => {
+  const t = await onDisks(3, 9484)
+  await write(t, 'old')
+  for (const index of [0, 2]) await t.until(mesh(t, index).leave())
+  await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'new'] as const)))
+  await t.run('40s')
+  watch(
+    t,
+    products(t, 1).getOrSet('slow', () => t.sleep('2s'))
+  )
+  await t.run(5)
+  watch(t, mesh(t, 1).leave())
+  await t.run(300)
+  await startAll(t, [0])
+  expect(await countOf(t, 'new')).toBe(KEYS.length)
+})
+
 it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', async () => {
   const t = await withProducts(3, 9483, {}, { newIds: true, options: { persist: 'cache', tombstoneTtl: '20s' } })
   const keys = times(3_000, i => `key-${i}`)
