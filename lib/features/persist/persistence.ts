@@ -29,6 +29,8 @@ const OTHERS_MS_MAX = 5_000
 /** Members that leave together have ended within this time. Kubernetes kills them then. */
 const TOGETHER_MS_MAX = 30_000
 const DISK_MS_MAX = 10_000
+/** A mesh that is too old for any files waits only this long for the disk of a newcomer (PROTOCOL D3). */
+const HOLD_MS_MAX = 1_000
 
 export interface PersistenceDeps
   extends Omit<ReplayDeps, 'isVoid'>,
@@ -53,6 +55,8 @@ export class Persistence {
   readonly #follower: DiskFollower
   readonly #startedMs: number
   readonly #caches: PersistedCaches
+  #mayReplay = true
+  #cancelHoldTimer = (): void => {}
 
   constructor(deps: PersistenceDeps) {
     this.#deps = deps
@@ -72,16 +76,20 @@ export class Persistence {
    * had. So its records are where they belong, and need not move.
    */
   async restore(): Promise<string | undefined> {
-    const { disk, clock, topology, partitions } = this.#deps
+    const { disk, clock, topology } = this.#deps
+    this.#cancelHoldTimer = clock.after(HOLD_MS_MAX, () => {
+      if (this.#isTooLate()) this.#answerPrimaries()
+    })
     let restored: Restored | undefined
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
+      this.#answerPrimaries()
       await this.#inTime(disk.begin())
     } catch (error) {
       this.writer.broke(error)
     }
-    partitions.requests.release()
+    this.#answerPrimaries()
     const last = restored?.last
     this.writer.start(last, restored?.bytes, restored?.frames)
     const members = last === undefined || this.#isOutlived(last) ? 0 : last.members
@@ -90,6 +98,13 @@ export class Persistence {
     this.isReturning = false
     this.#cameBack(members)
     return last?.seat
+  }
+
+  /** Copies arrive from now on, so the files must not change the store any more. */
+  #answerPrimaries(): void {
+    this.#mayReplay = false
+    this.#cancelHoldTimer()
+    this.#deps.partitions.requests.release()
   }
 
   /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
@@ -129,22 +144,13 @@ export class Persistence {
   /** Undefined if the files do not count. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
     const { disk, log } = this.#deps
-    const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
     try {
-      const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
-      if (restored !== undefined && !this.#isTooLate(restored.last)) {
-        await replay.end(restored.last.atMs)
-        this.#follower.restored(replay.unfinished.keys())
-        this.#caches.restored(replay.namespaces)
-        if (replay.hasVoidRecords) this.writer.purge()
-        return restored
-      }
-      replay.undo()
+      const isVoid = (await this.#isOfPresentMesh(latest)) || !this.#mayReplay
+      const restored = isVoid ? undefined : await this.#bringBack(all)
+      if (restored !== undefined) return restored
+      this.#answerPrimaries()
       await this.#inTime(disk.discard())
-      if (restored !== undefined)
-        log.info({}, 'this member starts without its files, because it comes more than tombstoneTtl after the others')
     } catch (error) {
-      replay.undo()
       if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
       await this.#inTime(disk.discard({ setAside: true }))
       log.warn(
@@ -153,6 +159,30 @@ export class Persistence {
       )
     }
     return undefined
+  }
+
+  /** The store is empty again if the files do not count. */
+  async #bringBack(frames: AsyncIterable<Uint8Array>): Promise<Restored | undefined> {
+    const { log } = this.#deps
+    this.#cancelHoldTimer()
+    const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
+    try {
+      const restored = await this.#replay(frames, replay)
+      if (restored !== undefined && !this.#isTooLate(restored.last.atMs)) {
+        await replay.end(restored.last.atMs)
+        this.#follower.restored(replay.unfinished.keys())
+        this.#caches.restored(replay.namespaces)
+        if (replay.hasVoidRecords) this.writer.purge()
+        return restored
+      }
+      replay.undo()
+      if (restored !== undefined)
+        log.info({}, 'this member starts without its files, because it comes more than tombstoneTtl after the others')
+      return undefined
+    } catch (error) {
+      replay.undo()
+      throw error
+    }
   }
 
   /** A mesh serves, and keeps no deletes of this cache or version on its disks (PROTOCOL D2). */
@@ -185,12 +215,12 @@ export class Persistence {
   }
 
   /** A new mesh has served without these files for so long that it may have forgotten a clear (PROTOCOL D2). */
-  #isTooLate({ atMs }: DiskFrame): boolean {
+  #isTooLate(lastFrameMs = 0): boolean {
     const { topology, meshClock, store, settings } = this.#deps
     // With `minMembers`, the mesh may only have waited for this member.
     if (settings.minMembers > 1) return false
     // The mesh seems to have begun before the last frame if its first member had a slow clock.
-    return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
+    return meshClock.now() - Math.max(topology.servesSinceMs(), lastFrameMs) > store.tombstoneTtlMs
   }
 
   /** Undefined if the mesh has gone on without this member. */

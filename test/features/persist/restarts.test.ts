@@ -902,6 +902,25 @@ describe('a disk', () => {
     return most
   }
 
+  it.each([
+    ['is slow', 3_000],
+    ['hangs', 60_000]
+  ])('that %s at the start delays no takeover in a mesh that is older than tombstoneTtl', async (_, delayMs) => {
+    const t = await onDisks(4, 9485, {}, { tombstoneTtl: '20s' })
+    await write(t, 'old')
+    await t.until(mesh(t, 3).leave())
+    await t.run('30s')
+    t.diskOf(3).delayMs = delayMs
+    t.restart(3)
+    await t.run('2s')
+    t.crash(2)
+    await t.until(Promise.all(KEYS.map(key => products<string>(t, 0).update(key, old => `${old}er`))))
+    // The start must keep the copies that have arrived meanwhile.
+    await t.run('20s')
+    t.crash(1)
+    expect(await countOf(t, 'older')).toBe(KEYS.length)
+  })
+
   it('rests again after a tag has removed more new values of a partition than a part can name', async () => {
     const t = await onDisks(1, 9490)
     const keys = keysOfOnePartition('sim', 'products', 65)
