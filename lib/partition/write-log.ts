@@ -19,8 +19,8 @@
  * A write is made and remembered within one turn, so no other message comes in between. The id of a write travels with its
  * record and never apart from it. So a member that has the value also knows the writes in it.
  */
+import { BlockMap } from '../base/block-map.ts'
 import { NO_BYTES } from '../base/bytes.ts'
-import { RisingMap } from '../base/rising-map.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
 import type { LoggedWrite } from '../rpc/partition-messages.ts'
@@ -58,7 +58,8 @@ interface Writer {
   openFrom: number
   /** The latest deadline of a write. After it, the log needs to know nothing of this writer. */
   lastDeadlineMs: number
-  readonly replies: RisingMap<LogEntry>
+  /** A follower that catches up gets the writes key by key, and not in their order. */
+  readonly replies: BlockMap<LogEntry>
 }
 
 export class WriteLog {
@@ -186,7 +187,7 @@ export class WriteLog {
   #writerOf(instanceId: number): Writer {
     const known = this.#writers.get(instanceId)
     if (known !== undefined) return known
-    const writer: Writer = { openFrom: 0, lastDeadlineMs: 0, replies: new RisingMap() }
+    const writer: Writer = { openFrom: 0, lastDeadlineMs: 0, replies: new BlockMap() }
     this.#writers.set(instanceId, writer)
     return writer
   }

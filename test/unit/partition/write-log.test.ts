@@ -1,4 +1,4 @@
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { WriteLog } from '../../../lib/partition/write-log.ts'
 
 const MB = 1024 ** 2
@@ -70,4 +70,18 @@ it.each([
     log.remember(idOf(number), reply, 0, { partition: 0, namespace: 'n', key: 'k', position: number })
   const replies = [1, 60, 80].map(number => log.replyTo(idOf(number), 0))
   expect(replies.map(one => (one?.type === 'applied' ? one.reply.length : one?.type))).toEqual(expected)
+})
+
+it('moves few entries for a write that comes out of order', () => {
+  const log = new WriteLog()
+  const remember = (number: number) => {
+    const id = { instanceId: 1, number, openFrom: 1, untilMs: 1_000 }
+    log.remember(id, { type: 'written', stamp: 1 }, 0, { partition: 0, namespace: 'n', key: 'k', position: 1 })
+  }
+  for (let number = 2; number < 20_000; number++) remember(number)
+  const splice = vi.spyOn(Array.prototype, 'splice')
+  remember(1)
+  const moved = splice.mock.contexts.flat().length
+  splice.mockRestore()
+  expect(moved).toBeLessThan(2_000)
 })
