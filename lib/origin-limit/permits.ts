@@ -14,6 +14,7 @@
  * With a circuit breaker, each call needs one, because its end tells the coordinator how the origin is.
  */
 
+import { LRUCache } from 'lru-cache'
 import { BusyMap } from '../base/busy-map.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import type { Cancel } from '../ports/runtime.ts'
@@ -27,7 +28,7 @@ import { type CallOutcome, CircuitBreaker } from './circuit-breaker.ts'
 
 /** No encoded key begins like this, so no application can write it. */
 export const COORDINATOR_KEY = 'guard'
-/** Caches that one member coordinates. In all others, members use an even share. */
+/** Caches that one member coordinates. Each version counts, so the one that was not used for longest makes room. */
 const NAMESPACES_MAX = 4_096
 /** One call in so many needs no permit. */
 const FREE_PART = 4
@@ -49,7 +50,7 @@ export type OriginPermitsDeps = Pick<
 export class OriginPermits {
   readonly #deps: OriginPermitsDeps
   /** The caches whose permits this member hands out, or has handed out before. */
-  readonly #coordinated = new Map<string, Coordinator>()
+  readonly #coordinated = new LRUCache<string, Coordinator>({ maxSize: NAMESPACES_MAX, sizeCalculation: () => 1 })
 
   constructor(deps: OriginPermitsDeps) {
     this.#deps = deps
@@ -104,7 +105,8 @@ export class OriginPermits {
   }
 
   linkDown(peer: PeerId): void {
-    for (const coordinator of this.#coordinated.values()) coordinator.holderLost(peer)
+    // A free permit may lead to another question, which changes the order.
+    for (const coordinator of [...this.#coordinated.values()]) coordinator.holderLost(peer)
   }
 
   #end(coordinator: PeerId, notice: MessageOf<'permitOver'>): void {
@@ -112,13 +114,9 @@ export class OriginPermits {
     else this.#deps.outbox.post(coordinator, 0, notice)
   }
 
-  #serve(peer: PeerId, { namespace, ...terms }: MessageOf<'askPermit'>, respond: Respond): Cancel | undefined {
+  #serve(peer: PeerId, { namespace, ...terms }: MessageOf<'askPermit'>, respond: Respond): Cancel {
     let coordinator = this.#coordinated.get(namespace)
     if (coordinator === undefined) {
-      if (this.#coordinated.size >= NAMESPACES_MAX) {
-        respond({ type: 'overloaded' })
-        return undefined
-      }
       coordinator = new Coordinator(this.#deps)
       this.#coordinated.set(namespace, coordinator)
     }
