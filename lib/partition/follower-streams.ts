@@ -11,6 +11,8 @@ import type { WriteAcks } from './write-acks.ts'
 
 /** Copies of whole partitions wait this long after a new placement table, unless a caller needs them. */
 const REST_MS = 300
+/** The newcomers of one deploy are here by then. Later ones must not delay a join or a leave for ever. */
+const NEWCOMER_REST_MS_MAX = 3_000
 /** A follower without room is left alone with the partition for this time. */
 const NO_ROOM_MS = 60_000
 
@@ -41,9 +43,11 @@ export class FollowerStreams {
 
   #open(peer: PeerId): FollowerStream {
     const { clock, acks, takeovers, topology } = this.#deps
+    const latestMs = clock.monotonic() + NEWCOMER_REST_MS_MAX
+    const isNewcomer = (): boolean => clock.monotonic() < latestMs && !topology.table().has(peer)
     const stream = new FollowerStream(peer, {
       ...this.#deps,
-      restMs: () => (topology.table().has(peer) ? this.#copyFromMs : this.#newcomersFromMs) - clock.monotonic(),
+      restMs: () => (isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs) - clock.monotonic(),
       isAwaited: () => acks.isAwaited,
       onEpoch: stamp => takeovers.heardEpoch(stamp),
       onReceipt: (part, receipt) => this.#received(peer, part, receipt)

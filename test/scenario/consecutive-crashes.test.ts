@@ -55,3 +55,18 @@ it('new backups get their copies while another process crashes again and again',
   await t.run('5s')
   expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
+
+it('a member hands all records over while another process crashes again and again', async () => {
+  const t = await formed(4, { seed: 8202, newIds: true, start: m => m.cache('products', { ttl: '1h' }) })
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 1])))
+  t.crash(3)
+  await t.run('4s')
+  const leaving = t.meshes[2]?.leave({ deadline: '3s' })
+  for (let round = 0; round < 11; round++) {
+    t.restart(3)
+    await t.run(150)
+    t.crash(3)
+    await t.run(150)
+  }
+  expect(await leaving).toMatchObject({ remaining: { records: 0 } })
+})
