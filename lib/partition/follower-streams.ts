@@ -78,7 +78,7 @@ export class FollowerStreams {
     this.#newcomersFromMs = this.#deps.clock.monotonic() + REST_MS
     const isOnlyUnplaced = before === after && joined.length + departed.length > 0
     if (!isOnlyUnplaced) this.#copyFromMs = this.#newcomersFromMs
-    this.#deps.fullBackups.tableChanged()
+    this.#deps.fullBackups.tableChanged(isOnlyUnplaced)
   }
 
   /** See `FollowerStream.isLate`. A member without a stream gets nothing, so it is late too. */

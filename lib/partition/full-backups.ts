@@ -31,6 +31,7 @@ export interface FullBackupsDeps extends Pick<Context, 'self' | 'clock' | 'topol
 export class FullBackups {
   readonly #deps: FullBackupsDeps
   #settledAtMs = 0
+  #placedAtMs = 0
 
   constructor(deps: FullBackupsDeps) {
     this.#deps = deps
@@ -42,8 +43,11 @@ export class FullBackups {
     return copyRoom < bytesMax * ROOM_SHARE_MIN ? bytesMax : 0
   }
 
-  tableChanged(): void {
-    this.#settledAtMs = this.#deps.clock.monotonic() + SETTLED_MS
+  /** A newcomer soon after a new table may be the restarted member. Later ones do not count, because of crash loops. */
+  tableChanged(isOnlyUnplaced: boolean): void {
+    const nowMs = this.#deps.clock.monotonic()
+    if (!isOnlyUnplaced) this.#placedAtMs = nowMs
+    if (nowMs < this.#placedAtMs + SETTLED_MS) this.#settledAtMs = nowMs + SETTLED_MS
   }
 
   /** A full backup has got a batch. A replaced version makes room, or else the cache that takes most of its memory. */

@@ -74,3 +74,28 @@ it('a second backup that is cut off ends no values with one backup, although old
   await t.run('10s')
   expect(await t.until(sessions(t, 0).getMany(keys))).toEqual([...kept.map(() => 1), ...cleared.map(() => undefined)])
 })
+
+it('a full cache leaves the backups of another one alone while a process crashes again and again', async () => {
+  const t = await formed(4, {
+    seed: 9_210,
+    newIds: true,
+    start: member => ['sessions', 'pages'].map(name => member.cache(name, { ttl: '1h' })),
+    options: index => ({ memory: '4mb', host: index === 0 ? 'a' : 'b' })
+  })
+  t.crash(3)
+  await t.until(sessions(t, 0).setMany(KEYS.map(key => [key, 1])))
+  await t.run('40s')
+  for (let round = 0; round < 4; round++) {
+    t.restart(3)
+    await t.run(150)
+    t.crash(3)
+    for (let batch = 0; batch < 25; batch++) {
+      await t.until(pages(t, 0).setMany(times(25, i => [`page ${round} ${batch} ${i}`, 'x'.repeat(4_000)])))
+      await lostSessions(t)
+      await t.run(400)
+    }
+  }
+  t.crash(2)
+  await t.run('3s')
+  expect(await lostSessions(t)).toBe(0)
+})
