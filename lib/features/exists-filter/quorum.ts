@@ -8,7 +8,8 @@
  * So no member denies a key for `GRACE_MS` after a loss (PROTOCOL F10). After that,
  * the majority goes on without the lost ones. The minority denies nothing and confirms no `add`, until the others are
  * back. If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two
- * would switch the filter off, and not just half of them. A process that has certainly ended counts for no side.
+ * would switch the filter off, and not just half of them. A process that has certainly ended counts for no side, and
+ * nobody waits for it. Otherwise a crash loop would switch the filter off.
  *
  * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member
  * denies a key, while both sides exchange their records.
@@ -26,16 +27,12 @@ const JOIN_MS = 1_000
 
 type Listed = Pick<MemberRecord, 'id' | 'status'>
 
-interface Lost {
-  readonly atMs: number
-  hasEnded: boolean
-}
-
 export class FilterQuorum {
   readonly #hasEnded: (id: PeerId) => boolean
   readonly #heardAtMs: (id: PeerId) => number
   #present: ReadonlySet<PeerId> = new Set()
-  readonly #lost = new Map<PeerId, Lost>()
+  /** When each member was lost. */
+  readonly #lost = new Map<PeerId, number>()
   #joinedAtMs = Number.NEGATIVE_INFINITY
 
   /** `heardAtMs`: the time of the last frame of a silent member. Infinity for one that answers. */
@@ -47,7 +44,7 @@ export class FilterQuorum {
   /** The members that were lost, and may go on behind a split. */
   lost(nowMs: number): readonly PeerId[] {
     this.#forget(nowMs)
-    return [...this.#lost].filter(([, { hasEnded }]) => !hasEnded).map(([id]) => id)
+    return [...this.#lost.keys()]
   }
 
   /** `statusOf` tells how a member has left the view. */
@@ -70,8 +67,7 @@ export class FilterQuorum {
   /** A member that joins during a split hears from the others which members they have lost. */
   addLost(ids: readonly PeerId[], nowMs: number): void {
     for (const id of ids)
-      if (!this.#present.has(id) && this.#lost.size < LOST_MAX)
-        this.#lost.set(id, { atMs: nowMs, hasEnded: this.#hasEnded(id) })
+      if (!this.#present.has(id) && this.#lost.size < LOST_MAX && !this.#hasEnded(id)) this.#lost.set(id, nowMs)
   }
 
   /** No member that may be alive is missing, so every member will hear of a change. */
@@ -86,10 +82,9 @@ export class FilterQuorum {
     // A stall may come between two deaths of one split. This member would take itself for the majority after each of them.
     const heardAllMs = Math.min(nowMs, ...[...this.#present].map(this.#heardAtMs))
     let wasLostLately = false
-    for (const [id, lost] of this.#lost) {
-      lost.hasEnded ||= this.#hasEnded(id)
-      if (heardAllMs - lost.atMs < GRACE_MS) wasLostLately = true
-      else if (lost.hasEnded) this.#lost.delete(id)
+    for (const [id, atMs] of this.#lost) {
+      if (this.#hasEnded(id)) this.#lost.delete(id)
+      else if (heardAllMs - atMs < GRACE_MS) wasLostLately = true
     }
     if (this.#lost.size > 0 && !wasLostLately && this.#isMajority()) this.#lost.clear()
   }

@@ -112,13 +112,13 @@ describe('an exists filter', () => {
     expect(await withoutValue(t, 2, ['first', 'second'])).toEqual(['first'])
   })
 
-  it('denies nothing for five seconds after a crash, and then goes on', async () => {
+  it('denies nothing for five seconds after a machine was lost, and then goes on', async () => {
     const setup = await startMesh(4)
     const { t } = setup
     await t.until(products(t, 0).exists.fill(times(100, existingKey)))
     const uncachedKey = missingKey(replicasOf(t, times(100, missingKey)).findIndex(primary => primary !== 3))
-    t.crash(3)
-    await t.run('1s')
+    t.losePower(3)
+    await t.run('6s')
     expect(await countLoaded(setup, 0, [uncachedKey])).toBe(1)
     await t.run('10s')
     expect(await countLoaded(setup, 0, times(200, missingKey))).toBeLessThan(10)

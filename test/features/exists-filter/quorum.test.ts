@@ -66,7 +66,13 @@ describe('the quorum of a filter', () => {
     expect(quorum.lost(0)).toHaveLength(1_024)
   })
 
-  it('waits for a process that has ended, but neither counts it nor tells others of it', () => {
+  it('does not wait for a process that has ended', () => {
+    const quorum = quorumOf('abc', 'c')
+    view(quorum, 'ab', 0, { c: 'dead' })
+    expect(quorum.mayDeny(0)).toBe(true)
+  })
+
+  it('neither counts a process that has ended nor tells others of it', () => {
     const quorum = quorumOf('abcde', 'cd')
     view(quorum, 'ab', 0, { c: 'dead', d: 'dead', e: 'dead' })
     expect(quorum.lost(0)).toEqual(['e'])
