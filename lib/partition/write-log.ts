@@ -22,14 +22,13 @@
 import { BlockMap } from '../base/block-map.ts'
 import { NO_BYTES } from '../base/bytes.ts'
 import { PARTITIONS } from '../placement/hash.ts'
+import { FRAME_BYTES_MAX } from '../ports/transport.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
-import type { LoggedWrite } from '../rpc/partition-messages.ts'
+import { type LoggedWrite, WRITES_MAX } from '../rpc/partition-messages.ts'
 
-/** The writes of all writers, with those that this member has as a backup. */
-const TOTAL_MAX = 131_072
 /** One slow write keeps all later replies of its writer. Beyond this limit, the oldest large replies lose their bytes. */
 const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
-const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / TOTAL_MAX
+const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / WRITES_MAX
 const SWEEP_EVERY_MS = 10_000
 
 const EXPIRED = { type: 'writeExpired' } as const
@@ -40,6 +39,10 @@ export interface WrittenRecord {
   readonly namespace: string
   readonly key: string
   readonly position: number
+}
+
+interface SentRecord extends Omit<WrittenRecord, 'position'> {
+  readonly bytes: Uint8Array
 }
 
 interface LogEntry {
@@ -91,7 +94,7 @@ export class WriteLog {
     if (nowMs - this.#sweptMs >= SWEEP_EVERY_MS) this.#sweep(nowMs)
     const writer = this.#writerOf(instanceId)
     this.#dropBelow(writer, openFrom)
-    if (this.#size >= TOTAL_MAX) this.#dropOldest(this.#largestWriter())
+    if (this.#size >= WRITES_MAX) this.#dropOldest(this.#largestWriter())
     this.#drop(writer, number)
     const earlier = this.#latest[record.partition]
     const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)
@@ -143,17 +146,18 @@ export class WriteLog {
    * many for a message, the latest ones count. The replies of commands beyond `bytesMax` lose their bytes.
    */
   writesOf(
-    { partition, namespace, key }: Omit<WrittenRecord, 'position'>,
+    { partition, namespace, key, bytes: value }: SentRecord,
     after: number,
     bytesMax = REPLY_BYTES_MAX
   ): LoggedWrite[] {
     const found: LoggedWrite[] = []
+    const countMax = Math.max(WRITES_OF_RECORD_MIN, (ENTRY_BYTES_MAX - value.length) / WRITE_BYTES)
     let bytes = 0
     for (let entry = this.#latest[partition]; entry !== undefined && entry.positionMax > after; entry = entry.earlier) {
       const { id, reply, record } = entry
       if (record.position <= after || record.key !== key || record.namespace !== namespace) continue
       if (!hasChangedKey(reply)) continue
-      if (found.length === WRITES_OF_RECORD_MAX) break
+      if (found.length >= countMax) break
       const length = bytesIn(reply)
       const fits = bytes + length <= bytesMax
       if (fits) bytes += length
@@ -251,8 +255,11 @@ function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]
 
-/** A key may have more open writes at once. Those beyond this limit may be made twice if the primary changes now. */
-const WRITES_OF_RECORD_MAX = 4_096
+/** A value and its writes share a frame with replies and other records. Beside 4 MB, a whole log has room. */
+const ENTRY_BYTES_MAX = FRAME_BYTES_MAX * 0.75
+const WRITE_BYTES = 64
+/** So many have room beside the largest value. */
+const WRITES_OF_RECORD_MIN = 4_096
 /** A command may return the old value, and its reply goes into one message with the record. */
 const REPLY_BYTES_MAX = 1024 ** 2
 

@@ -32,6 +32,8 @@ import {
 
 /** Records in one batch or page. The sender ends it earlier if they have many bytes. */
 const RECORDS_MAX = 4_096
+/** The writes in the write log of a member, with those that it has as a backup. All may belong to one record. */
+export const WRITES_MAX = 131_072
 /** The records of one partition. So many prints have 8 MB. */
 export const PRINTS_MAX = 2 ** 20
 /** Partitions in one message. */
@@ -73,11 +75,11 @@ const record: Field<StoredRecord> = object(
 const loggedWrite = object({ id: writeId, reply: anyOf(MADE_LAYOUTS) })
 
 /** The last change of a key, and the writes in it that may still be sent again. */
-export const entry = object({ position: real, record, writes: listOf(loggedWrite, RECORDS_MAX, 'writes') })
+export const entry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes') })
 const entries = listOf(entry, RECORDS_MAX, 'entries')
 /** The follower has the first bytes of the record already, in this version (`partition/grown-records.ts`). */
 const base = optional(object({ stamp: real, bytes: count }))
-const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, RECORDS_MAX, 'writes'), base })
+const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes'), base })
 /** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`partition/log.ts`). */

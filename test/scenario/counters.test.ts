@@ -35,6 +35,22 @@ describe('a counter', () => {
     expect(new Set(reads.map(({ value, state }) => value ?? state))).toEqual(new Set([2, 'pending']))
   })
 
+  it('counts no add of a burst twice if the primary dies with all replies', async () => {
+    const t = await formed(4, { seed: 2 })
+    await t.until(hits(t, 0).add('k', 0))
+    await t.run('1s')
+    const { topology } = t.partsOf(0)
+    const namespace = '["counter","hits",""]'
+    const primary = t.meshes.findIndex(({ id }) => id === topology.primaryOfKey(namespace, 'sk'))
+    const writer = t.meshes.findIndex((_, i) => t.partsOf(i).store.usageOf(namespace).records === 0)
+    t.cutOneWay([primary], [writer])
+    const adds = Promise.all(times(16_000, () => hits(t, writer).add('k')))
+    await t.run(100)
+    t.crash(primary)
+    await t.until(adds)
+    expect(await t.until(hits(t, writer).get('k'))).toBe(16_000)
+  })
+
   it('adds negative numbers and fractions too', async () => {
     const t = await formed(2, { seed: 1301 })
     const sums: number[] = []

@@ -1,5 +1,9 @@
 import { expect, it, vi } from 'vitest'
+import { VALUE_BYTES_MAX } from '../../../lib/codec/values.ts'
 import { WriteLog } from '../../../lib/partition/write-log.ts'
+import { FRAME_BYTES_MAX } from '../../../lib/ports/transport.ts'
+import { writesBytes } from '../../../lib/rpc/frame.ts'
+import { WRITES_MAX } from '../../../lib/rpc/partition-messages.ts'
 
 const MB = 1024 ** 2
 
@@ -34,7 +38,7 @@ it('keeps the open writes when it drops many others after their deadlines', () =
 
 it('finds the latest writes of a record in any order, and does not look at the older ones', () => {
   const log = new WriteLog()
-  const name = { partition: 0, namespace: 'n', key: 'k' }
+  const name = { partition: 0, namespace: 'n', key: 'k', bytes: new Uint8Array() }
   const seen = new Set<number>()
   for (const number of [1, 2, 3, 9, 4, 8]) {
     const record = {
@@ -84,4 +88,19 @@ it('moves few entries for a write that comes out of order', () => {
   const moved = splice.mock.contexts.flat().length
   splice.mockRestore()
   expect(moved).toBeLessThan(2_000)
+})
+
+it('gives all writes of a record, or the latest ones that fit into a frame with its value', () => {
+  const log = new WriteLog()
+  const name = { partition: 0, namespace: 'n', key: 'k' }
+  for (let number = 1; number <= WRITES_MAX; number++) {
+    const id = { instanceId: 1, number, openFrom: 1, untilMs: 1_000 }
+    log.remember(id, { type: 'written', stamp: 1 }, 0, { ...name, position: number })
+  }
+  const beside = (bytes: number) => log.writesOf({ ...name, bytes: new Uint8Array(bytes) }, 0)
+  expect(beside(4 * MB).length).toBe(WRITES_MAX)
+  for (const bytes of [10 * MB, VALUE_BYTES_MAX]) {
+    expect(bytes + writesBytes(beside(bytes))).toBeLessThan(FRAME_BYTES_MAX)
+    expect(beside(bytes).at(-1)?.id.number).toBe(WRITES_MAX)
+  }
 })
