@@ -54,6 +54,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   readonly #conversation: Conversation<Command, Reply>
   readonly #pipeline: Pipeline<Command, Reply>
   #isServing = false
+  #onServed: (() => void) | undefined
   #hasNewBytes = false
   #isFlushing = false
   #isUnreadable = false
@@ -100,6 +101,14 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     this.#flushSoon()
   }
 
+  untilServed(): Promise<void> {
+    return new Promise(resolve => {
+      // The commands of a client that is cut off never run. Strangers must keep nobody out.
+      if (!this.#isServing || this.#isCutOff || this.#conversation.isStranger) resolve()
+      else this.#onServed = resolve
+    })
+  }
+
   /** No more commands are read. */
   get #isEnding(): boolean {
     return this.#isDoorClosing || this.#isUnreadable || this.#conversation.isOver
@@ -142,6 +151,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       this.#pipeline.push(this.#conversation.refusalOf(error))
     }
     this.#isServing = false
+    this.#onServed?.()
     this.#socket.resume()
     this.#flushSoon()
   }

@@ -30,6 +30,10 @@ export interface DoorAddress {
 const ONLY_OWNER = 0o177
 const PASSWORD_LENGTH_MIN = 16
 const CLIENTS_MAX = 10_000
+/** Clients that have gone while their commands wait. One that gives up and tries again would add them without end. */
+const GONE_MAX = 256
+/** As `maxConnections`. Node 20 takes 0 for no limit. */
+const NO_CLIENTS = -1
 /** After this time without a byte, the system asks the machine of a client. One that is gone would keep its place for ever. */
 const KEEP_ALIVE_MS = 60_000
 /** A door that closes waits this long for its clients. An idle one in a pool does not notice the end. */
@@ -73,6 +77,8 @@ export interface Client {
    * next door, so an `INCR` would count twice.
    */
   end(): void
+  /** After the socket has closed: resolves when no command waits to begin. */
+  untilServed(): Promise<void>
 }
 
 /** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
@@ -86,6 +92,11 @@ export async function openDoor(
   const backlog = new Backlog()
   const strangers = new Strangers()
   const server = createServerFor(address)
+  let gone = 0
+  const countGone = (change: number): void => {
+    gone += change
+    server.maxConnections = gone < GONE_MAX ? CLIENTS_MAX : NO_CLIENTS
+  }
   // With TLS, a client is a stranger before it has said a word that the door can read.
   server.on('connection', socket => {
     sockets.add(socket)
@@ -102,7 +113,12 @@ export async function openDoor(
     socket.on('error', () => socket.destroy())
     const client = onSocket(socket, backlog, () => strangers.admit(socket))
     clients.add(client)
-    socket.on('close', () => clients.delete(client))
+    socket.on('close', async () => {
+      clients.delete(client)
+      countGone(1)
+      await client.untilServed()
+      countGone(-1)
+    })
     // A handshake of TLS may end while the door closes.
     if (!server.listening) client.end()
   })

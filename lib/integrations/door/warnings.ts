@@ -7,7 +7,8 @@ const MESSAGES = {
   replies: 'has disconnected a client with too many unread replies. Use shorter pipelines, or smaller values.',
   requests:
     'has disconnected a client with too many waiting arguments or subscriptions. Use shorter batches, smaller values, or fewer channels.',
-  clients: 'has refused a client, because too many clients are connected. Use smaller pools, or more doors.',
+  clients:
+    'has refused a client, because too many clients are connected, or have gone while their commands wait. Use smaller pools, or more doors.',
   accept: 'cannot accept a client. Check the free memory, and the limit of open files.'
 } as const
 
