@@ -26,6 +26,8 @@ export interface RedisDoorOptions extends DoorAddress, Pick<CacheOptions<unknown
 }
 
 const DATABASES = 16
+const DROPPED =
+  'A Redis door has dropped messages, because they come faster than it can pass them on. Publish less, or spread the subscribers over more doors.'
 
 export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<Door> {
   checkMesh(mesh)
@@ -46,7 +48,7 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
     at,
     isPassword: password === undefined ? undefined : checkOf(password),
     scripts,
-    channels: new Channels(mesh.topic<ChannelMessage>(name))
+    channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_DOOR', DROPPED, 'dropped'))
   }
   const door = await openDoor(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {

@@ -2,6 +2,8 @@
  * `PUBLISH` and `SUBSCRIBE`. All doors of a cache share one topic of the mesh, so a message reaches the clients of each
  * door. A door listens to it only while one of its clients has subscribed.
  */
+import { performance } from 'node:perf_hooks'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Topic } from '../../index.ts'
 import { Turns } from '../door/turns.ts'
 import { checkName, matcherOf } from './glob.ts'
@@ -15,8 +17,11 @@ const PATTERNS_BYTES_MAX = 16 * 1024
 /** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
 const FLUSH_EVERY_BYTES = 1024 ** 2
 const MESSAGE_OVERHEAD_BYTES = 128
-/** Messages that wait for a later turn. More are delivered at once. */
-const WAITING_BYTES_MAX = 8 * 1024 ** 2
+/** While so many bytes of messages wait, they get more time in each turn, and the publishers of this door wait. */
+const HURRY_BYTES = 8 * 1024 ** 2
+const HURRY_MS_MAX = 100
+/** More messages are dropped, because other processes go on publishing. */
+const WAITING_BYTES_MAX = 32 * 1024 ** 2
 
 /** The name of the channel, and the text. */
 export type ChannelMessage = readonly [channel: Uint8Array, text: Uint8Array]
@@ -26,6 +31,7 @@ type Copy = readonly [client: Session, pattern?: string]
 
 export class Channels {
   readonly #topic: Topic<ChannelMessage>
+  readonly #onDrop: () => void
   /** The clients with a channel or a pattern. */
   readonly #clients = new Set<Session>()
   /** The clients of each channel, and those with a pattern. So a message does not look at all other clients. */
@@ -33,13 +39,15 @@ export class Channels {
   readonly #withPatterns = new Set<Session>()
   readonly #waiting: Heard[] = []
   readonly #turns = new Turns()
+  #turnStartMs = 0
   #waitingBytes = 0
   #stop: (() => void) | undefined
   #bytesSinceFlush = 0
   #flushing: Promise<void> | undefined
 
-  constructor(topic: Topic<ChannelMessage>) {
+  constructor(topic: Topic<ChannelMessage>, onDrop: () => void) {
     this.#topic = topic
+    this.#onDrop = onDrop
   }
 
   /** Returns how often the clients of this door get the message. */
@@ -54,6 +62,9 @@ export class Channels {
 
   async #flush(): Promise<void> {
     await this.#topic.flush()
+    // Later messages of other processes must not hold the publishers for ever.
+    const last = this.#waiting.at(-1) as Heard
+    while (this.#waitingBytes >= HURRY_BYTES && this.#waiting.includes(last)) await nextTurn()
     this.#bytesSinceFlush = 0
     this.#flushing = undefined
   }
@@ -81,10 +92,15 @@ export class Channels {
 
   /** Thousands of messages may come in one turn, and each may have hundreds of clients. */
   async #hear(message: Heard): Promise<void> {
+    if (this.#waitingBytes >= WAITING_BYTES_MAX) return this.#onDrop()
     this.#waitingBytes += memoryOf(message)
     if (this.#waiting.push(message) > 1) return
     for (let first = this.#waiting[0]; first !== undefined; first = this.#waiting[0]) {
-      if (this.#turns.isOver && this.#waitingBytes < WAITING_BYTES_MAX) await this.#turns.next()
+      const hurries = this.#waitingBytes >= HURRY_BYTES && performance.now() - this.#turnStartMs < HURRY_MS_MAX
+      if (this.#turns.isOver && !hurries) {
+        await this.#turns.next()
+        this.#turnStartMs = performance.now()
+      }
       this.#waiting.shift()
       this.#waitingBytes -= memoryOf(first)
       this.#deliver(...first)

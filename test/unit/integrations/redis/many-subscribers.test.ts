@@ -8,7 +8,7 @@ import type { Written } from '../../../../lib/integrations/redis/replies.ts'
 it('a burst reaches the subscribers in order over several turns, written once for each protocol', async () => {
   vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
   const on = vi.fn((_: (message: Buffer[]) => void) => () => {})
-  const channels = new Channels({ on } as never)
+  const channels = new Channels({ on } as never, () => {})
   const heard: Written[] = []
   const client = { channels: new Set('a'), patterns: new Map(), databases: { clients: { has: () => true } } }
   for (const protocol of [2, 2, 3]) channels.update({ ...client, protocol, push: heard.push.bind(heard) } as never, 'a')
