@@ -34,6 +34,8 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly hasQuietCommands: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
+  /** Messages of channels wait for a later turn, and some may be for this client. */
+  readonly awaitsMessages?: boolean
   /** The memory of waiting requests and subscriptions. The bytes of values count with `VALUE_BYTE_WEIGHT`. */
   readonly heldBytes: number
   receive(piece: Buffer): void
@@ -230,6 +232,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #closeIfDone(): void {
     const isOver = this.#isEnding || this.#socket.readableEnded
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
+    if (this.#isDoorClosing && this.#conversation.awaitsMessages) return this.#flushSoon()
     this.#flush()
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()

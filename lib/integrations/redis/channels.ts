@@ -121,6 +121,10 @@ export class Channels {
     }
   }
 
+  mayHaveMoreFor(client: Session): boolean {
+    return this.#waiting.length > 0 && this.#clients.has(client)
+  }
+
   /** The names that the clients of this door have subscribed to, once for each client. */
   namesOf(group: 'channels' | 'patterns'): string[] {
     return [...this.#clients].flatMap(client => [...client[group].keys()])

@@ -49,6 +49,10 @@ class RedisConversation implements Conversation<Request, Reply> {
     return !this.#session.isAuthenticated
   }
 
+  get awaitsMessages(): boolean {
+    return this.#session.databases.channels.mayHaveMoreFor(this.#session)
+  }
+
   get heldBytes(): number {
     return this.#requests.heldBytes + this.#session.heldBytes
   }

@@ -30,6 +30,7 @@ export interface Databases {
   readonly channels: {
     publish(channel: Buffer, text: Buffer): number | Promise<number>
     update(client: Session, changed: Iterable<string>): void
+    mayHaveMoreFor(client: Session): boolean
     namesOf(group: 'channels' | 'patterns'): readonly string[]
   }
 }
