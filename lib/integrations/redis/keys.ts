@@ -6,6 +6,7 @@
  */
 import { isUtf8 } from 'node:buffer'
 import { isMeshError } from '../../index.ts'
+import { largeReads } from './large-reads.ts'
 import { Refusal } from './replies.ts'
 import type { Database, StoredKey } from './session.ts'
 
@@ -17,12 +18,15 @@ export function keyOf(name: Buffer): StoredKey {
 export const VALUES_BYTES_MAX = 15 * 1024 ** 2
 
 export async function valuesOf(cache: Database, names: readonly Buffer[]): Promise<unknown[]> {
-  try {
-    return await cache.getMany(names.map(keyOf), { maxBytes: VALUES_BYTES_MAX })
-  } catch (error) {
-    if (!isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) throw error
-    throw tooLarge()
-  }
+  const read = (maxBytes: number) => cache.getMany(names.map(keyOf), { maxBytes }).catch(unlessTooLarge)
+  // A single value arrives whole with any limit.
+  const values = await (names.length > 1 ? largeReads.run(read, VALUES_BYTES_MAX) : read(VALUES_BYTES_MAX))
+  if (values === undefined) throw tooLarge()
+  return values
+}
+
+function unlessTooLarge(error: unknown): undefined {
+  if (!isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) throw error
 }
 
 export function tooLarge(): Refusal {
