@@ -23,6 +23,7 @@ import { BlockMap } from '../base/block-map.ts'
 import { NO_BYTES } from '../base/bytes.ts'
 import { PARTITIONS } from '../placement/hash.ts'
 import { FRAME_BYTES_MAX } from '../ports/transport.ts'
+import { LOGGED_WRITE_BYTES } from '../rpc/frame.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../rpc/messages.ts'
 import { type LoggedWrite, WRITES_MAX } from '../rpc/partition-messages.ts'
 
@@ -151,7 +152,7 @@ export class WriteLog {
     bytesMax = REPLY_BYTES_MAX
   ): LoggedWrite[] {
     const found: LoggedWrite[] = []
-    const countMax = Math.max(WRITES_OF_RECORD_MIN, (ENTRY_BYTES_MAX - value.length) / WRITE_BYTES)
+    const countMax = Math.max(WRITES_OF_RECORD_MIN, (ENTRY_BYTES_MAX - value.length) / LOGGED_WRITE_BYTES)
     let bytes = 0
     for (let entry = this.#latest[partition]; entry !== undefined && entry.positionMax > after; entry = entry.earlier) {
       const { id, reply, record } = entry
@@ -257,7 +258,6 @@ export type OpenFrom = MessageOf<'states'>['writers'][number]
 
 /** A value and its writes share a frame with replies and other records. Beside 4 MB, a whole log has room. */
 const ENTRY_BYTES_MAX = FRAME_BYTES_MAX * 0.75
-const WRITE_BYTES = 64
 /** So many have room beside the largest value. */
 const WRITES_OF_RECORD_MIN = 4_096
 /** A command may return the old value, and its reply goes into one message with the record. */
