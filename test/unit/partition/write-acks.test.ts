@@ -22,3 +22,31 @@ it('a write from the smaller side of a split is confirmed only when the returned
   acks.changed()
   expect(onEnd).toHaveBeenCalledWith({ end: 'done' })
 })
+
+it('writes that wait for a silent follower are not checked one by one, hold up no others, and move in order', () => {
+  const topology = { replicasOf: () => ['self', 'quick', 'silent'], isSuspect: () => false, hearsEnough: () => true }
+  const acks = new WriteAcks({ topology, clock: new ManualClock() } as unknown as WriteAcksDeps)
+  let held = 0
+  const heldOf = vi.fn((id: string) => (id === 'quick' ? held : 0))
+  const partition = { role: 'primary', followers: { heldOf } } as unknown as Partition
+  const ended: number[] = []
+  for (let position = 1; position <= 1_000; position++) {
+    const write = { namespace: 'n', key: 'k', backups: 2, backupAcks: position % 400 === 0 ? 1 : 2, position }
+    acks.begin(
+      partition,
+      write,
+      5_000,
+      () => ended.push(position),
+      () => {}
+    )
+  }
+  held = 400
+  heldOf.mockClear()
+  acks.progressed(partition)
+  expect(ended.splice(0)).toEqual([400])
+  expect(heldOf.mock.calls.length).toBeLessThan(10)
+
+  acks.progressed(Object.assign(partition, { role: 'follower' }))
+  expect(ended).toHaveLength(999)
+  expect(ended).toEqual([...ended].sort((a, b) => a - b))
+})
