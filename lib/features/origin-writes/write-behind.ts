@@ -20,6 +20,7 @@
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
 import { MeshError } from '../../base/errors.ts'
+import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import type { Cancel } from '../../ports/runtime.ts'
@@ -91,9 +92,9 @@ class QueuedWrite {
 interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
   /** In the order in which they are stored. */
-  readonly due: Set<QueuedWrite>
+  readonly due: QueueSet<QueuedWrite>
   /** The due writes that calls wait for. They get every second call, so that the others go on too. */
-  readonly awaited: Set<QueuedWrite>
+  readonly awaited: QueueSet<QueuedWrite>
   bytes: number
   storing: number
   calls: number
@@ -247,7 +248,14 @@ export class WriteBehind {
   #queueOf(namespace: string): CacheQueue {
     const known = this.#queues.get(namespace)
     if (known !== undefined) return known
-    const queue: CacheQueue = { byKey: new Map(), due: new Set(), awaited: new Set(), bytes: 0, storing: 0, calls: 0 }
+    const queue: CacheQueue = {
+      byKey: new Map(),
+      due: new QueueSet(),
+      awaited: new QueueSet(),
+      bytes: 0,
+      storing: 0,
+      calls: 0
+    }
     this.#queues.set(namespace, queue)
     return queue
   }
@@ -283,7 +291,8 @@ export class WriteBehind {
   }
 
   #storeNext(queue: CacheQueue): void {
-    for (const queued of inTurn(queue)) {
+    for (let oldest = queue.due.first; oldest !== undefined; oldest = queue.due.first) {
+      const queued = queue.calls % 2 === 0 ? (queue.awaited.first ?? oldest) : oldest
       const definition = this.#deps.catalog.definition(queued.write.namespace)
       if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
@@ -398,15 +407,6 @@ export class WriteBehind {
     const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
     throttledLog.warn(line, `${why}: the origin does not have them`)
   }
-}
-
-/** The due writes in the order of their calls. The caller removes each one, or stops. */
-function* inTurn(queue: CacheQueue): Generator<QueuedWrite> {
-  for (const oldest of queue.due)
-    while (queue.due.has(oldest)) {
-      const [awaited = oldest] = queue.awaited
-      yield queue.calls % 2 === 0 ? awaited : oldest
-    }
 }
 
 /** `failed` never rejects. It is undefined if the origin has stored the write. */

@@ -1,5 +1,5 @@
 /** The queue of write-behind, as far as `write-behind.test.ts` cannot see it. */
-import { beforeEach, expect, it } from 'vitest'
+import { beforeEach, expect, it, vi } from 'vitest'
 import { cacheDefinition, type WriteBehindOptions } from '../../../lib/api/cache-options.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
 import { ThrottledLog } from '../../../lib/observe/log.ts'
@@ -107,4 +107,16 @@ it('the pause doubles with each failure in a row, less a random share', async ()
     const pauseMs = ms - (timesMs[i] as number)
     expect([pauseMs >= 50 * 2 ** i, pauseMs <= 100 * 2 ** i]).toEqual([true, true])
   }
+})
+
+it('the next write is found without a new loop over a long `Set`, which would pass all stored ones', async () => {
+  declare({ concurrency: 1 })
+  for (let i = 0; i < 1_000; i++) take(`k${i}`, encode(i))
+  await pass(100)
+  const loops = vi.spyOn(Set.prototype, Symbol.iterator)
+  await calls[0]?.end()
+  const long = (loops.mock.contexts as Set<unknown>[]).filter(set => set.size > 900).length
+  loops.mockRestore()
+  expect(calls.map(({ key }) => key)).toEqual(['k0', 'k1'])
+  expect(long).toBe(0)
 })

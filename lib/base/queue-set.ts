@@ -1,0 +1,27 @@
+/** A set that finds its oldest value at once. A `Set` passes all deleted values first, which is slow for a long queue. */
+import { RisingMap } from './rising-map.ts'
+
+export class QueueSet<V> {
+  readonly #numbers = new Map<V, number>()
+  readonly #values = new RisingMap<V>()
+  #arrivals = 0
+
+  get first(): V | undefined {
+    return this.#values.get(this.#values.first ?? 0)
+  }
+
+  add(value: V): void {
+    if (this.#numbers.has(value)) return
+    this.#numbers.set(value, ++this.#arrivals)
+    this.#values.set(this.#arrivals, value)
+  }
+
+  delete(value: V): void {
+    this.#values.delete(this.#numbers.get(value) ?? 0)
+    this.#numbers.delete(value)
+  }
+
+  clear(): void {
+    for (const value of this.#numbers.keys()) this.delete(value)
+  }
+}
