@@ -1,16 +1,17 @@
 /**
  * Limits the memory for reads of several keys, at all doors together. Hundreds of clients may each ask for megabytes.
  *
- * The size of a read is known only when its values arrive. So a busy door first tries it with a small limit. A read that
+ * The size of a read is known only when its values arrive. So each read gets a share of the memory. A read that
  * needs more waits in a line, and begins again.
  */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Refusal } from './replies.ts'
 
-/** So many reads get their full limit at once, and so many lines serve the others. */
-const LARGE_MAX = 4
-const SMALL_BYTES_MAX = 1024 ** 2
+/** A new read may take these bytes, divided by the number of running reads. */
+const SHARED_BYTES = 128 * 1024 ** 2
+const SHARE_BYTES_MIN = 1024 ** 2
+const LINES = 4
 const WAIT_MS_MAX = 5_000
 
 /** Undefined if the values have more bytes. */
@@ -18,16 +19,17 @@ type Read<T> = (bytesMax: number) => Promise<T | undefined>
 
 class LargeReads {
   #running = 0
-  readonly #lines = Array.from({ length: LARGE_MAX }, () => Promise.resolve())
+  readonly #lines = Array.from({ length: LINES }, () => Promise.resolve())
 
   async run<T>(read: Read<T>, bytesMax: number): Promise<T | undefined> {
-    if (this.#running >= LARGE_MAX) return (await read(SMALL_BYTES_MAX)) ?? this.#inLine(() => read(bytesMax))
-    this.#running++
+    const shareBytes = Math.max(SHARE_BYTES_MIN, Math.floor(SHARED_BYTES / ++this.#running))
     try {
-      return await read(bytesMax)
+      const values = await read(Math.min(shareBytes, bytesMax))
+      if (values !== undefined || shareBytes >= bytesMax) return values
     } finally {
       this.#running--
     }
+    return this.#inLine(() => read(bytesMax))
   }
 
   #inLine<T>(read: () => Promise<T>): Promise<T> {

@@ -17,32 +17,32 @@ it('few large reads of several keys run at a time, and refused ones block no oth
   const getMany = cache.getMany.bind(cache)
   let [running, most] = [0, 0]
   vi.spyOn(cache, 'getMany').mockImplementation((keys, options) => {
-    if (Number(options?.maxBytes) <= MB) return getMany(keys, options)
+    if (Number(options?.maxBytes) < 15 * MB) return getMany(keys, options)
     most = Math.max(most, ++running)
     return getMany(keys, options).finally(() => running--)
   })
-  const counts = Array.from({ length: 21 }, (_, i) => (i % 3 === 0 ? 30 : 2))
+  const counts = Array.from({ length: 30 }, (_, i) => (i % 3 === 0 ? 30 : 15))
   const replies = await Promise.allSettled(counts.map(count => valuesOf(cache, Array(count).fill(Buffer.from('k')))))
   expect(replies.map(({ status }) => status === 'rejected')).toEqual(counts.map(count => count === 30))
-  expect(most).toBeLessThanOrEqual(8)
+  expect(most).toBeLessThanOrEqual(12)
 })
 
-it('an idle door reads once', async () => {
+it('a hundred reads of a little over 1 MB run once', async () => {
   const read = vi.fn(async (bytesMax: number) => (bytesMax > MB ? 'values' : undefined))
-  expect(await largeReads.run(read, 2 * MB)).toBe('values')
-  expect(read).toHaveBeenCalledOnce()
+  await Promise.all(Array.from({ length: 100 }, () => largeReads.run(read, 15 * MB)))
+  expect(read).toHaveBeenCalledTimes(100)
 })
 
 it('refuses a read that has waited for 5 s', async () => {
   let nowMs = 0
   vi.spyOn(performance, 'now').mockImplementation(() => nowMs)
   const slowRead = async (bytesMax: number) => {
-    if (bytesMax <= MB) return undefined
+    if (bytesMax < 32 * MB) return undefined
     nowMs += 1_000
     return 'values'
   }
   const replies = await Promise.all(
-    Array.from({ length: 12 }, () => largeReads.run(slowRead, 2 * MB).catch(({ message }) => message))
+    Array.from({ length: 12 }, () => largeReads.run(slowRead, 32 * MB).catch(({ message }) => message))
   )
   expect(replies).toEqual([...Array(10).fill('values'), ...Array(2).fill(expect.stringContaining('TRYAGAIN'))])
 })
