@@ -26,8 +26,8 @@ import { DiskWriter } from './writer.ts'
 const OPEN_MS_MAX = 3_500
 /** After its start, a member waits this long for those that were here with it. */
 const OTHERS_MS_MAX = 5_000
-/** Members that leave together have ended within this time. Kubernetes kills them then. */
-const TOGETHER_MS_MAX = 30_000
+/** Members that leave together have ended within this time, even with long deadlines and clocks that differ. */
+const TOGETHER_MS_MAX = 5 * 60_000
 const DISK_MS_MAX = 10_000
 /** A mesh that is too old for any files waits only this long for the disk of a newcomer (PROTOCOL D3). */
 const HOLD_MS_MAX = 1_000
@@ -76,9 +76,14 @@ export class Persistence {
    * had. So its records are where they belong, and need not move.
    */
   async restore(): Promise<string | undefined> {
-    const { disk, clock, topology } = this.#deps
+    const { disk, clock, topology, log } = this.#deps
     this.#cancelHoldTimer = clock.after(HOLD_MS_MAX, () => {
-      if (this.#isTooLate()) this.#answerPrimaries()
+      if (!this.#isTooLate()) return
+      log.info(
+        {},
+        'this member starts without its files, because its disk is slow and the mesh is older than tombstoneTtl'
+      )
+      this.#answerPrimaries()
     })
     let restored: Restored | undefined
     try {
@@ -96,7 +101,8 @@ export class Persistence {
     const areOthersHere = (): boolean => countWithKeys(topology.members()) >= members || topology.isServed()
     await waitUntil(clock, this.#startedMs + OTHERS_MS_MAX, areOthersHere)
     this.isReturning = false
-    this.#cameBack(members)
+    // Old files do not prove that the leaving member has all values. Others may have left together with it.
+    if (last !== undefined) this.#cameBack(last.members)
     return last?.seat
   }
 

@@ -3,6 +3,7 @@ import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Counter } from '../../../lib/api/counter.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
+import { encodeKey } from '../../../lib/codec/keys.ts'
 import { DiskFollower } from '../../../lib/features/persist/disk-follower.ts'
 import type { DiskPart } from '../../../lib/features/persist/frame.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
@@ -515,7 +516,7 @@ it('the last member hands its records to a process with spare files that starts 
   await write(t, 'old')
   for (const index of [0, 2]) await t.until(mesh(t, index).leave())
   await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'new'] as const)))
-  await t.run('40s')
+  await t.run('6m')
   watch(
     t,
     products(t, 1).getOrSet('slow', () => t.sleep('2s'))
@@ -525,6 +526,27 @@ it('the last member hands its records to a process with spare files that starts 
   await t.run(300)
   await startAll(t, [0])
   expect(await countOf(t, 'new')).toBe(KEYS.length)
+})
+
+it('a process with spare files begins no value anew that is on the disks of members that have just left', async () => {
+  const t = await onDisks(5, 9486)
+  await t.until(mesh(t, 4).leave())
+  await write(t, 'old')
+  await t.run('6m')
+  const { topology } = t.partsOf(0)
+  const slow = times(100, i => `slow-${i}`).find(
+    key => topology.primaryOf(topology.partitionOf('products', encodeKey(key, ''))) === topology.self
+  )
+  watch(
+    t,
+    products(t, 0).getOrSet(slow as string, () => t.sleep('2s'))
+  )
+  await t.run(5)
+  for (const index of [0, 1, 2, 3]) watch(t, mesh(t, index).leave())
+  await t.run(300)
+  await startAll(t, [4])
+  const updates = await t.until(Promise.allSettled(KEYS.map(key => products(t, 4).update(key, old => old ?? 'anew'))))
+  expect(updates.filter(one => one.status === 'fulfilled' && one.value === 'anew')).toHaveLength(0)
 })
 
 it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', async () => {
