@@ -37,10 +37,13 @@ export class Channels {
   /** The clients of each channel, and those with a pattern. So a message does not look at all other clients. */
   readonly #byChannel = new Map<string, Set<Session>>()
   readonly #withPatterns = new Set<Session>()
-  readonly #waiting: Heard[] = []
+  readonly #arrived: Heard[] = []
+  /** Older messages, the oldest last. `shift` would move all items of a long list. */
+  #due: Heard[] = []
   readonly #turns = new Turns()
   #turnStartMs = 0
   #waitingBytes = 0
+  #deliveredBytes = 0
   #stop: (() => void) | undefined
   #bytesSinceFlush = 0
   #flushing: Promise<void> | undefined
@@ -63,8 +66,8 @@ export class Channels {
   async #flush(): Promise<void> {
     await this.#topic.flush()
     // Later messages of other processes must not hold the publishers for ever.
-    const last = this.#waiting.at(-1) as Heard
-    while (this.#waitingBytes >= HURRY_BYTES && this.#waiting.includes(last)) await nextTurn()
+    const heardBytes = this.#deliveredBytes + this.#waitingBytes
+    while (this.#waitingBytes >= HURRY_BYTES && this.#deliveredBytes < heardBytes) await nextTurn()
     this.#bytesSinceFlush = 0
     this.#flushing = undefined
   }
@@ -93,16 +96,21 @@ export class Channels {
   /** Thousands of messages may come in one turn, and each may have hundreds of clients. */
   async #hear(message: Heard): Promise<void> {
     if (this.#waitingBytes >= WAITING_BYTES_MAX) return this.#onDrop()
+    const isDelivering = this.#waitingBytes > 0
     this.#waitingBytes += memoryOf(message)
-    if (this.#waiting.push(message) > 1) return
-    for (let first = this.#waiting[0]; first !== undefined; first = this.#waiting[0]) {
+    this.#arrived.push(message)
+    if (isDelivering) return
+    while (this.#waitingBytes > 0) {
       const hurries = this.#waitingBytes >= HURRY_BYTES && performance.now() - this.#turnStartMs < HURRY_MS_MAX
       if (this.#turns.isOver && !hurries) {
         await this.#turns.next()
         this.#turnStartMs = performance.now()
       }
-      this.#waiting.shift()
-      this.#waitingBytes -= memoryOf(first)
+      if (this.#due.length === 0) this.#due = this.#arrived.splice(0).reverse()
+      const first = this.#due.pop() as Heard
+      const bytes = memoryOf(first)
+      this.#waitingBytes -= bytes
+      this.#deliveredBytes += bytes
       this.#deliver(...first)
     }
   }
@@ -122,7 +130,7 @@ export class Channels {
   }
 
   mayHaveMoreFor(client: Session): boolean {
-    return this.#waiting.length > 0 && this.#clients.has(client)
+    return this.#waitingBytes > 0 && this.#clients.has(client)
   }
 
   /** The names that the clients of this door have subscribed to, once for each client. */

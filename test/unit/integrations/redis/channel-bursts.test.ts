@@ -1,7 +1,7 @@
 /** Messages come faster than the door can pass them on. The clock is that of the test. */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
-import { expect, it, vi } from 'vitest'
+import { expect, it, onTestFinished, vi } from 'vitest'
 import { type ChannelMessage, Channels } from '../../../../lib/integrations/redis/channels.ts'
 
 const MESSAGE = [Buffer.from('news'), Buffer.alloc(60_000)] as const
@@ -34,4 +34,22 @@ it('a publisher of this door waits, and loses nothing', async () => {
   for (let i = 0; i < BURST; i++) await channels.publish(...MESSAGE)
   expect(counts.dropped).toBe(0)
   while (counts.heard < BURST) await nextTurn()
+})
+
+it('a message leaves a long queue without moving all others', async () => {
+  const { counts, topic } = slowDoor()
+  const small = [MESSAGE[0], Buffer.from('small')] as const
+  for (let i = 0; i < BURST; i++) topic.publish(small)
+  // A spy of Vitest calls `shift` itself.
+  const { shift } = Array.prototype
+  let longShifts = 0
+  Array.prototype.shift = function () {
+    if (this.length > BURST / 2) longShifts++
+    return shift.call(this)
+  }
+  onTestFinished(() => {
+    Array.prototype.shift = shift
+  })
+  while (counts.heard < BURST) await nextTurn()
+  expect(longShifts).toBe(0)
 })
