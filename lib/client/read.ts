@@ -48,6 +48,7 @@ import {
   unexpected
 } from './call-errors.ts'
 import { type Backups, Failover, type HedgeBudget } from './failover.ts'
+import type { Handout } from './handout.ts'
 import { LocalLoad } from './local-load.ts'
 import {
   type Answer,
@@ -85,6 +86,7 @@ export interface ReadDeps
   readonly sessionVersions: SessionVersions
   readonly budget: HedgeBudget
   readonly near: Pick<NearCaches, 'answered'>
+  readonly handout: Handout
   readonly localLoads: Deadlines<LocalLoad>
   /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
   readonly staying: Set<Read>
@@ -501,7 +503,7 @@ export class Read implements OpenRead {
     this.#count(sourceOf(answer))
     // `Links` has counted the first caller.
     if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
-    this.#end(caller => caller.resolve(answer))
+    this.#end(caller => this.#deps.handout.give(answer, caller.resolve))
   }
 
   /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */

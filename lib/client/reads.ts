@@ -22,6 +22,7 @@ import { PARTITIONS } from '../placement/hash.ts'
 import { Deadlines } from '../rpc/deadlines.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
+import { Handout } from './handout.ts'
 import { type Caller, Read, type ReadDeps } from './read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
 
@@ -45,8 +46,9 @@ export class Reads {
   readonly #onOver = (read: Read): void => this.#readEnded(read)
   #callers = 0
 
-  constructor(deps: Omit<ReadDeps, 'localLoads' | 'staying'>) {
-    this.#deps = { ...deps, localLoads: new Deadlines(deps.clock, load => load.partOver()), staying: new Set() }
+  constructor(deps: Omit<ReadDeps, 'handout' | 'localLoads' | 'staying'>) {
+    const localLoads: ReadDeps['localLoads'] = new Deadlines(deps.clock, load => load.partOver())
+    this.#deps = { ...deps, handout: new Handout(deps.clock), localLoads, staying: new Set() }
   }
 
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
@@ -63,7 +65,8 @@ export class Reads {
 
   read(request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
     if (limits.signal?.aborted === true) return Promise.reject(limits.signal.reason)
-    if (this.#callers >= CALLERS_MAX) return Promise.reject(this.#overloaded(request))
+    if (this.#callers + this.#deps.handout.waitingCallers >= CALLERS_MAX)
+      return Promise.reject(this.#overloaded(request))
     return new Promise((resolve, reject) => {
       const caller: Caller = { resolve, reject, clearLimits: undefined, isWaiting: true }
       const read = this.#joinOrBegin(request, caller)
