@@ -89,7 +89,8 @@ export class Persistence {
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
-      this.#answerPrimaries()
+      // With records, this member must take its partitions right after its answer. Primaries may lack the room for them.
+      if (restored === undefined) this.#answerPrimaries()
       await this.#inTime(disk.begin())
     } catch (error) {
       this.writer.broke(error)

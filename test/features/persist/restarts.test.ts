@@ -511,6 +511,24 @@ it('no process evicts while all leave and one of them has a slow update', async 
   expect(t.meshes.map(member => member.stats().evictionsTotal)).toEqual([0, 0, 0, 0])
 })
 
+it('a first process without files fetches no records of others that are still beginning their new files', async () => {
+  const t = await onDisks(4, 9487, {}, { memory: '200kb' })
+  await write(t, 'x'.repeat(1_200))
+  await t.run('2s')
+  killAll(t)
+  t.diskOf(0).removeFiles()
+  await startAll(t, [0])
+  const usedBy = vi.spyOn(SimDisk.prototype, 'usedBy')
+  for (const index of [1, 2, 3]) t.restart(index)
+  const slowly = t.sleep('2s')
+  for (const { value: disk } of usedBy.mock.results) {
+    const { begin } = disk
+    disk.begin = () => slowly.then(begin)
+  }
+  await t.run('8s')
+  expect(await countOf(t, 'x'.repeat(1_200))).toBe(KEYS.length)
+})
+
 it('the last member hands its records to a process with spare files that starts while it leaves', async () => {
   const t = await onDisks(3, 9484)
   await write(t, 'old')
