@@ -17,7 +17,7 @@ const own = readPackage(join(import.meta.dirname, '..'))
 export function writeInventory(folders, into) {
   const packages = new Map(folders.map(readPackage).map(each => [each.purl, each]))
   const sorted = [...packages].sort(([a], [b]) => (a < b ? -1 : 1)).map(([, each]) => each)
-  writeFileSync(join(into, 'sbom.cdx.json'), `${JSON.stringify(sbomOf(sorted), null, 2)}\n`)
+  writeFileSync(join(into, 'sbom.cdx.json'), `${JSON.stringify(sbomOf(sorted))}\n`)
   writeFileSync(join(into, 'licences.txt'), licencesOf(sorted))
 }
 
