@@ -20,20 +20,27 @@ function slowDoor() {
   return { counts, topic, channels }
 }
 
+/** Each turn delivers at least one message. */
+async function drain(): Promise<void> {
+  for (let turn = 0; turn <= BURST; turn++) await nextTurn()
+}
+
 it('a burst of another process makes no long turn, and no endless queue', async () => {
   const { counts, topic } = slowDoor()
   for (let i = 0; i < BURST; i++) topic.publish(MESSAGE)
   await nextTurn()
   expect(counts.heard).toBeLessThan(10)
   expect(counts.dropped).toBeGreaterThan(0)
-  while (counts.heard + counts.dropped < BURST) await nextTurn()
+  await drain()
+  expect(counts.heard + counts.dropped).toBe(BURST)
 })
 
 it('a publisher of this door waits, and loses nothing', async () => {
   const { counts, channels } = slowDoor()
   for (let i = 0; i < BURST; i++) await channels.publish(...MESSAGE)
   expect(counts.dropped).toBe(0)
-  while (counts.heard < BURST) await nextTurn()
+  await drain()
+  expect(counts.heard).toBe(BURST)
 })
 
 it('a message leaves a long queue without moving all others', async () => {
@@ -50,6 +57,7 @@ it('a message leaves a long queue without moving all others', async () => {
   onTestFinished(() => {
     Array.prototype.shift = shift
   })
-  while (counts.heard < BURST) await nextTurn()
+  await drain()
+  expect(counts.heard).toBe(BURST)
   expect(longShifts).toBe(0)
 })
