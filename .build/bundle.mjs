@@ -34,9 +34,15 @@ const noCurves = {
   load: id => (id === CURVES ? 'export const ed25519 = undefined, secp256k1 = undefined' : null)
 }
 
+// gossipsub describes its metrics in a sixth of its code, and no member asks for them. Without the option, that is dead code.
+const noGossipMetrics = {
+  name: 'no gossip metrics',
+  transform: (code, id) => (id.endsWith('gossipsub.js') ? code.replace('options.metricsRegister != null', 'false') : null)
+}
+
 const bundle = await rolldown({
   input: entry,
-  plugins: [locksOfOneProcess, noCurves],
+  plugins: [locksOfOneProcess, noCurves, noGossipMetrics],
   platform: 'node',
   // A shim must run before libp2p. It exports nothing, and would otherwise be removed as dead code.
   treeshake: { moduleSideEffects: true },

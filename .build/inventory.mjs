@@ -63,7 +63,7 @@ function licencesOf(packages) {
   })
   const standardTexts = [...standardIds].map(id => readFileSync(join(STANDARD_TEXTS, `${id}.txt`), 'utf8').trim())
   const line = '-'.repeat(80)
-  return `cachemesh contains these packages, unchanged.\n\n${[...parts, ...standardTexts].join(`\n\n${line}\n\n`)}\n`
+  return `cachemesh contains these packages. Their modules are joined, and parts that it never runs are left out.\n\n${[...parts, ...standardTexts].join(`\n\n${line}\n\n`)}\n`
 }
 
 function headOf({ name, version, license, maker, source }) {
