@@ -129,7 +129,8 @@ export class Sweep {
       else if (this.#row > lastKeptRow) this.#index.move(this.#row)
     }
     this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)
-    this.#isFinding = expired + covered > count * DEAD_SHARE_MIN || reordered > 0
+    const hasMoreRows = countMax < rows.end
+    this.#isFinding = hasMoreRows && (expired + covered > count * DEAD_SHARE_MIN || reordered > 0)
     return expired
   }
 }

@@ -171,6 +171,19 @@ describe('time', () => {
   })
 })
 
+describe('after a new role, the sweep', () => {
+  it.each([
+    ['rests if it has seen all records', 1_000, false],
+    ['hurries if more records follow', 20_000, true]
+  ])('%s', (_, count, isBehind) => {
+    const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
+    for (let i = 0; i < count; i++) store.put(record(`k${i}`, 10, { partition: 0 }))
+    store.setRole(0, false)
+    store.expire(0)
+    expect(store.isBehind).toBe(isBehind)
+  })
+})
+
 describe('the memory of a large value', () => {
   function storeWithLarge(): Store {
     const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
