@@ -230,7 +230,8 @@ export class Followers<P extends Primary> {
       this.#lead(other, rank, EMPTY_LOG, isWrite)
       // With the first record of a partition, the follower lacks only a change under way.
       other.isLevel = isWrite && this.#deps.store.countOf(this.#number, rank) === 1
-    } else if (known.phase === 'following') this.#deps.follow(this.#primary, id, isWrite)
+    } else if (known.phase === 'following' && (isWrite || this.#hasPartFor(known)))
+      this.#deps.follow(this.#primary, id, isWrite)
   }
 
   /** A record with so many backups has changed. */
@@ -268,7 +269,7 @@ export class Followers<P extends Primary> {
   partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
     if (other?.phase === 'released') return this.#release()
-    if (other?.phase !== 'following' || other.hasNoRoom) return undefined
+    if (other?.phase !== 'following' || other.hasNoRoom || !this.#hasPartFor(other)) return undefined
     const prints = this.#printsFor(other)
     const { start, rank, lack, sent, end } = other
     const { number: partition, epoch } = this.#primary
@@ -276,9 +277,6 @@ export class Followers<P extends Primary> {
     const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
     const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
     const evicted = gone.listedSince(sent)
-    // The last entries may have ended meanwhile. Then the follower still has to confirm their positions.
-    const hasNews = this.#last > sent || gone.last.position > sent || end !== NO_END
-    if (start === undefined && !hasNews) return undefined
     const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
     other.start = undefined
     other.sent = position
@@ -288,6 +286,11 @@ export class Followers<P extends Primary> {
     const losses = start === undefined && gone.last === other.goneSent ? undefined : gone.last
     other.goneSent = gone.last
     return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: losses }
+  }
+
+  /** The last entries may have ended meanwhile. Then the follower still has to confirm their positions. */
+  #hasPartFor({ start, sent, end }: Other): boolean {
+    return start !== undefined || this.#last > sent || this.#primary.log.gone.last.position > sent || end !== NO_END
   }
 
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */

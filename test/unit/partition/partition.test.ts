@@ -15,10 +15,10 @@ function emptyLog(backups = 1): ModelLog {
   )
 }
 
-function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b']): Partition {
+function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b'], follow = () => {}): Partition {
   return new Partition(0, {
     ...{ self, store: log, log, replicasOf: () => replicas, nextReplicasOf: () => [] },
-    ...{ ask: () => {}, fetch: () => {}, follow: () => {}, progressed: () => {}, confirmed: () => {} }
+    ...{ ask: () => {}, fetch: () => {}, follow, progressed: () => {}, confirmed: () => {} }
   })
 }
 
@@ -46,12 +46,28 @@ test('a backup is complete, even if the last records end before they are sent', 
   expect([partition.followers.isLevelAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
 })
 
+test('a new table gives the stream of a backup work only if the backup lacks something', () => {
+  const [log, follow] = [emptyLog(), vi.fn()]
+  const partition = partitionAt('a', log, ['a', 'b'], follow)
+  partition.take(EPOCH, [])
+  partition.changed(log.put(log.recordOf('k', ['w']), []))
+  follow.mockClear()
+  partition.othersChanged([])
+  expect(follow).toHaveBeenCalledOnce()
+
+  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  partition.othersChanged([])
+  expect(follow).toHaveBeenCalledOnce()
+})
+
 test('a backup gets the ids of the writes behind its last complete part only', () => {
   const log = emptyLog()
   const partition = primary(log)
   const read = vi.spyOn(log, 'read')
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
-  for (let parts = 0; parts < 3; parts++) partition.followers.partFor('b', 1)
+  for (let parts = 0; parts < 2; parts++) partition.followers.partFor('b', 1)
+  partition.changed(log.put(log.recordOf('k3', ['w']), []))
+  partition.followers.partFor('b', 1)
   expect(read.mock.calls.map(([, { after }]) => after)).toEqual([0, 0, 2])
 })
 
