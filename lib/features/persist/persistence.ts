@@ -29,8 +29,6 @@ const OTHERS_MS_MAX = 5_000
 /** Members that leave together have ended within this time, even with long deadlines and clocks that differ. */
 const TOGETHER_MS_MAX = 5 * 60_000
 const DISK_MS_MAX = 10_000
-/** A mesh that is too old for any files waits only this long for the disk of a newcomer (PROTOCOL D3). */
-const HOLD_MS_MAX = 1_000
 
 export interface PersistenceDeps
   extends Omit<ReplayDeps, 'isVoid'>,
@@ -55,8 +53,6 @@ export class Persistence {
   readonly #follower: DiskFollower
   readonly #startedMs: number
   readonly #caches: PersistedCaches
-  #mayReplay = true
-  #cancelHoldTimer = (): void => {}
 
   constructor(deps: PersistenceDeps) {
     this.#deps = deps
@@ -76,26 +72,18 @@ export class Persistence {
    * had. So its records are where they belong, and need not move.
    */
   async restore(): Promise<string | undefined> {
-    const { disk, clock, topology, log } = this.#deps
-    this.#cancelHoldTimer = clock.after(HOLD_MS_MAX, () => {
-      if (!this.#isTooLate()) return
-      log.info(
-        {},
-        'this member starts without its files, because its disk is slow and the mesh is older than tombstoneTtl'
-      )
-      this.#answerPrimaries()
-    })
+    const { disk, clock, topology, partitions } = this.#deps
     let restored: Restored | undefined
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
       // With records, this member must take its partitions right after its answer. Primaries may lack the room for them.
-      if (restored === undefined) this.#answerPrimaries()
+      if (restored === undefined) partitions.requests.release()
       await this.#inTime(disk.begin())
     } catch (error) {
       this.writer.broke(error)
     }
-    this.#answerPrimaries()
+    partitions.requests.release()
     const last = restored?.last
     this.writer.start(last, restored?.bytes, restored?.frames)
     const members = last === undefined || this.#isOutlived(last) ? 0 : last.members
@@ -105,13 +93,6 @@ export class Persistence {
     // Old files do not prove that the leaving member has all values. Others may have left together with it.
     if (last !== undefined) this.#cameBack(last.members)
     return last?.seat
-  }
-
-  /** Copies arrive from now on, so the files must not change the store any more. */
-  #answerPrimaries(): void {
-    this.#mayReplay = false
-    this.#cancelHoldTimer()
-    this.#deps.partitions.requests.release()
   }
 
   /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
@@ -150,32 +131,11 @@ export class Persistence {
 
   /** Undefined if the files do not count. */
   async #read({ all, latest }: LeftFrames): Promise<Restored | undefined> {
-    const { disk, log } = this.#deps
-    try {
-      const isVoid = (await this.#isOfPresentMesh(latest)) || !this.#mayReplay
-      const restored = isVoid ? undefined : await this.#bringBack(all)
-      if (restored !== undefined) return restored
-      this.#answerPrimaries()
-      await this.#inTime(disk.discard())
-    } catch (error) {
-      if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
-      await this.#inTime(disk.discard({ setAside: true }))
-      log.warn(
-        { code: 'CACHEMESH_FILES' },
-        `this member starts without its files, because ${error.message}; they were set aside, and you may delete them`
-      )
-    }
-    return undefined
-  }
-
-  /** The store is empty again if the files do not count. */
-  async #bringBack(frames: AsyncIterable<Uint8Array>): Promise<Restored | undefined> {
-    const { log } = this.#deps
-    this.#cancelHoldTimer()
+    const { disk, log, partitions } = this.#deps
     const replay = new Replay({ ...this.#deps, isVoid: namespace => this.#isVoid(namespace) })
     try {
-      const restored = await this.#replay(frames, replay)
-      if (restored !== undefined && !this.#isTooLate(restored.last.atMs)) {
+      const restored = (await this.#isOfPresentMesh(latest)) ? undefined : await this.#replay(all, replay)
+      if (restored !== undefined && !this.#isTooLate(restored.last)) {
         await replay.end(restored.last.atMs)
         this.#follower.restored(replay.unfinished.keys())
         this.#caches.restored(replay.namespaces)
@@ -183,13 +143,22 @@ export class Persistence {
         return restored
       }
       replay.undo()
+      partitions.requests.release()
       if (restored !== undefined)
         log.info({}, 'this member starts without its files, because it comes more than tombstoneTtl after the others')
-      return undefined
     } catch (error) {
       replay.undo()
-      throw error
+      if (!(error instanceof DamagedFile || error instanceof Malformed)) throw error
+      await this.#inTime(disk.discard({ setAside: true }))
+      log.warn(
+        { code: 'CACHEMESH_FILES' },
+        `this member starts without its files, because ${error.message}; they were set aside, and you may delete them`
+      )
+      return undefined
     }
+    // Copies arrive by now, so a failure must not undo the replay again.
+    await this.#inTime(disk.discard())
+    return undefined
   }
 
   /** A mesh serves, and keeps no deletes of this cache or version on its disks (PROTOCOL D2). */
@@ -222,12 +191,12 @@ export class Persistence {
   }
 
   /** A new mesh has served without these files for so long that it may have forgotten a clear (PROTOCOL D2). */
-  #isTooLate(lastFrameMs = 0): boolean {
+  #isTooLate({ atMs }: DiskFrame): boolean {
     const { topology, meshClock, store, settings } = this.#deps
     // With `minMembers`, the mesh may only have waited for this member.
     if (settings.minMembers > 1) return false
     // The mesh seems to have begun before the last frame if its first member had a slow clock.
-    return meshClock.now() - Math.max(topology.servesSinceMs(), lastFrameMs) > store.tombstoneTtlMs
+    return meshClock.now() - Math.max(topology.servesSinceMs(), atMs) > store.tombstoneTtlMs
   }
 
   /** Undefined if the mesh has gone on without this member. */

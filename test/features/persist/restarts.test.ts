@@ -710,7 +710,7 @@ describe('a process that is late for a start of all', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
-  it('is not too late because the clock of the first process is behind', async () => {
+  it.each([0, 1_200])('is not too late because the first clock is behind (disk: %i ms)', async delayMs => {
     const t = await onDisks(3, 9416, { backups: 0 }, { tombstoneTtl: '30s' })
     const keys = keysOf(t, 0, 20)
     await write(t, 'value', keys)
@@ -721,7 +721,10 @@ describe('a process that is late for a start of all', () => {
     await t.run('4s')
     // Its files move the clock of the mesh ahead.
     await startAll(t, [1])
+    t.diskOf(0).delayMs = delayMs
     await startAll(t, [0])
+    t.diskOf(0).delayMs = 0
+    await t.run('3s')
     expect(await countOf(t, 'value', keys)).toBe(keys.length)
   })
 })
@@ -942,17 +945,14 @@ describe('a disk', () => {
     return most
   }
 
-  it.each([
-    ['is slow', 3_000],
-    ['hangs', 60_000]
-  ])('that %s at the start delays no takeover in a mesh that is older than tombstoneTtl', async (_, delayMs) => {
-    const t = await onDisks(4, 9485, {}, { tombstoneTtl: '20s' })
+  it('that is slow delays no takeover after the files have turned out to be void', async () => {
+    const t = await onDisks(4, 9485)
     await write(t, 'old')
     await t.until(mesh(t, 3).leave())
-    await t.run('30s')
-    t.diskOf(3).delayMs = delayMs
+    t.diskOf(3).delayMs = 8_000
     t.restart(3)
-    await t.run('2s')
+    // The member opens its files, and reads one frame.
+    await t.run('17s')
     t.crash(2)
     await t.until(Promise.all(KEYS.map(key => products<string>(t, 0).update(key, old => `${old}er`))))
     // The start must keep the copies that have arrived meanwhile.
