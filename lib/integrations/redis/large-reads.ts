@@ -4,14 +4,14 @@
  * The size of a read is known only when its values arrive. So each read gets a share of the memory. A read that
  * needs more waits in a line, and begins again.
  */
-import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Refusal } from './replies.ts'
 
 /** A new read may take these bytes, divided by the number of running reads. */
 const SHARED_BYTES = 128 * 1024 ** 2
 const SHARE_BYTES_MIN = 1024 ** 2
-const LINES = 4
+/** So many reads of the line run at a time. */
+const PLACES = 4
 const WAIT_MS_MAX = 5_000
 
 /** Undefined if the values have more bytes. */
@@ -19,7 +19,9 @@ type Read<T> = (bytesMax: number) => Promise<T | undefined>
 
 class LargeReads {
   #running = 0
-  readonly #lines = Array.from({ length: LINES }, () => Promise.resolve())
+  #freePlaces = PLACES
+  /** A door limits its clients and their running commands, and so this line. */
+  readonly #line = new Set<() => void>()
 
   async run<T>(read: Read<T>, bytesMax: number): Promise<T | undefined> {
     const shareBytes = Math.max(SHARE_BYTES_MIN, Math.floor(SHARED_BYTES / ++this.#running))
@@ -29,18 +31,31 @@ class LargeReads {
     } finally {
       this.#running--
     }
-    return this.#inLine(() => read(bytesMax))
+    if (this.#freePlaces > 0) this.#freePlaces--
+    else await this.#untilPlace()
+    // Values of this process would otherwise follow each other in one turn.
+    return read(bytesMax).finally(() => void nextTurn().then(() => this.#passPlace()))
   }
 
-  #inLine<T>(read: () => Promise<T>): Promise<T> {
-    const untilMs = performance.now() + WAIT_MS_MAX
-    const result = (this.#lines.shift() as Promise<void>).then(() => {
-      if (performance.now() <= untilMs) return read()
-      throw new Refusal('TRYAGAIN too many large reads are waiting at this door. Ask for fewer keys.')
+  #untilPlace(): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const timer = setTimeout(() => {
+        this.#line.delete(begin)
+        reject(new Refusal('TRYAGAIN too many large reads are waiting at this door. Ask for fewer keys.'))
+      }, WAIT_MS_MAX).unref()
+      const begin = (): void => {
+        this.#line.delete(begin)
+        clearTimeout(timer)
+        resolve()
+      }
+      this.#line.add(begin)
     })
-    // Values of this process would otherwise follow each other in one turn.
-    this.#lines.push(Promise.allSettled([result]).then(() => nextTurn()))
-    return result
+  }
+
+  #passPlace(): void {
+    const [begin] = this.#line
+    if (begin === undefined) this.#freePlaces++
+    else begin()
   }
 }
 

@@ -1,4 +1,4 @@
-import { performance } from 'node:perf_hooks'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../../lib/index.ts'
 import { valuesOf } from '../../../../lib/integrations/redis/keys.ts'
@@ -7,13 +7,17 @@ import { DOOR_CACHE, type StoredKey } from '../../../../lib/integrations/redis/s
 
 const MB = 1024 ** 2
 
+function stopTimers(): void {
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] })
+  onTestFinished(() => void vi.useRealTimers())
+}
+
 it('few large reads of several keys run at a time, and refused ones block no others', async () => {
   const mesh = await createMesh({ name: 'large-reads', listen: false, log: false })
   onTestFinished(async () => void (await mesh.leave()))
   const cache = mesh.cache<unknown, StoredKey>('redis', DOOR_CACHE)
   await cache.set('k', Buffer.alloc(600_000))
-  vi.spyOn(performance, 'now').mockReturnValue(performance.now())
-  onTestFinished(() => void vi.restoreAllMocks())
+  stopTimers()
   const getMany = cache.getMany.bind(cache)
   let [running, most] = [0, 0]
   vi.spyOn(cache, 'getMany').mockImplementation((keys, options) => {
@@ -33,16 +37,17 @@ it('a hundred reads of a little over 1 MB run once', async () => {
   expect(read).toHaveBeenCalledTimes(100)
 })
 
-it('refuses a read that has waited for 5 s', async () => {
-  let nowMs = 0
-  vi.spyOn(performance, 'now').mockImplementation(() => nowMs)
-  const slowRead = async (bytesMax: number) => {
-    if (bytesMax < 32 * MB) return undefined
-    nowMs += 1_000
-    return 'values'
-  }
-  const replies = await Promise.all(
-    Array.from({ length: 12 }, () => largeReads.run(slowRead, 32 * MB).catch(({ message }) => message))
-  )
-  expect(replies).toEqual([...Array(10).fill('values'), ...Array(2).fill(expect.stringContaining('TRYAGAIN'))])
+it('reads pass a slow one, and wait for 5 s at most if all are slow', async () => {
+  stopTimers()
+  const inLine = (values: unknown) => largeReads.run(async bytes => (bytes > 128 * MB ? values : undefined), 256 * MB)
+  const slow = new Promise(resolve => setTimeout(resolve, 60_000))
+  const slowReads = [inLine(slow)]
+  await Promise.all(Array.from({ length: 8 }, () => inLine('values')))
+  slowReads.push(inLine(slow), inLine(slow), inLine(slow))
+  const refused = inLine('values').catch(({ message }) => message)
+  await nextTurn()
+  await vi.advanceTimersByTimeAsync(5_000)
+  expect(await refused).toContain('TRYAGAIN')
+  vi.runAllTimers()
+  await Promise.all([...slowReads, inLine('values')])
 })
