@@ -10,8 +10,8 @@ import type { Clock } from '../ports/runtime.ts'
 import type { Answer } from './read-request.ts'
 
 const SMALL_BYTES_MAX = 16 * 1024
-/** This is a time, because objects take ten times as long as bytes of the same size. */
-const TURN_MS_MAX = 25
+/** Peers still hear of this process in time. With much less, the callers of a busy application would pile up. */
+const TURN_MS_MAX = 500
 
 export class Handout {
   waitingCallers = 0

@@ -1,4 +1,8 @@
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it } from 'vitest'
+import { Handout } from '../../../lib/client/handout.ts'
+import type { Answer } from '../../../lib/client/read-request.ts'
+import type { Clock } from '../../../lib/ports/runtime.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'
 import { cluster } from '../../../lib/testing.ts'
 import { plant } from '../../plant.ts'
@@ -8,7 +12,7 @@ const PAGE = Buffer.alloc(100_000, 'page')
 
 it.each([0, 1])('gives a large value to the many callers of member %i over several turns', async index => {
   let [workedMs, inTurn, mostInTurn] = [0, 0, 0]
-  // Work takes no time in the simulator. Here each copy takes 10 ms.
+  // Work takes no time in the simulator. Here each copy takes 100 ms.
   const { clockOf } = World.prototype
   plant(World.prototype, 'clockOf', function (this: World, process: Process) {
     const clock = clockOf.call(this, process)
@@ -20,7 +24,7 @@ it.each([0, 1])('gives a large value to the many callers of member %i over sever
     return { ...clock, defer, monotonic: () => clock.monotonic() + workedMs }
   })
   const decode = (bytes: Uint8Array) => {
-    workedMs += 10
+    workedMs += 100
     mostInTurn = Math.max(mostInTurn, ++inTurn)
     return Buffer.from(bytes)
   }
@@ -36,4 +40,15 @@ it.each([0, 1])('gives a large value to the many callers of member %i over sever
   await expectPieces()
   // The value is stored now. Its primary decodes within the call.
   if (cache?.peek('home') === undefined) await expectPieces()
+})
+
+it('keeps up with callers that need 100 ms in each turn', async () => {
+  let workedMs = 0
+  const handout = new Handout({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
+  for (let turn = 0; turn < 100; turn++) {
+    const answer = { bytes: new Uint8Array(20_000) } as Answer
+    for (let caller = 0; caller < 100; caller++) handout.give(answer, () => workedMs++)
+    await nextTurn()
+  }
+  expect(handout.waitingCallers).toBe(0)
 })
