@@ -51,6 +51,10 @@ export class Reads {
     this.#deps = { ...deps, handout: new Handout(deps.clock), localLoads, staying: new Set() }
   }
 
+  get isHandingOut(): boolean {
+    return this.#deps.handout.waitingCallers > 0
+  }
+
   /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
   readHere({ namespace, counters }: CacheDefinition, encodedKey: string): StoredRecord | undefined {
     const { primary, topology, sessionVersions } = this.#deps

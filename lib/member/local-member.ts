@@ -375,10 +375,10 @@ export class LocalMember implements Mesh {
     const remaining = await partitions.handOver(untilMs, held)
     const hasHandedOver = this.modules.store.size === 0
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
-    const { links, gates } = this.modules
+    const { links, gates, reads } = this.modules
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
-    await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy)
+    await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy && !reads.isHandingOut)
     await membership.leave(untilMs - this.#ports.clock.monotonic(), hasHandedOver)
     return remaining
   }

@@ -2,6 +2,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it } from 'vitest'
 import { Handout } from '../../../lib/client/handout.ts'
 import type { Answer } from '../../../lib/client/read-request.ts'
+import type { Mesh } from '../../../lib/index.ts'
 import type { Clock } from '../../../lib/ports/runtime.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'
 import { cluster } from '../../../lib/testing.ts'
@@ -51,4 +52,23 @@ it('keeps up with callers that need 100 ms in each turn', async () => {
     await nextTurn()
   }
   expect(handout.waitingCallers).toBe(0)
+})
+
+it('a member leaves after the last caller has its value', async () => {
+  let [workedMs, served] = [0, 0]
+  const { clockOf } = World.prototype
+  plant(World.prototype, 'clockOf', function (this: World, process: Process) {
+    const clock = clockOf.call(this, process)
+    return { ...clock, defer: (fn: () => void) => clock.after(20, fn), monotonic: () => clock.monotonic() + workedMs }
+  })
+  const t = cluster(1, { seed: 1, start: mesh => mesh.cache('pages', { ttl: '1h', load: async () => PAGE }) })
+  await t.run('5s')
+  const mesh = t.meshes[0] as Mesh
+  const calls = Array.from({ length: CALLERS }, async () => {
+    await mesh.cache('pages').get('home')
+    workedMs += 100
+    served++
+  })
+  await t.until(Promise.race(calls))
+  expect(await t.until(mesh.leave().then(() => served))).toBe(CALLERS)
 })
