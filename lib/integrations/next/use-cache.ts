@@ -68,7 +68,8 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
   if (state === 'expired') return undefined
   // Next uses an entry with a negative `revalidate` once more, and makes a new one in the background.
   const revalidate = state === 'stale' ? -1 : entry.revalidate
-  return { ...entry, revalidate, value: new Blob([bytes]).stream() }
+  // Node 24 never frees the stream of a Blob.
+  return { ...entry, revalidate, value: new Response(bytes).body as ReadableStream<Uint8Array> }
 }
 
 async function store(mesh: NextMesh, key: string, pendingEntry: Promise<UseCacheEntry>): Promise<void> {

@@ -11,6 +11,7 @@ import { nowMs } from '../../../lib/integrations/next/times.ts'
 import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../../../lib/integrations/next/use-cache.ts'
 import { nextCache } from '../../../lib/integrations/next.ts'
 import { type ClusterOptions, cluster } from '../../../lib/testing.ts'
+import { AllocationMeter } from '../../fuzz/allocation.ts'
 
 const OPTIONS = { name: 'next-test', listen: false } as const
 const handler = nextCache(OPTIONS)
@@ -39,6 +40,17 @@ it('gives each reader a stream of its own, and keeps the rest of the entry', asy
   const [first, second] = [await handler.get('menu', []), await handler.get('menu', [])]
   expect([await textOf(first), await textOf(second)]).toEqual(['tea', 'tea'])
   expect(first).toMatchObject(rest)
+})
+
+it('keeps no memory for entries that were read', async () => {
+  await handler.set('menu', Promise.resolve(entryOf('t'.repeat(500_000))))
+  const meter = new AllocationMeter()
+  const before = process.memoryUsage().arrayBuffers
+  for (let i = 0; i < 100; i++) expect(await textOf(await handler.get('menu', []))).toHaveLength(500_000)
+  // A weak reference keeps its target until the turn has ended.
+  await sleep(0)
+  meter.clean()
+  expect(process.memoryUsage().arrayBuffers - before).toBeLessThan(25_000_000)
 })
 
 it('shares entries by default only with processes in the same folder', async () => {
