@@ -28,7 +28,8 @@ function send({ status, headers, body }: Response, request: IncomingMessage, res
   // A closing server waits for connections that could be used again.
   if (request.httpVersionMajor === 1 && isEndless(headers)) response.setHeader('connection', 'close')
   response.writeHead(status)
-  if (body === null || request.method === 'HEAD') {
+  // In Node 24, `pipeline` throws if the visitor has gone already, and nobody handles later errors of the body.
+  if (body === null || request.method === 'HEAD' || response.destroyed) {
     void body?.cancel()
     response.end()
     return

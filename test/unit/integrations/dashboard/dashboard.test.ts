@@ -157,6 +157,16 @@ describe('live events', () => {
     }, 10_000)
   })
 
+  it('keep no place for a viewer that has gone before its answer', async () => {
+    const handler = dashboard(mesh.asMesh(), { authorize: () => true })
+    const address = await serving((asked, response) => {
+      if (asked.url?.endsWith('?gone')) response.destroy()
+      handler(asked, response)
+    })
+    for (let i = 0; i < VIEWERS_MAX; i++) await expect(fetch(`${address}/cachemesh/events?gone`)).rejects.toThrow()
+    expect((await fetch(`${address}/cachemesh/events`)).status).toBe(200)
+  })
+
   it('have the warnings of all members once, with the name of the process', async () => {
     const address = await page()
     const reports = mesh.reports
