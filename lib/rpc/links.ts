@@ -276,11 +276,13 @@ export class Links implements LinkEvents {
   }
 
   #accepts(peer: PeerId, link: Link, { clockMs, viewHash, messages }: Frame, isFirstHello: boolean): boolean {
+    const first = link.firstHello ?? messages[0]?.message
+    // The last data member knows none while it hands over its records.
+    const isHandingOver = first?.type === 'hello' && first.record.status === 'leaving' && first.record.weight > 0
     // A peer that knows data members has the clock of their mesh. It may be none itself: a thread meets its application.
-    const isOfMesh = viewHash !== 0
+    const isOfMesh = viewHash !== 0 || isHandingOver
     // Two processes of one machine meet before they find the mesh. The later one must not bring their clock into it.
     if (link.isUp && !isOfMesh && this.#hasMetMesh) return true
-    const first = link.firstHello ?? messages[0]?.message
     const objection = link.hello === undefined ? this.#objection(peer, first) : undefined
     // A process that does not belong to the mesh must not set its clock.
     if (objection !== undefined) return this.#refuse(peer, objection)
