@@ -180,6 +180,13 @@ export class Topology {
     return this.dataMembers().some(({ id }) => this.#deps.links.has(id))
   }
 
+  /** Another member has given up its partitions, and offers its records only until its deadline. */
+  isAnyHandingOver(): boolean {
+    return this.members().some(
+      ({ id, status, weight }) => status === 'leaving' && weight > 0 && this.#deps.links.has(id)
+    )
+  }
+
   // ── partitions ──
 
   /** The partition table of now. Do not store it, because the next view replaces it. */

@@ -98,10 +98,7 @@ export class Persistence {
   /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
   #isOutlived({ atMs }: DiskFrame): boolean {
     const { topology, meshClock } = this.#deps
-    if (topology.isServed() || meshClock.now() - atMs <= TOGETHER_MS_MAX) return false
-    return topology
-      .members()
-      .some(({ id, status, weight }) => status === 'leaving' && weight > 0 && topology.isReachable(id))
+    return topology.isAnyHandingOver() && !topology.isServed() && meshClock.now() - atMs > TOGETHER_MS_MAX
   }
 
   /** Some values may only be on the disks of processes that are still missing. */

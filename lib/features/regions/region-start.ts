@@ -59,14 +59,18 @@ export class RegionStart {
 
   /**
    * Resolves when this member may take partitions. The first one of a region takes over the clock of another region before
-   * that. Otherwise this start may seem to be earlier than the last one.
+   * that. Otherwise this start may seem to be earlier than the last one. A leaving member has that clock too.
    */
   start(): Promise<void> {
     const { clock, contacts, topology } = this.#deps
     const beganMs = clock.monotonic()
     for (const follower of this.#untold.keys()) this.#untold.set(follower, beganMs)
     const hasContact = (): boolean => [...this.#untold.keys()].some(({ region }) => contacts.in(region) !== undefined)
-    return waitUntil(clock, beganMs + ALONE_MS, () => topology.isServed() || hasContact())
+    return waitUntil(
+      clock,
+      beganMs + ALONE_MS,
+      () => topology.isServed() || topology.isAnyHandingOver() || hasContact()
+    )
   }
 
   /** Asks all regions that may have more to tell. */

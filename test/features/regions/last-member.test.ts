@@ -2,21 +2,21 @@
 import { expect, it } from 'vitest'
 import { mesh, products, watch, withProducts } from '../../scenario/story.ts'
 
-it.each([{ name: 'its clock is ahead', down: [1], clockAheadMs: 7_200_000 }])(
-  'the successor gets the values although $name',
-  async ({ down, clockAheadMs }) => {
-    const t = await withProducts(3, 1, { ttl: '1h' }, { options: index => ({ region: index < 2 ? 'eu' : 'us' }) })
-    await t.run('6s')
-    for (const index of down) t.crash(index)
-    await t.run('10s')
-    await t.until(products(t, 0).set('lamp', 'new'))
-    const load = products(t, 0).getOrSet('slow', () => t.sleep('2s'))
-    watch(t, load)
-    await t.run(5)
-    watch(t, mesh(t, 0).leave())
-    await t.run(300)
-    t.restart(1, { clockAheadMs })
-    await t.run('10s')
-    expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
-  }
-)
+it.each([
+  { name: 'the other region is down', down: [1, 2], clockAheadMs: 0 },
+  { name: 'its clock is ahead', down: [1], clockAheadMs: 7_200_000 }
+])('the successor gets the values although $name', async ({ down, clockAheadMs }) => {
+  const t = await withProducts(3, 1, { ttl: '1h' }, { options: index => ({ region: index < 2 ? 'eu' : 'us' }) })
+  await t.run('6s')
+  for (const index of down) t.crash(index)
+  await t.run('10s')
+  await t.until(products(t, 0).set('lamp', 'new'))
+  const load = products(t, 0).getOrSet('slow', () => t.sleep('2s'))
+  watch(t, load)
+  await t.run(5)
+  watch(t, mesh(t, 0).leave())
+  await t.run(300)
+  t.restart(1, { clockAheadMs })
+  await t.run('10s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
+})
