@@ -450,6 +450,20 @@ it('files from the future leave neither their time nor their clears in a member'
   expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
 
+it('a member says how far its files are ahead of a mesh that began with a slow clock', async () => {
+  const t = await withProducts(2, 9723, {}, { options: { persist: 'cache' } })
+  await t.run('2s')
+  for (const member of [0, 1]) t.crash(member)
+  t.diskOf(0).removeFiles()
+  t.restart(0, { clockAheadMs: -10 * MINUTE_MS })
+  await t.run('4s')
+  t.restart(1)
+  const warnings: string[] = []
+  mesh(t, 1).on('warning', ({ message }) => warnings.push(message))
+  await t.run('4s')
+  expect(warnings.join()).toContain('10 min ahead of the clock of the mesh')
+})
+
 describe('a member that began alone with another clock', () => {
   const AHEAD_MS = 120 * MINUTE_MS
   const set = (t: Cluster, member: number, value = 'v') =>

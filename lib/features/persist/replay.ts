@@ -22,7 +22,6 @@ const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 /** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
 const VOID_STAMP = 1
-const FROM_FUTURE = 'they are from the future by the clock of this machine'
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
   /** The records of this cache must not come back. That may become true while the files are read. */
@@ -52,10 +51,10 @@ export class Replay {
   }
 
   apply(frame: DiskFrame): void {
-    const { store, meshClock } = this.#deps
+    const { store } = this.#deps
     const { atMs, bookmarks, tombstones, parts } = frame
     // `undo` cannot take a clear back, so the clock must stay above it. It would cover all new values otherwise.
-    if (tombstones.some(({ stamp }) => !meshClock.hearFiles(stampMs(stamp)))) throw new DamagedFile(FROM_FUTURE)
+    for (const { stamp } of tombstones) this.#raiseClock(stampMs(stamp))
     // The clock may have gone back between two frames (PROTOCOL C1).
     store.rewind(atMs)
     for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
@@ -136,7 +135,7 @@ export class Replay {
     // A crash loop would move the clock further ahead with each start (PROTOCOL D4).
     if (isFarAhead(atMs, clock.wall())) await pause(clock, CLOCK_AHEAD_MS)
     // New versions must be above those in the files, even if the clock of this machine was set back.
-    if (!meshClock.hearFiles(atMs, CLOCK_AHEAD_MS)) throw new DamagedFile(FROM_FUTURE)
+    this.#raiseClock(atMs, CLOCK_AHEAD_MS)
     meshClock.isFromFiles = true
     // Range tombstones must remove their records before they end.
     while (store.mayHaveCovered || store.isBehind) {
@@ -154,6 +153,15 @@ export class Replay {
     for (const partition of store.heldPartitions()) this.#cut(partition)
     store.rewind(meshClock.now())
     this.#logs.clear()
+  }
+
+  #raiseClock(untilMs: number, leadMs = 0): void {
+    const { meshClock } = this.#deps
+    if (meshClock.hearFiles(untilMs, leadMs)) return
+    const minutes = Math.max(1, Math.round((untilMs - meshClock.now()) / 60_000))
+    throw new DamagedFile(
+      `they are about ${minutes} min ahead of the clock of the mesh (check the clocks of all machines, above all of the one that started first)`
+    )
   }
 
   #cut(partition: number): void {
