@@ -173,7 +173,8 @@ export class DiskWriter {
         pauseMs = await this.#writeNext(isLast)
         if (isLast) await disk.close()
       } catch (error) {
-        if (error instanceof FilesTaken) this.#state = 'taken'
+        // No round follows the last one to close the file, and Node ends a process that forgets that.
+        if (error instanceof FilesTaken && !isLast) this.#state = 'taken'
         else this.broke(error)
       }
     }

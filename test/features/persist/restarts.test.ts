@@ -529,6 +529,15 @@ it('a first process without files fetches no records of others that are still be
   expect(await countOf(t, 'x'.repeat(1_200))).toBe(KEYS.length)
 })
 
+it('a member gives up its open file if that was removed just before it leaves', async () => {
+  const usedBy = vi.spyOn(SimDisk.prototype, 'usedBy')
+  const t = await onDisks(1, 9488)
+  const discard = vi.spyOn(usedBy.mock.results.at(-1)!.value as Disk, 'discard')
+  t.diskOf(0).removeFiles()
+  await t.until(mesh(t, 0).leave())
+  expect(discard).toHaveBeenCalled()
+})
+
 it('the last member hands its records to a process with spare files that starts while it leaves', async () => {
   const t = await onDisks(3, 9484)
   await write(t, 'old')
