@@ -464,6 +464,18 @@ describe('relays', () => {
     expect(a.events.ups).toEqual([impostor])
   })
 
+  test('a relay ends the second stream if the dialer has gone while it was opened', async () => {
+    const relay = await member()
+    const [dialer, { node }] = [await linkedRawPeer(relay), await linkedRawPeer(relay)]
+    await settle(() => relay.events.ups.length === 2, 'the relay is linked to both')
+    const onward: Stream[] = []
+    await node.libp2p.handle(RELAY_PROTOCOL, (stream: Stream) => void onward.push(stream))
+    const socket = new StreamSocket(await dialer.connection.newStream(RELAY_PROTOCOL))
+    socket.write(node.privateKey.publicKey.raw)
+    socket.destroy(new Error('the dialer gives up'))
+    await settle(() => onward[0]?.status === 'reset', 'the second stream has ended')
+  })
+
   test('a peer gets a limited number of streams, and loses those on which it names nobody', async () => {
     const a = await member()
     const { connection } = await linkedRawPeer(a)

@@ -88,6 +88,8 @@ export class Relay {
     const onward = this.#init.directConnectionTo(peer)
     if (onward === undefined || relayOf(connection) !== undefined) throw new Error(`no direct link leads on to ${peer}`)
     const next = await openStream(onward, key)
+    // Since Node 24, `pipeline` throws if the dialer has gone meanwhile, and leaves the second stream open.
+    if (socket.destroyed) return void next.destroy(new Error('the dialer has gone'))
     pipeline(socket, next, socket, () => {
       // Either end has closed the connection, or is gone. Both streams have ended by now.
     })
