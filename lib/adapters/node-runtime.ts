@@ -50,9 +50,9 @@ function after(ms: number, fn: () => void): Cancel {
   let isCancelled = false
   let timer = arm(ms < LONG_MS ? ms : ms + 1)
 
-  // A timer above the limit would fire at once, so a long wait takes several timers.
+  // A timer above the limit would fire at once, so a long wait takes several timers. Node warns of a negative one.
   function arm(waitMs: number) {
-    return startTimer(onTimer, Math.min(Math.ceil(waitMs), TIMER_MS_MAX)).unref()
+    return startTimer(onTimer, Math.min(Math.max(0, Math.ceil(waitMs)), TIMER_MS_MAX)).unref()
   }
 
   // Node's timers count whole milliseconds of another clock, and may fire up to one too early by this one. The core

@@ -33,11 +33,11 @@ test('the node clock goes on when an application uses fake timers', async () => 
   expect(clock.monotonic() - startMs).toBeGreaterThanOrEqual(5)
 })
 
-test('the node clock can wait longer than the timers of Node, without a warning', async () => {
+test.each([2 ** 40, -5])('the node clock takes %i ms without a warning, unlike the timers of Node', async ms => {
   const warnings: string[] = []
   const onWarning = (warning: Error) => warnings.push(warning.name)
   process.on('warning', onWarning)
-  const cancel = nodeClock().after(2 ** 40, () => {})
+  const cancel = nodeClock().after(ms, () => {})
   await new Promise<void>(resolve => nodeClock().defer(() => nodeClock().defer(resolve)))
   cancel()
   process.off('warning', onWarning)
