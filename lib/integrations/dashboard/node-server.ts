@@ -29,7 +29,8 @@ function send({ status, headers, body }: Response, request: IncomingMessage, res
   if (request.httpVersionMajor === 1 && isEndless(headers)) response.setHeader('connection', 'close')
   response.writeHead(status)
   // In Node 24, `pipeline` throws if the visitor has gone already, and nobody handles later errors of the body.
-  if (body === null || request.method === 'HEAD' || response.destroyed) {
+  // With HTTP/2, only the socket tells that.
+  if (body === null || request.method === 'HEAD' || response.destroyed || request.socket.destroyed) {
     void body?.cancel()
     response.end()
     return

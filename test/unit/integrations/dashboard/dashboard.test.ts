@@ -1,5 +1,6 @@
 /** The handler of the live page on real servers of Node, with a mesh that is made up. */
 import { createServer, type IncomingMessage, type RequestListener, type Server, type ServerResponse } from 'node:http'
+import http2 from 'node:http2'
 import type { AddressInfo } from 'node:net'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { MeshError } from '../../../../lib/base/errors.ts'
@@ -165,6 +166,24 @@ describe('live events', () => {
     })
     for (let i = 0; i < VIEWERS_MAX; i++) await expect(fetch(`${address}/cachemesh/events?gone`)).rejects.toThrow()
     expect((await fetch(`${address}/cachemesh/events`)).status).toBe(200)
+  })
+
+  it('keep no place for such a viewer with HTTP/2', async () => {
+    const handler = dashboard(mesh.asMesh(), { authorize: () => true })
+    const server = http2.createServer((asked, response) => {
+      response.on('close', () => handler(asked as never, response as never)).destroy()
+    })
+    await new Promise<void>(resolve => server.listen(0, '127.0.0.1', resolve))
+    const client = http2.connect(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+    for (let i = 0; i < VIEWERS_MAX; i++)
+      await new Promise(resolve =>
+        client.request({ ':path': '/cachemesh/events' }).on('error', resolve).on('close', resolve)
+      )
+    client.close()
+    await new Promise(resolve => server.close(resolve))
+    const { status, body } = await handler.fetch(new Request('http://localhost/cachemesh/events'))
+    await body?.cancel()
+    expect(status).toBe(200)
   })
 
   it('have the warnings of all members once, with the name of the process', async () => {
