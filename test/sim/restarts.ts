@@ -139,6 +139,8 @@ class RestartHistory implements History {
       await this.#judge(round)
       if (this.#knobs.filled) await this.#judgeFilling(round)
     }
+    // A member may still be reading its hundred frames.
+    if (this.#knobs.filled) await this.#t.run(100 * READ_MS_MAX)
     await expectHealthyEnd(this.#t, { badDisks: this.#knobs.disks !== 'usual' })
   }
 
