@@ -160,7 +160,7 @@ export class Replay {
     if (meshClock.hearFiles(untilMs, leadMs)) return
     const minutes = Math.max(1, Math.round((untilMs - meshClock.now()) / 60_000))
     throw new DamagedFile(
-      `they are about ${minutes} min ahead of the clock of the mesh (check the clocks of all machines, above all of the one that started first)`
+      `they are about ${minutes} min ahead of the clock of the mesh (check the clock of this machine, and of the one that started first)`
     )
   }
 

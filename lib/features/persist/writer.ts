@@ -143,10 +143,11 @@ export class DiskWriter {
   /** Half of the files would bring old values back, so all of them go. */
   broke(error: unknown): void {
     const { disk, log } = this.#deps
+    const retry = `; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there`
     if (this.#state !== 'broken')
       log.warn(
         { code: 'CACHEMESH_DISK', err: error },
-        `this member cannot write its files in ${disk.folder}: ${errorText(error)}; it tries again each minute, if ${Math.ceil(this.#bytesMax / MB)} MB are free there. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
+        `this member cannot write its files in ${disk.folder}: ${errorText(error)}${this.#isClosing ? '' : retry}. It removes the files if it can. On a read-only disk they stay, and may bring old values back: delete them before the next start.`
       )
     this.#state = 'broken'
     this.#discarding = disk.discard().catch(err => log.debug({ err }, 'the files stay until the next try'))
