@@ -20,7 +20,13 @@ const NOBODY = 65_534
 let folder: string
 /** Above all ids that Linux gives. So each of these processes seems to have ended. */
 let lastPid = 5_000_000
-const nextProcess = (path: string): Disk => nodeDisk(path, 'shop', ++lastPid)
+
+function nextProcess(path: string, pid = ++lastPid): Disk {
+  const disk = nodeDisk(path, 'shop', pid)
+  // The system would close the file of a killed process. Node throws if the garbage collector has to.
+  onTestFinished(() => disk.discard())
+  return disk
+}
 
 diskSuite('real', async () => {
   const path = await mkdtemp(join(tmpdir(), 'cachemesh-disk-'))
@@ -213,7 +219,7 @@ describe('files on a real disk', () => {
 
   // Only Linux tells when a process has started. The next test has the rule for other systems.
   it.skipIf(process.platform !== 'linux')('are taken over if another process has got their id', async () => {
-    const ended = nodeDisk(folder, 'shop', process.pid)
+    const ended = nextProcess(folder, process.pid)
     await ended.begin()
     await ended.append(Buffer.from('frame'))
     expect(await found()).toEqual([])
@@ -228,7 +234,7 @@ describe('files on a real disk', () => {
     const parent = spawn('sh', ['-c', 'sleep 60 & echo $!; exec sleep 60'])
     onTestFinished(() => void parent.kill())
     const pid = Number(String(await once(parent.stdout, 'data')))
-    const killed = nodeDisk(folder, 'shop', pid)
+    const killed = nextProcess(folder, pid)
     await killed.begin()
     await killed.append(Buffer.from('frame'))
     process.kill(pid, 'SIGKILL')
