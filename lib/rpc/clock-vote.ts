@@ -21,6 +21,8 @@ const MET_MS_MAX = 70_000
 export interface ClockVoteDeps extends Pick<Runtime, 'clock' | 'meshClock' | 'log'> {
   /** The peers with a link. They agree with this member. */
   readonly linked: () => readonly PeerId[]
+  /** The same, and those whose second hello is still missing. They would take a jump of this clock for their own pause. */
+  readonly accepted: () => readonly PeerId[]
 }
 
 interface MetClock {
@@ -59,11 +61,11 @@ export class ClockVote {
 
   /** The clock of the peer is too far ahead. Returns true if this member has taken it over. */
   follow(peer: PeerId, clockMs: number, instanceId: number): boolean {
-    const { meshClock, linked } = this.#deps
+    const { meshClock, accepted } = this.#deps
     const wasPaused = this.#met.get(peer)?.linkedId === instanceId && clockMs - meshClock.now() > CLOCK_LEAD_MS_MAX
     this.met(peer, clockMs)
     const theirs = this.#distances(clockMs).filter(ms => Math.abs(ms) <= CLOCK_LEAD_MS_MAX).length
-    const ours = 1 + linked().filter(other => other !== peer).length
+    const ours = 1 + accepted().filter(other => other !== peer).length
     return (wasPaused || theirs >= ours) && meshClock.takeOver(clockMs)
   }
 

@@ -107,7 +107,7 @@ export class Links implements LinkEvents {
     this.#deps = deps
     const { clock, throttledLog } = deps
     deps.client.heardAtMs = peer => this.heardAtMs(peer)
-    this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers() })
+    this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers(), accepted: () => this.#accepted() })
     this.#inbox = new Inbox({
       clock,
       throttledLog,
@@ -298,6 +298,10 @@ export class Links implements LinkEvents {
     link.hello = hello
     this.#deps.outbox.accept(peer, this.#deps.hello(), Math.min(WIRE_VERSION, hello.record.speaks))
     return true
+  }
+
+  #accepted(): PeerId[] {
+    return [...this.#links].filter(([, { hello }]) => hello && this.#isNear(hello.region)).map(([peer]) => peer)
   }
 
   #isInTime(peer: PeerId, clockMs: number, { record }: MessageOf<'hello'>, isOfMesh: boolean): boolean {

@@ -551,3 +551,17 @@ describe('a member that began alone with another clock', () => {
     expect(await t.until(Promise.all(KEYS.map(key => products(t, 0).get(key))))).toEqual(KEYS.map(() => 'both'))
   })
 })
+
+it.each([5, 16, 32])('a newcomer brings no refused clock into the mesh (seed %i)', async seed => {
+  const t = await withProducts(5, seed, { ttl: '1h' })
+  for (const member of [3, 4]) await t.until(mesh(t, member).leave())
+  await t.until(writeAll(t, 0, 'v'))
+  t.restart(3, { clockAheadMs: 120 * MINUTE_MS })
+  t.cut([0, 1, 2], [3])
+  await t.run('6s')
+  await t.until(products(t, 3).set('alone', 'v'))
+  t.heal()
+  t.restart(4)
+  await t.run('5s')
+  await check(t, 'v', [0])
+})
