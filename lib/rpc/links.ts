@@ -277,7 +277,7 @@ export class Links implements LinkEvents {
 
   #accepts(peer: PeerId, link: Link, { clockMs, viewHash, messages }: Frame, isFirstHello: boolean): boolean {
     const first = link.firstHello ?? messages[0]?.message
-    // The last data member knows none while it hands over its records.
+    // The last data member has a view without data members while it hands over its records.
     const isHandingOver = first?.type === 'hello' && first.record.status === 'leaving' && first.record.weight > 0
     // A peer that knows data members has the clock of their mesh. It may be none itself: a thread meets its application.
     const isOfMesh = viewHash !== 0 || isHandingOver

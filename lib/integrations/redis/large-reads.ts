@@ -20,7 +20,7 @@ type Read<T> = (bytesMax: number) => Promise<T | undefined>
 class LargeReads {
   #running = 0
   #freePlaces = PLACES
-  /** A door limits its clients and their running commands, and so this line. */
+  /** This line is bounded, because a door limits its clients and their running commands. */
   readonly #line = new Set<() => void>()
 
   async run<T>(read: Read<T>, bytesMax: number): Promise<T | undefined> {
