@@ -164,7 +164,7 @@ describe('the package', () => {
     const { version } = JSON.parse(readFileSync(join(consumer.installed, 'package.json'), 'utf8')) as {
       version: string
     }
-    const ran = await run('npx', ['cachemesh', '--version'], { cwd: consumer.dir })
+    const ran = await run('npx', ['--loglevel=error', 'cachemesh', '--version'], { cwd: consumer.dir })
     expect(ran).toEqual({ code: 0, output: `${version}\n` })
   })
 

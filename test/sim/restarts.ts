@@ -139,8 +139,8 @@ class RestartHistory implements History {
       await this.#judge(round)
       if (this.#knobs.filled) await this.#judgeFilling(round)
     }
-    // A member may still be reading its hundred frames.
-    if (this.#knobs.filled) await this.#t.run(100 * READ_MS_MAX)
+    // A member with a slow disk may still be reading its files.
+    if (this.#knobs.filled || this.#knobs.disks === 'slow') await this.#t.run(SETTLED_MS)
     await expectHealthyEnd(this.#t, { badDisks: this.#knobs.disks !== 'usual' })
   }
 
