@@ -34,7 +34,7 @@ const noCurves = {
   load: id => (id === CURVES ? 'export const ed25519 = undefined, secp256k1 = undefined' : null)
 }
 
-// gossipsub describes its metrics in a sixth of its code, and no member asks for them. Without the option, that is dead code.
+// Metrics are a sixth of the code of gossipsub, and no member turns them on. With a constant condition, the bundler drops them.
 const noGossipMetrics = {
   name: 'no gossip metrics',
   transform: (code, id) => (id.endsWith('gossipsub.js') ? code.replace('options.metricsRegister != null', 'false') : null)

@@ -129,6 +129,7 @@ export class Sweep {
       else if (this.#row > lastKeptRow) this.#index.move(this.#row)
     }
     this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)
+    // A step that has seen all rows leaves no work for the next one.
     const hasMoreRows = countMax < rows.end
     this.#isFinding = hasMoreRows && (expired + covered > count * DEAD_SHARE_MIN || reordered > 0)
     return expired

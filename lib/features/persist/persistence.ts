@@ -149,7 +149,7 @@ export class Persistence {
       await this.#inTime(disk.discard({ setAside: true }))
       log.warn(
         { code: 'CACHEMESH_FILES' },
-        `this member starts without its files, because ${error.message}; they were set aside, and you may delete them`
+        `this member starts without its files, because ${error.message}; they were set aside, and are kept for a day after their last change`
       )
       return undefined
     }

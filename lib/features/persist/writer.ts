@@ -174,7 +174,7 @@ export class DiskWriter {
         pauseMs = await this.#writeNext(isLast)
         if (isLast) await disk.close()
       } catch (error) {
-        // No round follows the last one to close the file, and Node ends a process that forgets that.
+        // In the last round, `broke` must close the file. Node 26 throws if it collects an open file as garbage.
         if (error instanceof FilesTaken && !isLast) this.#state = 'taken'
         else this.broke(error)
       }
