@@ -28,7 +28,7 @@ answer({
     return member.health()
   },
   ready: options => member.ready(options),
-  leave: options => member.leave(options)
+  leave: time => member.leaveWithin(time)
 } satisfies ThreadAnswers)
 
 /** Only these fields can go to another thread in any case. */

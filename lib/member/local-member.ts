@@ -28,7 +28,7 @@ import type { MemberRecord, ViewChanges } from '../membership/view.ts'
 import type { HotKey } from '../near-cache/hot-keys.ts'
 import { Emitter } from '../observe/events.ts'
 import { memberLog } from '../observe/log.ts'
-import type { Remaining } from '../observe/stats.ts'
+import type { Rebalanced, Remaining } from '../observe/stats.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { sweep } from '../store/expiry-timer.ts'
 import type { May } from '../topology/cache-definition.ts'
@@ -50,6 +50,12 @@ const SYNC_CHECK_MS = 20
 /** The latest warnings, for reports to other members. */
 const WARNINGS_MAX = 8
 const WARNING_UNITS_MAX = 400
+
+export interface LeaveTime {
+  readonly deadlineMs: number
+  /** The records get so much more time while another member can take them. It is 0 for a deadline that was given. */
+  readonly extraMs: number
+}
 
 export class LocalMember implements Mesh {
   readonly #ports: Ports
@@ -192,7 +198,8 @@ export class LocalMember implements Mesh {
   async leave(options: { deadline?: Duration | undefined } = {}): Promise<Remaining> {
     checkNames(options, LEAVE, 'leave')
     const deadlineMs = durationMs(options.deadline ?? this.#defaultDeadlineMs(), 'deadline', 'zero')
-    this.#leaving ??= awaited(this.leaveWithin(Math.min(deadlineMs, TIMER_MS_MAX)))
+    const extraMs = options.deadline === undefined ? LEAVE_MS_MAX - deadlineMs : 0
+    this.#leaving ??= awaited(this.leaveWithin({ deadlineMs: Math.min(deadlineMs, TIMER_MS_MAX), extraMs }))
     return this.#leaving
   }
 
@@ -211,13 +218,17 @@ export class LocalMember implements Mesh {
     return this.modules.store.bytes
   }
 
-  protected async leaveWithin(deadlineMs: number): Promise<Remaining> {
-    const handedOver = await this.#handOver(deadlineMs)
+  /** Public for the thread with the keys, which gets its time from the application. */
+  async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
+    const startMs = this.#ports.clock.monotonic()
+    const held = await this.#resign(deadlineMs)
+    await this.#finishCalls(startMs + deadlineMs)
+    const handedOver = await this.#handOver(startMs + deadlineMs, extraMs, held)
     const { records } = handedOver.remaining
     if (records > 0)
       this.warn(
         'CACHEMESH_LEAVE_LATE',
-        `this member could not hand over ${records} records within ${Math.round(deadlineMs)} ms, and those without a backup are lost: if the others can be reached, raise the deadline of leave, or transferRate`
+        `this member could not hand over ${records} records within ${Math.round(this.#ports.clock.monotonic() - startMs)} ms, and those without a backup are lost: if the others can be reached, raise the deadline of leave, or transferRate`
       )
     await this.close()
     return handedOver
@@ -350,8 +361,11 @@ export class LocalMember implements Mesh {
     return membership.self.weight === this.#settings.weight ? partitions.syncedShare() : 0
   }
 
-  /** Gives everything to other members. Until `close`, this member still serves its own callers through them. */
-  async #handOver(deadlineMs: number): Promise<Remaining> {
+  /**
+   * Gives the partitions up, and returns what this member held. Until `close`, it still serves its own callers through
+   * the others.
+   */
+  async #resign(deadlineMs: number): Promise<Rebalanced> {
     const untilMs = this.#ports.clock.monotonic() + deadlineMs
     this.modules.topology.state = 'leaving'
     const { topology, membership, partitions, lives, longCalls } = this.modules
@@ -371,8 +385,13 @@ export class LocalMember implements Mesh {
     const held = partitions.held()
     if (this.#settings.weight > 0) membership.resign()
     for (const life of lives) await life.resigned?.()
-    await this.#finishCalls(untilMs)
-    const remaining = await partitions.handOver(untilMs, held)
+    return held
+  }
+
+  /** Gives the records to other members, and says goodbye. */
+  async #handOver(untilMs: number, extraMs: number, held: Rebalanced): Promise<Remaining> {
+    const { membership, partitions } = this.modules
+    const remaining = await partitions.handOver(untilMs, extraMs, held)
     const hasHandedOver = this.modules.store.size === 0
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates, reads } = this.modules

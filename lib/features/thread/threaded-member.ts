@@ -11,10 +11,10 @@
 import { type Health, healthOfBoth, type Verdict } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
-import { pause, unlessAborted } from '../../base/async.ts'
+import { pause, unlessAborted, within } from '../../base/async.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
-import { LocalMember } from '../../member/local-member.ts'
+import { type LeaveTime, LocalMember } from '../../member/local-member.ts'
 import type { Rebalanced, Remaining } from '../../observe/stats.ts'
 import type { DiscoverySource, Remake } from '../../ports/discovery.ts'
 import type { Thread } from '../../ports/thread.ts'
@@ -49,7 +49,7 @@ export type ThreadAnswers = {
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
-  leave(options: { readonly deadline: number }): Promise<Remaining>
+  leave(time: LeaveTime): Promise<Remaining>
 }
 
 export interface ThreadNews {
@@ -97,7 +97,7 @@ export class ThreadedMember extends LocalMember {
   #checkLater(): void {
     this.modules.clock.after(CHECK_EVERY_MS, () => {
       this.#silentChecks++
-      if (this.state !== 'left') this.#checkLater()
+      if (this.#threadHealth !== undefined) this.#checkLater()
     })
   }
 
@@ -141,16 +141,16 @@ export class ThreadedMember extends LocalMember {
    * The thread leaves first, and this member still serves its callers through the others. If there are none, its last
    * calls need the thread.
    */
-  protected override async leaveWithin(deadlineMs: number): Promise<Remaining> {
+  override async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
     const { clock, topology } = this.modules
     const untilMs = clock.monotonic() + deadlineMs
-    const leftMs = (): number => Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic())
+    const left = (): LeaveTime => ({ deadlineMs: Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic()), extraMs })
     this.#isLeaving = true
     // A newcomer counts too, because the thread needs time to hand the keys over.
     const isLast = topology.members().filter(({ weight, nextWeight }) => weight + nextWeight > 0).length < 2
-    const before = isLast ? await super.leaveWithin(leftMs()) : undefined
-    const handedOver = await this.#threadLeaves(leftMs())
-    const own = before ?? (await super.leaveWithin(leftMs()))
+    const before = isLast ? await super.leaveWithin(left()) : undefined
+    const handedOver = await this.#threadLeaves(left())
+    const own = before ?? (await super.leaveWithin(left()))
     return handedOver ?? { ...own, remaining: this.#reportLoss() }
   }
 
@@ -165,10 +165,13 @@ export class ThreadedMember extends LocalMember {
   }
 
   /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
-  async #threadLeaves(deadline: number): Promise<Remaining | undefined> {
-    const leaving = this.#thread.ask('leave', { deadline }).catch(() => undefined)
-    const tooLate = pause(this.modules.clock, deadline + CLOSE_MS_MAX).then(() => undefined)
-    const handedOver = await Promise.race([leaving, tooLate])
+  async #threadLeaves(time: LeaveTime): Promise<Remaining | undefined> {
+    const { clock } = this.modules
+    const leaving = this.#thread.ask('leave', time).catch(() => undefined)
+    const tooLate = pause(clock, time.deadlineMs + CLOSE_MS_MAX).then(() => undefined)
+    let handedOver = await Promise.race([leaving, tooLate])
+    // A thread that still reports does not hang. It hands its records over.
+    if (this.#silentChecks < SILENT_CHECKS_MAX) handedOver ??= await within(clock, time.extraMs, leaving)
     // A thread cannot end while one of its calls of the disk hangs.
     await Promise.race([this.#thread.stop(), tooLate])
     this.#threadHealth = undefined

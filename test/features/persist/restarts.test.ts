@@ -538,21 +538,48 @@ it('a member gives up its open file if that was removed just before it leaves', 
   expect(discard).toHaveBeenCalled()
 })
 
-it('the last member hands its records to a process with spare files that starts while it leaves', async () => {
+/** The last member has new values. A process with old values in its spare files starts while it leaves. */
+async function replaceLast(filesAge: '1m' | '6m', { diskMs = 0, ...options }: { diskMs?: number; deadline?: '5s' }) {
   const t = await onDisks(3, 9484)
   await write(t, 'old')
   for (const index of [0, 2]) await t.until(mesh(t, index).leave())
   await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'new'] as const)))
-  await t.run('6m')
+  await t.run(filesAge)
   watch(
     t,
     products(t, 1).getOrSet('slow', () => t.sleep('2s'))
   )
   await t.run(5)
-  watch(t, mesh(t, 1).leave())
+  const leaving = watch(t, mesh(t, 1).leave(options))
   await t.run(300)
+  t.diskOf(0).delayMs = diskMs
   await startAll(t, [0])
-  expect(await countOf(t, 'new')).toBe(KEYS.length)
+  return { t, leaving }
+}
+
+describe('the last member', () => {
+  it.each([
+    ['waits for others', '1m', {}],
+    ['reads its files slowly', '6m', { diskMs: 1_000 }],
+    ['has old files, also with a short deadline', '6m', { deadline: '5s' }]
+  ] as const)('hands its records to a successor that %s', async (_, filesAge, options) => {
+    const { t } = await replaceLast(filesAge, options)
+    await t.run('20s')
+    expect(await countOf(t, 'new')).toBe(KEYS.length)
+  })
+
+  it('waits for its successor no longer than a deadline that was given', async () => {
+    const { leaving } = await replaceLast('1m', { diskMs: 9_000, deadline: '5s' })
+    expect(leaving.state).toBe('fulfilled')
+  })
+
+  it('waits for its successor for at most 25 s by default', async () => {
+    const { t, leaving } = await replaceLast('1m', { diskMs: 9_000 })
+    await t.run('16s')
+    expect(leaving.state).toBe('pending')
+    await t.run('2s')
+    expect(leaving.state).toBe('fulfilled')
+  })
 })
 
 it('a process with spare files begins no value anew that is on the disks of members that have just left', async () => {

@@ -15,7 +15,7 @@ function threadOf(t: Cluster): Thread<ThreadAnswers> {
     make: async () => member.id,
     join: async () => member.health(),
     ready: options => member.ready(options),
-    leave: options => member.leave(options)
+    leave: time => member.leaveWithin(time)
   }
   let isStopped = false
   return {
@@ -70,7 +70,7 @@ it.each([
   ['hangs', () => new Promise<never>(() => {})]
 ])('reports the records of a thread that %s while it leaves', async (_, leave) => {
   const t = await formed(2, { seed: 11 })
-  vi.spyOn(mesh(t, 0), 'leave').mockImplementation(leave)
+  vi.spyOn(mesh(t, 0), 'leaveWithin').mockImplementation(leave)
   const member = await application(t, () => [THREAD_ADDRESS])
   member.hear({ held: { partitions: 2, records: 3, bytes: 300 } })
   expect((await t.until(member.leave())).remaining).toEqual({ partitions: 2, records: 3 })
@@ -79,11 +79,11 @@ it.each([
 
 it('gives its thread the time that the values there need to move', async () => {
   const t = await formed(2, { seed: 9 })
-  const leave = vi.spyOn(mesh(t, 0), 'leave')
+  const leave = vi.spyOn(mesh(t, 0), 'leaveWithin')
   const member = await application(t, () => [THREAD_ADDRESS])
   member.hear({ held: { partitions: 1, records: 256, bytes: 256 * 1024 ** 2 } })
   await t.until(member.leave())
-  expect(leave).toHaveBeenCalledWith({ deadline: expect.closeTo(16_000) })
+  expect(leave).toHaveBeenCalledWith({ deadlineMs: expect.closeTo(16_000), extraMs: 9_000 })
 })
 
 it('leaves its thread the whole deadline if only a newcomer can take the keys, even while a load is slow', async () => {
@@ -119,6 +119,23 @@ async function expectLive(t: Cluster, member: ThreadedMember, seconds: number): 
     expect(member.health().live.ok).toBe(true)
   }
 }
+
+it.each([
+  ['waits for a thread that reports', 'pending', 10],
+  ['gives up a thread that hangs', 'fulfilled', 0]
+])('%s after the default deadline', async (_, state, reports) => {
+  const t = await formed(2, { seed: 12 })
+  vi.spyOn(mesh(t, 0), 'leaveWithin').mockReturnValue(new Promise(() => {}))
+  const member = await application(t, () => [THREAD_ADDRESS])
+  const leaving = watch(t, member.leave())
+  for (let second = 0; second < 10; second++) {
+    if (second < reports) member.hear({})
+    await t.run('1s')
+  }
+  expect(leaving.state).toBe(state)
+  await t.run('19s')
+  expect(leaving.state).toBe('fulfilled')
+})
 
 it('is not live while its thread hangs', async () => {
   const t = await formed(2, { seed: 5 })
