@@ -13,6 +13,17 @@ const SMALL_BYTES_MAX = 16 * 1024
 /** Peers still hear of this process in time. With much less, the callers of a busy application would pile up. */
 const TURN_MS_MAX = 500
 
+interface Receiver {
+  readonly resolve: (answer: Answer | undefined) => void
+  readonly clearLimits?: (() => void) | undefined
+}
+
+/** The deadline and the signal of a caller hold until its turn. One that has given up decodes nothing. */
+function serve(caller: Receiver, answer: Answer | undefined): void {
+  caller.clearLimits?.()
+  caller.resolve(answer)
+}
+
 export class Handout {
   waitingCallers = 0
   readonly #clock: Clock
@@ -24,15 +35,15 @@ export class Handout {
     this.#clock = clock
   }
 
-  give(answer: Answer | undefined, resolve: (answer: Answer | undefined) => void): void {
-    if (answer === undefined || answer.bytes.length <= SMALL_BYTES_MAX) return resolve(answer)
+  give(answer: Answer | undefined, caller: Receiver): void {
+    if (answer === undefined || answer.bytes.length <= SMALL_BYTES_MAX) return serve(caller, answer)
     const line = this.#lines.get(answer.bytes)
     if (line === undefined) {
-      resolve(answer)
+      serve(caller, answer)
       return void this.#serveOthers(answer.bytes)
     }
     this.waitingCallers++
-    line.push(() => resolve(answer))
+    line.push(() => serve(caller, answer))
   }
 
   async #serveOthers(bytes: Uint8Array): Promise<void> {

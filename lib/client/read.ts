@@ -503,7 +503,7 @@ export class Read implements OpenRead {
     this.#count(sourceOf(answer))
     // `Links` has counted the first caller.
     if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
-    this.#end(caller => this.#deps.handout.give(answer, caller.resolve))
+    this.#end(caller => this.#deps.handout.give(answer, caller))
   }
 
   /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */
@@ -513,12 +513,12 @@ export class Read implements OpenRead {
     const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
     if (stale !== undefined) return this.answered(stale)
     this.#count('failed')
-    this.#end(caller => caller.reject(loadErrorOf(failed, definition, key)))
+    this.#end(caller => fail(caller, loadErrorOf(failed, definition, key)))
   }
 
   #failed(error: unknown): void {
     this.#count('failed')
-    this.#end(caller => caller.reject(error))
+    this.#end(caller => fail(caller, error))
   }
 
   /** The last caller has given up. The request is withdrawn, so nobody may join it any more. */
@@ -542,15 +542,19 @@ export class Read implements OpenRead {
     for (const caller of this.callers) {
       if (!caller.isWaiting) continue
       caller.isWaiting = false
-      caller.clearLimits?.()
       try {
         tell(caller)
       } catch (error) {
-        // The caller has no deadline any more, so nothing else would end its wait.
-        caller.reject(error)
+        // The caller may have no deadline, so nothing else would end its wait.
+        fail(caller, error)
       }
     }
   }
+}
+
+export function fail(caller: Caller, error: unknown): void {
+  caller.clearLimits?.()
+  caller.reject(error)
 }
 
 function sourceOf(answer: Answer | undefined): ReadSource {

@@ -23,7 +23,7 @@ import { Deadlines } from '../rpc/deadlines.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import { Handout } from './handout.ts'
-import { type Caller, Read, type ReadDeps } from './read.ts'
+import { type Caller, fail, Read, type ReadDeps } from './read.ts'
 import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
 
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
@@ -116,7 +116,9 @@ export class Reads {
     if (signal === undefined && timeoutMs === undefined) return
     const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
     const onLate = (): void =>
-      read.loaded === undefined ? giveUp(timedOut(read.request, timeoutMs as number)) : read.answered(read.loaded)
+      read.isOver || read.loaded === undefined
+        ? giveUp(timedOut(read.request, timeoutMs as number, read.isOver))
+        : read.answered(read.loaded)
     const cancelTimer = timeoutMs === undefined ? undefined : this.#deps.clock.after(timeoutMs, onLate)
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
     const clearLimits = (): void => {
@@ -128,13 +130,13 @@ export class Reads {
   }
 
   #callerGaveUp(read: Read, caller: Caller, reason: unknown): void {
+    fail(caller, reason)
+    // The read has ended, and the caller has waited for its turn (`handout.ts`).
     if (!caller.isWaiting) return
     caller.isWaiting = false
-    caller.clearLimits?.()
     this.#callers--
     callersEnded(1)
     if (--read.waitingCallers === 0) read.abandon()
-    caller.reject(reason)
   }
 
   #overloaded(request: ReadRequest): MeshError {
@@ -162,8 +164,8 @@ function mayJoin(
 }
 
 /** Counts a read that ends at the timeout of its caller, and returns its error. */
-export function timedOut(request: ReadRequest, timeoutMs: number): MeshError {
-  if (request.freshness !== 'warm') request.definition.counters.reads.failed++
+export function timedOut(request: ReadRequest, timeoutMs: number, isCounted = false): MeshError {
+  if (!isCounted && request.freshness !== 'warm') request.definition.counters.reads.failed++
   const load = request.loader === undefined ? '' : ' A load goes on while others wait for it.'
   return new MeshError(
     'ERR_MESH_TIMEOUT',

@@ -1,8 +1,9 @@
+import { getEventListeners } from 'node:events'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it } from 'vitest'
 import { Handout } from '../../../lib/client/handout.ts'
 import type { Answer } from '../../../lib/client/read-request.ts'
-import type { Mesh } from '../../../lib/index.ts'
+import type { GetOptions, Mesh } from '../../../lib/index.ts'
 import type { Clock } from '../../../lib/ports/runtime.ts'
 import { type Process, World } from '../../../lib/sim/world.ts'
 import { cluster } from '../../../lib/testing.ts'
@@ -48,13 +49,14 @@ it('keeps up with callers that need 100 ms in each turn', async () => {
   const handout = new Handout({ monotonic: () => workedMs, defer: fn => void setImmediate(fn) } as Clock)
   for (let turn = 0; turn < 100; turn++) {
     const answer = { bytes: new Uint8Array(20_000) } as Answer
-    for (let caller = 0; caller < 100; caller++) handout.give(answer, () => workedMs++)
+    for (let caller = 0; caller < 100; caller++) handout.give(answer, { resolve: () => workedMs++ })
     await nextTurn()
   }
   expect(handout.waitingCallers).toBe(0)
 })
 
-it('a member leaves after the last caller has its value', async () => {
+/** Each caller needs 100 ms for its copy. Returns when the first one has it. */
+async function callersInLine(options?: GetOptions) {
   let [workedMs, served] = [0, 0]
   const { clockOf } = World.prototype
   plant(World.prototype, 'clockOf', function (this: World, process: Process) {
@@ -65,10 +67,29 @@ it('a member leaves after the last caller has its value', async () => {
   await t.run('5s')
   const mesh = t.meshes[0] as Mesh
   const calls = Array.from({ length: CALLERS }, async () => {
-    await mesh.cache('pages').get('home')
+    await mesh.cache('pages').get('home', options)
     workedMs += 100
     served++
   })
   await t.until(Promise.race(calls))
-  expect(await t.until(mesh.leave().then(() => served))).toBe(CALLERS)
+  return { t, mesh, last: calls.at(-1) as Promise<void>, served: () => served }
+}
+
+it('a member leaves after the last caller has its value', async () => {
+  const { t, mesh, served } = await callersInLine()
+  expect(await t.until(mesh.leave().then(served))).toBe(CALLERS)
+})
+
+it('a caller in the line keeps its timeout, and counts as one read', async () => {
+  const { t, mesh, last } = await callersInLine({ timeout: 50 })
+  await expect(t.until(last)).rejects.toMatchObject({ code: 'ERR_MESH_TIMEOUT' })
+  expect(mesh.cache('pages').stats().reads).toMatchObject({ load: CALLERS, failed: 0 })
+})
+
+it.each([true, false])('a caller keeps its signal until it leaves the line (aborted: %s)', async isAborted => {
+  const stop = new AbortController()
+  const { t, last } = await callersInLine({ signal: stop.signal })
+  if (isAborted) stop.abort()
+  expect(await t.until(last.catch(error => error))).toBe(stop.signal.reason)
+  expect(getEventListeners(stop.signal, 'abort')).toEqual([])
 })
