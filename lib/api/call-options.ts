@@ -20,8 +20,8 @@ export interface CallOptions {
    * The most time that this call may take, with the loads that it waits for. By default, it has two and a half
    * times the `timeout` of the mesh, and `getMany` up to twice that. Loads and `store` calls have their own time.
    *
-   * In `setMany`, `deleteMany` and `warm` it applies to each key. It does not interrupt the function of `update`, or
-   * callers that take turns to decode one large value.
+   * In `setMany`, `deleteMany` and `warm` it applies to each key. The function of a late `update` goes on, but its
+   * result is not written.
    */
   timeout?: Duration | undefined
 }

@@ -11,7 +11,7 @@
  * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
  * again. After 32 tries the call fails, because a key with so many writers needs another design.
  */
-import { awaited, orAborted, pause, within } from '../base/async.ts'
+import { awaited, orAborted, pause, unlessAborted, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
@@ -106,7 +106,9 @@ class Place {
 
 export function updateInTries(deps: UpdateDeps, terms: UpdateTerms): Promise<unknown> {
   const place = new Place(terms.steps.queue, terms.cache)
-  return orAborted(terms.signal, () => tryUntilWritten(deps, terms, place)).finally(() => place.leave())
+  // Without a timeout, a function that hangs must not keep the process alive.
+  const wait = terms.timeoutMs === undefined ? orAborted : unlessAborted
+  return wait(terms.signal, () => tryUntilWritten(deps, terms, place)).finally(() => place.leave())
 }
 
 async function tryUntilWritten(
@@ -125,7 +127,8 @@ async function tryUntilWritten(
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
     const entry = await steps.read(limits())
     isAlwaysLoaded &&= entry?.from === 'load'
-    const next = await fn(entry?.value)
+    const result = fn(entry?.value)
+    const next = await (endMs === undefined ? result : resultUntil(endMs, clock, cache, result))
     signal?.throwIfAborted()
     if (next === undefined) {
       place.closeQueue()
@@ -151,6 +154,14 @@ async function untilTurn(clock: Clock, turn: Promise<void>, cache: string, leftM
   )
 }
 
+/** The function itself goes on after the timeout, but its result is not written. */
+async function resultUntil(endMs: number, clock: Clock, cache: string, result: unknown): Promise<unknown> {
+  if (typeof (result as PromiseLike<unknown> | undefined)?.then !== 'function') return result
+  const inTime = await within(clock, Math.max(0, endMs - clock.monotonic()), Promise.all([result]))
+  if (inTime === undefined) throw tooSlow(cache)
+  return inTime[0]
+}
+
 function tooManyUpdates(cache: string): MeshError {
   const text = `${QUEUED_MAX} updates of one key of cache '${cache}' wait already, and nothing was changed. Send fewer at a time, or use a counter.`
   return new MeshError('ERR_MESH_OVERLOADED', text, { cache })
@@ -160,7 +171,11 @@ function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): nu
   if (endMs === undefined) return undefined
   const leftMs = endMs - clock.monotonic()
   if (leftMs > 0) return leftMs
-  throw new MeshError(
+  throw tooSlow(cache)
+}
+
+function tooSlow(cache: string): MeshError {
+  return new MeshError(
     'ERR_MESH_TIMEOUT',
     `An update of cache '${cache}' did not end within its timeout, and nothing was changed. Raise timeout, or make its function faster.`,
     { cache }

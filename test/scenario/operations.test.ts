@@ -295,6 +295,12 @@ describe('update', () => {
     expect(await t.until(products(t, 0).get('k'))).toBe(32)
   })
 
+  it('ends at its timeout while its function hangs', async () => {
+    const t = await withProducts(1, 1025)
+    const hanging = products(t, 0).update('k', () => new Promise(() => {}), { timeout: '1s' })
+    expect((await errorOf(t, hanging)).code).toBe('ERR_MESH_TIMEOUT')
+  })
+
   it('changes nothing if it times out or is aborted', async () => {
     const t: Cluster = await withProducts(3, 1025)
     const slow = (): Promise<string> => t.sleep('5s').then(() => 'late')
