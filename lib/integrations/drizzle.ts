@@ -18,6 +18,7 @@
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomUUID } from 'node:crypto'
+import { inspect } from 'node:util'
 import type { Cache as DrizzleCache, MutationOption } from 'drizzle-orm/cache/core'
 import type { CacheOptions, Duration, LoadContext, Mesh } from '../index.ts'
 import { checkMesh } from './check-mesh.ts'
@@ -71,9 +72,12 @@ export function drizzleCache(mesh: Mesh, options: DrizzleOptions): DrizzleCache 
   // Queries in other regions need the marks too.
   const regions = cacheOptions.regions === false ? false : 'copy'
   const changes = mesh.cache<true | string>(`${name}:changes`, { ttl: commitWithin, near: false, regions })
+  const report = async (error: Error): Promise<void> => onError(error)
   const orReport = <T>(call: Promise<T>): Promise<T | undefined> =>
     call.catch(error => {
-      onError(error)
+      report(error).catch(thrown =>
+        mesh.warn('CACHEMESH_LISTENER', `onError of Drizzle threw: ${inspect(thrown?.message ?? thrown)}`, 'onError')
+      )
       return undefined
     })
   const marksOf = (names: readonly string[]): Promise<Marks> =>

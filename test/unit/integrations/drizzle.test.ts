@@ -207,6 +207,16 @@ describe('drizzleCache', () => {
     expect(errors.length).toBeGreaterThan(0)
   })
 
+  it.each([
+    ['throws', () => expect.unreachable('no logger')],
+    ['rejects', () => Promise.reject(new Error('no logger'))]
+  ])('fails no query if onError %s', async (_how, onError) => {
+    const { t, here } = await twoHosts(20, { onError })
+    await t.until(here.mesh.leave())
+    await run(t, here.db.insert(products).values({ name: 'milk' }))
+    expect(here.mesh.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_LISTENER' }])
+  })
+
   it('warns once of many failures, if there is no onError', async () => {
     const { t, here } = await twoHosts(20)
     await t.until(here.mesh.leave())
