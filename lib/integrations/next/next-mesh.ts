@@ -20,6 +20,14 @@ export async function replace<T>(cache: Cache<T>, key: string, value: T, options
   }
 }
 
+/** The result of the work, or undefined if the time is up first. */
+export function within<T>(ms: number, work: Promise<T>): Promise<T | undefined> {
+  return new Promise((resolve, reject) => {
+    const timer = setTimeout(() => resolve(undefined), ms).unref()
+    void work.then(resolve, reject).finally(() => clearTimeout(timer))
+  })
+}
+
 export interface Joined {
   readonly revalidations: Revalidations
   /** Declares the cache at its first use. */
@@ -52,12 +60,7 @@ export class NextMesh {
 
   /** Returns undefined, like a miss, if the work fails or takes too long. */
   read<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => resolve(undefined), WAIT_MS_MAX).unref()
-      void this.write(work)
-        .then(resolve, reject)
-        .finally(() => clearTimeout(timer))
-    })
+    return within(WAIT_MS_MAX, this.write(work))
   }
 
   /** Waits for the work to end. A failure costs only the cached value. */

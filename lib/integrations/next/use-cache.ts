@@ -3,7 +3,7 @@
  * process has rendered is there for all of them.
  */
 import { shortKey } from '../short-key.ts'
-import { type Joined, type NextMesh, replace } from './next-mesh.ts'
+import { type Joined, type NextMesh, replace, within } from './next-mesh.ts'
 import type { Durations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
@@ -29,20 +29,28 @@ export interface UseCacheHandler {
 /** A stream can be read only once, so its bytes are stored. */
 type StoredEntry = Omit<UseCacheEntry, 'value'> & { readonly bytes: Uint8Array<ArrayBuffer> }
 
+/** Next wants `get` to wait for a rendering. But one that hangs must not block its key for ever. */
+const RENDER_MS_MAX = 10_000
+
 export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
   /** Entries that this process still renders or stores. */
-  const pending = new Map<string, Promise<void>>()
+  const pending = new Map<string, { readonly rendering: Promise<unknown>; readonly storing: Promise<void> }>()
   return {
     async get(key, softTags) {
-      await pending.get(key)
-      return mesh.read(joined => usable(joined, key, softTags))
+      const entry = pending.get(key)
+      if (entry !== undefined) await within(RENDER_MS_MAX, entry.rendering)
+      return mesh.read(async joined => {
+        await entry?.storing
+        return usable(joined, key, softTags)
+      })
     },
 
     async set(key, pendingEntry) {
-      const storing = store(mesh, key, pendingEntry)
-      pending.set(key, storing)
+      const rendering = complete(pendingEntry)
+      const storing = rendering.then(entry => store(mesh, key, entry))
+      pending.set(key, { rendering, storing })
       await storing
-      if (pending.get(key) === storing) pending.delete(key)
+      if (pending.get(key)?.storing === storing) pending.delete(key)
     },
 
     /** The mesh tells this process of revalidations by itself. */
@@ -72,8 +80,7 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
   return { ...entry, revalidate, value: new Response(bytes).body as ReadableStream<Uint8Array> }
 }
 
-async function store(mesh: NextMesh, key: string, pendingEntry: Promise<UseCacheEntry>): Promise<void> {
-  const entry = await complete(pendingEntry)
+async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined): Promise<void> {
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
   await mesh.write(joined => replace(entriesOf(joined), shortKey(key), entry, { ttl: ttlOf(entry.expire) }))

@@ -83,6 +83,20 @@ it('waits for an entry that is still rendered', async () => {
   await storing
 })
 
+it.each([
+  ['its rendering', () => new Promise<UseCacheEntry>(() => {}), 11_000],
+  ['the mesh', async () => entryOf('tea'), 2_000]
+])('stops waiting for an entry if %s hangs', async (_what, render, ms) => {
+  const stuck = useCacheHandler(new NextMesh(() => new Promise(() => {})))
+  void stuck.set('menu', render())
+  await sleep(10)
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] })
+  onTestFinished(() => void vi.useRealTimers())
+  const reading = stuck.get('menu', [])
+  await vi.advanceTimersByTimeAsync(ms)
+  expect(await Promise.race([reading, 'waiting'])).toBeUndefined()
+})
+
 it('keeps nothing of a rendering that fails, or that expires at once', async () => {
   const broken = new ReadableStream({
     start: controller => {
