@@ -179,6 +179,7 @@ export class LocalMember implements Mesh {
     if (!(typeof warm === 'number' && warm >= 0 && warm <= 1))
       refuse('warm of ready', 'a number from 0 to 1', warm, '0.9 is nine tenths of the partitions of this member.')
     checkSignal(signal, 'ready')
+    signal?.throwIfAborted()
     const timeoutMs = callTimeoutMs(options)
     const endMs = timeoutMs === undefined ? undefined : this.#ports.clock.monotonic() + timeoutMs
     const count = (): number => this.#countForReady(options.members !== undefined)

@@ -181,6 +181,7 @@ describe('a call with a signal', () => {
       (signal: AbortSignal) => cache.has('k', { signal }),
       (signal: AbortSignal) => cache.set('k', 1, { signal }),
       (signal: AbortSignal) => cache.delete('k', { signal }),
+      (signal: AbortSignal) => mesh(t, 1).ready({ signal }),
       (signal: AbortSignal) => mesh(t, 1).ready({ signal, members: 9 })
     ]) {
       expect(await errorOf(t, call(AbortSignal.abort(reason)))).toBe(reason)
