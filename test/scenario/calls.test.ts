@@ -1,7 +1,7 @@
 import { getEventListeners } from 'node:events'
 import { describe, expect, it } from 'vitest'
 import { isMeshError, PartialError } from '../../lib/base/errors.ts'
-import type { Cluster } from '../../lib/testing.ts'
+import { type Cluster, cluster } from '../../lib/testing.ts'
 import type { LoadContext } from '../../lib/topology/cache-definition.ts'
 import { asyncContext } from '../async-context.ts'
 import { errorOf, formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from './story.ts'
@@ -168,6 +168,21 @@ describe('a timeout', () => {
     expect(isMeshError(write.error, 'ERR_MESH_TIMEOUT')).toBe(true)
     expect(String(write.error)).toContain('the outcome is unknown')
   })
+})
+
+it('a write keeps its deadline if its primary says `waiting` late, and then hangs', async () => {
+  const t = cluster(3, { seed: 1, options: index => (index === 0 ? { weight: 0 } : {}) })
+  await t.run('5s')
+  t.pause(1)
+  t.pause(2)
+  const cache = mesh(t, 0).cache('carts', { ttl: '1h', backupAcks: 1 })
+  const writes = [...'abcdefgh'].map(key => watch(t, cache.set(key, 1, { timeout: '1s' })))
+  await t.run('700ms')
+  t.resume(1)
+  await t.run('100ms')
+  t.pause(1)
+  await t.run('350ms')
+  for (const { error } of writes) expect(error).toMatchObject({ code: 'ERR_MESH_TIMEOUT', outcome: 'unknown' })
 })
 
 describe('a call with a signal', () => {
