@@ -2,6 +2,7 @@
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it } from 'vitest'
+import { run as runProgram } from '../package/packed.ts'
 import { Processes } from './processes.ts'
 
 const processes = new Processes()
@@ -143,6 +144,11 @@ describe('a script', () => {
     const script = "redis.call('set', KEYS[1], 1) return string.rep('x', 2 ^ 30)"
     await expect(runOn('wordy', script)).rejects.toThrow(/bytes of text/)
     expect(await redis.exists('wordy')).toBe(0)
+  })
+
+  it('gets the reply of each command, also if its thread is woken too early', async () => {
+    const cwd = join(import.meta.dirname, '../../dist/test/e2e')
+    expect(await runProgram(process.execPath, ['script-program.js'], { cwd })).toEqual({ code: 0, output: '[1,2,3]\n' })
   })
 
   it('is text, and no compiled program', async () => {

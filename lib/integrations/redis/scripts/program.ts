@@ -40,7 +40,8 @@ function countByteArrays(): void {
 function call(words: readonly Uint8Array[]): LuaValue {
   const before = Atomics.load(signal, 0)
   port.postMessage({ call: words.map(exact) } satisfies ThreadMessage)
-  Atomics.wait(signal, 0, before)
+  // The `notify` of the reply before may come only now.
+  while (Atomics.load(signal, 0) === before) Atomics.wait(signal, 0, before)
   const reply: LuaValue = receiveMessageOnPort(port)?.message
   count(bytesIn(reply))
   return reply

@@ -1,0 +1,28 @@
+/** Runs a script whose commands reply with 1, 2 and 3, and prints its result. */
+import { ScriptThread } from '../../lib/integrations/redis/scripts/script-thread.ts'
+
+const source = Buffer.from("return {redis.call('a'), redis.call('b'), redis.call('c')}")
+const thread = new ScriptThread()
+let calls = 0
+
+// The system may stop the door just before it wakes the thread. By then, the thread may wait for its next reply.
+const { notify } = Atomics
+let wakeLate = (): unknown => undefined
+Atomics.notify = (signal, index) => {
+  wakeLate = () => notify(signal as Int32Array, index)
+  return notify(signal as Int32Array, index)
+}
+
+function reply(): number {
+  for (let i = 0; i < 20; i++) {
+    wakeLate()
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5)
+  }
+  return ++calls
+}
+
+// The thread keeps no process alive.
+const alive = setInterval(() => {}, 1_000)
+console.log(JSON.stringify(await thread.run({ source, given: { KEYS: [], ARGV: [] } }, reply)))
+await thread.close()
+clearInterval(alive)
