@@ -79,6 +79,8 @@ export class Relay {
   }
 
   async #admit(socket: StreamSocket, carrier: Connection): Promise<void> {
+    // The handshake would fail, and on a stream Deno then throws where nobody can catch it.
+    if ('deno' in process.versions) throw new Error('Deno has no pre-shared keys')
     const { keys, node, stopped } = this.#init
     await node.upgradeInbound(await admitDialer(socket, keys, node.privateKey), stopped, carrier.remotePeer.toString())
   }
