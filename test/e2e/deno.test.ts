@@ -13,4 +13,8 @@ describe.skipIf(!process.env.DENO)('a process of Deno', () => {
     const dir = mkdtempSync(join(tmpdir(), 'relay-'))
     expect(await inDeno('relay-program.js', dir)).toEqual({ code: 0, output: 'refused\n' })
   })
+
+  it('gives a script the replies of its commands', async () => {
+    expect(await inDeno('script-program.js')).toEqual({ code: 0, output: '[1,2,3]\n' })
+  })
 })

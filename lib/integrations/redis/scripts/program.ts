@@ -4,17 +4,23 @@
  * Texts of Lua are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
  * makes, even if it needs them no more.
  */
-import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
+import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { type Fengari, type LuaScript, type LuaValue, runScript } from './lua.ts'
 
 /** From the thread to the door. */
 export type ThreadMessage = 'ready' | { readonly call: readonly Uint8Array[] } | { readonly result: LuaValue }
 
+export interface ThreadData {
+  /** Changes when the reply to a command is here. */
+  readonly signal: Int32Array
+  /** In Deno, `receiveMessageOnPort` cannot read `parentPort`. */
+  readonly replies: MessagePort
+}
+
 const TEXT_BYTES_MAX = 48 * 1024 ** 2
 
 const port = parentPort as NonNullable<typeof parentPort>
-/** Changes when the reply to a command is here. */
-const signal = new Int32Array(workerData as SharedArrayBuffer)
+const { signal, replies } = workerData as ThreadData
 let textBytes = 0
 
 function count(bytes: number): void {
@@ -42,7 +48,7 @@ function call(words: readonly Uint8Array[]): LuaValue {
   port.postMessage({ call: words.map(exact) } satisfies ThreadMessage)
   // The `notify` of the reply before may come only now.
   while (Atomics.load(signal, 0) === before) Atomics.wait(signal, 0, before)
-  const reply: LuaValue = receiveMessageOnPort(port)?.message
+  const reply: LuaValue = receiveMessageOnPort(replies)?.message
   count(bytesIn(reply))
   return reply
 }

@@ -6,10 +6,10 @@
  *   door:                    runs the command, and wakes it
  */
 import { once } from 'node:events'
-import { Worker } from 'node:worker_threads'
+import { MessageChannel, type MessagePort, Worker } from 'node:worker_threads'
 import { plain, Refusal, type Reply, Status } from '../replies.ts'
 import type { LuaScript, LuaValue } from './lua.ts'
-import type { ThreadMessage } from './program.ts'
+import type { ThreadData, ThreadMessage } from './program.ts'
 
 /** Runs a command of the script. Its error has the words of Redis. */
 export type CallCommand = (words: readonly Buffer[]) => Reply
@@ -25,9 +25,14 @@ const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
 const TOO_MUCH_MEMORY = `ERR the script needs more than ${MEMORY.maxOldGenerationSizeMb} MB of memory. It has changed nothing.`
 
+interface Started {
+  readonly worker: Worker
+  readonly replies: MessagePort
+}
+
 export class ScriptThread {
   readonly #signal = new Int32Array(new SharedArrayBuffer(4))
-  #worker: Promise<Worker> | undefined
+  #worker: Promise<Started> | undefined
   #last: Promise<unknown> = Promise.resolve()
   #waiting = 0
   #isClosed = false
@@ -52,8 +57,8 @@ export class ScriptThread {
     this.#isClosed = true
     this.#stop(new Refusal(CLOSED))
     // A thread that has not started needs no end. The script that wanted it has got the error.
-    const worker = await this.#worker?.catch(() => undefined)
-    await worker?.terminate()
+    const started = await this.#worker?.catch(() => undefined)
+    await started?.worker.terminate()
   }
 
   async #run({ source, given }: LuaScript, call: CallCommand): Promise<LuaValue> {
@@ -63,19 +68,19 @@ export class ScriptThread {
     this.#stop = why => ending.abort(why)
     let clock: NodeJS.Timeout | undefined
     try {
-      const worker = await this.#worker
+      const { worker, replies } = await this.#worker
       clock = this.#watch()
       const words = given && { KEYS: given.KEYS.map(exact), ARGV: given.ARGV.map(exact) }
       worker.postMessage({ source: exact(source), given: words } satisfies LuaScript)
       for (;;) {
         const [message] = (await once(worker, 'message', ending)) as [Exclude<ThreadMessage, 'ready'>]
         if ('result' in message) return message.result
-        worker.postMessage(luaOf(call(message.call.map(bufferOf))))
+        replies.postMessage(luaOf(call(message.call.map(bufferOf))))
         Atomics.add(this.#signal, 0, 1)
         Atomics.notify(this.#signal, 0)
       }
     } catch (error) {
-      void this.#worker.then(worker => worker.terminate()).catch(() => {})
+      void this.#worker.then(({ worker }) => worker.terminate()).catch(() => {})
       this.#worker = undefined
       throw ending.signal.aborted ? ending.signal.reason : reasonOf(error as NodeJS.ErrnoException)
     } finally {
@@ -94,11 +99,13 @@ export class ScriptThread {
   }
 }
 
-async function startWorker(signal: Int32Array): Promise<Worker> {
+async function startWorker(signal: Int32Array): Promise<Started> {
+  const { port1, port2 } = new MessageChannel()
   // Some bundlers look for exactly this form, and then bundle the file too.
   const worker = new Worker(new URL('./program.js', import.meta.url), {
     name: 'cachemesh scripts',
-    workerData: signal.buffer,
+    workerData: { signal, replies: port2 } satisfies ThreadData,
+    transferList: [port2],
     resourceLimits: MEMORY,
     // The options of Node belong to the application.
     execArgv: [],
@@ -109,7 +116,7 @@ async function startWorker(signal: Int32Array): Promise<Worker> {
   // An idle thread has nobody who listens.
   worker.on('error', () => {})
   await once(worker, 'message')
-  return worker
+  return { worker, replies: port1 }
 }
 
 function reasonOf(error: NodeJS.ErrnoException): Refusal {
