@@ -15,7 +15,7 @@ import { ANSWERS_WITHIN_MS, CallFailed } from '../rpc/client.ts'
 import type { Reply, Request } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { isOverloaded, noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
+import { noPrimary, notInTime, OVERLOADED_PAUSE_MS, overloaded } from './call-errors.ts'
 
 /** The pause after a repeated refusal doubles, so that waiting calls do not flood the member. */
 const REFUSED_PAUSE_MS_MIN = 25
@@ -56,7 +56,7 @@ export async function askMember<Target extends PeerId | undefined | null>(
       continue
     }
     const reply = await replyOf(deps, member, requestTo(member, leftMs), leftMs)
-    if (isOverloaded(reply)) {
+    if (reply.type === 'overloaded') {
       error = overloaded(cache, member)
       await pause(clock, Math.min(OVERLOADED_PAUSE_MS, leftMs))
     } else if (reply instanceof CallFailed) {

@@ -4,7 +4,6 @@
  */
 import { BackupsError, isMeshError, MeshError } from '../base/errors.ts'
 import type { PeerId } from '../ports/transport.ts'
-import type { CallFailed } from '../rpc/client.ts'
 import type { Change, ChangeAnswer, MessageOf, Reply } from '../rpc/messages.ts'
 import type { Topology } from '../topology/topology.ts'
 
@@ -152,11 +151,6 @@ export function unexpected({ name }: About, reply: Reply | ChangeAnswer): MeshEr
     `The primary of the key could not serve the request (cache '${name}'): ${why}.`,
     { cache: name }
   )
-}
-
-/** The member, or the link to it, had no room for the request or its reply. */
-export function isOverloaded(end: Reply | CallFailed): boolean {
-  return ('end' in end ? end.end : end.type) === 'overloaded'
 }
 
 /** The pause before an overloaded member is asked again. */

@@ -15,7 +15,7 @@
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { BackupReads } from '../primary/backup-reads.ts'
-import { CallFailed, type OpenCall, type Slowness } from '../rpc/client.ts'
+import type { CallFailed, OpenCall, Slowness } from '../rpc/client.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
 import {
@@ -99,9 +99,7 @@ export class Backups {
       onReply(undefined)
     }
     const terms = { timeoutMs: read.attemptMs, loadMs: read.request.definition.loadTimeoutMs * 2, onSlow }
-    const call = client.begin(peer, request, terms, reply =>
-      onReply(reply instanceof CallFailed ? undefined : this.#replyOf(read, reply))
-    )
+    const call = client.begin(peer, request, terms, reply => onReply(this.#replyOf(read, reply)))
     return call
   }
 
@@ -115,7 +113,7 @@ export class Backups {
     return this.#replyOf(read, this.#deps.backupReads.hitFor(request) ?? { type: 'absent' })
   }
 
-  #replyOf({ request, partition }: OpenRead, reply: Reply): BackupReply {
+  #replyOf({ request, partition }: OpenRead, reply: Reply | CallFailed): BackupReply {
     if (reply.type === 'absent') return 'absent'
     if (reply.type === 'loaded') return answerOf(reply, reply)
     if (reply.type !== 'hit') return undefined

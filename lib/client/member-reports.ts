@@ -5,7 +5,6 @@
  */
 import { attempt, isObject } from '../base/thrown.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { CallFailed } from '../rpc/client.ts'
 import { REPORT_TEXT_MAX } from '../rpc/messages.ts'
 import type { Context } from '../topology/context.ts'
 
@@ -32,7 +31,7 @@ export class MemberReports<Report extends object> {
 
   async #ask(peer: PeerId, timeoutMs: number): Promise<Report | undefined> {
     const reply = await this.#deps.client.ask(peer, { type: 'report' }, { timeoutMs })
-    return !(reply instanceof CallFailed) && reply.type === 'reported' ? reportOf(reply.json) : undefined
+    return reply.type === 'reported' ? reportOf(reply.json) : undefined
   }
 }
 

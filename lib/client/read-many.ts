@@ -21,7 +21,7 @@ import { CallFailed, type Slowness } from '../rpc/client.ts'
 import { KEYS_MAX, type MessageOf, type Reply } from '../rpc/messages.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
-import { isOverloaded, type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
+import { type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
 import { LoadShares } from './load-shares.ts'
 import type { LongCalls } from './long-calls.ts'
 import { TIMEOUT_FACTOR } from './read.ts'
@@ -264,8 +264,8 @@ export class ReadMany {
         if (request.signal?.aborted === true) return resolve()
         // The next request needs time for its answer too.
         const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
-        if (isOverloaded(reply) && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
-        if (!(reply instanceof CallFailed) && reply.type === 'found') {
+        if (reply.type === 'overloaded' && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
+        if (reply.type === 'found') {
           takePart(reply)
           // Keys without an answer get single reads if the time is over.
           const hasRest = asked.answered > 0 && asked.answered < placed.length
@@ -361,8 +361,8 @@ function errorOf(
   isPrimaryNeeded: boolean
 ): MeshError | undefined {
   if (!(end instanceof CallFailed)) return unexpected(definition, end)
-  if (end.end === 'overloaded') return overloaded(definition, primary)
-  return end.end === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
+  if (end.type === 'overloaded') return overloaded(definition, primary)
+  return end.type === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
 }
 
 /** Reads the keys in their order. At least one read is always under way. */

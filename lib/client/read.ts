@@ -39,7 +39,6 @@ import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.t
 import type { Context } from '../topology/context.ts'
 import {
   isNoAnswer,
-  isOverloaded,
   noPrimary,
   notInTime,
   OVERLOADED_PAUSE_MS,
@@ -340,7 +339,7 @@ export class Read implements OpenRead {
 
   #replied(primary: PeerId, reply: Reply | CallFailed): void {
     try {
-      if (isOverloaded(reply)) this.#waitForRoom(primary)
+      if (reply.type === 'overloaded') this.#waitForRoom(primary)
       else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
       else if (reply.type === 'notPrimary') this.#misrouted(primary)
       else if (reply.type === 'lease') this.#loadUnderLease(primary, reply)
@@ -352,7 +351,7 @@ export class Read implements OpenRead {
 
   #callFailed(primary: PeerId, failure: CallFailed): void {
     const { topology } = this.#deps
-    const isTimeout = failure.end === 'timeout'
+    const isTimeout = failure.type === 'timeout'
     if (isTimeout) this.#timedOutAt = primary
     if (this.#leftMs > 0) this.#next()
     else this.#meshFailed(isTimeout ? notInTime(topology, this.request.definition, primary) : this.#noPrimary())

@@ -100,7 +100,7 @@ export class LeasedLoads {
   async #sendResult(primary: PeerId, result: MessageOf<'finishLoad'>): Promise<boolean> {
     if (primary === this.#deps.self) return this.#deps.loads.leasedLoadDone(primary, result).stored
     const reply = await this.#transfer(primary, result)
-    if (!(reply instanceof CallFailed) && reply.type === 'loadFinished') return reply.stored
+    if (reply.type === 'loadFinished') return reply.stored
     // The primary is overloaded. So another caller may load.
     this.#deps.outbox.post(primary, 0, { type: 'releaseLease', lease: result.lease, instanceId: result.instanceId })
     return false
@@ -113,7 +113,7 @@ export class LeasedLoads {
     for (;;) {
       // A timeout would cancel a late result, or the release would overtake it (PROTOCOL Q9).
       const reply = await new Promise<Reply | CallFailed>(resolve => client.transfer(primary, result, resolve))
-      const isFull = reply instanceof CallFailed && reply.end === 'overloaded' && links.has(primary)
+      const isFull = reply instanceof CallFailed && reply.type === 'overloaded' && links.has(primary)
       if (!isFull || clock.monotonic() >= untilMs) return reply
       await pause(clock, AGAIN_MS)
     }

@@ -19,7 +19,7 @@ import { BusyMap } from '../base/busy-map.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { CallFailed, type Slowness } from '../rpc/client.ts'
+import type { CallFailed, Slowness } from '../rpc/client.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import type { CacheDefinition } from '../topology/cache-definition.ts'
@@ -83,8 +83,7 @@ export class OriginPermits {
     const terms = { loadConcurrency, breakerFailures, breakerOpenMs, lifeMs: 2 * loadTimeoutMs }
     const request = { type: 'askPermit', namespace, ...terms } as const
     const answered = (reply: Reply | CallFailed): void => {
-      if (reply instanceof CallFailed) return onAnswer(reply.end === 'timeout' ? 'late' : 'unreachable')
-      if (reply.type !== 'permit') return onAnswer('unreachable')
+      if (reply.type !== 'permit') return onAnswer(reply.type === 'timeout' ? 'late' : 'unreachable')
       const { permit, retryAfterMs } = reply
       if (permit === 0) return onAnswer(retryAfterMs === 0 ? 'late' : { retryAfterMs })
       const end = (outcome: CallOutcome): void =>

@@ -116,7 +116,7 @@ export class Inquiries {
       if (isLarge) this.#releaseHeld(peer)
       const pauseMs = this.#pausesMs.get(peer) ?? RETRY_MS
       this.#pausesMs.delete(peer)
-      if (this.#isStopped || (reply instanceof CallFailed && reply.end === 'lost')) return
+      if (this.#isStopped || reply.type === 'lost') return
       if (reply instanceof CallFailed) clock.after(RETRY_MS, askAgain)
       else if (reply.type === 'states') {
         tombstoneNews.sent(peer, news)
@@ -222,7 +222,7 @@ export class Inquiries {
   /** The fetch keeps its place during the pause. So a busy member gets few requests. */
   #failed(fetch: Fetch, failure: CallFailed | MessageOf<'overloaded'>, end: () => void): void {
     // With a lost link, the partition begins again.
-    if (failure instanceof CallFailed && failure.end === 'lost') return end()
+    if (failure.type === 'lost') return end()
     this.#deps.clock.after(RETRY_MS, () => {
       end()
       this.#enqueue(fetch)

@@ -11,7 +11,6 @@ import { pause } from '../base/async.ts'
 import type { MemberRecord } from '../membership/view.ts'
 import { type PartitionTable, siteNamesOf } from '../placement/partition-table.ts'
 import type { PeerId } from '../ports/transport.ts'
-import { CallFailed } from '../rpc/client.ts'
 import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import type { Context } from '../topology/context.ts'
@@ -132,15 +131,11 @@ export class PlannedChanges {
   }
 
   /** Undefined if the peer cannot say. */
-  #ask(peer: PeerId, request: MessageOf<'prepare'>, timeoutMs: number): Promise<boolean | undefined> {
+  async #ask(peer: PeerId, request: MessageOf<'prepare'>, timeoutMs: number): Promise<boolean | undefined> {
     const { client, topology } = this.#deps
-    return new Promise(resolve => {
-      client.begin(peer, request, { timeoutMs }, reply => {
-        const answer = reply instanceof CallFailed ? undefined : reply
-        if (answer?.type === 'notPrimary') void topology.syncViewWith(peer)
-        resolve(answer?.type === 'prepared' ? answer.isReady : undefined)
-      })
-    })
+    const reply = await client.ask(peer, request, { timeoutMs })
+    if (reply.type === 'notPrimary') void topology.syncViewWith(peer)
+    return reply.type === 'prepared' ? reply.isReady : undefined
   }
 
   /** The replicas of the next table have all records and losses of which this member is primary. */

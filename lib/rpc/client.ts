@@ -44,11 +44,12 @@ export type CallEnd = 'lost' | 'timeout' | 'overloaded'
  * a lost link ends thousands of calls in one turn, and each would take a stack trace.
  */
 export class CallFailed {
-  readonly end: CallEnd
+  /** A caller checks it like the type of a reply. `overloaded` is one too: this member had no room, or the peer. */
+  readonly type: CallEnd
   readonly sent: boolean
 
-  constructor(end: CallEnd, sent: boolean) {
-    this.end = end
+  constructor(type: CallEnd, sent: boolean) {
+    this.type = type
     this.sent = sent
   }
 }
@@ -176,7 +177,7 @@ export class Client {
       traceparent: context.traceparent,
       end: ended,
       onEnd: result => {
-        if (result instanceof CallFailed) context.error = new Error(`call ${result.end}`)
+        if (result instanceof CallFailed) context.error = new Error(`call ${result.type}`)
         ended()
         onEnd(result)
       }

@@ -29,11 +29,7 @@ const EDITS: readonly Edit[] = [
     "deps.server.answer('report',",
     "deps.server.answer('greet', () => ({ type: 'greeted', words: 'hello' }));\n deps.server.answer('report',"
   ],
-  [
-    'client/member-reports.js',
-    "return !(reply instanceof CallFailed) && reply.type === 'reported' ? reportOf(reply.json) : undefined;",
-    REPORT
-  ],
+  ['client/member-reports.js', "return reply.type === 'reported' ? reportOf(reply.json) : undefined;", REPORT],
   // Most keys get another primary.
   ['topology/partition-map.js', '#tableOf(placed, known) {', PLACEMENT],
   // The next table has the new rule when the last old member begins to leave. So the records move first (PROTOCOL P5).

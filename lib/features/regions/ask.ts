@@ -51,7 +51,7 @@ export function askInTurn(
   const loadMs = versions.loadWaitMs(request.namespace)
   let cancel: Cancel = () => {}
   const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs }, reply => {
-    const value = reply instanceof CallFailed || reply.type !== 'regionValue' ? undefined : reply.value
+    const value = reply.type !== 'regionValue' ? undefined : reply.value
     if (value === undefined || isOutdated(region, value)) cancel = askInTurn(deps, others, question)
     else onEnd(resultFrom(deps, request.namespace, value))
   })
@@ -91,7 +91,7 @@ export function readFor(
   const read = { type: 'read', namespace, key, mode, freshness: 'fresh', nearReads: 0, needsBytes: true } as const
   const primary = topology.primaryOfKey(namespace, key)
   const onReply = (reply: Reply | CallFailed): void => {
-    if (!(reply instanceof CallFailed) && reply.type === 'waiting') return
+    if (reply.type === 'waiting') return
     respond({ type: 'regionValue', value: reply instanceof CallFailed ? undefined : valueIn(deps, primary, reply) })
   }
   if (primary === undefined) return void onReply({ type: 'absent' })

@@ -9,7 +9,6 @@ import { BackupsError } from '../../base/errors.ts'
 import { FLUSH_MS_MAX } from '../../partition/flush.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
@@ -72,7 +71,7 @@ export class RegionFlush {
     if (member === topology.self) return this.#untold(request)
     // A member that cannot answer does not know. It is asked again until the deadline.
     const reply = await client.ask(member, request, { timeoutMs: leftMs })
-    return !(reply instanceof CallFailed) && reply.type === 'regionFlushed' ? reply.missing : [member]
+    return reply.type === 'regionFlushed' ? reply.missing : [member]
   }
 
   async #untold({ viewHash, untilMs, regions }: MessageOf<'regionFlush'>): Promise<readonly string[]> {

@@ -8,7 +8,6 @@ import { printOf } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE, type RegionMode } from '../../store/record.ts'
@@ -60,9 +59,7 @@ export class Gateway {
       const primary = asker === undefined ? undefined : topology.primaryOfKey(request.namespace, request.key)
       if (primary === undefined || primary === self) respond(NO_VALUE)
       else
-        client.begin(primary, request, { timeoutMs }, reply =>
-          respond(reply instanceof CallFailed || reply.type !== 'regionValue' ? NO_VALUE : reply)
-        )
+        client.begin(primary, request, { timeoutMs }, reply => respond(reply.type !== 'regionValue' ? NO_VALUE : reply))
       return undefined
     })
   }
@@ -91,7 +88,7 @@ export class Gateway {
     const message = { type: 'regionChanges', region, parts, tombstones: [], copied: [] } as const
     if (primary === undefined) return []
     const reply = await client.ask(primary, message, { timeoutMs })
-    return reply instanceof CallFailed || reply.type !== 'regionChanged' ? [] : reply.held
+    return reply.type !== 'regionChanged' ? [] : reply.held
   }
 
   #change(region: string, parts: readonly Part[]): Promise<boolean[]> {

@@ -20,7 +20,7 @@ import type { Partitions } from '../../partition/partitions.ts'
 import type { History } from '../../partition/state/history.ts'
 import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { CallFailed, TRANSFER_MS_MAX } from '../../rpc/client.ts'
+import { TRANSFER_MS_MAX } from '../../rpc/client.ts'
 import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { isCopied } from '../../rpc/region-messages.ts'
@@ -353,11 +353,11 @@ export class RegionFollower {
     this.#deps.client.begin(contact, message, { timeoutMs, untilMs: this.#sentMs + TRANSFER_MS_MAX }, reply => {
       this.#batches--
       this.#bytesUnderWay -= bytes
-      const isAnswer = !(reply instanceof CallFailed) && reply.type === 'regionChanged'
+      const isAnswer = reply.type === 'regionChanged'
       if (tombstones.length > 0) this.#clearsUnderWay.delete(clears)
       if (isAnswer) this.#confirmed(tombstones)
       else this.#addClears(tombstones, clears.sinceMs)
-      if (reply instanceof CallFailed && reply.end === 'timeout') this.#deps.contacts.drop(contact)
+      if (reply.type === 'timeout') this.#deps.contacts.drop(contact)
       // After a reset, the region gets these parts again, with those before them.
       this.#answered(parts, isAnswer && resets === this.#resets ? reply.held : [])
     })

@@ -11,7 +11,6 @@
  */
 import { waitUntil } from '../../base/async.ts'
 import type { PeerId } from '../../ports/transport.ts'
-import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import type { Context } from '../../topology/context.ts'
 import type { Contacts } from './contacts.ts'
@@ -102,7 +101,7 @@ export class RegionStart {
     const request = { type: 'regionStarted', sinceMs } as const
     const reply = await this.#deps.client.ask(contact, request, { timeoutMs: ANSWER_MS_MAX })
     this.#asked.delete(follower)
-    if (reply instanceof CallFailed || reply.type !== 'regionTold') return
+    if (reply.type !== 'regionTold') return
     follower.servesSince(reply.sinceMs)
     if (reply.isTold) this.#untold.delete(follower)
   }

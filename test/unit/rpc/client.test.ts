@@ -21,7 +21,7 @@ function setup() {
 
 async function end(call: Promise<Reply | CallFailed>): Promise<string> {
   const reply = await call
-  return reply instanceof CallFailed ? `${reply.end}${reply.sent ? ' sent' : ''}` : reply.type
+  return reply instanceof CallFailed ? `${reply.type}${reply.sent ? ' sent' : ''}` : reply.type
 }
 
 it('a transfer reports its peer after each 2 s without an answer, and ends after 150 s', () => {
@@ -40,7 +40,7 @@ it('a transfer reports its peer after each 2 s without an answer, and ends after
   expect(reportsS.slice(0, 2)).toEqual([12, 14])
   expect(ends).toEqual([])
   clock.pass(1_000)
-  expect(ends).toMatchObject([{ end: 'timeout' }])
+  expect(ends).toMatchObject([{ type: 'timeout' }])
 })
 
 describe('a call', () => {
@@ -129,7 +129,7 @@ describe('a call', () => {
     const ends: string[] = []
     const begin = (peer: string, name: string, onEnd = (): void => {}): OpenCall =>
       client.begin(peer, READ, { timeoutMs: 100 }, end => {
-        ends.push(`${name} ${end instanceof CallFailed ? end.end : end.type}`)
+        ends.push(`${name} ${end.type}`)
         onEnd()
       })
     const begun: OpenCall[] = []
@@ -272,7 +272,7 @@ describe('a call that is answered at once by a healthy peer', () => {
         'peer',
         READ,
         { timeoutMs: 2_000, loadMs: 10_000, onSlow: why => told.push(`${name} ${why} ${clock.nowMs - 1_000}`) },
-        end => ends.push(`${end instanceof CallFailed ? end.end : end.type} ${clock.nowMs - 1_000}`)
+        end => ends.push(`${end.type} ${clock.nowMs - 1_000}`)
       )
     return { clock, client, told, ends, ask }
   }
