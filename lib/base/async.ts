@@ -1,5 +1,7 @@
 /** Calls that wait: for a time, for a condition, or until a signal ends them. Some of them keep this process alive. */
 
+import { Waiters } from './waiters.ts'
+
 interface Timers {
   monotonic(): number
   after(ms: number, fn: () => void): unknown
@@ -54,12 +56,10 @@ const CHECK_EVERY_MS = 10
 const listenerOf = new WeakMap<AbortSignal, AbortListener>()
 
 class AbortListener {
-  readonly callbacks = new Set<() => void>()
+  readonly callbacks = new Waiters()
 
   handleEvent(): void {
-    const all = [...this.callbacks]
-    this.callbacks.clear()
-    for (const onAbort of all) onAbort()
+    this.callbacks.wakeAll()
   }
 }
 

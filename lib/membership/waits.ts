@@ -3,6 +3,7 @@
  * change that state, so each condition is checked again after every step.
  */
 import { unlessAborted } from '../base/async.ts'
+import { Waiters } from '../base/waiters.ts'
 import type { Clock } from '../ports/runtime.ts'
 
 export interface WaitOptions {
@@ -13,7 +14,7 @@ export interface WaitOptions {
 export class Waits {
   readonly #clock: Clock
   readonly #stopped: AbortSignal
-  readonly #wakers = new Set<() => void>()
+  readonly #waiters = new Waiters()
   #openWaits = 0
 
   constructor(clock: Clock, stopped: AbortSignal) {
@@ -26,7 +27,7 @@ export class Waits {
   }
 
   recheck(): void {
-    for (const wake of [...this.#wakers]) wake()
+    this.#waiters.wakeAll()
   }
 
   /** True when the condition holds or this member has stopped; false if the time is up first. */
@@ -37,23 +38,11 @@ export class Waits {
       while (!this.#stopped.aborted && !condition()) {
         const leftMs = endMs === undefined ? undefined : endMs - this.#clock.monotonic()
         if (leftMs !== undefined && leftMs <= 0) return false
-        await unlessAborted(signal, () => this.#nextStep(leftMs))
+        await unlessAborted(signal, () => this.#waiters.next(this.#clock, leftMs))
       }
       return true
     } finally {
       this.#openWaits--
     }
-  }
-
-  #nextStep(ms: number | undefined): Promise<void> {
-    return new Promise(resolve => {
-      const wake = (): void => {
-        this.#wakers.delete(wake)
-        disarm()
-        resolve()
-      }
-      const disarm = ms === undefined ? () => {} : this.#clock.after(ms, wake)
-      this.#wakers.add(wake)
-    })
   }
 }

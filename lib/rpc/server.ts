@@ -11,6 +11,7 @@
  */
 
 import { BusyMap } from '../base/busy-map.ts'
+import { Waiters } from '../base/waiters.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { Tracing } from '../ports/tracing.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -49,7 +50,7 @@ export class Server {
   readonly #handlers = new Map<string, Handler<never>>()
   readonly #open = new Map<PeerId, BusyMap<number, Cancel>>()
   /** Requests that wait until this member trusts its view. That takes 3 s at most (PROTOCOL M6). */
-  readonly #held = new Set<() => void>()
+  readonly #held = new Waiters()
   /** The trace of the next request of a peer. */
   readonly #traceparents = new Map<PeerId, { readonly call: number; readonly text: string }>()
   #admission: Admission | undefined
@@ -81,9 +82,7 @@ export class Server {
 
   /** This member trusts its view again. */
   release(): void {
-    const held = [...this.#held]
-    this.#held.clear()
-    for (const serve of held) serve()
+    this.#held.wakeAll()
   }
 
   /** Returns the final reply, if it was given at once. */

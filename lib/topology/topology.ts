@@ -5,6 +5,7 @@
 
 import { MeshError } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
+import { Waiters } from '../base/waiters.ts'
 import type { Membership } from '../membership/membership.ts'
 import { LEASE_MS } from '../membership/peer-state.ts'
 import { isPresentIn, type MemberRecord, type ViewChanges } from '../membership/view.ts'
@@ -35,7 +36,7 @@ export class Topology {
   readonly #deps: TopologyDeps
   readonly #membership: Membership
   readonly #partitionMap: PartitionMap
-  readonly #waiters = new Set<() => void>()
+  readonly #waiters = new Waiters()
 
   constructor(deps: TopologyDeps) {
     this.self = deps.self
@@ -286,19 +287,11 @@ export class Topology {
 
   /** Callers that wait for a member may try again: a link, the view, a suspicion or the state of this member has changed. */
   changed(): void {
-    for (const wake of [...this.#waiters]) wake()
+    this.#waiters.wakeAll()
   }
 
   /** Resolves at the next call of `changed`, or after `ms`. */
   nextChange(ms: number): Promise<void> {
-    return new Promise(resolve => {
-      const wake = (): void => {
-        this.#waiters.delete(wake)
-        disarm()
-        resolve()
-      }
-      const disarm = this.#deps.clock.after(ms, wake)
-      this.#waiters.add(wake)
-    })
+    return this.#waiters.next(this.#deps.clock, ms)
   }
 }

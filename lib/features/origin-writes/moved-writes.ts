@@ -13,6 +13,7 @@
  */
 import { recordName } from '../../base/bytes.ts'
 import { Signal } from '../../base/signal.ts'
+import { Waiters } from '../../base/waiters.ts'
 import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
@@ -39,7 +40,7 @@ export interface OpenWrite {
 /** A key with writes of one kind at other members. */
 interface HeardKey {
   readonly byHolder: Map<PeerId, { readonly notice: Notice; silentTicks: number }>
-  readonly waiters: Set<() => void>
+  readonly waiters: Waiters
 }
 
 export type MovedWritesDeps = Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'>
@@ -112,7 +113,7 @@ export class MovedWrites {
   }
 
   wakeAll(): void {
-    for (const { waiters } of this.#heard.values()) release(waiters)
+    for (const { waiters } of this.#heard.values()) waiters.wakeAll()
   }
 
   stop(): void {
@@ -123,13 +124,13 @@ export class MovedWrites {
   #hear(holder: PeerId, notice: Notice): void {
     const { namespace, key, kind, stamp } = notice
     const name = kind + rowName(namespace, key)
-    const heard: HeardKey = this.#heard.get(name) ?? { byHolder: new Map(), waiters: new Set() }
+    const heard: HeardKey = this.#heard.get(name) ?? { byHolder: new Map(), waiters: new Waiters() }
     const before = heard.byHolder.get(holder)?.notice.stamp
     if (stamp === 0) heard.byHolder.delete(holder)
     else heard.byHolder.set(holder, { notice, silentTicks: 0 })
     if (heard.byHolder.size === 0) this.#heard.delete(name)
     else if (this.#heard.size < KEYS_MAX) this.#heard.set(name, heard)
-    if (stamp !== before) release(heard.waiters)
+    if (stamp !== before) heard.waiters.wakeAll()
     this.#tickLater()
   }
 
@@ -156,11 +157,4 @@ export class MovedWrites {
 /** All versions of a cache store the same row (PROTOCOL T8). */
 export function rowName(namespace: string, key: string): string {
   return recordName(withoutVersion(namespace), key)
-}
-
-/** A waiter may begin to wait again at once. */
-export function release(waiters: Set<() => void>): void {
-  const all = [...waiters]
-  waiters.clear()
-  for (const waiter of all) waiter()
 }

@@ -22,6 +22,7 @@
 import { MeshError } from '../../base/errors.ts'
 import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
+import { Waiters } from '../../base/waiters.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import { traced } from '../../ports/tracing.ts'
@@ -29,7 +30,7 @@ import type { MessageOf } from '../../rpc/messages.ts'
 import { versionText } from '../../store/version.ts'
 import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
-import { type MovedWrites, type OpenWrite, release } from './moved-writes.ts'
+import type { MovedWrites, OpenWrite } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100
 const RETRY_MS_MAX = 30_000
@@ -74,7 +75,7 @@ class QueuedWrite {
   disarm: Cancel = () => {}
   call: (StoreCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
-  readonly readers = new Set<() => void>()
+  readonly readers = new Waiters()
 
   constructor(queue: CacheQueue, write: PendingWrite, queuedAtMs: number) {
     this.queue = queue
@@ -204,7 +205,7 @@ export class WriteBehind {
       if (!this.#tellIfMoved(queued)) continue
       // A pause after a failure stays, to spare an origin that is down.
       if (queued.state === 'waiting' && queued.failures === 0) this.#makeDue(queued)
-      release(queued.readers)
+      queued.readers.wakeAll()
     }
     this.#deps.moved.wakeAll()
   }
@@ -226,7 +227,7 @@ export class WriteBehind {
     for (const queued of this.#all()) {
       queued.disarm()
       queued.call?.abort()
-      release(queued.readers)
+      queued.readers.wakeAll()
     }
     for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
@@ -397,7 +398,7 @@ export class WriteBehind {
     queue.bytes -= write.bytes?.length ?? 0
     this.#size--
     this.#deps.moved.tell(write, 0)
-    release(readers)
+    readers.wakeAll()
   }
 
   #lost(count: number, why: string): void {
