@@ -19,6 +19,7 @@
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
+import { orAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
 import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
@@ -442,22 +443,13 @@ export function startStore(
     await store(key, value, { signal: aborter.signal, version: versionText(write) })
   }
   const { signal } = aborter
-  const callInTime = () =>
-    new Promise<void>((resolve, reject) => {
-      const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
-      const end = (settle: () => void): void => {
-        disarm()
-        signal.removeEventListener('abort', onAbort)
-        settle()
-      }
-      const onAbort = (): void => end(() => reject(signal.reason))
-      signal.addEventListener('abort', onAbort, { once: true })
-      const settled = (settle: () => void): void => (signal.aborted ? onLateEnd?.() : end(settle))
-      call().then(
-        () => settled(resolve),
-        (cause: unknown) => settled(() => reject(cause))
-      )
-    })
+  const onSettled = (): void => {
+    if (signal.aborted) onLateEnd?.()
+  }
+  const callInTime = (): Promise<void> => {
+    const disarm = deps.clock.after(timeoutMs, () => aborter.abort(timeoutReason(definition, timeoutMs)))
+    return orAborted(signal, () => call().finally(onSettled)).finally(disarm)
+  }
   const context = () => ({ cache: definition.name, key: String(decodeKey(write.key)) })
   return {
     failed: traced(deps.tracing.store, context, callInTime).then(
