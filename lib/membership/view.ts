@@ -12,6 +12,7 @@
  *     hash       all that placement reads of the data members: equal hashes mean equal placement
  *     stateHash  all that is known of present members: equal hashes mean that there is nothing to sync
  */
+import { getOrMake } from '../base/get-or-make.ts'
 import { hash52 } from '../placement/hash.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { MEMBERS_MAX } from '../rpc/fields.ts'
@@ -156,12 +157,9 @@ export function changesBetween(before: View, after: View): ViewChanges {
 
 /** Records with equal prints are equal. The fields that it leaves out change only with the incarnation or the process. */
 export function recordHashOf(record: MemberRecord): number {
-  let print = prints.get(record)
-  if (print === undefined) {
-    print = hash52(JSON.stringify([record.id, record.incarnation, record.status, detailsText(record)]))
-    prints.set(record, print)
-  }
-  return print
+  return getOrMake(prints, record, () =>
+    hash52(JSON.stringify([record.id, record.incarnation, record.status, detailsText(record)]))
+  )
 }
 
 const prints = new WeakMap<MemberRecord, number>()
@@ -173,13 +171,9 @@ function presentPrint(record: MemberRecord | undefined): number {
 
 function placementPrint(record: MemberRecord | undefined): number {
   if (record === undefined || !isDataMember(record)) return 0
-  let print = placementPrints.get(record)
-  if (print === undefined) {
-    const { id, instanceId, weight, seat, zone, host } = record
-    print = hash52(JSON.stringify([id, instanceId, weight, seat, zone, host]))
-    placementPrints.set(record, print)
-  }
-  return print
+  return getOrMake(placementPrints, record, ({ id, instanceId, weight, seat, zone, host }) =>
+    hash52(JSON.stringify([id, instanceId, weight, seat, zone, host]))
+  )
 }
 
 function isDataMember(record: MemberRecord): boolean {

@@ -10,6 +10,7 @@
  */
 
 import { inThisContext } from '../base/async.ts'
+import { getOrMake } from '../base/get-or-make.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { Runtime } from '../rpc/runtime.ts'
@@ -70,11 +71,7 @@ export class OriginGates {
 
   /** Makes a call of the origin as soon as that is possible. */
   call(definition: CacheDefinition, urgency: Urgency, work: GatedWork): GatedCall {
-    let gate = this.#gates.get(definition.namespace)
-    if (gate === undefined) {
-      gate = new Gate(this.#deps, definition)
-      this.#gates.set(definition.namespace, gate)
-    }
+    const gate = getOrMake(this.#gates, definition.namespace, () => new Gate(this.#deps, definition))
     gate.definition = definition
     return gate.call(urgency, work)
   }

@@ -16,6 +16,7 @@
 
 import { LRUCache } from 'lru-cache'
 import { BusyMap } from '../base/busy-map.ts'
+import { getOrMake } from '../base/get-or-make.ts'
 import { RisingMap } from '../base/rising-map.ts'
 import type { Cancel } from '../ports/runtime.ts'
 import type { PeerId } from '../ports/transport.ts'
@@ -114,12 +115,7 @@ export class OriginPermits {
   }
 
   #serve(peer: PeerId, { namespace, ...terms }: MessageOf<'askPermit'>, respond: Respond): Cancel {
-    let coordinator = this.#coordinated.get(namespace)
-    if (coordinator === undefined) {
-      coordinator = new Coordinator(this.#deps)
-      this.#coordinated.set(namespace, coordinator)
-    }
-    return coordinator.ask(peer, terms, respond)
+    return getOrMake(this.#coordinated, namespace, () => new Coordinator(this.#deps)).ask(peer, terms, respond)
   }
 
   #over(peer: PeerId, { namespace, permit, outcome }: MessageOf<'permitOver'>): void {

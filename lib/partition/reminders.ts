@@ -5,6 +5,7 @@
  * - all data members hear of range tombstones (T5)
  */
 import { waitUntil } from '../base/async.ts'
+import { getOrMake } from '../base/get-or-make.ts'
 import type { MemberRecord } from '../membership/view.ts'
 import type { PeerId } from '../ports/transport.ts'
 import type { Store } from '../store/store.ts'
@@ -123,9 +124,7 @@ export class Reminders {
     for (const partition of numbers) {
       const primary = topology.primaryOf(partition)
       if (primary === undefined || primary === self) continue
-      const partitions = byPrimary.get(primary) ?? []
-      byPrimary.set(primary, partitions)
-      partitions.push(partition)
+      getOrMake(byPrimary, primary, () => []).push(partition)
     }
     for (const [primary, partitions] of byPrimary) outbox.post(primary, 0, { type, partitions })
   }

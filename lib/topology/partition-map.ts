@@ -13,6 +13,7 @@
  * So the view that still has the departing member takes effect first. That is needless if members have only departed since
  * the last table, because then this member has lost no partition. So the many departures of a deploy share a table.
  */
+import { getOrMake } from '../base/get-or-make.ts'
 import { Signal } from '../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
 import { isPresentIn, type MemberRecord, type View } from '../membership/view.ts'
@@ -162,7 +163,7 @@ function placedIn(view: View, when: keyof Places): Placed[] {
   const members = view
     .present()
     .filter(({ status }) => status === 'alive')
-    .map(record => placesOf(record)[when])
+    .map(record => getOrMake(places, record, placesOf)[when])
   const placed = members.filter(({ weight }) => weight > 0)
   // Somebody may have copied the files of a member. Then the first one has the seat.
   const holders = new Map<string, PeerId>()
@@ -179,14 +180,9 @@ interface Places {
 /** A view shares nearly all records with the one before. So their places, and the prints of these, are made once. */
 const places = new WeakMap<MemberRecord, Places>()
 
-function placesOf(record: MemberRecord): Places {
-  const known = places.get(record)
-  if (known !== undefined) return known
-  const { id, seat, weight, nextWeight, zone, host } = record
+function placesOf({ id, seat, weight, nextWeight, zone, host }: MemberRecord): Places {
   const now = { id, seat: seat === '' ? undefined : seat, weight, host, zone: zone === '' ? undefined : zone }
-  const made = { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
-  places.set(record, made)
-  return made
+  return { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
 }
 
 /** The processes that have partitions, will have some, or still hand theirs over: their instance ids by member. */

@@ -21,6 +21,7 @@
  */
 import { orAborted } from '../../base/async.ts'
 import { MeshError } from '../../base/errors.ts'
+import { getOrMake } from '../../base/get-or-make.ts'
 import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
 import { Waiters } from '../../base/waiters.ts'
@@ -102,6 +103,10 @@ interface CacheQueue {
   calls: number
 }
 
+function emptyQueue(): CacheQueue {
+  return { byKey: new Map(), due: new QueueSet(), awaited: new QueueSet(), bytes: 0, storing: 0, calls: 0 }
+}
+
 export class WriteBehind {
   readonly #deps: WriteBehindDeps
   readonly #queues = new Map<string, CacheQueue>()
@@ -142,7 +147,7 @@ export class WriteBehind {
   /** Call it only if `hasRoom` is true. */
   take(write: PendingWrite): void {
     const terms = this.#termsOf(write.namespace) as BehindTerms
-    const queue = this.#queueOf(write.namespace)
+    const queue = getOrMake(this.#queues, write.namespace, emptyQueue)
     // The memory of these bytes is freed or used again when the writer has its reply.
     const copy = { ...write, bytes: write.bytes?.slice() }
     const known = queue.byKey.get(write.key)
@@ -245,21 +250,6 @@ export class WriteBehind {
 
   #all(): QueuedWrite[] {
     return [...this.#queues.values()].flatMap(({ byKey }) => [...byKey.values()])
-  }
-
-  #queueOf(namespace: string): CacheQueue {
-    const known = this.#queues.get(namespace)
-    if (known !== undefined) return known
-    const queue: CacheQueue = {
-      byKey: new Map(),
-      due: new QueueSet(),
-      awaited: new QueueSet(),
-      bytes: 0,
-      storing: 0,
-      calls: 0
-    }
-    this.#queues.set(namespace, queue)
-    return queue
   }
 
   #schedule(queued: QueuedWrite, ms: number): void {
