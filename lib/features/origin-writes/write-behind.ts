@@ -110,7 +110,6 @@ function emptyQueue(): CacheQueue {
 export class WriteBehind {
   readonly #deps: WriteBehindDeps
   readonly #queues = new Map<string, CacheQueue>()
-  #size = 0
   #isLeaving = false
   #isStopped = false
   /** A member that leaves waits for older writes until this time. Then a wrong order is better than a certain loss. */
@@ -122,7 +121,7 @@ export class WriteBehind {
 
   /** Keys with a queued write. */
   get size(): number {
-    return this.#size
+    return [...this.#queues.values()].reduce((sum, { byKey }) => sum + byKey.size, 0)
   }
 
   /** False if this member has not declared the cache with write-behind. */
@@ -154,7 +153,6 @@ export class WriteBehind {
     if (known === undefined) {
       const queued = new QueuedWrite(queue, copy, this.#deps.clock.monotonic())
       queue.byKey.set(write.key, queued)
-      this.#size++
       this.#schedule(queued, this.#isLeaving ? 0 : terms.delayMs)
     } else {
       queue.bytes -= known.write.bytes?.length ?? 0
@@ -237,7 +235,6 @@ export class WriteBehind {
     }
     for (const { due } of this.#queues.values()) due.clear()
     this.#queues.clear()
-    this.#size = 0
   }
 
   #termsOf(namespace: string): BehindTerms | undefined {
@@ -387,7 +384,6 @@ export class WriteBehind {
     disarm()
     queue.byKey.delete(write.key)
     queue.bytes -= write.bytes?.length ?? 0
-    this.#size--
     this.#deps.moved.tell(write, 0)
     readers.wakeAll()
   }
