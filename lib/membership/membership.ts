@@ -331,7 +331,7 @@ export class Membership {
   async #dial(peer: PeerId, addresses: readonly Address[]): Promise<void> {
     const dial = Symbol()
     const isLatest = (): boolean => this.#latestDials.get(peer) === dial
-    const hasSilentLink = this.#protocol.isLinked(peer) && this.#protocol.relayOf(peer) === undefined
+    const hasSilentLink = this.#protocol.isLinked(peer) && this.#deps.links.relayOf(peer) === undefined
     const anew = this.#latestDials.has(peer) || hasSilentLink
     this.#latestDials.set(peer, dial)
     const failure = await this.#dialEach(peer, addresses, anew, isLatest)
@@ -348,8 +348,8 @@ export class Membership {
 
   #warnIfRelayed(peer: PeerId, failed: ReadonlyMap<Address, string>): void {
     const { view, self } = this
-    const [record, relay] = [view.get(peer), view.get(this.#protocol.relayOf(peer) ?? '')]
-    if (record === undefined || relay === undefined) return
+    const [record, relay] = [view.get(peer), view.get(this.#deps.links.relayOf(peer) ?? '')]
+    if (record === undefined || relay === undefined || !this.#protocol.isLinked(peer)) return
     const names = { self: view.nameOf(self), peer: view.nameOf(record), relay: view.nameOf(relay) }
     warnOfBrokenPath(this.#deps.throttledLog, { peer, names, failed })
   }

@@ -108,11 +108,6 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.isLinked === true
   }
 
-  /** The member that relays the link to this peer, if there is one. */
-  relayOf(peer: PeerId): PeerId | undefined {
-    return this.#memberTable.peerStates.get(peer)?.relay
-  }
-
   /** The process of the peer has certainly ended. Otherwise it may only be cut off. */
   hasEnded(peer: PeerId): boolean {
     return this.#memberTable.peerStates.get(peer)?.hasEnded === true
