@@ -30,6 +30,7 @@ import { createHash } from 'node:crypto'
 import { type FileHandle, lstat, open, readdir, rename, rmdir, unlink, utimes, writeFile } from 'node:fs/promises'
 import { hostname } from 'node:os'
 import { dirname, join } from 'node:path'
+import { attempt, isObject } from '../../base/thrown.ts'
 import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
 import type { Address, PeerId } from '../../ports/transport.ts'
 import { isRunning, pidNamespace } from '../environment.ts'
@@ -260,14 +261,8 @@ async function readCapped(file: FileHandle): Promise<string> {
 }
 
 function parseMember(text: string): Member | undefined {
-  let value: unknown
-  try {
-    value = JSON.parse(text)
-  } catch {
-    // This is no file of a member.
-    return undefined
-  }
-  if (typeof value !== 'object' || value === null) return undefined
+  const value: unknown = attempt(() => JSON.parse(text))
+  if (!isObject(value)) return undefined
   const { id, pid, host, pidNamespace = PID_NAMESPACE, addresses, project } = value as Record<string, unknown>
   if (typeof id !== 'string' || typeof host !== 'string' || !Number.isSafeInteger(pid)) return undefined
   if (typeof pidNamespace !== 'string') return undefined
