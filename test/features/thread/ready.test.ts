@@ -2,6 +2,7 @@
 import { expect, it, vi } from 'vitest'
 import { MeshError } from '../../../lib/base/errors.ts'
 import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread/threaded-member.ts'
+import type { LocalMember } from '../../../lib/member/local-member.ts'
 import type { DiscoverySource } from '../../../lib/ports/discovery.ts'
 import type { Thread } from '../../../lib/ports/thread.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -9,8 +10,10 @@ import { errorOf, formed, mesh, newcomer, times, watch } from '../../scenario/st
 
 const THREAD_ADDRESS = 'member-0:7700'
 
+const keysMember = (t: Cluster) => mesh(t, 0) as LocalMember
+
 function threadOf(t: Cluster): Thread<ThreadAnswers> {
-  const member = mesh(t, 0)
+  const member = keysMember(t)
   const answers: ThreadAnswers = {
     make: async () => member.id,
     join: async () => member.health(),
@@ -70,7 +73,7 @@ it.each([
   ['hangs', () => new Promise<never>(() => {})]
 ])('reports the records of a thread that %s while it leaves', async (_, leave) => {
   const t = await formed(2, { seed: 11 })
-  vi.spyOn(mesh(t, 0), 'leaveWithin').mockImplementation(leave)
+  vi.spyOn(keysMember(t), 'leaveWithin').mockImplementation(leave)
   const member = await application(t, () => [THREAD_ADDRESS])
   member.hear({ held: { partitions: 2, records: 3, bytes: 300 } })
   expect((await t.until(member.leave())).remaining).toEqual({ partitions: 2, records: 3 })
@@ -79,7 +82,7 @@ it.each([
 
 it('gives its thread the time that the values there need to move', async () => {
   const t = await formed(2, { seed: 9 })
-  const leave = vi.spyOn(mesh(t, 0), 'leaveWithin')
+  const leave = vi.spyOn(keysMember(t), 'leaveWithin')
   const member = await application(t, () => [THREAD_ADDRESS])
   member.hear({ held: { partitions: 1, records: 256, bytes: 256 * 1024 ** 2 } })
   await t.until(member.leave())
@@ -125,7 +128,7 @@ it.each([
   ['gives up a thread that hangs', 'fulfilled', 0]
 ])('%s after the default deadline', async (_, state, reports) => {
   const t = await formed(2, { seed: 12 })
-  vi.spyOn(mesh(t, 0), 'leaveWithin').mockReturnValue(new Promise(() => {}))
+  vi.spyOn(keysMember(t), 'leaveWithin').mockReturnValue(new Promise(() => {}))
   const member = await application(t, () => [THREAD_ADDRESS])
   const leaving = watch(t, member.leave())
   for (let second = 0; second < 10; second++) {
