@@ -18,8 +18,6 @@ import type { Claim, WriteWindows } from './write-windows.ts'
 const REQUEST_BYTES_MAX = 52 * 1024
 /** Deadlines so close together count as one. */
 const SAME_DEADLINE_MS = 5
-/** A slow primary may answer a little after the deadline. Its answer is worth more than an unknown outcome. */
-const LATE_MS_MAX = 100
 
 export type ChangeEnd = ChangeAnswer | MessageOf<'internalError'> | CallFailed
 type OnEnd = (result: ChangeEnd) => void
@@ -100,10 +98,9 @@ export class ChangeRequests {
     }
     const onWaiting = (): void => {
       for (const claim of request.claims) this.#windows.arrived(claim)
-      // The member has received the changes. It gets all the time that is left now.
-      terms.loadMs = Math.min(leftMs, Math.max(0, endMs - clock.monotonic()) + LATE_MS_MAX) - timeoutMs
     }
-    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, untilMs: endMs, onPart, onWaiting }
+    // A member that says `waiting` has received the changes. It gets all the time that is left.
+    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, latestMs: endMs, untilMs: endMs, onPart, onWaiting }
     client.begin(peer, { type: 'change', changes }, terms, result => {
       for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)
     })

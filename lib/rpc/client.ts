@@ -32,6 +32,8 @@ const EXTENSIONS_MAX = 16
 const STALL_MS = 200
 /** The additional time for a call after a stall. */
 const GRACE_MS = 500
+/** A slow primary may answer a little after the deadline. Its answer is worth more than an unknown outcome. */
+const LATE_MS_MAX = 100
 /** The deadline of a transfer: enough for the largest frame at 1 Mbit a second. */
 export const TRANSFER_MS_MAX = 150_000
 /** A transfer reports its peer after this time without an answer. In a large mesh, the next regular ping may take long. */
@@ -61,6 +63,8 @@ export interface CallTerms {
   readonly timeoutMs: number
   /** After a `waiting` reply the call ends `timeoutMs + loadMs` later. */
   readonly loadMs?: number
+  /** Beyond this monotonic time, a `waiting` reply gives the call only `LATE_MS_MAX`. */
+  readonly latestMs?: number
   /**
    * Until this monotonic time, `timeoutMs` counts from the last bytes of the peer. The reply may wait behind them, and
    * a second one would only wait longer (PROTOCOL Q9).
@@ -222,17 +226,20 @@ export class Client {
         this.#deps.outbox.post(peer, 0, { lease: granted.lease, instanceId: granted.instanceId, type: 'releaseLease' })
       return
     }
-    if (reply.type === 'waiting') {
-      call.terms.onWaiting?.()
-      call.measuredFromMs = 0
-      if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, call.terms.timeoutMs + (call.terms.loadMs ?? 0))
-      return
-    }
+    if (reply.type === 'waiting') return this.#extend(call)
     if (isPartOf(call, reply)) return this.#partReceived(call, reply)
     this.#close(call)
     if (call.measuredFromMs > 0) this.#measured(call)
     if (reply.type === 'hit') call.latency.lastHitId = callId
     call.onEnd(reply)
+  }
+
+  #extend(call: OpenCall): void {
+    const { timeoutMs, loadMs = 0, latestMs = Number.POSITIVE_INFINITY } = call.terms
+    call.terms.onWaiting?.()
+    call.measuredFromMs = 0
+    const leftMs = Math.max(0, latestMs - this.#deps.clock.monotonic()) + LATE_MS_MAX
+    if (++call.waits <= EXTENSIONS_MAX) this.#deadlines.set(call, Math.min(timeoutMs + loadMs, leftMs))
   }
 
   /** Only one in sixteen frequent calls is measured, because a look at the clock takes a share of their time. */
