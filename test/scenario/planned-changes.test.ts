@@ -195,6 +195,14 @@ it('a member that leaves takes the time that its values need', async () => {
   expect(mesh(t, 0).memberStats().warnings).toEqual([])
 })
 
+it('a member that leaves takes the time that a busy successor needs', async () => {
+  const t = await filled(9804, '400kb')
+  t.slow(1, '400ms')
+  const { remaining } = await t.until(mesh(t, 0).leave())
+  expect(remaining.records).toBe(0)
+  expect(await t.until(products(t, 1).size())).toBe(KEYS.length)
+})
+
 it('a member that leaves warns if its deadline was too short', async () => {
   const t = await filled(9803, '80kb')
   await t.until(mesh(t, 0).leave({ deadline: '1s' }))
