@@ -47,6 +47,9 @@ export function checkAddress({ path, port, host = '127.0.0.1', password, tls, in
     throw refusal(`a password of at least ${PASSWORD_LENGTH_MIN} characters. Make one with: openssl rand -hex 32`)
   if (path !== undefined && tls !== undefined)
     throw refusal('a port for tls. A socket file needs none, because only this user can open it. Leave tls out')
+  // Deno goes on reading from a TLS socket that is paused.
+  if (tls !== undefined && 'deno' in process.versions)
+    throw refusal('no tls in Deno, because any client could fill the memory. Open this door in a process of Node.js')
   if (port === undefined) return
   if (password === undefined)
     throw refusal('a password, because all users of this machine can reach a port. Write { port: 6379, password }')

@@ -316,6 +316,12 @@ describe('the door', () => {
     await expect(redisDoor(mesh, options)).rejects.toThrow(why)
   })
 
+  it('refuses tls in Deno', async ({ onTestFinished }) => {
+    process.versions.deno = '2.9.10'
+    onTestFinished(() => void delete process.versions.deno)
+    await expect(redisDoor(mesh, { port: 0, password: PASSWORD, tls: {} })).rejects.toThrow(/no tls in Deno/)
+  })
+
   it('asks strangers for the password first, and listens to little else', async () => {
     const { address } = await opened({ port: 0, password: PASSWORD })
     const port = Number(address.split(':')[1])
