@@ -339,6 +339,11 @@ function checkRegions(
       return [region, sources.map(asSource)] as const
     return refuse(`${region} of ${what}`, 'a list with at least one source', sources, advice)
   })
+  if (all.some(([, sources]) => sources.some(({ remake }) => remake?.maker === 'local')))
+    throw new MeshError(
+      'ERR_MESH_OPTION',
+      "local() finds no other region. On one machine, give its members a port with listen, and write regions: { us: [seeds('127.0.0.1:7701')] }."
+    )
   // A function cannot go to another thread.
   if (thread && !all.every(([, sources]) => sources.every(({ remake }) => remake !== undefined)))
     return refuse(what, 'sources like dns() or seeds() with thread: true', given, advice)

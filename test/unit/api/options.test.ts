@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { local } from '../../../lib/adapters/discovery/local.ts'
 import { bareDefinition, cacheDefinition, counterDefinition } from '../../../lib/api/cache-options.ts'
 import { MESH_OPTIONS, meshSettings, optionsInBuild, type Surroundings } from '../../../lib/api/mesh-options.ts'
 import { seeds } from '../../../lib/discovery/sources.ts'
@@ -83,6 +84,7 @@ describe('meshSettings', () => {
     [{ name: 's', listen: '10.0.0.5:1', secret: SECRET, discovery: [] }, 'Expected discovery'],
     [{ name: 's', listen: false, discovery: [seeds(['localhost:1'])], weight: 2 }, 'Expected weight to be 0'],
     [{ name: 's', regions: { us: [seeds('us:1')] } }, 'given together with region'],
+    [{ name: 's', region: 'eu', regions: { us: [local()] } }, 'local() finds no other region'],
     [
       { name: 's', thread: true, region: 'eu', regions: { us: [{ ...seeds('us:1'), name: 'changed' }] } },
       'to be sources like dns() or seeds() with thread: true'
