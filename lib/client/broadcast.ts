@@ -180,7 +180,7 @@ export class Broadcast {
     const before = this.#roundEnds.shift() as Promise<boolean>
     const round = within(clock, timeoutMs, before).then(isFree => {
       const leftMs = endMs - clock.monotonic()
-      if (!isFree || leftMs <= 0) throw overloaded(definition, topology.self)
+      if (!isFree || leftMs <= 0) throw waitedTooLong(definition)
       return this.#nextPages(unseen, definition, prefix, leftMs)
     })
     // This member answers its own requests at once. Without a pause, all waiting rounds would run in one turn.
@@ -256,6 +256,14 @@ function notConfirmed(
     confirmed,
     new Map(errors),
     { ...(name !== '' && { cache: name }), retryable: true }
+  )
+}
+
+function waitedTooLong({ name }: Definition): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `The listing of keys has waited too long for earlier pages or listings (cache '${name}'). Raise timeout, run fewer listings at once, or look for a member that does not answer.`,
+    { cache: name }
   )
 }
 

@@ -91,3 +91,10 @@ it('a member refuses more than 1,024 listings at once, and takes new ones after 
   ])
   expect(await t.until(scanEnd())).toEqual({ keys: [], cursor: 0 })
 })
+
+it('listings that wait behind those for a silent member time out too', async () => {
+  const t = await formed(2, { seed: 8_512, start: member => member.cache('products', { ttl: '1h' }) })
+  t.pause(1)
+  const results = await t.until(Promise.allSettled(times(6, () => products(t, 0).size({ timeout: 300 }))))
+  expect(results).toMatchObject(times(6, () => ({ reason: { code: 'ERR_MESH_TIMEOUT' } })))
+})
