@@ -4,6 +4,7 @@
  * Texts of Lua are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
  * makes, even if it needs them no more.
  */
+import { runInThisContext } from 'node:vm'
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { type Fengari, type LuaScript, type LuaValue, runScript } from './lua.ts'
 
@@ -18,6 +19,8 @@ export interface ThreadData {
 }
 
 const TEXT_BYTES_MAX = 48 * 1024 ** 2
+/** Far above the limit of the door, because the time of a blocked application counts here. */
+const DENO_MS_MAX = 5_000
 
 const port = parentPort as NonNullable<typeof parentPort>
 const { signal, replies } = workerData as ThreadData
@@ -63,9 +66,16 @@ function exact(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes)
 }
 
+/** In Deno, `terminate` does not stop a thread that computes or waits. So the thread stops itself. */
+function withDeadline(work: () => LuaValue): LuaValue {
+  if (!('deno' in process.versions)) return work()
+  Object.assign(globalThis, { work })
+  return runInThisContext('work()', { timeout: DENO_MS_MAX })
+}
+
 function run(fengari: Fengari, script: LuaScript): LuaValue {
   textBytes = 0
-  const result = runScript(fengari, script, call)
+  const result = withDeadline(() => runScript(fengari, script, call))
   // The script may have caught the error. This one ends the thread, so the door drops the changes.
   count(0)
   return result
