@@ -32,6 +32,8 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   readonly isOver: boolean
   /** Clients may send without reading. They notice that a door has closed only when a write fails. */
   readonly hasQuietCommands: boolean
+  /** The connection sets it when no reply can reach the client any more. Then reads need not run. */
+  isGone?: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
   /** Messages of channels wait for a later turn, and some may be for this client. */
@@ -89,6 +91,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     })
     socket.on('end', () => this.#flushSoon())
     socket.on('close', () => {
+      conversation.isGone = true
       this.#countHeld()
       this.#pipeline.advance()
     })
@@ -123,7 +126,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     return this.#socket.writableLength > (this.#conversation.isStranger ? PIECE_BYTES : UNREAD_BYTES_MAX)
   }
 
-  /** The door has ended the connection. If the client has, the commands that were read still run. */
+  /** The door has ended the connection. If the client has, the writes that were received still run. */
   get #isCutOff(): boolean {
     const { destroyed, errored } = this.#socket
     return destroyed && (errored === null || errored instanceof CutOff)
@@ -206,6 +209,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     // A joined text keeps all its pieces while it waits, and they take eight times its length.
     const mustWait = typeof part === 'string' && this.#socket.writableLength > 0
     this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
+    // The event `close` comes only after the work of this turn.
+    if (this.#socket.errored) this.#conversation.isGone = true
     if (this.#socket.writableLength > 0) this.#backlog.grew(this, part.length)
   }
 

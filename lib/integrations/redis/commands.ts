@@ -281,6 +281,11 @@ export function useOf(request: Request, group = ''): Use | undefined {
   return { keys, isWrite, isAtPrimary: run === strings.change, group, bytes: bytesOfRequest(request) }
 }
 
+export function isRead([name]: Request): boolean {
+  const command = COMMANDS.get(commandNameOf(name as Buffer))
+  return command?.keys !== undefined && !command.isWrite
+}
+
 export function bytesOfRequest(request: Request): number {
   let bytes = 0
   for (const argument of request) bytes += argument.length + ARGUMENT_OVERHEAD_BYTES

@@ -4,6 +4,7 @@ import type { Backlog } from '../door/backlog.ts'
 import { Connection, type Conversation, type Output, PIECE_BYTES } from '../door/connection.ts'
 import type { Client } from '../door/listen.ts'
 import type { Use } from '../door/pipeline.ts'
+import { isRead } from './commands.ts'
 import { ClientSession } from './execute.ts'
 import { limited, memoryOf, type Reply, refusalOf, wireOf } from './replies.ts'
 import { type RequestLimits, RequestReader } from './requests.ts'
@@ -31,6 +32,7 @@ class RedisConversation implements Conversation<Request, Reply> {
   readonly hasQuietCommands = false
   readonly refusalOf = refusalOf
   readonly bytesIn = memoryOf
+  isGone = false
   readonly #session: Session
   readonly #admit: () => void
   readonly #requests: RequestReader
@@ -70,6 +72,8 @@ class RedisConversation implements Conversation<Request, Reply> {
   }
 
   run(request: Request): Answer {
+    // In a batch, a wrong read keeps the writes from running.
+    if (this.isGone && this.#session.batch === undefined && isRead(request)) return null
     const answer = this.#session.execute(request)
     if (this.#requests.limits === STRANGER && this.#session.isAuthenticated) {
       this.#requests.limits = KNOWN
