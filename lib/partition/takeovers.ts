@@ -30,6 +30,8 @@ export class Takeovers {
   lastEpochStamp = 0
   readonly #deps: TakeoversDeps
   readonly #queue: TakeoverQueue
+  /** The members that had a weight when this one had read its files. */
+  #earlier: ReadonlySet<PeerId> | undefined
   #isRetakeDue = false
   #isStopped = false
 
@@ -99,7 +101,7 @@ export class Takeovers {
       const waiting: Partition[] = []
       for (const partition of partitions) {
         if (!isSameEpoch(partition.promised, epoch)) continue
-        if (!this.#awaitsPreviousPrimary(partition)) partition.otherLogs.choose()
+        if (!this.#awaitsPreviousPrimary(partition) && !this.#awaitsNewerLog(partition)) partition.otherLogs.choose()
         // A member whose log is copied now may lose its link. Then it is silent again.
         if (partition.role === 'taking' && !this.#isStopped) waiting.push(partition)
       }
@@ -113,6 +115,22 @@ export class Takeovers {
     const previous = otherLogs.previousPrimary
     const isSilent = role === 'taking' && followers.find(previous)?.phase === 'asked'
     return isSilent && !topology.isSuspect(previous) && topology.movingMs(number) > 0
+  }
+
+  /** Logs from files name no previous primary. A member without files may copy such a log while the old members leave. */
+  #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
+    return followers.awaited.some(id => this.hasServedBefore(id) && (isDoubted || this.#isOfMeshBefore(id)))
+  }
+
+  /** The peer may have much newer records than any files, and is not cut off (PROTOCOL D3). */
+  hasServedBefore(peer: PeerId): boolean {
+    return (this.#earlier?.has(peer) || this.#isOfMeshBefore(peer)) && !this.#deps.topology.isCutOff(peer)
+  }
+
+  #isOfMeshBefore(peer: PeerId): boolean {
+    const { topology } = this.#deps
+    const record = topology.recordOf(peer)
+    return record?.status === 'leaving' && record.servesSinceMs < topology.servesSinceMs()
   }
 
   /** A silent member does not count, because it would hold up each slice for `SILENT_MS`. */
@@ -133,6 +151,12 @@ export class Takeovers {
     const { topology, self } = this.#deps
     const ids = isFirst ? topology.members().map(({ id }) => id) : topology.holders()
     return ids.filter(id => id !== self)
+  }
+
+  /** A log with this last epoch has come back from the files. */
+  restored(stamp: number): void {
+    this.#earlier ??= new Set(this.#deps.topology.dataMembers().map(({ id }) => id))
+    this.heardEpoch(stamp)
   }
 
   heardEpoch(stamp: number): void {

@@ -539,7 +539,10 @@ it('a member gives up its open file if that was removed just before it leaves', 
 })
 
 /** The last member has new values. A process with old values in its spare files starts while it leaves. */
-async function replaceLast(filesAge: '1m' | '6m', { diskMs = 0, ...options }: { diskMs?: number; deadline?: '5s' }) {
+async function replaceLast(
+  filesAge: '1m' | '6m',
+  { diskMs = 0, runMs = 8_000, ...options }: { diskMs?: number; runMs?: number; deadline?: '5s' }
+) {
   const t = await onDisks(3, 9484)
   await write(t, 'old')
   for (const index of [0, 2]) await t.until(mesh(t, index).leave())
@@ -553,9 +556,31 @@ async function replaceLast(filesAge: '1m' | '6m', { diskMs = 0, ...options }: { 
   const leaving = watch(t, mesh(t, 1).leave(options))
   await t.run(300)
   t.diskOf(0).delayMs = diskMs
-  await startAll(t, [0])
+  t.restart(0)
+  await t.run(runMs)
   return { t, leaving }
 }
+
+/** Member 1 has the new values, and blocks just when member 0 takes its partitions. */
+async function expectNothingOldDuringBlock(t: Cluster): Promise<void> {
+  for (let ms = 0; ms < 8_000 && t.partsOf(0).membership.self.weight === 0; ms++) await t.run(1)
+  t.pause(1)
+  void t.sleep('2s').then(() => t.resume(1))
+  expect(await countOf(t, 'old')).toBe(0)
+  await t.run('3s')
+  expect(await countOf(t, 'new')).toBe(KEYS.length)
+}
+
+it('a process with spare files of an earlier mesh serves no old values while the previous primary blocks', async () => {
+  const t = await onDisks(2, 9485)
+  await write(t, 'old')
+  await t.run('2s')
+  killAll(t)
+  await startAll(t, [1])
+  await t.until(products(t, 1).setMany(KEYS.map(key => [key, 'new'] as const)))
+  t.restart(0)
+  await expectNothingOldDuringBlock(t)
+})
 
 describe('the last member', () => {
   it.each([
@@ -566,6 +591,11 @@ describe('the last member', () => {
     const { t } = await replaceLast(filesAge, options)
     await t.run('20s')
     expect(await countOf(t, 'new')).toBe(KEYS.length)
+  })
+
+  it('may block while it hands over, and its successor serves no old values', async () => {
+    const { t } = await replaceLast('1m', { runMs: 0 })
+    await expectNothingOldDuringBlock(t)
   })
 
   it('waits for its successor no longer than a deadline that was given', async () => {
