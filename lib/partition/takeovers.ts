@@ -30,8 +30,8 @@ export class Takeovers {
   lastEpochStamp = 0
   readonly #deps: TakeoversDeps
   readonly #queue: TakeoverQueue
-  /** The members that had a weight when this one had read its files. */
-  #earlier: ReadonlySet<PeerId> | undefined
+  /** The members that had a weight when this one had read its files, until it has heard them. */
+  #servedAtReturn: ReadonlySet<PeerId> | undefined
   #isRetakeDue = false
   #isStopped = false
 
@@ -124,7 +124,7 @@ export class Takeovers {
 
   /** The peer may have much newer records than any files, and is not cut off (PROTOCOL D3). */
   hasServedBefore(peer: PeerId): boolean {
-    return (this.#earlier?.has(peer) || this.#isOfMeshBefore(peer)) && !this.#deps.topology.isCutOff(peer)
+    return (this.#servedAtReturn?.has(peer) || this.#isOfMeshBefore(peer)) && !this.#deps.topology.isCutOff(peer)
   }
 
   #isOfMeshBefore(peer: PeerId): boolean {
@@ -155,8 +155,13 @@ export class Takeovers {
 
   /** A log with this last epoch has come back from the files. */
   restored(stamp: number): void {
-    this.#earlier ??= new Set(this.#deps.topology.dataMembers().map(({ id }) => id))
+    this.#servedAtReturn ??= new Set(this.#deps.topology.dataMembers().map(({ id }) => id))
     this.heardEpoch(stamp)
+  }
+
+  /** This member has partitions, and all of them are complete. Its files make no later takeover wait. */
+  completed(): void {
+    this.#servedAtReturn = undefined
   }
 
   heardEpoch(stamp: number): void {

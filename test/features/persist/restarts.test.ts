@@ -582,6 +582,19 @@ it('a process with spare files of an earlier mesh serves no old values while the
   await expectNothingOldDuringBlock(t)
 })
 
+it('a process that has come back late trusts its copies again in a later takeover', async () => {
+  const t = await onDisks(2, 9487)
+  await write(t, 'value')
+  await t.run('2s')
+  killAll(t)
+  await startAll(t, [1])
+  await startAll(t, [0])
+  watch(t, mesh(t, 1).leave())
+  for (let ms = 0; ms < 3_000 && t.partsOf(0).topology.dataMembers().length > 1; ms++) await t.run(1)
+  t.pause(1)
+  expect(await countOf(t, 'value')).toBe(KEYS.length)
+})
+
 describe('the last member', () => {
   it.each([
     ['waits for others', '1m', {}],
