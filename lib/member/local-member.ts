@@ -53,7 +53,7 @@ const WARNING_UNITS_MAX = 400
 
 export interface LeaveTime {
   readonly deadlineMs: number
-  /** The records get so much more time while another member can take them. It is 0 for a deadline that was given. */
+  /** Extra time for the handover, while a successor has a link. It is 0 if the application has set the deadline. */
   readonly extraMs: number
 }
 

@@ -119,15 +119,15 @@ export class Takeovers {
 
   /** Logs from files name no previous primary. A member without files may copy such a log while the old members leave. */
   #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
-    return followers.awaited.some(id => this.hasServedBefore(id) && (isDoubted || this.#isOfMeshBefore(id)))
+    return followers.awaited.some(id => this.hasServedBefore(id) && (isDoubted || this.#isOfPreviousMesh(id)))
   }
 
   /** The peer may have much newer records than any files, and is not cut off (PROTOCOL D3). */
   hasServedBefore(peer: PeerId): boolean {
-    return (this.#servedAtReturn?.has(peer) || this.#isOfMeshBefore(peer)) && !this.#deps.topology.isCutOff(peer)
+    return (this.#servedAtReturn?.has(peer) || this.#isOfPreviousMesh(peer)) && !this.#deps.topology.isCutOff(peer)
   }
 
-  #isOfMeshBefore(peer: PeerId): boolean {
+  #isOfPreviousMesh(peer: PeerId): boolean {
     const { topology } = this.#deps
     const record = topology.recordOf(peer)
     return record?.status === 'leaving' && record.servesSinceMs < topology.servesSinceMs()

@@ -32,7 +32,7 @@ export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'ran
   readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<
     Partitions,
-    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeAnyAge'
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeFromSpareFiles'
   >
   readonly near: Pick<NearCaches, 'changed'>
 }
@@ -103,7 +103,7 @@ export class Primary {
 
   #readNow(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const found = request.freshness === 'refresh' ? undefined : this.stored(request.namespace, request.key)
-    const isUsable = found !== undefined && !this.#deps.partitions.mayBeAnyAge(found)
+    const isUsable = found !== undefined && !this.#deps.partitions.mayBeFromSpareFiles(found)
     const reply = isUsable ? this.#replyWith(peer, request, found) : undefined
     if (reply !== undefined) {
       respond(reply)

@@ -51,7 +51,7 @@ export function askInTurn(
   const loadMs = versions.loadWaitMs(request.namespace)
   let cancel: Cancel = () => {}
   const call = client.begin(contact, request, { timeoutMs: ANSWER_MS_MAX, loadMs }, reply => {
-    const value = reply.type !== 'regionValue' ? undefined : reply.value
+    const value = reply.type === 'regionValue' ? reply.value : undefined
     if (value === undefined || isOutdated(region, value)) cancel = askInTurn(deps, others, question)
     else onEnd(resultFrom(deps, request.namespace, value))
   })

@@ -59,7 +59,7 @@ export class Gateway {
       const primary = asker === undefined ? undefined : topology.primaryOfKey(request.namespace, request.key)
       if (primary === undefined || primary === self) respond(NO_VALUE)
       else
-        client.begin(primary, request, { timeoutMs }, reply => respond(reply.type !== 'regionValue' ? NO_VALUE : reply))
+        client.begin(primary, request, { timeoutMs }, reply => respond(reply.type === 'regionValue' ? reply : NO_VALUE))
       return undefined
     })
   }
@@ -88,7 +88,7 @@ export class Gateway {
     const message = { type: 'regionChanges', region, parts, tombstones: [], copied: [] } as const
     if (primary === undefined) return []
     const reply = await client.ask(primary, message, { timeoutMs })
-    return reply.type !== 'regionChanged' ? [] : reply.held
+    return reply.type === 'regionChanged' ? reply.held : []
   }
 
   #change(region: string, parts: readonly Part[]): Promise<boolean[]> {

@@ -80,6 +80,7 @@ export class ScriptThread {
         Atomics.notify(this.#signal, 0)
       }
     } catch (error) {
+      // If the thread has failed to start, the caller gets that error below.
       void this.#worker.then(({ worker }) => worker.terminate()).catch(() => {})
       this.#worker = undefined
       throw ending.signal.aborted ? ending.signal.reason : reasonOf(error as NodeJS.ErrnoException)
