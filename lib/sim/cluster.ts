@@ -43,7 +43,8 @@ export interface ClusterOptions {
   seeds?: readonly number[]
   /**
    * Options for all members, or a function that returns the options of each one, for example its `host` or `zone`. The
-   * simulator sets name, listen and discovery, and links the regions. Default: each member has its own host.
+   * simulator sets name, listen and discovery, and links the regions. Default: each member has its own host. The members of a
+   * host share one folder for `persist`.
    */
   options?: MemberOptions | ((index: number) => MemberOptions)
   /** The faults of the network. Default: 0.2 to 2 ms of delay, no losses, and 200 MB a second. */
@@ -94,7 +95,7 @@ export class Cluster {
   readonly #options: ClusterOptions
   readonly #engine: Engine
   readonly #nodes: ClusterNode[] = []
-  /** The disk of each member. It stays when the process ends. */
+  /** The disk of each host. It stays when its processes end. */
   readonly #disks = new Map<string, SimDisk>()
   readonly #size: number
   #processCount = 0
@@ -177,22 +178,22 @@ export class Cluster {
     for (const { process } of this.#atHostOf(index)) {
       if (process.alive) this.world.note(`power lost by ${process.name}`)
       process.alive = false
-      this.#disks.get(process.name)?.losePower()
     }
+    this.#disks.get(this.#node(index).host)?.losePower()
   }
 
-  /** Copies the files of a member to the disk of another one. Neither of them may run. */
+  /** Copies the files from the host of a member to that of another one. No member may run on these hosts. */
   copyFiles(from: number, to: number): void {
     this.world.note(`copy files ${from} > ${to}`)
     this.diskOf(to).copyFrom(this.diskOf(from))
   }
 
   /**
-   * The disk of a member, which may become small or slow.
+   * The disk of a member's host. It may become small or slow.
    * @internal
    */
   diskOf(index: number): SimDisk {
-    return this.#diskOf(nameOf(this.#index(index)))
+    return this.#diskOf(this.#node(index).host)
   }
 
   /**
@@ -314,15 +315,16 @@ export class Cluster {
       },
       secretsFor: async (purpose: string) => [`the secret of this cluster for ${purpose}`]
     }
+    const host = memberOptions?.host ?? name
     const hasFiles = settings.persist !== undefined && settings.weight > 0
-    const persist = hasFiles ? [persistOn(this.#diskOf(name).usedBy(process))] : []
+    const persist = hasFiles ? [persistOn(this.#diskOf(host).usedBy(process))] : []
     const mesh = new LocalMember(ports, settings, [...persist, ...FEATURES])
     mesh.on('join', member => this.world.note(`${name} sees ${member.id} join`))
     mesh.on('leave', member => this.world.note(`${name} sees ${member.id} leave`))
     start?.(mesh, index)
     // The start runs in virtual time, so it must not be awaited here. If it fails, the run fails.
     this.world.after(random.float() * 50, process, () => void mesh.start())
-    return { host: memberOptions?.host ?? name, process, transport, mesh }
+    return { host, process, transport, mesh }
   }
 
   /** The members that this one looks for: those of its region, and those of each other one. */
@@ -340,9 +342,9 @@ export class Cluster {
     return { discovery: [() => near], regions: Object.fromEntries(sources) }
   }
 
-  #diskOf(name: string): SimDisk {
-    const disk = this.#disks.get(name) ?? new SimDisk(this.world, this.random.fork(`disk of ${name}`))
-    this.#disks.set(name, disk)
+  #diskOf(host: string): SimDisk {
+    const disk = this.#disks.get(host) ?? new SimDisk(this.world, this.random.fork(`disk of ${host}`))
+    this.#disks.set(host, disk)
     return disk
   }
 

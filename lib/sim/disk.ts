@@ -2,6 +2,8 @@
  * The disk of a simulated machine. Frames survive the end of their process. A loss of power takes some or all frames since
  * the last sync, from the end. The disk may be small or slow. It fails if the files before are still open, because Node ends
  * a process that forgets to close a file.
+ *
+ * The processes of a machine share its disk. Each has a folder, and takes the latest one that an ended process has left.
  */
 import { type Disk, FilesTaken } from '../ports/disk.ts'
 import type { Random } from '../ports/runtime.ts'
@@ -10,6 +12,14 @@ import type { Process, World } from './world.ts'
 interface File {
   frames: Uint8Array[]
   syncedFrames: number
+}
+
+interface Folder {
+  readonly name: string
+  /** Undefined once it has closed its files. */
+  owner: Process | undefined
+  files: readonly File[]
+  writtenMs: number
 }
 
 const READ_MS_MAX = 30
@@ -21,13 +31,19 @@ export class SimDisk {
   bytesMax = Number.POSITIVE_INFINITY
   /** Each call takes so much longer. */
   delayMs = 0
-  #files: readonly File[] = []
+  #folders = new Set<Folder>()
+  #processCount = 0
   readonly #world: World
   readonly #random: Random
 
   constructor(world: World, random: Random) {
     this.#world = world
     this.#random = random
+  }
+
+  /** The folders that ended processes have left. */
+  get spareCount(): number {
+    return this.#spare.length
   }
 
   losePower(): void {
@@ -37,19 +53,19 @@ export class SimDisk {
     }
   }
 
-  /** Somebody removes the files of a process, which still runs. */
+  /** Somebody removes all files, also those of running processes. */
   removeFiles(): void {
-    this.#files = []
+    for (const folder of this.#folders) folder.files = []
   }
 
   /** Somebody copies the files of another machine to this one. */
   copyFrom(other: SimDisk): void {
-    this.#files = other.#files.map(({ frames, syncedFrames }) => ({ frames: [...frames], syncedFrames }))
+    this.#folders = new Set([...other.#folders].map(folder => structuredClone({ ...folder, owner: undefined })))
   }
 
-  /** The disk as this process sees it. The process before has ended. */
+  /** The disk as this process sees it. */
   usedBy(process: Process): Disk {
-    const left = this.#files
+    const folder: Folder = { name: `${process.name}.${++this.#processCount}`, owner: process, files: [], writtenMs: 0 }
     let own: File = { frames: [], syncedFrames: 0 }
     let isReading = false
     const frames = async function* (files: readonly File[]): AsyncIterable<Uint8Array> {
@@ -71,6 +87,7 @@ export class SimDisk {
         this.#world.after(this.delayMs + this.#random.float() * ms, process, () => {
           try {
             act()
+            folder.writtenMs = this.#world.nowMs
             resolve()
           } catch (error) {
             reject(error)
@@ -81,14 +98,16 @@ export class SimDisk {
       folder: 'the simulated disk',
       freeBytes: async () => this.#freeBytes,
       open: async () => {
-        await after(WRITE_MS_MAX, () => {})
+        await after(WRITE_MS_MAX, () => this.#takeOver(folder))
+        const left = folder.files
         return left.length === 0 ? undefined : { all: frames(left), latest: frames(left.slice(-1)) }
       },
       begin: () =>
         after(WRITE_MS_MAX, () => {
           if (isReading) throw new Error('the files before are still open')
           own = { frames: [], syncedFrames: 0 }
-          this.#files = [...this.#files, own]
+          folder.files = [...folder.files, own]
+          this.#folders.add(folder)
         }),
       append: frame =>
         after(WRITE_MS_MAX, () => {
@@ -97,19 +116,41 @@ export class SimDisk {
         }),
       sync: () =>
         after(SYNC_MS_MAX, () => {
-          if (!this.#files.includes(own)) throw new FilesTaken('the files are gone')
-          for (const file of this.#files) file.syncedFrames = file.frames.length
+          if (!folder.files.includes(own)) throw new FilesTaken('the files are gone')
+          for (const file of folder.files) file.syncedFrames = file.frames.length
         }),
       dropOlder: () =>
         after(WRITE_MS_MAX, () => {
-          this.#files = this.#files.slice(-1)
+          folder.files = folder.files.slice(-1)
         }),
       discard: () =>
         after(WRITE_MS_MAX, () => {
-          this.#files = []
+          folder.files = []
         }),
-      close: async () => {}
+      close: async () => {
+        folder.owner = undefined
+      },
+      listSpare: async () => this.#spare.map(({ name }) => name),
+      dropSpare: async names => {
+        for (const spare of this.#spare) if (names.includes(spare.name)) this.#folders.delete(spare)
+      }
     }
+  }
+
+  #takeOver(own: Folder): void {
+    const [latest] = this.#spare.sort((a, b) => b.writtenMs - a.writtenMs)
+    if (latest === undefined) return
+    own.files = latest.files
+    this.#folders.delete(latest)
+    this.#folders.add(own)
+  }
+
+  get #spare(): Folder[] {
+    return [...this.#folders].filter(({ owner }) => !owner?.alive)
+  }
+
+  get #files(): File[] {
+    return [...this.#folders].flatMap(({ files }) => files)
   }
 
   get #freeBytes(): number {

@@ -92,6 +92,27 @@ export function diskSuite(name: string, makeWorld: () => Promise<DiskWorld>): vo
       expect(await found()).toEqual(['new'])
     })
 
+    test('6: dropSpare removes the named files, and no others', async () => {
+      await append(await begun(), 'spare')
+      const disk = world.nextProcess()
+      await done(disk.begin())
+      await append(disk, 'own')
+      await done(disk.dropSpare([]))
+      const names = await done(disk.listSpare())
+      expect(names).toHaveLength(1)
+      await done(disk.dropSpare(names))
+      expect(await done(disk.listSpare())).toEqual([])
+      expect(await found()).toEqual(['own'])
+    })
+
+    test('6: dropSpare leaves files that a process has taken over since they were listed', async () => {
+      await append(await begun(), 'a')
+      const names = await done(world.nextProcess().listSpare())
+      await append(await begun(), 'b')
+      await done(world.nextProcess().dropSpare(names))
+      expect(await found()).toEqual(['a', 'b'])
+    })
+
     test('sync tells that the files are gone, and the process may begin again', async () => {
       const disk = await begun()
       await append(disk, 'old')

@@ -16,6 +16,7 @@ import { settleInRealTime } from './settle.ts'
 import { settleInVirtualTime } from './sim-world.ts'
 
 const NOBODY = 65_534
+const HOUR_MS = 3_600_000
 
 let folder: string
 /** Above all ids that Linux gives. So each of these processes seems to have ended. */
@@ -41,9 +42,14 @@ diskSuite('real', async () => {
 diskSuite('simulated', async () => {
   const world = new World(turn)
   const disk = new SimDisk(world, seededRandom('disk'))
+  let last = new Process('member', 0)
   return {
     settle: settleInVirtualTime(world),
-    nextProcess: () => disk.usedBy(new Process('member', 0)),
+    nextProcess: () => {
+      last.alive = false
+      last = new Process('member', 0)
+      return disk.usedBy(last)
+    },
     removeFiles: async () => disk.removeFiles(),
     end: async () => {}
   }
@@ -73,6 +79,12 @@ describe('files on a real disk', () => {
     const left = await disk.open(waitMs)
     for await (const frame of left?.all ?? []) frames.push(Buffer.from(frame).toString())
     return frames
+  }
+
+  /** The file and its folder seem to be so old. */
+  async function backdate(path: string, ageMs: number): Promise<void> {
+    const written = new Date(Date.now() - ageMs)
+    for (const each of [path, join(path, '..')]) await utimes(each, written, written)
   }
 
   async function changed(change: (bytes: Buffer) => Buffer): Promise<void> {
@@ -161,8 +173,7 @@ describe('files on a real disk', () => {
   it('are not taken twice by processes of other containers, which start at the same time', async () => {
     const path = await writtenFile()
     const owner = join(path, '..')
-    const long = new Date(Date.now() - 10_000)
-    for (const each of [path, owner]) await utimes(each, long, long)
+    await backdate(path, 10_000)
     await rename(owner, join(owner, '..', 'other-host.4026531836.7.abc'))
     // Both are alive. Otherwise the slower one would take the files of the faster one.
     const found = await Promise.all([process.pid, process.ppid].map(pid => nodeDisk(folder, 'shop', pid).open(0)))
@@ -180,16 +191,13 @@ describe('files on a real disk', () => {
       const owner = join(disk.folder, `other-host.${ms}.7.abc`)
       await rename(join(disk.folder, name), owner)
       await rm(join(owner, 'complete'))
-      const written = new Date(Date.now() - ms)
-      for (const each of [join(owner, '00000001.log'), owner]) await utimes(each, written, written)
+      await backdate(join(owner, '00000001.log'), ms)
     }
     expect(await found(nextProcess(folder), 60_000)).toEqual(['latest'])
   })
 
   it('that a deploy has left do not take the place of discarded ones', async () => {
-    const spare = await writtenFile()
-    const long = new Date(Date.now() - 10_000)
-    for (const each of [spare, join(spare, '..')]) await utimes(each, long, long)
+    await backdate(await writtenFile(), 10_000)
     const disk = nextProcess(folder)
     await disk.begin()
     await disk.discard()
@@ -215,6 +223,46 @@ describe('files on a real disk', () => {
     const owner = join(path, '..')
     await rename(owner, owner.replace(`.${lastPid}.`, `.${process.ppid}.`))
     expect(await nextProcess(folder).open(0)).toBeUndefined()
+    expect(await nextProcess(folder).listSpare()).toEqual([])
+  })
+
+  it('stay for a process that comes back late after a weekend', async () => {
+    await backdate(await writtenFile(), 48 * HOUR_MS)
+    const first = nextProcess(folder, process.pid)
+    await first.begin()
+    await first.dropOlder()
+    await first.dropSpare([])
+    expect(await found()).toHaveLength(10)
+  })
+
+  it('are not taken over once their removal has begun', async () => {
+    await writtenFile()
+    const disk = nextProcess(folder)
+    const removal = vi.spyOn(fs.promises, 'rm').mockRejectedValue(new Error('EIO'))
+    syncBuiltinESMExports()
+    await expect(disk.dropSpare(await disk.listSpare())).rejects.toThrow('EIO')
+    removal.mockRestore()
+    syncBuiltinESMExports()
+    expect(await found()).toEqual([])
+  })
+
+  it('may be removed by many processes at once', async () => {
+    await writtenFile()
+    const names = await nextProcess(folder).listSpare()
+    await Promise.all([1, 2, 3, 4].map(() => nextProcess(folder).dropSpare(names)))
+    expect(await readdir(join(folder, 'mesh-shop'))).toEqual([])
+  })
+
+  it.each([
+    [23, 1],
+    [25, 0]
+  ])('that were set aside stay for a day: after %i hours, %i folders are left', async (hours, left) => {
+    const path = await writtenFile()
+    await backdate(path, hours * HOUR_MS)
+    await rename(join(path, '..'), `${join(path, '..')}.set-aside`)
+    const disk = nextProcess(folder)
+    await disk.dropSpare(await disk.listSpare())
+    expect(await readdir(disk.folder)).toHaveLength(left)
   })
 
   // Only Linux tells when a process has started. The next test has the rule for other systems.
@@ -249,8 +297,7 @@ describe('files on a real disk', () => {
   it('are taken over after a long silence, even if a process has their id', async () => {
     const path = await writtenFile()
     const owner = join(path, '..')
-    const long = new Date(Date.now() - 70_000)
-    for (const each of [path, owner]) await utimes(each, long, long)
+    await backdate(path, 70_000)
     await rename(owner, owner.replace(`.${lastPid}.`, `.${process.ppid}.`))
     expect(await found()).toHaveLength(10)
   })

@@ -16,7 +16,7 @@
 import { readFileSync } from 'node:fs'
 import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, writeFile } from 'node:fs/promises'
 import { hostname, uptime } from 'node:os'
-import { dirname, join, resolve } from 'node:path'
+import { basename, dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
 import { isRunning, pidNamespace } from '../environment.ts'
@@ -28,9 +28,9 @@ const SILENT_MS = 3_000
 /** The same if a process of this container has its id. That one may only be frozen, or busy with its start. */
 const FROZEN_MS = 60_000
 const LOOK_EVERY_MS = 250
-/** Files for which no process came back, because there are fewer now. */
-const FORGOTTEN_MS = 24 * 3_600_000
 const SET_ASIDE = 'set-aside'
+/** People have this time to look into files that were set aside. */
+const SET_ASIDE_MS = 24 * 3_600_000
 /** The process has written everything and has ended. This file has the size of all others, so a later cut shows. */
 const COMPLETE = 'complete'
 /** A process that reads these files tells other containers so. */
@@ -112,7 +112,6 @@ class NodeDisk implements Disk {
   async dropOlder(): Promise<void> {
     for (const path of this.#paths.slice(0, -1)) await rm(path, { force: true })
     this.#paths = this.#paths.slice(-1)
-    await this.#forgetOthers()
   }
 
   async discard({ setAside } = { setAside: false }): Promise<void> {
@@ -136,6 +135,19 @@ class NodeDisk implements Disk {
     await this.#begun.close()
     this.#file = undefined
     await writeFile(join(this.#own, COMPLETE), String(await bytesOf(this.#paths)), { mode: FILE_MODE })
+  }
+
+  async listSpare(): Promise<string[]> {
+    const names = (await this.#left()).filter(hasEnded).map(({ name }) => name)
+    return names.filter(name => name !== basename(this.#own))
+  }
+
+  async dropSpare(names: readonly string[]): Promise<void> {
+    for (const { name, silentMs } of await this.#left()) {
+      const path = join(this.folder, name)
+      if (names.includes(name)) await removeAsWhole(path)
+      else if (name.endsWith(SET_ASIDE) && silentMs > SET_ASIDE_MS) await rm(path, { recursive: true, force: true })
+    }
   }
 
   get #begun(): FrameFile {
@@ -211,12 +223,6 @@ class NodeDisk implements Disk {
       .sort()
       .map(name => join(this.#own, name))
   }
-
-  async #forgetOthers(): Promise<void> {
-    for (const left of await this.#left())
-      if (left.silentMs > FORGOTTEN_MS && (hasEnded(left) || left.name.endsWith(SET_ASIDE)))
-        await rm(join(this.folder, left.name), { recursive: true, force: true })
-  }
 }
 
 /** PLACE.pid.start-random, and perhaps SET_ASIDE. */
@@ -274,6 +280,16 @@ async function lookAt(folder: string, name: string): Promise<Left | undefined> {
   } catch {
     return undefined
   }
+}
+
+/** The folder is renamed first. Otherwise a starting process could take half of its files. */
+async function removeAsWhole(path: string): Promise<void> {
+  const aside = `${path}.${SET_ASIDE}`
+  await rename(path, aside).catch((error: NodeJS.ErrnoException) => {
+    // Another process has just taken it over, or removed it.
+    if (error.code !== 'ENOENT') throw error
+  })
+  await rm(aside, { recursive: true, force: true })
 }
 
 async function bytesOf(paths: readonly string[]): Promise<number> {

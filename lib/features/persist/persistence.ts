@@ -20,14 +20,13 @@ import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
 import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
+import { SpareFiles, TOGETHER_MS_MAX } from './spare-files.ts'
 import { DiskWriter } from './writer.ts'
 
 /** Files of another container may belong to a running process. One that writes nothing for so long has ended. */
 const OPEN_MS_MAX = 3_500
 /** After its start, a member waits this long for those that were here with it. */
 const OTHERS_MS_MAX = 5_000
-/** Members that leave together have ended within this time, even with long deadlines and clocks that differ. */
-const TOGETHER_MS_MAX = 5 * 60_000
 const DISK_MS_MAX = 10_000
 
 export interface PersistenceDeps
@@ -60,7 +59,8 @@ export class Persistence {
     this.#caches = new PersistedCaches(deps)
     this.#placement = placementHashOf(mesh)
     this.#follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#caches.isPersisted(namespace) })
-    this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower })
+    const spareFiles = new SpareFiles(deps)
+    this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower, spareFiles })
     this.#startedMs = clock.monotonic()
     deps.partitions.requests.hold()
     this.#caches.excluded.on(() => this.writer.purge())

@@ -17,6 +17,7 @@ import type { Context } from '../../topology/context.ts'
 import { countWithKeys } from '../../topology/recent-losses.ts'
 import type { DiskFollower } from './disk-follower.ts'
 import { type DiskChanges, type DiskFrame, writeDiskFrame } from './frame.ts'
+import type { SpareFiles } from './spare-files.ts'
 
 const MB = 1024 * 1024
 /** Keys that change more often are written once in this time. */
@@ -51,6 +52,7 @@ export interface WriterDeps extends Pick<Context, 'self' | 'clock' | 'meshClock'
   readonly store: Pick<Store, 'bytes'>
   readonly disk: Disk
   readonly follower: DiskFollower
+  readonly spareFiles: SpareFiles
   readonly placement: number
 }
 
@@ -161,8 +163,9 @@ export class DiskWriter {
   }
 
   async #write(): Promise<void> {
-    const { clock, disk } = this.#deps
+    const { clock, disk, spareFiles } = this.#deps
     for (let pauseMs = 0, isLast = false; !isLast; ) {
+      void spareFiles.sweepIfDue()
       const ms = this.#state === 'broken' && this.#lateCalls.length === 0 ? RETRY_MS : pauseMs
       await new Promise<void>(resolve => {
         this.#endPause = resolve

@@ -1,0 +1,96 @@
+/** The processes of one host share a folder, and remove the files that none of them has taken over (PROTOCOL D5). */
+import { expect, it, vi } from 'vitest'
+import type { Disk } from '../../../lib/ports/disk.ts'
+import { SimDisk } from '../../../lib/sim/disk.ts'
+import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
+import { mesh, products, times, withProducts } from '../../scenario/story.ts'
+
+const KEYS = times(20, i => `key-${i}`)
+const ALL_OLD = KEYS.map(() => 'old')
+
+/** Two members have old values in their files. */
+async function sharingFolder(options: MemberOptions = {}): Promise<Cluster> {
+  const t = await withProducts(2, 9601, { backups: 0 }, { options: { host: 'one', persist: 'cache', ...options } })
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
+  await t.run('2s')
+  return t
+}
+
+/** Members would sleep in one long run, and their own clocks would stand still. */
+async function serve(t: Cluster, minutes: number): Promise<void> {
+  await t.world.run(minutes * 60_000)
+}
+
+async function restartAll(t: Cluster, indices = [0, 1]): Promise<void> {
+  for (const index of [0, 1]) t.crash(index)
+  for (const index of indices) t.restart(index)
+  await t.run('8s')
+}
+
+function read(t: Cluster, index = 0): Promise<unknown[]> {
+  return t.until(products(t, index).getMany(KEYS))
+}
+
+it('a successor that misses the latest files brings no old values back', async () => {
+  const t = await sharingFolder()
+  await t.until(mesh(t, 1).leave())
+  await t.until(products(t, 0).deleteMany(KEYS))
+  await serve(t, 7)
+  t.pause(0)
+  t.restart(1)
+  await t.run('8s')
+  t.crash(0)
+  await t.run('8s')
+  expect(await read(t, 1)).not.toContain('old')
+})
+
+it('the files of a member stay for five minutes, because the others may end too', async () => {
+  const t = await sharingFolder()
+  t.crash(1)
+  await serve(t, 5)
+  expect(t.diskOf(0).spareCount).toBe(1)
+})
+
+it('a member that comes back late from a restart of all finds its files', async () => {
+  const t = await sharingFolder()
+  await restartAll(t, [0])
+  await serve(t, 7)
+  t.restart(1)
+  await t.run('8s')
+  expect(await read(t)).toEqual(ALL_OLD)
+})
+
+it('files from before a restart of all go after tombstoneTtl', async () => {
+  const t = await sharingFolder({ tombstoneTtl: '6m' })
+  await restartAll(t, [0])
+  await serve(t, 7)
+  expect(t.diskOf(0).spareCount).toBe(0)
+})
+
+it('a mesh that waits for minMembers removes no files', async () => {
+  const t = await sharingFolder({ minMembers: 2 })
+  t.crash(1)
+  await serve(t, 7)
+  await restartAll(t)
+  expect(await read(t)).toEqual(ALL_OLD)
+})
+
+it('a member whose disk is full removes spare files too', async () => {
+  const t = await sharingFolder()
+  t.crash(1)
+  t.diskOf(0).bytesMax = 0
+  await serve(t, 8)
+  expect(t.diskOf(0).spareCount).toBe(0)
+})
+
+it.each([
+  ['fails', () => Promise.reject(new Error('EIO')), 2],
+  ['hangs', () => new Promise<void>(() => {}), 1]
+])('a member goes on writing if the removal %s', async (_, removal, calls) => {
+  const usedBy = vi.spyOn(SimDisk.prototype, 'usedBy')
+  const t = await sharingFolder()
+  const dropSpare = vi.spyOn(usedBy.mock.results.at(-1)?.value as Disk, 'dropSpare').mockImplementation(removal)
+  await serve(t, 2.5)
+  expect(dropSpare).toHaveBeenCalledTimes(calls)
+  expect(mesh(t, 1).stats().diskLagMs).toBeLessThan(1_000)
+})
