@@ -6,6 +6,7 @@
  * - `--knobs '{"crash":false}'` overrides choices of the seed, to find the cause of a failure.
  * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
+ * - `--overlaps` plays deploys on one host, whose processes share the folder of `persist` (`overlaps.ts`).
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
  * - `--departures` plays a deploy, or one departure and one short fault, in which no call may fail (`departures.ts`).
@@ -22,6 +23,7 @@ import { type DepartureKnobs, runDepartures } from './departures.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
 import { type FullKnobs, runFull } from './full.ts'
 import type { Knobs } from './knobs.ts'
+import { type OverlapKnobs, runOverlaps } from './overlaps.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
@@ -33,6 +35,7 @@ const HISTORIES = {
   restarts: runRestarts,
   regions: runRegions,
   deploys: runDeploys,
+  overlaps: runOverlaps,
   splits: runSplits,
   stalls: runStalls,
   departures: runDepartures,
@@ -50,7 +53,7 @@ interface Outcome {
 }
 
 type AnyKnobs = Partial<
-  Knobs & DiskKnobs & DeployKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs & FullKnobs
+  Knobs & DiskKnobs & DeployKnobs & OverlapKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs & FullKnobs
 >
 
 type Judge = (seed: number) => Promise<Outcome>
@@ -165,6 +168,7 @@ const args = commandLine(
     restarts: { type: 'boolean', default: false },
     regions: { type: 'boolean', default: false },
     deploys: { type: 'boolean', default: false },
+    overlaps: { type: 'boolean', default: false },
     splits: { type: 'boolean', default: false },
     stalls: { type: 'boolean', default: false },
     departures: { type: 'boolean', default: false },

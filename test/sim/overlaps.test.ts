@@ -1,0 +1,15 @@
+import { expect, it } from 'vitest'
+import { Takeovers } from '../../lib/partition/takeovers.ts'
+import { plant } from '../plant.ts'
+import { runOverlaps } from './overlaps.ts'
+import { expectFoundIn } from './planted.ts'
+
+it('deploys in a shared folder lose no value, and bring no old one back', async () => {
+  expect((await runOverlaps(1, { knobs: { generations: 4 } })).violation).toBeUndefined()
+})
+
+it('overlapping deploys find a successor that trusts its spare files', { tags: ['long'] }, async () => {
+  plant(Takeovers.prototype, 'hasServedBefore', () => false)
+  const knobs = { generations: 2, sizes: [1, 2], ends: ['during', 'after'], blockMsMax: 1_500, oldFiles: true } as const
+  await expectFoundIn(seed => runOverlaps(seed, { knobs }), /no old value comes back/)
+})
