@@ -30,8 +30,8 @@ export class Takeovers {
   lastEpochStamp = 0
   readonly #deps: TakeoversDeps
   readonly #queue: TakeoverQueue
-  /** The members that had a weight when this one had read its files, until it has heard them. */
-  #servedAtReturn: ReadonlySet<PeerId> | undefined
+  /** This member has logs from its files, and has not heard all others since. */
+  #isBackFromFiles = false
   #isRetakeDue = false
   #isStopped = false
 
@@ -124,7 +124,8 @@ export class Takeovers {
 
   /** The peer may have much newer records than any files, and is not cut off (PROTOCOL D3). */
   hasServedBefore(peer: PeerId): boolean {
-    return (this.#servedAtReturn?.has(peer) || this.#isOfPreviousMesh(peer)) && !this.#deps.topology.isCutOff(peer)
+    const { topology, self } = this.#deps
+    return peer !== self && (this.#isBackFromFiles || this.#isOfPreviousMesh(peer)) && !topology.isCutOff(peer)
   }
 
   #isOfPreviousMesh(peer: PeerId): boolean {
@@ -155,13 +156,13 @@ export class Takeovers {
 
   /** A log with this last epoch has come back from the files. */
   restored(stamp: number): void {
-    this.#servedAtReturn ??= new Set(this.#deps.topology.dataMembers().map(({ id }) => id))
+    this.#isBackFromFiles = true
     this.heardEpoch(stamp)
   }
 
   /** This member has partitions, and all of them are complete. Its files make no later takeover wait. */
   completed(): void {
-    this.#servedAtReturn = undefined
+    this.#isBackFromFiles = false
   }
 
   heardEpoch(stamp: number): void {
