@@ -39,6 +39,8 @@ import { countOf, SplitWarning } from './split-warning.ts'
 const LEAVE_MS_MIN = 5_000
 /** By default, Kubernetes kills a process after 30 s. */
 const LEAVE_MS_MAX = 25_000
+/** A default deadline moves, so that the answers to the goodbye have this time. */
+const GOODBYE_MS_MIN = 1_000
 /** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
 const COPY_MS_MAX = 1_000
 /** The same for a member that comes back with its records. The others may have newer ones. */
@@ -53,7 +55,7 @@ const WARNING_UNITS_MAX = 400
 
 export interface LeaveTime {
   readonly deadlineMs: number
-  /** Extra time for the handover, while a successor has a link. It is 0 if the application has set the deadline. */
+  /** Extra time for the handover while a successor has a link, and for the goodbye. It is 0 if `deadline` is given. */
   readonly extraMs: number
 }
 
@@ -399,7 +401,8 @@ export class LocalMember implements Mesh {
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy && !reads.isHandingOut)
-    await membership.leave(untilMs - this.#ports.clock.monotonic(), hasHandedOver)
+    const leftMs = untilMs - this.#ports.clock.monotonic()
+    await membership.leave(Math.min(Math.max(GOODBYE_MS_MIN, leftMs), leftMs + extraMs), hasHandedOver)
     return remaining
   }
 

@@ -3,6 +3,7 @@
  * becomes primary of some counts, and continues them (PROTOCOL P6).
  */
 import { expect, it, vi } from 'vitest'
+import type { LocalMember } from '../../lib/member/local-member.ts'
 import { cluster } from '../../lib/testing.ts'
 import { keyOf, mesh, products, times, watch, weighing, withProducts } from './story.ts'
 
@@ -108,4 +109,17 @@ it.each(times(8, i => i))('the mesh goes on if its last member leaves during a g
   t.restart(1)
   await t.run('10s')
   expect(t.partsOf(1).topology.servesSinceMs()).toBe(sinceMs)
+})
+
+it('a member waits for the answer to its goodbye after a handover that has outlasted the default deadline', async () => {
+  const t = await withProducts(2, 6, { backups: 0 })
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, key])))
+  const { partitions, membership } = (mesh(t, 0) as LocalMember).modules
+  const handOver = partitions.handOver.bind(partitions)
+  vi.spyOn(partitions, 'handOver').mockImplementation((...given) => t.sleep('6s').then(() => handOver(...given)))
+  const stop = vi.spyOn(membership, 'stop')
+  const stopsAtGoodbye: number[] = []
+  mesh(t, 1).on('leave', () => stopsAtGoodbye.push(stop.mock.calls.length))
+  await t.until(mesh(t, 0).leave())
+  expect(stopsAtGoodbye).toEqual([0])
 })

@@ -11,7 +11,7 @@
 import { type Health, healthOfBoth, type Verdict } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
-import { pause, unlessAborted, within } from '../../base/async.ts'
+import { unlessAborted, waitUntil } from '../../base/async.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import { type LeaveTime, LocalMember } from '../../member/local-member.ts'
@@ -144,7 +144,10 @@ export class ThreadedMember extends LocalMember {
   override async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
     const { clock, topology } = this.modules
     const untilMs = clock.monotonic() + deadlineMs
-    const left = (): LeaveTime => ({ deadlineMs: Math.max(LEAVE_MS_MIN, untilMs - clock.monotonic()), extraMs })
+    const left = (): LeaveTime => {
+      const leftMs = untilMs - clock.monotonic()
+      return { deadlineMs: Math.max(LEAVE_MS_MIN, leftMs), extraMs: Math.max(0, extraMs + Math.min(0, leftMs)) }
+    }
     this.#isLeaving = true
     // A newcomer counts too, because the thread needs time to hand the keys over.
     const isLast = topology.members().filter(({ weight, nextWeight }) => weight + nextWeight > 0).length < 2
@@ -168,12 +171,15 @@ export class ThreadedMember extends LocalMember {
   async #threadLeaves(time: LeaveTime): Promise<Remaining | undefined> {
     const { clock } = this.modules
     const leaving = this.#thread.ask('leave', time).catch(() => undefined)
-    const tooLate = pause(clock, time.deadlineMs + CLOSE_MS_MAX).then(() => undefined)
-    let handedOver = await Promise.race([leaving, tooLate])
-    // A thread that still reports does not hang. It hands its records over.
-    if (this.#silentChecks < SILENT_CHECKS_MAX) handedOver ??= await within(clock, time.extraMs, leaving)
+    const untilMs = clock.monotonic() + time.deadlineMs + CLOSE_MS_MAX
+    // The deadline moves while the thread reports, because it still hands its records over.
+    const hangs = (): boolean => clock.monotonic() >= untilMs && this.#silentChecks >= SILENT_CHECKS_MAX
+    let isOver = false
+    const tooLate = waitUntil(clock, untilMs + time.extraMs, () => isOver || hangs()).then(() => undefined)
+    const handedOver = await Promise.race([leaving, tooLate])
     // A thread cannot end while one of its calls of the disk hangs.
     await Promise.race([this.#thread.stop(), tooLate])
+    isOver = true
     this.#threadHealth = undefined
     return handedOver
   }

@@ -140,6 +140,20 @@ it.each([
   expect(leaving.state).toBe('fulfilled')
 })
 
+it('waits for the end of its thread after a handover that has outlasted the default deadline', async () => {
+  const t = await formed(2, { seed: 13 })
+  const leave = keysMember(t).leaveWithin.bind(keysMember(t))
+  vi.spyOn(keysMember(t), 'leaveWithin').mockImplementation(time => t.sleep('10s').then(() => leave(time)))
+  const ended = vi.fn()
+  const member = await application(t, () => [THREAD_ADDRESS], { ...threadOf(t), stop: () => t.sleep('2s').then(ended) })
+  const leaving = watch(t, member.leave())
+  while (leaving.state === 'pending') {
+    member.hear({})
+    await t.run('500ms')
+  }
+  expect(ended).toHaveBeenCalled()
+})
+
 it('is not live while its thread hangs', async () => {
   const t = await formed(2, { seed: 5 })
   const member = await application(t, () => [THREAD_ADDRESS])
