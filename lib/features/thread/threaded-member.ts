@@ -12,6 +12,7 @@ import { type Health, healthOfBoth, type Verdict } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
 import { unlessAborted, waitUntil } from '../../base/async.ts'
+import { errorText } from '../../base/thrown.ts'
 import type { Ports } from '../../member/build-context.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
 import { type LeaveTime, LocalMember } from '../../member/local-member.ts'
@@ -169,8 +170,11 @@ export class ThreadedMember extends LocalMember {
 
   /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
   async #threadLeaves(time: LeaveTime): Promise<Remaining | undefined> {
-    const { clock } = this.modules
-    const leaving = this.#thread.ask('leave', time).catch(() => undefined)
+    const { clock, log } = this.modules
+    const leaving = this.#thread.ask('leave', time).catch((err: unknown) => {
+      log.warn({ code: 'CACHEMESH_THREAD', err }, `the thread with the keys has failed to leave: ${errorText(err)}`)
+      return undefined
+    })
     const untilMs = clock.monotonic() + time.deadlineMs + CLOSE_MS_MAX
     // The deadline moves while the thread reports, because it still hands its records over.
     const hangs = (): boolean => clock.monotonic() >= untilMs && this.#silentChecks >= SILENT_CHECKS_MAX

@@ -77,7 +77,18 @@ it.each([
   const member = await application(t, () => [THREAD_ADDRESS])
   member.hear({ held: { partitions: 2, records: 3, bytes: 300 } })
   expect((await t.until(member.leave())).remaining).toEqual({ partitions: 2, records: 3 })
-  expect(member.memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_THREAD' }])
+  expect(member.memberStats().warnings.at(-1)).toMatchObject({
+    code: 'CACHEMESH_THREAD',
+    message: expect.stringContaining('3 records')
+  })
+})
+
+it('says why its thread has failed to leave, even if that has reported no records', async () => {
+  const t = await formed(2, { seed: 14 })
+  vi.spyOn(keysMember(t), 'leaveWithin').mockRejectedValue(new Error('out of memory'))
+  const member = await application(t, () => [THREAD_ADDRESS])
+  await t.until(member.leave())
+  expect(member.memberStats().warnings).toMatchObject([{ message: expect.stringContaining('out of memory') }])
 })
 
 it('gives its thread the time that the values there need to move', async () => {
