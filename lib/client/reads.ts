@@ -33,6 +33,8 @@ export interface WaitLimits {
   readonly signal: AbortSignal | undefined
   /** The limit of this call, a load included. Undefined if the caller gave none. */
   readonly timeoutMs: number | undefined
+  /** The part of that limit that an earlier read of the call has used. */
+  readonly spentMs?: number
 }
 
 /** The reads of this process. */
@@ -112,14 +114,15 @@ export class Reads {
   }
 
   /** Sets the caller's own deadline and signal, if it has any. */
-  #limitWait(read: Read, caller: Caller, { signal, timeoutMs }: WaitLimits): void {
+  #limitWait(read: Read, caller: Caller, { signal, timeoutMs, spentMs = 0 }: WaitLimits): void {
     if (signal === undefined && timeoutMs === undefined) return
     const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
     const onLate = (): void =>
       read.isOver || read.loaded === undefined
         ? giveUp(timedOut(read.request, timeoutMs as number, read.isOver))
         : read.answered(read.loaded)
-    const cancelTimer = timeoutMs === undefined ? undefined : this.#deps.clock.after(timeoutMs, onLate)
+    const cancelTimer =
+      timeoutMs === undefined ? undefined : this.#deps.clock.after(Math.max(0, timeoutMs - spentMs), onLate)
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
     const clearLimits = (): void => {
       cancelTimer?.()

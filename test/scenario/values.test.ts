@@ -229,6 +229,18 @@ describe('a value that a process cannot decode', () => {
     expect(warnings).toEqual(['CACHEMESH_UNDECODABLE'])
   })
 
+  it.each(['get', 'getEntry', 'getOrSet'] as const)('is loaded within the one timeout of %s', async call => {
+    const { t } = await mixed(422, false)
+    const load = () => t.sleep('700ms').then(() => 'row')
+    mesh(t, 0).cache('slow', { ttl: '1h', load })
+    const cache = mesh(t, 1).cache<string>('slow', { ttl: '1h', load, codec })
+    void mesh(t, 0).cache('slow').getOrSet('key', load)
+    await t.run('50ms')
+    const options = { timeout: '1s' } as const
+    const read = call === 'getOrSet' ? cache.getOrSet('key', load, options) : cache[call]('key', options)
+    expect((await errorOf(t, read)).message).toContain('within the 1000 ms')
+  })
+
   it.each([false, { maxEntries: 10 }] as const)(
     'stays for the others, and costs a load in 2 s, with near: %j',
     async near => {
