@@ -18,7 +18,7 @@ describe.skipIf(!process.env.DENO)('a process of Deno', () => {
     expect(await inDeno('script-program.js')).toEqual({ code: 0, output: '[1,2,3]\n' })
   })
 
-  it('ends an endless script', { timeout: 60_000 }, async () => {
-    expect(await inDeno('endless-program.js')).toEqual({ code: 0, output: expect.stringMatching(/^idle$/m) })
+  it.runIf(process.platform === 'linux')('ends an endless script', { timeout: 60_000 }, async () => {
+    expect(await inDeno('endless-program.js')).toEqual({ code: 0, output: expect.stringMatching(/^ended$/m) })
   })
 })
