@@ -10,6 +10,7 @@ import type { Feature } from '../../member/feature.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import { stampMs, stampOf } from '../../store/version.ts'
+import { cacheNameOf } from '../../topology/cache-definition.ts'
 import { FencingTokens } from './fencing-tokens.ts'
 import { MovedWrites, type OpenWrite } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'
@@ -138,7 +139,7 @@ function tellStored(
   const primary = topology.primaryOf(partition) ?? topology.self
   if (primary === topology.self && whom === 'others' && !mustTellRegions) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const
-  return writeClient.run({ name: namespace }, notice, timeoutMs).then(
+  return writeClient.run({ name: cacheNameOf(namespace) }, notice, timeoutMs).then(
     () => {},
     (err: unknown) => {
       // All data members have left meanwhile, so none serves the old value.

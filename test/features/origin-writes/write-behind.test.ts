@@ -527,6 +527,19 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
+  it('names the cache if it cannot tell the next primary of a stored write', async () => {
+    const { t, origin } = await startMesh(3035, { members: 2 })
+    const messages: string[] = []
+    mesh(t, 0).on('warning', ({ message }) => messages.push(message))
+    origin.beforeMs = () => 2_000
+    await t.until(products(t, 0).set(keyOf(t, 0), 1))
+    void mesh(t, 0).leave()
+    await t.run('1990ms')
+    t.pause(1)
+    await t.run('2200ms')
+    expect(messages.join()).toMatch(/stored late.*cache 'products'/)
+  })
+
   it('stores the write that a read waits for before a long queue', async () => {
     const { t, origin } = await startMesh(3060, { members: 1 })
     origin.beforeMs = () => 200
