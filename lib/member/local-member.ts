@@ -394,13 +394,15 @@ export class LocalMember implements Mesh {
   /** Gives the records to other members, and says goodbye. */
   async #handOver(untilMs: number, extraMs: number, held: Rebalanced): Promise<Remaining> {
     const { membership, partitions } = this.modules
-    const remaining = await partitions.handOver(untilMs, extraMs, held)
-    const hasHandedOver = this.modules.store.size === 0
+    await partitions.handOver(untilMs, extraMs, held)
     // Other members count the origin calls of this one only while it is linked. So these calls must end first.
     const { links, gates, reads } = this.modules
     if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
     // No new work comes, because other members are primary now.
     await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy && !reads.isHandingOut)
+    // The last member may have got a successor meanwhile.
+    const remaining = await partitions.handOver(untilMs, extraMs, held)
+    const hasHandedOver = this.modules.store.size === 0
     const leftMs = untilMs - this.#ports.clock.monotonic()
     await membership.leave(Math.min(Math.max(GOODBYE_MS_MIN, leftMs), leftMs + extraMs), hasHandedOver)
     return remaining
