@@ -68,6 +68,7 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
     bytesPerSecond: settings.transferBytesPerSecond,
+    hasFiles: settings.persist !== undefined,
     allowsWeight: () => lives.every(life => life.allowsWeight?.() !== false)
   })
 

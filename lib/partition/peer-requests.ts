@@ -25,6 +25,8 @@ export interface PeerRequestsDeps extends Pick<Context, 'clock' | 'server' | 'st
   readonly tombstoneNews: TombstoneNews
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
+  /** No new primary may get the records of this member. */
+  readonly isOutdated: () => boolean
 }
 
 export class PeerRequests {
@@ -110,6 +112,7 @@ export class PeerRequests {
     for (const number of partitions) {
       const partition = this.#deps.partitionAt(number)
       if (!partition.promise(epoch)) refused.push(number)
+      else if (this.#deps.isOutdated()) partition.dropped()
       else if (!partition.log.isEmpty) states.push({ partition: number, ...partition.log.state() })
     }
     return {
