@@ -224,6 +224,8 @@ export class ForeignChanges {
     // The tombstone of a copy has the same stamp, and covers only lower ones.
     const known = store.tombstoneOver({ namespace, key: kind === 'prefix' ? text : '', lifetime }, stamp - 1)
     const mode = versions.regionsOf(namespace)
+    // A member that starts tells its clears before it knows their caches.
+    if (mode === 'none') return
     const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
     // A clear with a `foreignStamp` was passed on. This region may have made it, and values written after it must stay.
     const keepsStamp = hasCopies || clear.foreignStamp !== undefined

@@ -155,3 +155,17 @@ it('an untold soft clear outlasts its members, if their successor was joining me
   await t.run('10s')
   expect(await t.until(products(t, 2).has('lamp'))).toBe(false)
 })
+
+it('a clear from the files spares a cache with regions: false in the other region', async () => {
+  const t = await formed(2, {
+    seed: 1,
+    options: index => ({ region: index === 0 ? 'eu' : 'us', persist: 'cache' }),
+    start: member => void member.on('ready', () => member.cache('products', { ttl: '1h', regions: false }))
+  })
+  await t.until(products(t, 1).set('lamp', 'own'))
+  await t.until(products(t, 0).clear())
+  await t.until(mesh(t, 0).leave())
+  t.restart(0)
+  await t.run('10s')
+  expect(await t.until(products(t, 1).get('lamp'))).toBe('own')
+})
