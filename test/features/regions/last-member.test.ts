@@ -1,6 +1,6 @@
 /** The successor of the last member of a region starts when that member has given up its partitions already. */
 import { expect, it } from 'vitest'
-import { mesh, products, watch, withProducts } from '../../scenario/story.ts'
+import { keyOf, keysOf, mesh, products, watch, withProducts } from '../../scenario/story.ts'
 
 it.each([
   { name: 'the other region is down', down: [1, 2], clockAheadMs: 0 },
@@ -19,4 +19,20 @@ it.each([
   t.restart(1, { clockAheadMs })
   await t.run('10s')
   expect(await t.until(products(t, 1).get('lamp'))).toBe('new')
+})
+
+it('the successor does not repeat the changes of a member that has left before its start', async () => {
+  const t = await withProducts(3, 1, {}, { newIds: true, options: index => ({ region: index < 2 ? 'eu' : 'us' }) })
+  const keys = keysOf(t, 1, 3)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'row'])))
+  await t.run('15s')
+  for (const key of keys) await t.until(products(t, 2).getOrSet(key, () => 'row'))
+  const load = products(t, 0).getOrSet(keyOf(t, 0), () => t.sleep('2s'))
+  watch(t, load)
+  await t.run(5)
+  watch(t, mesh(t, 0).leave())
+  await t.until(mesh(t, 1).leave())
+  t.restart(1)
+  await t.run('10s')
+  for (const index of [1, 2]) expect(await t.until(products(t, index).getMany(keys))).toEqual(['row', 'row', 'row'])
 })
