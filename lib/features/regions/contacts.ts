@@ -44,6 +44,8 @@ export class Contacts {
   readonly #lastFound = new Map<DiscoverySource, Address[]>()
   #cancelTick: Cancel = () => {}
   #isRunning = false
+  /** The running searches that the end of a contact has begun. */
+  #replacements = 0
   readonly #stopped = new AbortController()
 
   constructor(deps: ContactsDeps) {
@@ -51,7 +53,9 @@ export class Contacts {
     deps.links.contactUp.on(({ peer, region }) => this.#contacts.set(peer, { region, upAtMs: deps.clock.monotonic() }))
     deps.links.contactDown.on(peer => {
       this.#contacts.delete(peer)
-      if (this.#isRunning) this.#search()
+      if (!this.#isRunning) return
+      this.#replacements++
+      void this.#search().finally(() => this.#replacements--)
     })
   }
 
@@ -80,6 +84,11 @@ export class Contacts {
     return isAwake ? contact : undefined
   }
 
+  /** The region has a contact that is awake, or the next one may be there in a moment. */
+  mayReach(region: string): boolean {
+    return this.awakeIn(region) !== undefined || this.#replacements > 0 || this.#deps.links.isGreeting
+  }
+
   /** The region had the time to tell what it has changed during a cut. */
   isSteadyIn(region: string): boolean {
     const contact = this.awakeIn(region)
@@ -103,13 +112,13 @@ export class Contacts {
     for (const contact of this.#contacts.keys())
       if (clock.monotonic() - links.heardAtMs(contact) > SILENT_MS_MAX) this.drop(contact)
       else outbox.beat(contact)
-    this.#search(isFirst)
+    void this.#search(isFirst)
     this.#cancelTick = clock.after(TICK_MS, () => this.#tick())
   }
 
-  #search(isFirst = false): void {
-    for (const region of this.#deps.sources.keys())
-      if (this.in(region) === undefined) void this.#dialOneIn(region, isFirst)
+  #search(isFirst = false): Promise<unknown> {
+    const missing = [...this.#deps.sources.keys()].filter(region => this.in(region) === undefined)
+    return Promise.all(missing.map(region => this.#dialOneIn(region, isFirst)))
   }
 
   /** Any member will do. So each one picks by chance, and they spread over the region. A dial that hangs blocks no other. */

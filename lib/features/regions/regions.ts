@@ -204,8 +204,7 @@ export class Regions implements NewsReader {
 
   /** All members of this region leave, so no later primary tells the changes that wait. A region that is cut off misses them. */
   get isLastToTell(): boolean {
-    const isWaiting = ({ region, waiting }: RegionFollower) =>
-      waiting > 0 && this.contacts.awakeIn(region) !== undefined
+    const isWaiting = ({ region, waiting }: RegionFollower) => waiting > 0 && this.contacts.mayReach(region)
     const { clock, topology } = this.#deps
     if (topology.nextTable().ids.length > 0 || !this.#followers.some(isWaiting)) return false
     this.#tellsUntilMs ??= clock.monotonic() + LAST_MS_MAX

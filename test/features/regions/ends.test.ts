@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { formed, mesh, products } from '../../scenario/story.ts'
+import { formed, keyOf, mesh, products } from '../../scenario/story.ts'
 
 async function twoRegions(options: Partial<CacheOptions<unknown, string>>, persist?: string): Promise<Cluster> {
   const t = await formed(2, {
@@ -168,4 +168,21 @@ it('a clear from the files spares a cache with regions: false in the other regio
   t.restart(0)
   await t.run('10s')
   expect(await t.until(products(t, 1).get('lamp'))).toBe('own')
+})
+
+it.each([2, 3])('a region that ends tells its last deletes although contact %i has just left', async contact => {
+  const t = await formed(4, {
+    seed: 2,
+    faults: { betweenRegionsMs: 40 },
+    options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    start: member => member.cache('products', { ttl: '1h', regions: 'copy' })
+  })
+  const keys = [keyOf(t, 0), keyOf(t, 1)]
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
+  await t.run('1s')
+  await t.until(mesh(t, contact).leave())
+  await t.until(products(t, 0).deleteMany(keys))
+  await t.until(Promise.all([mesh(t, 0).leave(), mesh(t, 1).leave()]))
+  await t.run('2s')
+  expect(await t.until(products(t, 5 - contact).getMany(keys))).toEqual([undefined, undefined])
 })
