@@ -119,13 +119,15 @@ export class Takeovers {
 
   /** Logs from files name no previous primary. A member without files may copy such a log while the old members leave. */
   #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
-    return followers.awaited.some(id => this.hasServedBefore(id) && (isDoubted || this.#isOfPreviousMesh(id)))
+    return followers.awaited.some(id => this.mayOutdateFiles(id) && (isDoubted || this.#isOfPreviousMesh(id)))
   }
 
-  /** The peer may have much newer records than any files, and is not cut off (PROTOCOL D3). */
-  hasServedBefore(peer: PeerId): boolean {
+  /** The peer may have much newer records than the files of this member, and is not cut off (PROTOCOL D3). */
+  mayOutdateFiles(peer: PeerId): boolean {
     const { topology, self } = this.#deps
-    return peer !== self && (this.#isBackFromFiles || this.#isOfPreviousMesh(peer)) && !topology.isCutOff(peer)
+    const { weight = 0, nextWeight = 0 } = topology.recordOf(peer) ?? {}
+    if (peer === self || topology.isCutOff(peer)) return false
+    return (this.#isBackFromFiles && weight + nextWeight > 0) || this.#isOfPreviousMesh(peer)
   }
 
   #isOfPreviousMesh(peer: PeerId): boolean {

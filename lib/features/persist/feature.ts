@@ -9,6 +9,7 @@ export function persistOn(disk: Disk): MakeFeature {
     const { writer } = persistence
     return {
       life: {
+        keepsRecords: true,
         joined: () => persistence.restore(),
         allowsWeight: () => !persistence.isReturning,
         gauges: () => ({ diskBytes: writer.bytes, diskLagMs: writer.lagMs }),

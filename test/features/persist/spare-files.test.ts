@@ -1,4 +1,4 @@
-/** The processes of one host share a folder, and remove the files that none of them has taken over (PROTOCOL D5). */
+/** The processes of one host share a folder, so a deploy leaves spare files there (PROTOCOL D3, D5). */
 import { expect, it, vi } from 'vitest'
 import type { Disk } from '../../../lib/ports/disk.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'
@@ -27,6 +27,10 @@ async function restartAll(t: Cluster, indices = [0, 1]): Promise<void> {
   await t.run('8s')
 }
 
+async function untilWeight(t: Cluster, index: number): Promise<void> {
+  for (let steps = 0; steps < 80_000 && t.partsOf(index).membership.self.weight === 0; steps++) await t.run(0.1)
+}
+
 function read(t: Cluster, index = 0): Promise<unknown[]> {
   return t.until(products(t, index).getMany(KEYS))
 }
@@ -42,6 +46,34 @@ it('a successor that misses the latest files brings no old values back', async (
   t.crash(0)
   await t.run('8s')
   expect(await read(t, 1)).not.toContain('old')
+})
+
+it('more members start than have ended, and the one with spare files waits while the other blocks', async () => {
+  const t = await sharingFolder()
+  await t.until(mesh(t, 1).leave())
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'new'])))
+  await t.run('2s')
+  t.crash(1)
+  t.restart(0)
+  await t.run(100)
+  t.restart(1)
+  await untilWeight(t, 1)
+  t.pause(0)
+  void t.sleep('1s').then(() => t.resume(0))
+  expect(await read(t, 1)).not.toContain('old')
+  await t.run('3s')
+  expect(await read(t, 1)).toEqual(KEYS.map(() => 'new'))
+})
+
+it('a member with files does not wait for a client that blocks', async () => {
+  const options = (index: number): MemberOptions => ({ persist: 'cache', weight: 1 - index })
+  const t = await withProducts(2, 9602, {}, { options })
+  await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
+  await t.run('2s')
+  t.restart(0)
+  await untilWeight(t, 0)
+  t.pause(1)
+  expect(await read(t)).toEqual(ALL_OLD)
 })
 
 it('the files of a member stay for five minutes, because the others may end too', async () => {
