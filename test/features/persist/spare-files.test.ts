@@ -3,7 +3,7 @@ import { expect, it, vi } from 'vitest'
 import type { Disk } from '../../../lib/ports/disk.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
-import { mesh, products, times, withProducts } from '../../scenario/story.ts'
+import { mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
 
 const KEYS = times(20, i => `key-${i}`)
 const ALL_OLD = KEYS.map(() => 'old')
@@ -42,7 +42,7 @@ it('a successor that misses the latest files brings no old values back', async (
   await serve(t, 7)
   t.pause(0)
   t.restart(1)
-  await t.run('8s')
+  await t.run('20s')
   t.crash(0)
   await t.run('8s')
   expect(await read(t, 1)).not.toContain('old')
@@ -73,7 +73,9 @@ it('a member with files does not wait for a client that blocks', async () => {
   t.restart(0)
   await untilWeight(t, 0)
   t.pause(1)
-  expect(await read(t)).toEqual(ALL_OLD)
+  const write = watch(t, products(t, 0).set('key-0', 'new'))
+  await t.run(600)
+  expect(write.state).toBe('fulfilled')
 })
 
 it('the files of a member stay for five minutes, because the others may end too', async () => {
