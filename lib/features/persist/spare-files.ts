@@ -44,7 +44,9 @@ export class SpareFiles {
     const [before, nowMs] = [this.#keptUntilMs, clock.monotonic()]
     // Files from before this member may belong to a process that comes back late from a restart of all (D2).
     const keepMs = Math.max(TOGETHER_MS_MAX, before === undefined ? store.tombstoneTtlMs : 0)
-    const untilMsOf = (name: string): number => before?.get(name) ?? nowMs + keepMs
+    // Newer files must not go first, because the next process would then take older ones.
+    const latestMs = Math.max(nowMs + keepMs, ...names.map(name => before?.get(name) ?? 0))
+    const untilMsOf = (name: string): number => before?.get(name) ?? latestMs
     this.#keptUntilMs = new Map(names.map(name => [name, untilMsOf(name)]))
     await disk.dropSpare(names.filter(name => untilMsOf(name) <= nowMs))
   }

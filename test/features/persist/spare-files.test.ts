@@ -101,6 +101,15 @@ it('files from before a restart of all go after tombstoneTtl', async () => {
   expect(t.diskOf(0).spareCount).toBe(0)
 })
 
+it('newer files do not go before older ones, which the next process would take instead', async () => {
+  const t = await withProducts(3, 9603, {}, { options: { host: 'one', persist: 'cache' } })
+  t.crash(2)
+  await restartAll(t)
+  t.crash(1)
+  await serve(t, 7)
+  expect(t.diskOf(0).spareCount).toBe(2)
+})
+
 it('a mesh that waits for minMembers removes no files', async () => {
   const t = await sharingFolder({ minMembers: 2 })
   t.crash(1)
