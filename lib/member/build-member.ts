@@ -68,7 +68,6 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },
     bytesPerSecond: settings.transferBytesPerSecond,
-    keepsRecords: () => lives.some(life => life.keepsRecords),
     allowsWeight: () => lives.every(life => life.allowsWeight?.() !== false)
   })
 

@@ -27,8 +27,6 @@ export interface Feature {
 
 /** The steps of a member, in their order. Each step runs for one feature after the other. */
 export interface Life {
-  /** The records of a member outlast its process, so a successor may bring them back. */
-  readonly keepsRecords?: boolean
   /** The member has joined, and takes its partitions after this. The result is its seat, if it has brought records back. */
   joined?(): Promise<string | undefined>
   /** The member has taken its partitions, and is ready after this. */

@@ -25,8 +25,6 @@ export interface PeerRequestsDeps extends Pick<Context, 'clock' | 'server' | 'st
   readonly tombstoneNews: TombstoneNews
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
-  /** No new primary may get the records of this member. */
-  readonly isOutdated: () => boolean
 }
 
 export class PeerRequests {
@@ -112,7 +110,6 @@ export class PeerRequests {
     for (const number of partitions) {
       const partition = this.#deps.partitionAt(number)
       if (!partition.promise(epoch)) refused.push(number)
-      else if (this.#deps.isOutdated()) partition.dropped()
       else if (!partition.log.isEmpty) states.push({ partition: number, ...partition.log.state() })
     }
     return {

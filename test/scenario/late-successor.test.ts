@@ -24,20 +24,3 @@ it('gets the values of the last member, even if its store ends just then', async
   await t.until(leaving)
   expect(await t.until(products(t, 1).size())).toBe(100)
 })
-
-it('gets no old copy of a value whose primary has ended', async () => {
-  const { t } = await withSlowStore(3)
-  const key = keyOf(t, 1)
-  await t.until(products(t, 1).set(key, 'old', { backupAcks: 1 }))
-  void mesh(t, 0).leave()
-  const leaving = mesh(t, 1).leave()
-  let last = 'old'
-  for (; t.partsOf(1).topology.table().has(mesh(t, 1).id); await t.run(0.1)) {
-    last = `new at ${t.now}`
-    await t.until(products(t, 1).set(key, last))
-  }
-  await t.until(leaving)
-  t.restart(2)
-  await t.run('2s')
-  expect(await t.until(products(t, 2).get(key))).toBeOneOf([last, undefined])
-})

@@ -9,7 +9,6 @@ export function persistOn(disk: Disk): MakeFeature {
     const { writer } = persistence
     return {
       life: {
-        keepsRecords: true,
         joined: () => persistence.restore(),
         allowsWeight: () => !persistence.isReturning,
         gauges: () => ({ diskBytes: writer.bytes, diskLagMs: writer.lagMs }),

@@ -84,7 +84,7 @@ export class Contacts {
     return isAwake ? contact : undefined
   }
 
-  /** The region has a contact that is awake, or the next one may be there in a moment. */
+  /** The region has a contact that is awake. Any running search or greeting counts too, because it may bring one. */
   mayReach(region: string): boolean {
     return this.awakeIn(region) !== undefined || this.#replacements > 0 || this.#deps.links.isGreeting
   }

@@ -259,7 +259,7 @@ export class Partition {
     return true
   }
 
-  /** This member has no copy any more, because it has no room, or the copy is outdated. */
+  /** This member has no copy any more, because it has no room. */
   dropped(): void {
     this.log.giveUp()
     this.isLevel = false
