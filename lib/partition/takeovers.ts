@@ -119,11 +119,11 @@ export class Takeovers {
 
   /** Logs from files name no previous primary. A member without files may copy such a log while the old members leave. */
   #awaitsNewerLog({ isDoubted, followers }: Partition): boolean {
-    return followers.awaited.some(id => this.mayOutdateFiles(id) && (isDoubted || this.#isOfPreviousMesh(id)))
+    return followers.awaited.some(id => this.mayBeAheadOfFiles(id) && (isDoubted || this.#isOfPreviousMesh(id)))
   }
 
   /** The peer may have much newer records than the files of this member, and is not cut off (PROTOCOL D3). */
-  mayOutdateFiles(peer: PeerId): boolean {
+  mayBeAheadOfFiles(peer: PeerId): boolean {
     const { topology, self } = this.#deps
     const { weight = 0, nextWeight = 0 } = topology.recordOf(peer) ?? {}
     if (peer === self || topology.isCutOff(peer)) return false

@@ -165,6 +165,7 @@ export class DiskWriter {
   async #write(): Promise<void> {
     const { clock, disk, spareFiles } = this.#deps
     for (let pauseMs = 0, isLast = false; !isLast; ) {
+      // This runs on a full disk too, because it may make room there.
       void spareFiles.sweepIfDue()
       const ms = this.#state === 'broken' && this.#lateCalls.length === 0 ? RETRY_MS : pauseMs
       await new Promise<void>(resolve => {
