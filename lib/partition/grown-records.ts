@@ -26,7 +26,7 @@ interface Base {
 interface GrownEntry extends Entry {
   readonly base: Base | undefined
 }
-type GrownPart = Omit<Part, 'entries'> & { readonly entries: readonly GrownEntry[] }
+export type GrownPart = Omit<Part, 'entries'> & { readonly entries: readonly GrownEntry[] }
 
 interface Sent extends Base {
   readonly memory: number

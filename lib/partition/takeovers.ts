@@ -69,10 +69,10 @@ export class Takeovers {
     const kept = won.filter(number => next.primary(number) === self)
     const passing = kept.length === won.length ? [] : won.filter(number => next.primary(number) !== self)
     // Questions share a message only if their partitions have one epoch. So all slices get the same.
-    let epoch = this.#nextEpoch(apartFromMs)
+    let epoch = this.nextEpoch(apartFromMs)
     this.#queue.add(kept, passing, numbers => {
       const isOutdated = numbers.some(number => !isBefore(partitionAt(number).promised, epoch))
-      if (isOutdated) epoch = this.#nextEpoch(apartFromMs)
+      if (isOutdated) epoch = this.nextEpoch(apartFromMs)
       this.#begin(numbers, epoch, this.#othersWithRecords(isFirst))
     })
     const others = this.#othersWithRecords(isFirst)
@@ -81,7 +81,7 @@ export class Takeovers {
 
   /** Begins another epoch in these partitions now. */
   take(numbers: readonly number[]): void {
-    this.#begin(numbers, this.#nextEpoch(this.#deps.meshClock.now()), this.#othersWithRecords(false))
+    this.#begin(numbers, this.nextEpoch(this.#deps.meshClock.now()), this.#othersWithRecords(false))
   }
 
   #begin(numbers: readonly number[], epoch: NewEpoch, others: readonly PeerId[]): void {
@@ -143,7 +143,7 @@ export class Takeovers {
   }
 
   /** It is above all epochs that this member has heard of. A newcomer may have begun one with a clock that runs ahead. */
-  #nextEpoch(apartFromMs: number): NewEpoch {
+  nextEpoch(apartFromMs: number): NewEpoch {
     const { meshClock, self } = this.#deps
     this.lastEpochStamp = Math.max(this.lastEpochStamp + 1, Math.ceil(stampOf(meshClock.now())))
     return { stamp: this.lastEpochStamp, member: self, apartFrom: stampOf(apartFromMs) }

@@ -181,6 +181,11 @@ export class Topology {
     return this.dataMembers().some(({ id }) => this.#deps.links.has(id))
   }
 
+  /** No member has partitions, and none will have some. */
+  isDeserted(): boolean {
+    return this.table().ids.length + this.nextTable().ids.length === 0
+  }
+
   /** Another member has given up its partitions, and offers its records only until its deadline. */
   isAnyHandingOver(): boolean {
     return this.members().some(

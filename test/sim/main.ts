@@ -7,6 +7,7 @@
  * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  * - `--overlaps` plays deploys on one host, whose processes share the folder of `persist` (`overlaps.ts`).
+ * - `--shutdowns` lets all members leave while their callers write (`shutdowns.ts`).
  * - `--splits` plays splits between the replicas of one partition (`splits.ts`).
  * - `--stalls` plays members that wake about when the network splits (`stalls.ts`).
  * - `--departures` plays a deploy, or one departure and one short fault, in which no call may fail (`departures.ts`).
@@ -27,6 +28,7 @@ import { type OverlapKnobs, runOverlaps } from './overlaps.ts'
 import { type RegionKnobs, runRegions } from './regions.ts'
 import { type DiskKnobs, runRestarts } from './restarts.ts'
 import { type Run, runSeed } from './run.ts'
+import { runShutdowns, type ShutdownKnobs } from './shutdowns.ts'
 import { runSplits, type SplitKnobs } from './splits.ts'
 import { runStalls, type StallKnobs } from './stalls.ts'
 
@@ -36,6 +38,7 @@ const HISTORIES = {
   regions: runRegions,
   deploys: runDeploys,
   overlaps: runOverlaps,
+  shutdowns: runShutdowns,
   splits: runSplits,
   stalls: runStalls,
   departures: runDepartures,
@@ -53,7 +56,16 @@ interface Outcome {
 }
 
 type AnyKnobs = Partial<
-  Knobs & DiskKnobs & DeployKnobs & OverlapKnobs & RegionKnobs & SplitKnobs & StallKnobs & DepartureKnobs & FullKnobs
+  Knobs &
+    DiskKnobs &
+    DeployKnobs &
+    OverlapKnobs &
+    ShutdownKnobs &
+    RegionKnobs &
+    SplitKnobs &
+    StallKnobs &
+    DepartureKnobs &
+    FullKnobs
 >
 
 type Judge = (seed: number) => Promise<Outcome>
@@ -169,6 +181,7 @@ const args = commandLine(
     regions: { type: 'boolean', default: false },
     deploys: { type: 'boolean', default: false },
     overlaps: { type: 'boolean', default: false },
+    shutdowns: { type: 'boolean', default: false },
     splits: { type: 'boolean', default: false },
     stalls: { type: 'boolean', default: false },
     departures: { type: 'boolean', default: false },

@@ -1,6 +1,6 @@
 /** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
 
-import { writesBytes } from '../../rpc/frame.ts'
+import { namesBytes, PRINT_BYTES, writesBytes } from '../../rpc/frame.ts'
 import type { LoggedWrite } from '../../rpc/partition-messages.ts'
 import type { Loss } from '../../store/memory-limit.ts'
 import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
@@ -79,13 +79,25 @@ export interface Part {
   readonly gone: Gone | undefined
 }
 
+export function bytesOfPart({ entries, prints, evicted }: Part): number {
+  let bytes = PRINT_BYTES * (prints?.length ?? 0) + namesBytes(evicted)
+  for (const entry of entries) bytes += bytesOfEntry(entry)
+  return bytes
+}
+
 export interface Start {
   readonly fork: number
   readonly depth: number
   readonly history: History
 }
 
-/** The primary has all records, and the follower need not keep them. */
+/** The part that makes a follower drop its copy. */
+export function releaseOf(partition: number, epoch: Epoch): Part {
+  const start = { fork: 0, depth: 0, history: [] }
+  const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
+  return { partition, epoch, start, ...nothing, gone: undefined }
+}
+
 export function isRelease({ start }: Pick<Part, 'start'>): boolean {
   return start?.history.length === 0
 }

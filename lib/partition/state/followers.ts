@@ -21,6 +21,7 @@ import {
   NOTHING_GONE,
   type Part,
   type Receipt,
+  releaseOf,
   type Start
 } from './entries.ts'
 import { type Epoch, isSameEpoch } from './history.ts'
@@ -268,7 +269,7 @@ export class Followers<P extends Primary> {
   /** The next changes for this member. Undefined if there are none. */
   partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
-    if (other?.phase === 'released') return this.#release()
+    if (other?.phase === 'released') return releaseOf(this.#number, this.#primary.epoch)
     if (other?.phase !== 'following' || other.hasNoRoom || !this.#hasPartFor(other)) return undefined
     const prints = this.#printsFor(other)
     const { start, rank, lack, sent, end } = other
@@ -296,12 +297,6 @@ export class Followers<P extends Primary> {
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */
   #printsFor({ sent, rank }: Other): readonly number[] | undefined {
     return this.#primary.log.gone.isListedSince(sent) ? undefined : this.#deps.log.printsIn(this.#number, rank)
-  }
-
-  #release(): Part {
-    const start = { fork: 0, depth: 0, history: [] }
-    const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
-    return { partition: this.#number, epoch: this.#primary.epoch, start, ...nothing, gone: undefined }
   }
 
   /** The answer of a follower to a part. */

@@ -15,10 +15,21 @@ import {
   NOTHING_GONE,
   type Part,
   type Receipt,
+  releaseOf,
   type Start
 } from './entries.ts'
 import { GoneRecords, goneUpTo, joined } from './gone-records.ts'
-import { type Course, type History, isSameEpoch, lastEpoch, type NewEpoch, withEpoch } from './history.ts'
+import {
+  type Course,
+  type Epoch,
+  forkOf,
+  type History,
+  isSameEpoch,
+  knownUpTo,
+  lastEpoch,
+  type NewEpoch,
+  withEpoch
+} from './history.ts'
 
 export interface OwnLogDeps {
   readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'raisePosition'>
@@ -116,6 +127,27 @@ export class OwnLog implements Course {
     const page = log.read(this.#number, lack, { rank: 0, from, bytesMax })
     const hasPrints = page.isComplete && this.gone.last.position > lack.after
     return { ...page, gone: this.gone.last, prints: hasPrints ? log.printsIn(this.#number, 0) : undefined }
+  }
+
+  /**
+   * One part that brings another log up to this one. No second part can follow without a primary, so a log that lacks more
+   * than `bytesMax` is released. Undefined if it lacks nothing, or has changes of its own that the part would cut off.
+   */
+  lastPartFor(other: LogState, epoch: Epoch, bytesMax: number): Part | undefined {
+    if (Math.max(other.last, other.gone.position) > knownUpTo(this, other)) return undefined
+    const { log } = this.#deps
+    const [partition, fork, { depth }] = [this.#number, forkOf(this, other), other]
+    const { history, upTo, gone, stamp } = this.state()
+    const { entries, isComplete } = log.read(
+      partition,
+      { after: fork, below: 0 },
+      { rank: depth, from: fork, bytesMax }
+    )
+    if (!isComplete) return releaseOf(partition, epoch)
+    const prints = gone.position > fork ? log.printsIn(partition, depth) : undefined
+    if (entries.length === 0 && prints === undefined) return undefined
+    const start = { fork, depth, history }
+    return { partition, epoch, start, prints, evicted: [], entries, position: upTo, isComplete, stamp, gone }
   }
 
   // ── leading ──
