@@ -68,6 +68,18 @@ it('the previous primaries answer for a blocked newcomer, until it has asked the
   expect(reads.filter(({ value }) => value?.from === 'backup').length).toBeGreaterThan(60)
 })
 
+it('the backups answer for a blocked member that leaves, while its copies wait for `transferRate`', async () => {
+  const load = vi.fn(() => 'loaded')
+  const t = await withProducts(3, 9614, { load }, { options: { transferRate: '64kb' } })
+  await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, VALUES[i]])))
+  await t.run('6s')
+  void mesh(t, 2).leave({ deadline: '25s' })
+  await t.run('1s')
+  t.pause(2)
+  await t.until(products(t, 0).getMany(KEYS))
+  expect(load.mock.calls.length).toBe(0)
+})
+
 it('a previous primary does not answer for a blocked member that was on the other side of a split', async () => {
   const t = await withProducts(2, 9613)
   const key = keyOf(t, 1)

@@ -24,7 +24,7 @@ import {
   releaseOf,
   type Start
 } from './entries.ts'
-import { type Epoch, isSameEpoch } from './history.ts'
+import { type Epoch, isSameEpoch, lastEpoch } from './history.ts'
 import type { OwnLog } from './own-log.ts'
 
 /** More than any record has. */
@@ -55,8 +55,8 @@ export interface FollowersDeps<P> {
   /** Members that will have a higher rank in the table that comes next. They get the records before that. */
   nextReplicasOf(partition: number): readonly Ranked[]
   ask(partition: P, peer: PeerId): void
-  /** There is a part for this follower. `isWrite`: it has a new write, which must not wait with the rest of its partition. */
-  follow(partition: P, peer: PeerId, isWrite?: boolean): void
+  /** There is a part for this follower. `isUrgent`: it has a new write or no records, and must not wait behind copies. */
+  follow(partition: P, peer: PeerId, isUrgent?: boolean): void
   /** The role has changed, or the phase of another member. */
   progressed(partition: P): void
   /** A follower has confirmed changes, and nothing else is new. */
@@ -199,7 +199,15 @@ export class Followers<P extends Primary> {
     other.sent = hasAll ? other.since : 0
     other.held = 0
     other.isLevel = false
-    this.#deps.follow(this.#primary, other.id, isWrite)
+    this.#deps.follow(this.#primary, other.id, isWrite || this.#lacksNothing(other, state))
+  }
+
+  /** A follower that was asked again answers no reads until its next part. An empty one must not wait behind copies. */
+  #lacksNothing({ rank, lack }: Other, { history }: LogState): boolean {
+    if (!isSameEpoch(lastEpoch(history), this.#primary.epoch)) return false
+    const { store } = this.#deps
+    const hasOlderRecords = store.countOf(this.#number, lack.below) >= store.countOf(this.#number, rank)
+    return hasOlderRecords && !store.hasChanges(this.#number, rank, lack.after)
   }
 
   /** The log has changes or losses that a member of this rank needs (PROTOCOL P7). */
