@@ -40,6 +40,7 @@ const CONNECT_AGAIN_MS = 1_000
 /** Without a fault, a frame arrives sooner than this. */
 const LATE_MS = 50
 const RELAY_LOST = 'the relay is gone'
+const NOT_RUNNING = 'this transport does not run'
 const IN_FLIGHT_BYTES_MAX = 8 * 1024 * 1024
 /** Real lanes share a socket. So many bytes of a full bulk lane, or of gossip, stand before a small frame. */
 const WINDOW_BYTES = 512 * 1024
@@ -178,6 +179,7 @@ export class Network {
       }
       const arrive = (): void => {
         if (find() !== target) return refuse()
+        if (!from.isRunning) return refuse(new Error(NOT_RUNNING))
         if (!target.sharesRealmWith(from)) {
           if (relay === undefined) target.refuseStranger(from)
           return refuse(new Error(STRANGERS))
@@ -413,6 +415,10 @@ export class SimTransport implements Transport {
     this.#address = address
   }
 
+  get isRunning(): boolean {
+    return this.process.alive && this.#events !== undefined
+  }
+
   sharesRealmWith(other: SimTransport): boolean {
     return this.#realms.some(realm => other.#realms.includes(realm))
   }
@@ -438,7 +444,7 @@ export class SimTransport implements Transport {
   }
 
   connect(address: Address, { anew } = { anew: false }): Promise<PeerId> {
-    if (this.#events === undefined) return Promise.reject(new Error('this transport does not run'))
+    if (this.#events === undefined) return Promise.reject(new Error(NOT_RUNNING))
     const before = this.#runningDials.get(address)
     if (before !== undefined && !anew) return before
     const dial = this.#network.connect(this, address).finally(() => {
@@ -449,7 +455,7 @@ export class SimTransport implements Transport {
   }
 
   async connectThrough(relay: PeerId, peer: PeerId): Promise<void> {
-    if (this.#events === undefined) throw new Error('this transport does not run')
+    if (this.#events === undefined) throw new Error(NOT_RUNNING)
     if (this.isUp(peer)) return
     const carrier = this.directPeer(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
