@@ -39,7 +39,7 @@ export class LastChanges {
 
   /** No member that can be reached still lacks them. */
   get areSent(): boolean {
-    return this.#receivers().every(id => this.#peers.get(id) === 'sent' || this.#deps.topology.isCutOff(id))
+    return this.#receivers().every(id => this.#peers.get(id) !== 'sending' || this.#deps.topology.isCutOff(id))
   }
 
   tableChanged(): void {

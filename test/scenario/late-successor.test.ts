@@ -1,12 +1,12 @@
 /** All members leave, and their successor comes while one of them still waits for the origin. */
 import { describe, expect, it } from 'vitest'
-import type { Cluster } from '../../lib/testing.ts'
+import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
 import { keyOf, mesh, products, times, withProducts } from './story.ts'
 
 /** The last member has left already. Member 0 has a write that is stored only after `finishStore`. */
-async function withSlowStore(size: number) {
-  const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb' })
+async function withSlowStore(size: number, options: Partial<ClusterOptions> = {}) {
+  const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb' }, options)
   await t.until(mesh(t, size - 1).leave())
   let finishStore = (): void => {}
   const store = () => new Promise<void>(resolve => (finishStore = resolve))
@@ -41,6 +41,14 @@ it('gets the last write of a primary that has ended', async () => {
   t.restart(2)
   await t.run('2s')
   expect(await t.until(products(t, 2).get(key))).toBe(last)
+})
+
+it('a member of weight 0 has no last changes, and ends before the slow member', async () => {
+  const { t } = await withSlowStore(3, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
+  void mesh(t, 0).leave()
+  await t.run('1s')
+  await t.until(mesh(t, 1).leave({ deadline: '50s' }))
+  expect(mesh(t, 0).state).toBe('leaving')
 })
 
 describe('after the last primary has changed keys of which the slow member still has copies', () => {
