@@ -37,9 +37,9 @@ export class LastChanges {
     this.#deps = deps
   }
 
-  /** No member that can be reached still lacks them. */
+  /** Only suspects may still lack them. A peer without a link is awaited, because a broken link is soon back. */
   get areSent(): boolean {
-    return this.#receivers().every(id => this.#peers.get(id) !== 'sending' || this.#deps.topology.isCutOff(id))
+    return this.#receivers().every(id => this.#peers.get(id) !== 'sending' || this.#deps.topology.isSuspect(id))
   }
 
   tableChanged(): void {

@@ -74,6 +74,19 @@ describe('after the last primary has changed keys of which the slow member still
     expect(new Set(found)).toEqual(new Set([value]))
   })
 
+  it('gets the new value, also if the link breaks just then', async () => {
+    const found = await successorAfter(
+      async t => {
+        await products(t, 1).set('key', 'new')
+        t.cut([0], [1])
+        t.disconnect(1, 0)
+        void t.sleep(200).then(() => t.heal())
+      },
+      ['key']
+    )
+    expect(found).toEqual(['new'])
+  })
+
   it('misses the deleted keys, and gets the others', async () => {
     const found = await successorAfter(t => products(t, 1).deleteMany(KEYS.slice(0, 10)))
     expect(found).toEqual(KEYS.map((_, i) => (i < 10 ? undefined : 'old')))
