@@ -2,7 +2,7 @@
  * Simulates a network with the faults of real ones.
  *
  * Links behave like TCP: frames arrive whole and in order. A lost segment delays its frame and all later ones by the
- * retransmission timeout, which doubles each time. Gossip can be lost, duplicated or late.
+ * retransmission timeout, which doubles each time. Gossip needs a path of links, and can be lost, duplicated or late.
  *
  * A cut holds back all that is sent in its direction, and no member is told. When it heals, the links deliver what they
  * held back.
@@ -356,6 +356,7 @@ export class Network {
     if (message.length > GOSSIP_BYTES_MAX) return
     for (const listener of this.#listeners) {
       if (listener.name === from || listener.topic !== topic || this.isCut(from, listener.name)) continue
+      if (!this.#hasPath(from, listener.name)) continue
       const copies = this.#random.float() < this.faults.gossipDuplication ? 2 : 1
       for (let i = 0; i < copies; i++) {
         if (this.#random.float() < this.faults.gossipLoss) continue
@@ -364,7 +365,23 @@ export class Network {
     }
   }
 
-  /** Gossip takes its share of a direct link. It arrives without one too. */
+  /** Only running members pass gossip on, over their direct links. The search goes backwards, and mostly takes one step. */
+  #hasPath(sender: PeerId, peer: PeerId): boolean {
+    const [from, to] = [this.#transports.get(sender), this.#transports.get(peer)]
+    // A test may publish or listen without a member.
+    if (from === undefined || to === undefined) return true
+    const isHop = (a: SimTransport, b: SimTransport): boolean =>
+      a.directPeer(b.self) === b && !this.isCut(a.self, b.self)
+    const reached = new Set([to])
+    for (const next of reached) {
+      if (isHop(from, next)) return true
+      for (const before of next.links().map(link => link.otherEnd(next)))
+        if (before.isRunning && !before.process.paused && isHop(before, next)) reached.add(before)
+    }
+    return false
+  }
+
+  /** Gossip takes its share of a direct link. On a longer path, it takes none. */
   #gossip(sender: PeerId, peer: PeerId, process: Process, bytes: number, arrive: () => void): void {
     const delayMs = this.delayMs() * 3
     const from = this.#transports.get(sender)

@@ -69,6 +69,14 @@ export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>)
       }
     })
 
+    test('a message does not reach a subscriber without a link', async () => {
+      const [received, receivedApart]: [string[], string[]] = [[], []]
+      await linked(1, pubsub => pubsub.subscribe(TOPIC, message => receivedApart.push(text(message))))
+      const [publisher] = await linked(2, pubsub => pubsub.subscribe(TOPIC, message => received.push(text(message))))
+      await publishUntil(publisher!, TOPIC, 'near', () => received.length >= 10)
+      expect(receivedApart).toEqual([])
+    })
+
     test('the first message of a new member arrives once it reaches all', async () => {
       const received: string[] = []
       const members = await linked(3, pubsub => pubsub.subscribe(TOPIC, message => received.push(text(message))))
