@@ -222,7 +222,7 @@ it('a member that leaves warns if its deadline was too short', async () => {
 })
 
 it.each([1, 2, 3])(
-  'newcomers take their weight together if all others resign before the copies are there, seed %d',
+  'newcomers get all values if the deadline of the others allows only one copy of each, seed %d',
   async seed => {
     const [old, fresh] = [times(3, i => i), times(3, i => 3 + i)]
     const t = await withProducts(6, seed, {}, { newIds: true, options: { transferRate: '64kb' } })
@@ -232,7 +232,7 @@ it.each([1, 2, 3])(
     await t.run('2s')
     for (const index of fresh) t.restart(index)
     await t.run('500ms')
-    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ deadline: '14s' }))))
+    await t.until(Promise.all(old.map(index => mesh(t, index).leave({ deadline: '10s' }))))
     await t.run('5s')
     expect(await t.until(products(t, 3).size())).toBe(1_800)
   }

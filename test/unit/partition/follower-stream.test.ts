@@ -28,6 +28,7 @@ function openStream(clock = new ManualClock()): Open {
     tombstoneNews: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },
     isAwaited: () => isAwaited,
     restMs: () => 0,
+    isNextPrimary: () => false,
     onEpoch: () => {},
     onReceipt: () => {},
     client: {
