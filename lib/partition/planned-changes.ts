@@ -60,19 +60,21 @@ export class PlannedChanges {
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
    * The wait ends at once if all members leave. It also ends once another member serves, if this one has come back with its
-   * records, or if all previous primaries are gone. During a longer wait, one member would be primary of too many
-   * partitions. It would evict records, or lack the time to fetch them.
+   * records, if a previous primary has resigned, or if all of them are gone. During a longer wait, the others would be
+   * primary of too many partitions. They would evict records, or lack the time to fetch them.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
     const { clock, topology } = this.#deps
     let isOver = false
     const before = new Set(topology.dataMembers().map(({ id }) => id))
-    const areAllReplaced = (): boolean =>
-      before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id)) && this.#reachesAll()
+    const areAllGone = (): boolean => before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id))
+    const hasAnyResigned = (): boolean =>
+      topology.members().some(({ id, status }) => status === 'leaving' && before.has(id))
+    const isNeeded = (): boolean => (hasAnyResigned() || areAllGone()) && this.#reachesAll()
     const needsCopies = (): boolean => {
       if (isOver) return false
       if (weight === 0) return topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()
-      return !((hasReturned || areAllReplaced()) && topology.isServed())
+      return !((hasReturned || isNeeded()) && topology.isServed())
     }
     const watch = async (): Promise<void> => {
       while (needsCopies()) await topology.nextChange(KEEP_MS_MAX)

@@ -237,3 +237,18 @@ it.each([1, 2, 3])(
     expect(await t.until(products(t, 3).size())).toBe(1_800)
   }
 )
+
+it('a rolling deploy keeps all values if each member resigns before its successor has all copies', async () => {
+  const t = await withProducts(6, 1, {}, { newIds: true, options: { transferRate: '64kb' } })
+  for (const index of [3, 4, 5]) t.crash(index)
+  await t.run('12s')
+  await t.until(products(t, 0).setMany(times(2_400, i => [`k${i}`, 'x'.repeat(800)])))
+  await t.run('2s')
+  for (const index of [0, 1, 2]) {
+    t.restart(3 + index)
+    await t.run('500ms')
+    await t.until(mesh(t, index).leave({ deadline: '10s' }))
+  }
+  await t.run('5s')
+  expect(await t.until(products(t, 3).size())).toBe(2_400)
+})
