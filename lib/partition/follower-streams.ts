@@ -13,8 +13,6 @@ import type { WriteAcks } from './write-acks.ts'
 const REST_MS = 300
 /** The newcomers of one deploy are here by then. Later ones must not delay a join or a leave for ever. */
 const NEWCOMER_REST_MS_MAX = 3_000
-/** Copies that wait for fetches look again after this time. */
-const FETCHING_MS = 20
 /** A follower without room is left alone with the partition for this time. */
 const NO_ROOM_MS = 60_000
 
@@ -23,8 +21,6 @@ export interface FollowerStreamsDeps
     Pick<Context, 'links' | 'topology'> {
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'contested'>
   readonly acks: Pick<WriteAcks, 'isAwaited'>
-  /** This member still lacks records of its own partitions. */
-  readonly isFetching: () => boolean
   readonly partitionAt: (number: number) => Partition
 }
 
@@ -51,7 +47,7 @@ export class FollowerStreams {
     const isNewcomer = (): boolean => clock.monotonic() < latestMs && !topology.table().has(peer)
     const stream = new FollowerStream(peer, {
       ...this.#deps,
-      restMs: () => this.#restMs(isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs),
+      restMs: () => (isNewcomer() ? this.#newcomersFromMs : this.#copyFromMs) - clock.monotonic(),
       isNextPrimary: partition => topology.nextTable().primary(partition) === peer,
       isAwaited: () => acks.isAwaited,
       onEpoch: stamp => takeovers.heardEpoch(stamp),
@@ -59,12 +55,6 @@ export class FollowerStreams {
     })
     this.#streams.set(peer, stream)
     return stream
-  }
-
-  /** Copies and fetches share `transferRate`. A copy can be made later, but a leaving member takes its records along. */
-  #restMs(fromMs: number): number {
-    const { clock, topology, isFetching } = this.#deps
-    return isFetching() && topology.isAnyHandingOver() ? FETCHING_MS : fromMs - clock.monotonic()
   }
 
   #received(peer: PeerId, part: Part, receipt: Receipt): void {
