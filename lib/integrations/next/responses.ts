@@ -63,12 +63,14 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
     async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
       const { fetchCache = false, cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
-      const beganAt = this.#askedAt.get(key) ?? this.#madeAt
+      const askedAt = this.#askedAt.get(key) ?? this.#madeAt
       this.#askedAt.delete(key)
-      const response = { value, beganAt, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
-      await mesh.write(joined =>
-        replace(responsesOf(joined), storedKey, response, { ttl: ttlOf(cacheControl?.expire) })
-      )
+      const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
+      await mesh.write(async joined => {
+        // Fetched data is not made of other cached values.
+        const beganAt = fetchCache ? askedAt : await joined.revalidations.dateOf(tagsOf(value, {}), askedAt)
+        await replace(responsesOf(joined), storedKey, { ...response, beganAt }, { ttl: ttlOf(cacheControl?.expire) })
+      })
       // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
       if (this.#build.has(asRead) && (await this.#build.page(key, asRead)))
@@ -123,7 +125,7 @@ function loaderOf({ revalidations }: Joined, key: string, built: ReadBuilt) {
   }
 }
 
-function tagsOf(value: ResponseValue, { tags = [], softTags = [] }: ReadContext): string[] {
+function tagsOf(value: ResponseValue, { tags = [], softTags = [] }: Partial<ReadContext>): string[] {
   const ofPage = value?.headers?.['x-next-cache-tags']
   return [...tags, ...softTags, ...(typeof ofPage === 'string' ? ofPage.split(',') : [])]
 }

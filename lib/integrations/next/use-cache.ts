@@ -83,7 +83,10 @@ async function usable(joined: Joined, key: string, softTags: string[]): Promise<
 async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined): Promise<void> {
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
-  await mesh.write(joined => replace(entriesOf(joined), shortKey(key), entry, { ttl: ttlOf(entry.expire) }))
+  await mesh.write(async joined => {
+    const timestamp = await joined.revalidations.dateOf(entry.tags, entry.timestamp)
+    await replace(entriesOf(joined), shortKey(key), { ...entry, timestamp }, { ttl: ttlOf(entry.expire) })
+  })
 }
 
 /** Returns undefined if the rendering has failed. Next reports that itself, and half a value is worth nothing. */

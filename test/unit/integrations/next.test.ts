@@ -12,6 +12,7 @@ import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../..
 import { nextCache } from '../../../lib/integrations/next.ts'
 import { type ClusterOptions, cluster } from '../../../lib/testing.ts'
 import { AllocationMeter } from '../../fuzz/allocation.ts'
+import { primaryOfKey } from '../../scenario/story.ts'
 
 const OPTIONS = { name: 'next-test', listen: false } as const
 const handler = nextCache(OPTIONS)
@@ -397,23 +398,69 @@ it('ends a page whose tag was revalidated during its render', async () => {
   expect(await read()).toMatchObject({ value: page })
 })
 
-it('ends a page whose render began before its process had heard of a revalidation', async () => {
+describe('a process that has not heard of a revalidation', () => {
+  const TAGS = ['tea', 'coffee', 'milk', 'juice', 'water', 'cocoa']
+
+  /** The second process renders from old data, because no gossip reaches it. */
+  async function rendersOldData() {
+    const t = cluster(2, { seed: 12, faults: { gossipLoss: 1 } })
+    await t.run('3s')
+    const [here, there] = t.meshes.map(member => new NextMesh(async () => member)) as [NextMesh, NextMesh]
+    const [{ revalidations }, fetchedAt] = [await there.joined(), nowMs()]
+    const tags = TAGS.filter(tag => primaryOfKey(t, `tag ${tag}`, { cache: 'next-tags' }) === 0)
+    const stateOf = (madeAt: number) => t.until(revalidations.stateOf(tags, madeAt))
+    for (let i = 0; i < 2; i++) await stateOf(fetchedAt).then(() => t.run('100ms'))
+    await t.until(useCacheHandler(here).updateTags(tags))
+    const [beganAt, Pages] = [nowMs(), responseHandler(there)]
+    const request = new Pages({})
+    expect(await stateOf(fetchedAt)).toBe('fresh')
+    return { t, there, revalidations, tags, stateOf, beganAt, request, Pages }
+  }
+
+  it.each(['before', 'after'])('ends its page if it hears %s the page is stored', async when => {
+    const { t, tags, stateOf, request, Pages } = await rendersOldData()
+    const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': tags.join() } }
+    if (when === 'before') await t.run('3s').then(() => stateOf(0))
+    await t.until(request.set('/menu', page, {}))
+    await t.run('3s')
+    const next = new Pages({})
+    expect(await t.until(next.get('/menu', { kind: 'APP_PAGE' }))).toBeNull()
+    await t.until(next.set('/menu', page, {}))
+    expect(await t.until(next.get('/menu', { kind: 'APP_PAGE' }))).toMatchObject({ value: page })
+  })
+
+  it('ends its entry of use cache', async () => {
+    const { t, there, tags, beganAt } = await rendersOldData()
+    const entries = useCacheHandler(there)
+    await t.until(entries.set('menu', Promise.resolve(entryOf('tea', { tags, timestamp: beganAt }))))
+    await t.run('3s')
+    expect(await t.until(entries.get('menu', []))).toBeUndefined()
+  })
+
+  it('expects the longest lag if the records cannot be read', async () => {
+    const { t, revalidations, beganAt } = await rendersOldData()
+    await t.until(revalidations.stateOf(TAGS, beganAt))
+    t.pause(0)
+    expect(await t.until(revalidations.dateOf(TAGS, beganAt))).toBe(beganAt - 2_000)
+  })
+})
+
+it('ends a page that was rendered while a revalidation was on its way', async () => {
   const t = cluster(2, { seed: 12 })
   await t.run('3s')
   const [here, there] = t.meshes.map(member => new Revalidations(member)) as [Revalidations, Revalidations]
-  const tags = ['tea', 'coffee', 'milk', 'juice']
   const fetchedAt = nowMs()
-  for (const tag of tags) {
+  for (const tag of ['tea', 'coffee', 'milk', 'juice']) {
     await t.until(there.stateOf([tag], fetchedAt))
     const revalidated = here.revalidate([tag])
-    let renderedAt = fetchedAt
+    const renders: Promise<number>[] = []
     for (let at = nowMs(); (await t.until(there.stateOf([tag], fetchedAt))) === 'fresh'; at = nowMs()) {
-      renderedAt = at
+      renders.push(there.dateOf([tag], at))
       await t.run(0.2)
     }
     await t.until(revalidated)
     await t.run('100ms')
-    expect(await t.until(there.stateOf([tag], renderedAt))).toBe('expired')
+    expect(await t.until(there.stateOf([tag], Math.max(...(await Promise.all(renders)))))).toBe('expired')
   }
 })
 
