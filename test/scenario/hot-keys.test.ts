@@ -99,7 +99,7 @@ describe('a hot key', () => {
   ])('is kept near and stays hot if all reads use %s', async (_, read) => {
     const { t, hotKey } = await begin({ seed: 9630 })
     const requestsAfter = async (seconds: number): Promise<number> => {
-      for (let i = 0; i < seconds * 200; i++) await Promise.all([read(products(t, 1), hotKey), t.run(5)])
+      for (let i = 0; i < seconds * 200; i++) await t.until(Promise.all([read(products(t, 1), hotKey), t.sleep(5)]))
       return mesh(t, 1).stats().readsPrimaryTotal
     }
     const before = await requestsAfter(2)

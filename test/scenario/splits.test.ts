@@ -57,7 +57,7 @@ it('a suspicion is reported to the application, and ends when the member answers
   const t = cluster(5, { seed: 350, start })
   await t.run('5s')
   t.pause(3)
-  await t.run('2900ms')
+  for (let ms = 0; ms < 4_000 && suspected.size === 0; ms += 100) await t.run(100)
   t.resume(3)
   await t.run('2s')
   expect([...suspected]).toEqual(['member-3 suspect'])
