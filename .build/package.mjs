@@ -51,7 +51,7 @@ async function writeCode(modules) {
     ...inputOf(modules, '.js'),
     // All other modules do nothing when they are loaded. So an entry loads only what it uses.
     treeshake: { moduleSideEffects: id => id.split(sep).includes('adapters') },
-    plugins: [{ name: 'code', transform: correctPaths, generateBundle: inAscii }]
+    plugins: [{ name: 'code', transform: correctPaths, renderChunk: withPlainExports, generateBundle: inAscii }]
   })
   const { output } = await bundle.write({
     dir: COMMONJS,
@@ -75,6 +75,15 @@ function correctPaths(code) {
   return code
     .replaceAll(/new URL\('[./]+\/([\w-]+\.js)', import\.meta\.url\)/g, "new URL('./$1', import.meta.url)")
     .replaceAll("createRequire(import.meta.url)('cachemesh/package.json')", JSON.stringify({ version }))
+}
+
+/**
+ * The bundler makes a getter for each export of a shared part, and V8 inlines none of them. A hash would call one for each
+ * letter of a key. No module exports a variable that changes, so plain values do the same.
+ */
+function withPlainExports(code) {
+  const getter = /Object\.defineProperty\(exports, ['"]([\w$]+)['"], \{\s*enumerable: true,\s*get: function ?\(\) \{\s*return ([\w$]+);\s*\}\s*\}\);/g
+  return code.replaceAll(getter, 'exports.$1 = $2;')
 }
 
 /** V8 keeps the text of a file in memory, and a single emoji in it doubles the bytes of all other characters. */

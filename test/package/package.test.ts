@@ -115,6 +115,13 @@ describe('the package', () => {
     expect(files.filter(file => readFileSync(join(code, file)).some(byte => byte > 0x7f))).toEqual([])
   })
 
+  it('shares code between its files without getters, which would slow down each call', () => {
+    const code = join(consumer.installed, 'dist/commonjs')
+    const shared = Object.entries(Object.getOwnPropertyDescriptors(require(join(code, 'part-runtime.js'))))
+    expect(shared.length).toBeGreaterThan(10)
+    expect(shared.filter(([, { get }]) => get !== undefined).map(([name]) => name)).toEqual([])
+  })
+
   it('runs in strict mode, as its sources do', () => {
     const code = join(consumer.installed, 'dist/commonjs')
     const files = readdirSync(code).filter(file => file.endsWith('.js'))
