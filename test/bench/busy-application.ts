@@ -2,7 +2,7 @@
  * An application for `busy.ts`. Its main thread is blocked again and again, as its parent says. Its keys are in the same
  * thread, or in one of their own. It can also measure its own calls.
  */
-import { type Cache, createMesh, type Mesh, seeds } from '../../lib/index.ts'
+import { type Cache, createMesh, type Mesh, seeds } from 'cachemesh'
 
 export interface ApplicationPlan {
   readonly name: string

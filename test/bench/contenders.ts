@@ -5,11 +5,11 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { BentoCache, bentostore } from 'bentocache'
 import { memoryDriver } from 'bentocache/drivers/memory'
+import { createMesh } from 'cachemesh'
 import { Redis } from 'ioredis'
 import { LRUCache } from 'lru-cache'
 import memjs from 'memjs'
 import { defaultCodec } from '../../lib/codec/values.ts'
-import { createMesh } from '../../lib/index.ts'
 import { EchoClient } from './echo.ts'
 import { type Copying, cacheOptions, discoveryOf } from './mesh-options.ts'
 

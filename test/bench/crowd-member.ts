@@ -10,9 +10,7 @@ export interface CrowdReport {
 
 process.on('disconnect', () => process.exit())
 let since = { ms: performance.now(), usage: process.cpuUsage() }
-// The bundled package, as applications load it.
-const entry = new URL('../../esm/index.js', import.meta.url).href
-const { createMesh } = (await import(entry)) as typeof import('../../lib/index.ts')
+const { createMesh } = await import('cachemesh')
 const mesh = await createMesh({ name: process.argv[2] as string, memory: '32mb', log: false })
 mesh.cache('products', { ttl: '1h' })
 const joinMs = performance.now() - since.ms

@@ -2,6 +2,8 @@
  * `npm run bench` compares cachemesh with other caches in one run on one machine. Every figure is the median of
  * interleaved rounds. The output also says how it was measured, and which contenders were left out.
  *
+ * The processes import the built package, as applications do. Its speed differs from that of the modules in `lib`.
+ *
  *     npm run bench                                   everything, some minutes
  *     npm run bench -- --only get,many --rounds 9
  *     npm run bench -- --quick --json bench.json

@@ -1,5 +1,5 @@
 /** The options of meshes and caches in the benchmark. */
-import { type CacheOptions, type Discovery, local, seeds } from '../../lib/index.ts'
+import { type CacheOptions, type Discovery, local, seeds } from 'cachemesh'
 
 /** The number of backups of each value, and of those that a write waits for. */
 export interface Copying {

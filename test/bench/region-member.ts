@@ -1,5 +1,5 @@
 /** A member of one region, for `regions.ts`. It writes, and notes when it hears of changes in the other region. */
-import { createMesh, seeds } from '../../lib/index.ts'
+import { createMesh, seeds } from 'cachemesh'
 
 export interface RegionPlan {
   readonly secret: string

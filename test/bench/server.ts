@@ -1,6 +1,6 @@
 /** The server process of a contender: a data member, a door or the TCP echo. It sends its addresses to its parent. */
-import { createMesh } from '../../lib/index.ts'
-import { redisDoor } from '../../lib/integrations/redis.ts'
+import { createMesh } from 'cachemesh'
+import { redisDoor } from 'cachemesh/redis'
 import { startEcho } from './echo.ts'
 import { cacheOptions, discoveryOf, NO_COPIES } from './mesh-options.ts'
 import './steady.ts'

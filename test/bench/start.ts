@@ -23,7 +23,7 @@ async function start({ contender, port, seeds: addresses = [], secret }: StartPl
     await new Redis(port ?? 0, '127.0.0.1').ping()
     return
   }
-  const { createMesh, seeds } = await import('../../lib/index.ts')
+  const { createMesh, seeds } = await import('cachemesh')
   if (contender === 'solo') {
     await createMesh({ name: 'start', listen: false, log: false })
     return

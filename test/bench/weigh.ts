@@ -2,9 +2,10 @@
  * Measures how much memory each of many entries of 100 bytes takes, and the time of a full garbage collection. The
  * memory of the empty cache does not count. This process needs `--expose-gc`.
  */
+
+import { createMesh } from 'cachemesh'
 import { Redis } from 'ioredis'
 import { LRUCache } from 'lru-cache'
-import { createMesh } from '../../lib/index.ts'
 import { median } from './rounds.ts'
 
 export type Holder = 'cachemesh' | 'lru-cache' | 'map' | 'pooled' | 'redis'
