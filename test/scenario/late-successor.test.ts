@@ -2,11 +2,11 @@
 import { describe, expect, it } from 'vitest'
 import type { Cluster, ClusterOptions } from '../../lib/testing.ts'
 import { keysOfOnePartition } from '../placed.ts'
-import { keyOf, mesh, products, times, withProducts } from './story.ts'
+import { keyOf, mesh, primaryOfKey, products, times, withProducts } from './story.ts'
 
 /** The last member has left already. Member 0 has a write that is stored only after `finishStore`. */
-async function withSlowStore(size: number, options: Partial<ClusterOptions> = {}) {
-  const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb' }, options)
+async function withSlowStore(size: number, options: Partial<ClusterOptions> = {}, backups = 1) {
+  const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb', backups }, options)
   await t.until(mesh(t, size - 1).leave())
   let finishStore = (): void => {}
   const store = () => new Promise<void>(resolve => (finishStore = resolve))
@@ -49,6 +49,24 @@ it('a member of weight 0 has no last changes, and ends before the slow member', 
   await t.run('1s')
   await t.until(mesh(t, 1).leave({ deadline: '50s' }))
   expect(mesh(t, 0).state).toBe('leaving')
+})
+
+it('gets no old value from a slow member that has made room for the last changes of another one', async () => {
+  const { t } = await withSlowStore(4, { options: index => (index === 0 ? { memory: '1mb' } : {}) }, 0)
+  const keys = times(2_400, i => `key-${i}`).filter(key => primaryOfKey(t, key) === 0)
+  await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'.padEnd(1_000)])))
+  const changed = keys.filter((_, i) => i % 4 === 0)
+  void mesh(t, 0).leave()
+  while ([1, 2].some(index => t.partsOf(index).topology.table().has(mesh(t, 0).id))) await t.run(1)
+  await t.until(products(t, 1).setMany(changed.map(key => [key, 'new'.padEnd(6_000)])))
+  // The changes of member 1 arrive first.
+  t.cut([0], [2])
+  void t.sleep('100ms').then(() => t.heal())
+  await t.until(Promise.all([1, 2].map(index => mesh(t, index).leave())))
+  t.restart(3)
+  await t.run('2s')
+  const found = (await t.until(products(t, 3).getMany(changed))).map(value => String(value).trim())
+  expect(new Set(found)).toEqual(new Set(['new', 'undefined']))
 })
 
 describe('after the last primary has changed keys of which the slow member still has copies', () => {
