@@ -10,7 +10,7 @@ import { Revalidations } from '../../../lib/integrations/next/revalidations.ts'
 import { nowMs } from '../../../lib/integrations/next/times.ts'
 import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../../../lib/integrations/next/use-cache.ts'
 import { nextCache } from '../../../lib/integrations/next.ts'
-import { type ClusterOptions, cluster } from '../../../lib/testing.ts'
+import { type Cluster, type ClusterOptions, cluster } from '../../../lib/testing.ts'
 import { AllocationMeter } from '../../fuzz/allocation.ts'
 import { primaryOfKey } from '../../scenario/story.ts'
 
@@ -28,6 +28,13 @@ afterAll(() => mesh.leave())
 function entryOf(text: string, changes: Partial<UseCacheEntry> = {}): UseCacheEntry {
   const lifetime = { stale: 300, revalidate: 900, expire: 3_600 }
   return { value: new Blob([text]).stream(), tags: [], timestamp: nowMs() - 1_000, ...lifetime, ...changes }
+}
+
+/** The handlers give a read one second of real time. A busy machine must not end it while the simulator plays. */
+function simulated(size: number, options: ClusterOptions): Cluster {
+  vi.useFakeTimers({ toFake: ['setTimeout', 'clearTimeout'] })
+  onTestFinished(() => void vi.useRealTimers())
+  return cluster(size, options)
 }
 
 async function textOf(entry: UseCacheEntry | undefined): Promise<string | undefined> {
@@ -139,7 +146,7 @@ it.each([undefined, { expire: 0 }])('does not use an entry again that has expire
 })
 
 it('shows the entries and revalidations of one process to all, also to one that starts later', async () => {
-  const t = cluster(3, { seed: 16 })
+  const t = simulated(3, { seed: 16 })
   const handlers = t.meshes.map(handlerOf) as [UseCacheHandler, UseCacheHandler, UseCacheHandler]
   await t.run('3s')
   await t.until(handlers[0].set('menu', Promise.resolve(entryOf('tea', { tags: ['drinks'] }))))
@@ -154,7 +161,7 @@ it('shows the entries and revalidations of one process to all, also to one that 
 })
 
 it('asks no other process for tags that it has just read', async () => {
-  const t = cluster(2, { seed: 17 })
+  const t = simulated(2, { seed: 17 })
   const [reader] = t.meshes.map(member => new Revalidations(member)) as [Revalidations]
   await t.run('8s')
   const read = () => t.until(reader.stateOf([...'abcdefgh'], 1))
@@ -165,7 +172,7 @@ it('asks no other process for tags that it has just read', async () => {
 })
 
 it('shows the entries and revalidations of one region to the other one', async () => {
-  const t = cluster(2, { seed: 16, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
+  const t = simulated(2, { seed: 16, options: index => ({ region: index === 0 ? 'eu' : 'us' }) })
   const [eu, us] = t.meshes.map(handlerOf) as [UseCacheHandler, UseCacheHandler]
   await t.run('8s')
   await t.until(eu.get('joins', []))
@@ -183,7 +190,7 @@ describe('a revalidation is not forgotten', () => {
 
   /** The first member revalidates. The last one counts the tags whose old values it would use. */
   async function site(size: number, options: ClusterOptions['options'] = {}) {
-    const t = cluster(size, { seed: 16, options })
+    const t = simulated(size, { seed: 16, options })
     const all = t.meshes.map(member => new Revalidations(member))
     const [first, last] = [all[0], all.at(-1)] as [Revalidations, Revalidations]
     const states = () => t.until(Promise.all(TAGS.map(tag => last.stateOf([tag], 1))))
@@ -403,7 +410,7 @@ describe('a process that has not heard of a revalidation', () => {
 
   /** The second process renders from old data, because no gossip reaches it. */
   async function rendersOldData() {
-    const t = cluster(2, { seed: 12, faults: { gossipLoss: 1 } })
+    const t = simulated(2, { seed: 12, faults: { gossipLoss: 1 } })
     await t.run('3s')
     const [here, there] = t.meshes.map(member => new NextMesh(async () => member)) as [NextMesh, NextMesh]
     const [{ revalidations }, fetchedAt] = [await there.joined(), nowMs()]
@@ -446,7 +453,7 @@ describe('a process that has not heard of a revalidation', () => {
 })
 
 it('ends a page that was rendered while a revalidation was on its way', async () => {
-  const t = cluster(2, { seed: 12 })
+  const t = simulated(2, { seed: 12 })
   await t.run('3s')
   const [here, there] = t.meshes.map(member => new Revalidations(member)) as [Revalidations, Revalidations]
   const fetchedAt = nowMs()
