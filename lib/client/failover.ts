@@ -58,21 +58,20 @@ export class Backups {
   }
 
   /**
-   * Asks a backup in addition to the primary. `onEnd` gets its value, or undefined if it has none. The result cancels
-   * the request. It is undefined if nobody was asked.
+   * Asks a backup in addition to the primary. `onValue` is called only if it has a value. The result cancels the
+   * request. It is undefined if nobody was asked.
    *
    * The slow member may have been declared dead since it was asked. Then its backup is the primary, and the new backup is
    * still empty. So all other replicas count.
    */
-  hedge(read: OpenRead, slow: PeerId, why: Slowness, onEnd: (answer: Answer | undefined) => void): Cancel | undefined {
+  hedge(read: OpenRead, slow: PeerId, why: Slowness, onValue: (answer: Answer) => void): Cancel | undefined {
     const { budget, client, stats, topology } = this.#deps
-    const { backups } = read.request.definition
-    const replicas = backups === 0 ? [] : topology.replicasOf(read.partition, backups)
+    const replicas = topology.replicasOf(read.partition, read.request.definition.backups)
     const peer = replicas.find(peer => peer !== slow && topology.isHealthy(peer))
     if (peer === undefined || (why === 'slow' && !budget.spend())) return undefined
     stats.readsHedgedTotal++
     const terms = { mayLoad: false, canAskOthers: () => true }
-    const call = this.ask(peer, read, terms, reply => onEnd(onlyValue(reply)))
+    const call = this.ask(peer, read, terms, reply => isValue(reply) && onValue(reply))
     return () => call && client.cancel(call)
   }
 
@@ -80,7 +79,8 @@ export class Backups {
   storedHere(read: OpenRead): Answer | undefined {
     const { topology } = this.#deps
     if (!topology.isReachable(topology.self)) return undefined
-    return onlyValue(this.#ownReply(read, this.#requestOf(read, true)))
+    const reply = this.#ownReply(read, this.#requestOf(read, true))
+    return isValue(reply) ? reply : undefined
   }
 
   /** Returns the call. There is none if the peer is this member, which answers at once. */
@@ -125,8 +125,8 @@ export class Backups {
   }
 }
 
-function onlyValue(reply: BackupReply): Answer | undefined {
-  return reply === undefined || reply === 'absent' || 'failed' in reply ? undefined : reply
+function isValue(reply: BackupReply): reply is Answer {
+  return reply !== undefined && reply !== 'absent' && !('failed' in reply)
 }
 
 type FailoverDeps = Pick<BackupsDeps, 'stats' | 'topology'> & { readonly backups: Backups }

@@ -311,7 +311,6 @@ export class Read implements OpenRead {
     const hedge = (why: Slowness): void => {
       if (cancelHedge !== undefined || this.isOver) return
       cancelHedge = backups.hedge(this, primary, why, answer => {
-        if (answer === undefined) return
         client.cancel(call)
         this.answered(answer)
       })
