@@ -106,7 +106,7 @@ export class Changes {
     this.rowVersions = new RowVersions(deps)
   }
 
-  make(change: Change, mark = OWN_CHANGE): Made {
+  make(change: Change, mark: Mark): Made {
     if ('origin' in change && change.origin !== 'none') return this.#makeByFeature(change)
     switch (change.type) {
       case 'write':

@@ -27,7 +27,7 @@ type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'orig
 
 type Removal = Pick<ChangeOf<'remove'>, 'namespace' | 'key' | 'soft' | 'row' | 'backups'>
 
-export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'random' | 'tombstoneTtlMs' | 'versions'> {
+export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'tombstoneTtlMs'> {
   readonly store: Store
   readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<
@@ -250,7 +250,7 @@ export class Primary {
   }
 
   /** Unlike `perform`, it leaves the other versions of the cache alone. Returns whether there was a value. */
-  removeInVersion(removal: Removal, mark = OWN_CHANGE): boolean {
+  removeInVersion(removal: Removal, mark: Mark): boolean {
     const remove = { type: 'remove', ...removal, backupAcks: 0, ...CACHE_ONLY } as const
     const { reply, record } = this.changes.remove(remove, mark)
     if (record !== undefined) this.#announce(record)
