@@ -195,9 +195,7 @@ export class LoadResults {
   localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
     const known = this.#localResultOf(namespace, key)
     if (known === undefined || !this.isShared(namespace, key, known.stamp, seenStamp)) return undefined
-    const { result, stamp } = known
-    if (this.#deps.store.tombstoneOver({ namespace, key, lifetime: result.keep }, stamp) !== undefined) return undefined
-    return this.#loadedReply(result, stamp)
+    return this.#loadedReply(known.result, known.stamp)
   }
 
   /**
@@ -210,9 +208,7 @@ export class LoadResults {
     const known = load.isOpen && load.reason === 'miss' ? this.#localResultOf(namespace, key) : undefined
     if (known === undefined) return false
     if (this.#mayStore(load)) this.forgetLocalResult(namespace, key)
-    const isOver = store.stampOf(namespace, key) >= known.stamp
-    if (isOver || store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
-      return false
+    if (store.stampOf(namespace, key) >= known.stamp) return false
     keyHistory.note(namespace, key, 'got the value that was loaded here before this member was primary')
     // Its version is as old as the load. A delete that this member has not received yet is newer, and wins.
     singleFlight.lease(load, known.stamp, undefined)
@@ -220,11 +216,13 @@ export class LoadResults {
     return true
   }
 
-  /** The result has the rest of its TTL. */
+  /** The result has the rest of its TTL. Undefined if it is too old, or if a clear or an invalidated tag covers it. */
   #localResultOf(namespace: string, key: string): LocalResult | undefined {
-    const { clock, meshClock } = this.#deps
+    const { clock, meshClock, store } = this.#deps
     const known = this.#localResults.size === 0 ? undefined : this.#localResults.get(recordName(namespace, key))
     if (known === undefined || !meshClock.knows(known.stamp)) return undefined
+    if (store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
+      return undefined
     const ageMs = clock.monotonic() - known.atMs
     const ttlMs = known.result.ttlMs - ageMs
     return ageMs < LOCAL_RESULT_MS && ttlMs > 0 ? { ...known, result: { ...known.result, ttlMs } } : undefined
