@@ -146,9 +146,9 @@ export class ReadMany {
   async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
     const { clock } = this.#deps
     const { definition, encodedKeys, room, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
-    const untilMs = clock.monotonic() + timeoutMs
+    const beganMs = clock.monotonic()
     const found = new Array<KeyState>(encodedKeys.length).fill('alone')
-    const askUntilMs = Math.min(untilMs, clock.monotonic() + this.#deps.timeoutMs * TIMEOUT_FACTOR)
+    const askUntilMs = beganMs + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const hasRoom = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
@@ -157,7 +157,7 @@ export class ReadMany {
       room.check(definition.name)
       shares?.count(encodedKeys[index] as string, 1)
       try {
-        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]), untilMs)
+        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]), beganMs)
       } finally {
         shares?.count(encodedKeys[index] as string, -1)
       }
@@ -180,14 +180,14 @@ export class ReadMany {
     request: ManyRequest,
     index: number,
     undecodable: Undecodable | undefined,
-    untilMs: number
+    beganMs: number
   ): Promise<KeyState> {
     const { from, signal, timeoutMs } = request
     const reads = request.keepsNear ? request.cacheReads : this.#deps.reads
     const single = singleRead(request, index)
-    const leftMs = untilMs - this.#deps.clock.monotonic()
-    if (timeoutMs !== undefined && leftMs <= 0) return { error: timedOut(single, timeoutMs) }
-    const limits = { signal, timeoutMs: timeoutMs === undefined ? undefined : leftMs }
+    const nowMs = this.#deps.clock.monotonic()
+    if (timeoutMs !== undefined && nowMs >= beganMs + timeoutMs) return { error: timedOut(single, timeoutMs) }
+    const limits = { signal, timeoutMs, spentMs: nowMs - beganMs }
     const read = undecodable
       ? this.#deps.reads.loadInstead(undecodable, single, limits)
       : reads.read(single, limits, from)

@@ -34,6 +34,12 @@ describe('getMany', () => {
     expect(await t.until(cache.getMany(keys(10, 'few')), '600ms')).toEqual(keys(10, 'few'))
   })
 
+  it('names its own timeout in the error of a key, and not the part that was left for that key', async () => {
+    const { t, cache } = await withOrigin(9799)
+    const error = await errorOf(t, cache.getMany(keys(20), { timeout: '150ms' }))
+    expect(error.message).toContain('No answer within the 150 ms that this call allowed')
+  })
+
   it('has its stale values when the loads of other keys time out', async () => {
     const { t, cache } = await withOrigin(9702, { staleWhileRevalidate: '1h' })
     await t.until(cache.set('stale', 'old', { ttl: '1s' }))
