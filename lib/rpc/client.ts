@@ -91,6 +91,7 @@ export interface CallTerms {
 export type Slowness = 'slow' | 'silent'
 
 type OnEnd = (result: Reply | CallFailed) => void
+type EndTrace = (failure?: CallEnd) => void
 
 export interface ClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
@@ -139,8 +140,8 @@ export class Client {
     const known = this.#latencies.get(peer)
     const latency = known ?? this.#newLatency(peer)
     const { tracing, outbox } = this.#deps
-    const trace = tracing.call.isHeard ? this.#trace(peer, request, onEnd) : undefined
-    const call = new OpenCall(this.#nextId(), peer, request.type, terms, trace?.onEnd ?? onEnd, latency)
+    const trace = tracing.call.isHeard ? this.#trace(peer, request) : undefined
+    const call = new OpenCall(this.#nextId(), peer, request.type, terms, onEnd, latency)
     call.endTrace = trace?.end
     // The peer gets it just before the request.
     if (trace?.traceparent !== undefined)
@@ -149,7 +150,8 @@ export class Client {
     const departure = latency.room.has(call.spare) ? outbox.post(peer, call.id, request) : undefined
     if (departure === undefined) {
       if (outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
-      call.onEnd(new CallFailed('overloaded', false))
+      call.endTrace?.('overloaded')
+      onEnd(new CallFailed('overloaded', false))
       return call
     }
     call.departure = departure
@@ -163,29 +165,18 @@ export class Client {
   }
 
   /** A listener may give the peer a `traceparent`, so that its work belongs to the same trace. */
-  #trace(
-    peer: PeerId,
-    request: Request,
-    onEnd: OnEnd
-  ): { readonly onEnd: OnEnd; readonly end: () => void; readonly traceparent?: string | undefined } {
+  #trace(peer: PeerId, request: Request): { readonly end: EndTrace; readonly traceparent: string | undefined } {
     const context: TraceContext = { request: request.type, member: peer }
-    let ended: () => void = () => {}
-    void this.#deps.tracing.call.trace(
-      context,
-      () =>
-        new Promise<void>(resolve => {
-          ended = resolve
-        })
-    )
-    return {
-      traceparent: context.traceparent,
-      end: ended,
-      onEnd: result => {
-        if (result instanceof CallFailed) context.error = new Error(`call ${result.type}`)
-        ended()
-        onEnd(result)
-      }
+    let ended = (): void => {}
+    const work = new Promise<void>(resolve => {
+      ended = resolve
+    })
+    void this.#deps.tracing.call.trace(context, () => work)
+    const end: EndTrace = failure => {
+      if (failure !== undefined) context.error = new Error(`call ${failure}`)
+      ended()
     }
+    return { end, traceparent: context.traceparent }
   }
 
   /** How long other members took to answer, by type of request. Calls that waited for a load are left out. */
@@ -311,7 +302,7 @@ export class Client {
   }
 
   #fail(call: OpenCall, end: CallEnd): void {
-    this.#close(call)
+    this.#close(call, end)
     call.onEnd(new CallFailed(end, call.departure.sent))
   }
 
@@ -329,11 +320,11 @@ export class Client {
     return this.#openCalls.get(call.id) === call
   }
 
-  #close(call: OpenCall): void {
+  #close(call: OpenCall, failure?: CallEnd): void {
     this.#deadlines.clear(call)
     this.#openCalls.delete(call.id)
     call.latency.room.count(call.spare, -1)
-    call.endTrace?.()
+    call.endTrace?.(failure)
   }
 }
 
@@ -363,8 +354,8 @@ export class OpenCall extends Wait {
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
   measuredFromMs = 0
-  /** A call that is cancelled, or that ends with a part, never calls `onEnd`. */
-  endTrace: (() => void) | undefined
+  /** Each call ends its trace. One that is cancelled, or that ends with a part, never calls `onEnd`. */
+  endTrace: EndTrace | undefined
   #seenHitId: number
 
   constructor(id: number, peer: PeerId, type: Request['type'], terms: CallTerms, onEnd: OnEnd, latency: PeerLatency) {
