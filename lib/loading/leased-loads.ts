@@ -87,12 +87,12 @@ export class LeasedLoads {
 
   /** Sending many large results can take long. But a primary that hangs must not delay the callers. */
   async #unlessSilent(primary: PeerId, sent: Promise<void>): Promise<void> {
-    const { clock, client } = this.#deps
+    const { clock, client, links } = this.#deps
     const isSent = sent.then(() => true)
     for (let silentParts = 0; silentParts < SILENT_PARTS_MAX; ) {
-      const heardMs = client.heardAtMs(primary)
+      const heardMs = links.heardAtMs(primary)
       if (await within(clock, client.answersWithinMs(primary) / SILENT_PARTS_MAX, isSent)) return
-      silentParts = client.heardAtMs(primary) > heardMs ? 0 : silentParts + 1
+      silentParts = links.heardAtMs(primary) > heardMs ? 0 : silentParts + 1
     }
   }
 

@@ -67,13 +67,10 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
     speaks: WIRE_VERSION
   } as const
   const random = runtime.random.fork('membership')
-  const protocol = new Protocol({
-    ...{ self: record, random, stats, minMembers },
-    nowMs: clock.monotonic()
-  })
+  const protocol = new Protocol({ self: record, random, stats, minMembers, nowMs: clock.monotonic() })
 
   const outbox = new Outbox({ ...runtime, transport })
-  const client = new Client({ ...runtime, outbox })
+  const client: Client = new Client({ ...runtime, outbox, heardAtMs: peer => links.heardAtMs(peer) })
   const server = new Server({ ...runtime, outbox })
   const hello = (): MessageOf<'hello'> => helloOf(runtime, protocol)
   const otherRegions = [...settings.regions.keys()]
@@ -81,10 +78,7 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
 
   const membership = new Membership({ ...runtime, transport, random, outbox, links, sources }, protocol)
   const partitionMap = new PartitionMap({ ...runtime, minMembers, membership, tableOf })
-  const topology = new Topology({
-    ...{ ...runtime, minMembers, client, links, membership },
-    partitionMap
-  })
+  const topology = new Topology({ ...runtime, minMembers, client, links, membership, partitionMap })
   server.admitBy(topology)
   const catalog = new CacheCatalog()
   const versions = new CacheVersions({ ...runtime, outbox, links, topology, catalog })

@@ -96,6 +96,8 @@ type EndTrace = (failure?: CallEnd) => void
 export interface ClientDeps extends Pick<Runtime, 'clock' | 'stats'> {
   readonly outbox: Outbox
   readonly tracing: Pick<Tracing, 'call'>
+  /** The time of the last bytes from a peer. */
+  readonly heardAtMs: (peer: PeerId) => number
 }
 
 export class Client {
@@ -105,8 +107,6 @@ export class Client {
   readonly waitedInVain = new Signal<PeerId>()
   /** Called before each request, so that changes which still wait for others leave before it. */
   beforeRequest: (peer: PeerId) => void = () => {}
-  /** The time of the last bytes from a peer. `Links` sets this function. */
-  heardAtMs: (peer: PeerId) => number = () => Number.NEGATIVE_INFINITY
   readonly #deps: ClientDeps
   readonly #openCalls = new RisingMap<OpenCall>()
   /** Peers with a link. */
@@ -282,7 +282,7 @@ export class Client {
   #deadlineReached(call: OpenCall): void {
     const nowMs = this.#deps.clock.monotonic()
     const { timeoutMs, untilMs = 0, isTransfer } = call.terms
-    const moreMs = Math.floor(Math.min(untilMs, this.heardAtMs(call.peer) + timeoutMs) - nowMs)
+    const moreMs = Math.floor(Math.min(untilMs, this.#deps.heardAtMs(call.peer) + timeoutMs) - nowMs)
     if (moreMs > 0) return this.#deadlines.set(call, moreMs)
     if (isTransfer && nowMs + timeoutMs <= untilMs) {
       call.hasTimedOut = true

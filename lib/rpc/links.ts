@@ -106,7 +106,6 @@ export class Links implements LinkEvents {
   constructor(deps: LinksDeps) {
     this.#deps = deps
     const { clock, throttledLog } = deps
-    deps.client.heardAtMs = peer => this.heardAtMs(peer)
     this.#clockVote = new ClockVote({ ...deps, linked: () => this.peers(), accepted: () => this.#accepted() })
     this.#inbox = new Inbox({
       clock,

@@ -8,12 +8,12 @@ import { ManualClock } from './manual-clock.ts'
 import { ManualTransport } from './manual-transport.ts'
 import { READ } from './read-request.ts'
 
-function setup() {
+function setup(heardAtMs = () => Number.NEGATIVE_INFINITY) {
   const clock = new ManualClock()
   const transport = new ManualTransport()
   const stats = new Stats()
   const outbox = new Outbox({ transport, clock, stats, meshClock: { now: () => 1 } })
-  const client = new Client({ tracing: noTracing, clock, outbox, stats })
+  const client = new Client({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   outbox.open('peer', { type: 'waiting' })
   const ask = (terms: CallTerms = { timeoutMs: 100 }) => client.ask('peer', READ, terms)
   return { clock, transport, stats, outbox, client, ask }
@@ -25,13 +25,12 @@ async function end(call: Promise<Reply | CallFailed>): Promise<string> {
 }
 
 it('a transfer reports its peer after each 2 s without an answer, and ends after 150 s', () => {
-  const { clock, client } = setup()
+  const { clock, client } = setup((): number => Math.min(clock.nowMs, beganMs + 10_000))
   const ends: unknown[] = []
   const reportsS: number[] = []
   const beganMs = clock.nowMs
   client.unanswered.on(() => reportsS.push((clock.nowMs - beganMs) / 1_000))
   client.transfer('peer', READ, end => ends.push(end))
-  client.heardAtMs = () => Math.min(clock.nowMs, beganMs + 10_000)
   const holdsUpLeave = client.watch()
   for (let second = 1; second < 150; second++) {
     clock.pass(1_000)

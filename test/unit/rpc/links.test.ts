@@ -50,7 +50,8 @@ function setup(region = '') {
     said.push(`request of ${peer}`)
     return undefined
   })
-  const client = new Client({ tracing: noTracing, clock, outbox, stats })
+  const heardAtMs = (peer: string): number => links.heardAtMs(peer)
+  const client = new Client({ tracing: noTracing, clock, outbox, stats, heardAtMs })
   const links = new Links({
     ...{ transport, clock, outbox, client, server, stats, log, throttledLog },
     meshClock: new MeshClock(clock),
