@@ -260,7 +260,7 @@ export class MuxStream extends AbstractStream {
   }
 
   /** Resolves when the queue is empty. A stream that closes empties it too. */
-  async whenSent(signal: AbortSignal | undefined): Promise<void> {
+  async whenSent(signal?: AbortSignal): Promise<void> {
     while (this.queuedBytes > 0) await once(this, 'drain', { signal })
   }
 

@@ -14,7 +14,6 @@ const CLOSE_MS_MAX = 1_000
 
 export class StreamSocket extends Duplex {
   readonly #stream: MuxStream
-  #writeDone: (() => void) | undefined
 
   constructor(libp2pStream: Stream) {
     super()
@@ -24,7 +23,6 @@ export class StreamSocket extends Duplex {
       if (!this.push(data.subarray()) && stream.readStatus === 'readable') stream.pause()
     })
     stream.addEventListener('end', () => this.push(null))
-    stream.addEventListener('drain', () => this.#onDrain())
     stream.addEventListener('close', ({ error }) => {
       if (error !== undefined) this.destroy(error)
     })
@@ -37,8 +35,8 @@ export class StreamSocket extends Duplex {
   override _write(bytes: Uint8Array, _encoding: string, done: (error?: Error) => void): void {
     if (this.#stream.writeStatus !== 'writable') return done(new Error('the stream has ended'))
     this.#stream.write(NO_BYTES, bytes)
-    this.#writeDone = done
-    this.#onDrain()
+    if (this.#stream.queuedBytes === 0) done()
+    else this.#stream.whenSent().then(() => done(), done)
   }
 
   override _final(done: (error?: Error) => void): void {
@@ -51,12 +49,5 @@ export class StreamSocket extends Duplex {
     if (error === null) this._final(late => late !== undefined && this.#stream.abort(late))
     else this.#stream.abort(error)
     done()
-  }
-
-  #onDrain(): void {
-    if (this.#stream.queuedBytes > 0) return
-    const done = this.#writeDone
-    this.#writeDone = undefined
-    done?.()
   }
 }
