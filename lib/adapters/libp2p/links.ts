@@ -39,6 +39,7 @@ import { relayOf } from './node.ts'
 
 export interface LinkHost {
   readonly self: PeerId
+  readonly stopped: AbortSignal
   /** Delivers an event to the listener of the transport, in order. After a stop the event is dropped. */
   deliver(notify: (events: LinkEvents) => void): void
   /** This connection has become a link, so other protocols may use it. */
@@ -84,7 +85,6 @@ export class Libp2pLinks {
   /** In the order in which they came. Their deadline and libp2p's limit for connections bound them. */
   readonly #candidates = new Map<Connection, Candidate>()
   #offerCount = 0
-  #isStopped = false
 
   constructor(host: LinkHost) {
     this.#host = host
@@ -116,7 +116,7 @@ export class Libp2pLinks {
 
   /** Takes a new connection, from either side. */
   add(connection: Connection): void {
-    if (this.#isStopped) return closeConnection(connection)
+    if (this.#host.stopped.aborted) return closeConnection(connection)
     const id = interned(connection.remotePeer.toString())
     const data = new FrameStream(lanesOf(connection).data, GREETING_BYTES, {
       onFrame: frame => this.#greeted(candidate, decodeGreeting(frame)),
@@ -130,10 +130,11 @@ export class Libp2pLinks {
   }
 
   /** Resolves once there is a link to the peer of this connection. It may be another connection, but no longer way. */
-  async join(connection: Connection, signal: AbortSignal): Promise<void> {
+  async join(connection: Connection): Promise<void> {
+    const { stopped } = this.#host
     const candidate = this.#candidates.get(connection)
     const reason =
-      candidate === undefined ? 'the connection has ended' : await unlessAborted(signal, () => decisionOf(candidate))
+      candidate === undefined ? 'the connection has ended' : await unlessAborted(stopped, () => decisionOf(candidate))
     if (this.#hasLinkLike(connection)) return
     throw reason === TOO_SLOW ? new NoAnswer() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
@@ -148,7 +149,6 @@ export class Libp2pLinks {
 
   /** Ends all candidates at once, and each link when its peer has read everything or the signal aborts. */
   async stop(signal: AbortSignal): Promise<void> {
-    this.#isStopped = true
     for (const candidate of [...this.#candidates.values()].reverse()) this.#fail(candidate, 'the transport has stopped')
     await Promise.all([...this.up()].map(({ connection }) => flushAndClose(connection, signal)))
   }

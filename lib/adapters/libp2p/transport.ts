@@ -91,16 +91,17 @@ class Libp2pTransport implements Transport {
     this.#node = node
     this.self = interned(node.libp2p.peerId.toString())
     this.#events = new OrderedEvents(init.log)
+    const stopped = this.#stopped.signal
     // Each connection that is being upgraded listens for the stop.
-    setMaxListeners(0, this.#stopped.signal)
+    setMaxListeners(0, stopped)
     this.#links = new Libp2pLinks({
       self: this.self,
+      stopped,
       deliver: notify => this.#events.deliver(notify),
       onLinked: connection => this.pubsub.offer(connection),
       onUnlinked: connection => this.pubsub.withdraw(connection)
     })
     const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
-    const stopped = this.#stopped.signal
     this.#tcp = new Tcp(node, { ...init, onStranger, stopped })
     this.#relay = new Relay({ keys: init.keys, node, stopped, directConnectionTo: id => this.#directConnectionTo(id) })
     this.pubsub = new Libp2pPubSub(node, this.#links, init.log)
@@ -154,7 +155,7 @@ class Libp2pTransport implements Transport {
     if (this.#links.connectionTo(peer) !== undefined) return
     const carrier = this.#directConnectionTo(relay)
     if (carrier === undefined) throw new Error('this member has no direct link to the relay')
-    await this.#dial(async signal => this.#links.join(await this.#relay.dial(carrier, peer), signal))
+    await this.#dial(async () => this.#links.join(await this.#relay.dial(carrier, peer)))
   }
 
   send(peer: PeerId, lane: Lane, frame: Uint8Array): boolean {
@@ -196,20 +197,20 @@ class Libp2pTransport implements Transport {
     const known = this.#links.peerAt(address)
     if (known !== undefined && !anew) return known
     if (this.#dials.size >= DIALS_MAX) throw new Error(`${DIALS_MAX} dials are under way`)
-    return await this.#dial(async signal => {
+    return await this.#dial(async () => {
       const admitted = await this.#tcp.dial(address)
       const id = interned(admitted.peer.toString())
       if (id === this.self) admitted.socket.destroy()
-      else await this.#links.join(await this.#node.upgradeOutbound(admitted, signal), signal)
+      else await this.#links.join(await this.#node.upgradeOutbound(admitted, this.#stopped.signal))
       this.#links.reachedAt(id, address)
       return id
     })
   }
 
   /** Gives the errors of a dial the form that `Transport` promises. Each step has its own deadline. */
-  async #dial<T>(dial: (stopped: AbortSignal) => Promise<T>): Promise<T> {
+  async #dial<T>(dial: () => Promise<T>): Promise<T> {
     try {
-      return await dial(this.#stopped.signal)
+      return await dial()
     } catch (error) {
       this.#stopped.signal.throwIfAborted()
       if (error instanceof NoAnswer) throw error
