@@ -12,18 +12,10 @@ import { local } from './adapters/discovery/local.ts'
 import { machineFacts, projectFolder } from './adapters/environment.ts'
 import { announcedHosts, besideFirstPort } from './adapters/listen-address.ts'
 import { nodeNetwork, secretsFor, secretsOf } from './adapters/network.ts'
-import {
-  detachHere,
-  keepAliveForCallers,
-  keepAliveWhile,
-  nodeClock,
-  nodeLog,
-  nodeRandom,
-  safeLog
-} from './adapters/node-runtime.ts'
+import { detachHere, keepAliveWhile, nodeClock, nodeLog, nodeRandom, safeLog } from './adapters/node-runtime.ts'
 import type { Mesh } from './api/mesh.ts'
 import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } from './api/mesh-options.ts'
-import { awaited } from './base/async.ts'
+import { awaited, hasCallers } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
 import { prepareFreeing } from './base/memory.ts'
 import { seeds } from './discovery/sources.ts'
@@ -142,7 +134,7 @@ function begin(settings: MeshSettings): Promise<LocalMember> {
 }
 
 async function start(given: MeshSettings): Promise<LocalMember> {
-  keepAliveForCallers()
+  keepAliveWhile(hasCallers)
   // A source remembers its mesh, and an application may give one source to several meshes.
   const sources = given.sources.map(source => (source.remake === undefined ? source : madeAgain(source.remake)))
   const settings = { ...given, sources }

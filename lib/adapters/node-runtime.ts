@@ -8,7 +8,7 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
-import { hasCallers, isPromise } from '../base/async.ts'
+import { isPromise } from '../base/async.ts'
 import { printable } from '../base/printable.ts'
 import { errorText } from '../base/thrown.ts'
 import { TIMER_MS_MAX } from '../base/units.ts'
@@ -30,7 +30,7 @@ const LATE_MS = 50
 const LONG_MS = 100
 
 /**
- * The clock of this process. Its timers do not keep the process alive; `keepAliveForCallers` does that for calls under
+ * The clock of this process. Its timers do not keep the process alive; `keepAliveWhile` does that for calls under
  * way.
  *
  * Not promised: that a timer is on time. A busy event loop delays it.
@@ -123,25 +123,22 @@ export function turnTime(readClock: () => number, atTurnEnd: (fn: () => void) =>
   }
 }
 
-const CALLERS_CHECK_MS = 20
+const BUSY_CHECK_MS = 20
 
 let isExitWatched = false
-const reasonsToStay = new Set([hasCallers])
+const reasonsToStay = new Set<() => boolean>()
 
 /**
- * Keeps this process alive while callers wait for a mesh. The timers of a mesh do not do that, but some calls end only
- * by a timer. Node would then exit with code 13 and without a message. A mesh at rest keeps nothing alive.
+ * Keeps this process alive while callers wait for a mesh, or while a disk lacks the last changes. The timers of a mesh
+ * do not do that, but some calls end only by a timer. Node would then exit with code 13 and without a message. A mesh
+ * at rest keeps nothing alive.
  */
-export function keepAliveForCallers(): void {
-  if (isExitWatched) return
-  isExitWatched = true
-  process.on('beforeExit', () => {
-    if ([...reasonsToStay].some(applies => applies())) setTimeout(() => {}, CALLERS_CHECK_MS)
-  })
-}
-
-/** The same for work that no caller waits for, such as the last changes for a disk. */
 export function keepAliveWhile(isBusy: () => boolean): Cancel {
+  if (!isExitWatched)
+    process.on('beforeExit', () => {
+      if ([...reasonsToStay].some(applies => applies())) setTimeout(() => {}, BUSY_CHECK_MS)
+    })
+  isExitWatched = true
   reasonsToStay.add(isBusy)
   return () => reasonsToStay.delete(isBusy)
 }
