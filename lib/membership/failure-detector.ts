@@ -160,7 +160,7 @@ export class FailureDetector {
   handleProbe(requester: PeerId, peer: PeerId, nowMs: number): void {
     // Without a link, the requester may have missed the goodbye. It would declare the peer dead.
     const records = this.#memberTable.newsFor(peer)
-    if (records[0]?.status === 'left') this.#memberTable.send(requester, { type: 'news', records })
+    if (records[0]?.status === 'left') this.#memberTable.sendNews(requester, records)
     const peerState = this.#memberTable.peerStates.get(peer)
     if (peerState?.isLinked !== true || peerState.probeDeadlines.size >= PROBES_MAX) {
       this.#memberTable.send(requester, { type: 'probed', peer, heard: false })

@@ -102,6 +102,10 @@ export class MemberTable {
     this.do({ type: 'send', peer, message })
   }
 
+  sendNews(peer: PeerId, records: readonly MemberRecord[]): void {
+    if (records.length > 0) this.send(peer, { type: 'news', records: this.#toFields(records) })
+  }
+
   closeSilent(peer: PeerId): void {
     this.stats.linksSilentTotal++
     this.do({ type: 'close', peer, reason: 'silent for too long' })
@@ -138,32 +142,28 @@ export class MemberTable {
     return chosen
   }
 
-  /** Adds to a record whether this member knows it at first hand. */
-  toFields(record: MemberRecord): MemberFields {
-    return { ...record, firstHand: this.#isFirstHand(record) }
-  }
-
-  #isFirstHand({ id }: MemberRecord): boolean {
-    return id === this.#self.id || this.peerStates.get(id)?.isLinked === true
+  /** Adds to each record whether this member knows it at first hand. */
+  #toFields(records: readonly MemberRecord[]): MemberFields[] {
+    const isFirstHand = (id: PeerId): boolean => id === this.#self.id || this.peerStates.get(id)?.isLinked === true
+    return records.map(record => ({ ...record, firstHand: isFirstHand(record.id) }))
   }
 
   /** The records of present members, chosen by their prints. */
   presentRecords(isWanted: (print: number) => boolean): MemberFields[] {
-    const wanted = this.#view.present().filter(record => isWanted(recordHashOf(record)))
-    return wanted.map(record => this.toFields(record))
+    return this.#toFields(this.#view.present().filter(record => isWanted(recordHashOf(record))))
   }
 
   /** The record of the peer, if it has departed. A peer that lives must refute it. */
   newsFor(peer: PeerId): MemberFields[] {
     const record = this.#view.get(peer)
-    return record === undefined || isPresent(record) ? [] : [this.toFields(record)]
+    return record === undefined || isPresent(record) ? [] : this.#toFields([record])
   }
 
   /**
    * Merges records that another member sent. Returns those records of this view that supersede the received ones,
    * because the sender does not seem to know them.
    */
-  hear(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberRecord[] {
+  hear(sender: PeerId, records: readonly MemberFields[], nowMs: number): MemberFields[] {
     const credible: MemberRecord[] = []
     for (const record of records) {
       if (record.id === this.#self.id) this.#refute(record, records, nowMs)
@@ -172,10 +172,11 @@ export class MemberTable {
       else credible.push(withoutFirstHand(record))
     }
     this.#merge(credible, nowMs)
-    return records.flatMap(record => {
+    const newer = records.flatMap(record => {
       const known = this.#view.get(record.id)
       return known !== undefined && supersedes(known, record) ? [known] : []
     })
+    return this.#toFields(newer)
   }
 
   /** An unknown member is added only if it is present and the sender has a link to it. */
@@ -208,7 +209,7 @@ export class MemberTable {
     const peerState = this.peerStates.get(record.id) as PeerState
     if (peerState.contestedDeath !== undefined && !supersedes(record, peerState.contestedDeath.record)) return
     peerState.contestedDeath = { record: withoutFirstHand(record), untilMs: nowMs + REFUTE_MS_MAX + this.graceMs }
-    this.send(peerState.peer, { type: 'news', records: [this.toFields(record)] })
+    this.sendNews(peerState.peer, [record])
   }
 
   /** Accepts a contested death: the peer has not refuted it in time, or its link is down. */
@@ -290,13 +291,12 @@ export class MemberTable {
 
   gossipUntold(): void {
     if (this.#untold.size === 0) return
-    const records = [...this.#untold].flatMap(id => this.#view.get(id) ?? [])
+    this.#gossip(...[...this.#untold].flatMap(id => this.#view.get(id) ?? []))
     this.#untold.clear()
-    this.do({ type: 'gossip', records: records.map(record => this.toFields(record)) })
   }
 
-  #gossip(record: MemberRecord): void {
-    this.do({ type: 'gossip', records: [this.toFields(record)] })
+  #gossip(...records: MemberRecord[]): void {
+    this.do({ type: 'gossip', records: this.#toFields(records) })
   }
 
   #merge(records: readonly MemberRecord[], nowMs: number): void {
@@ -324,8 +324,7 @@ export class MemberTable {
 
   /** Tells the peer that others went on without it for a while. It may have changed its record without knowing that. */
   sendRefutedDeath({ peer, refutedDeath }: PeerState): void {
-    if (refutedDeath !== undefined)
-      this.send(peer, { type: 'news', records: [this.toFields(refutedDeath.dead), this.toFields(refutedDeath.alive)] })
+    if (refutedDeath !== undefined) this.sendNews(peer, [refutedDeath.dead, refutedDeath.alive])
   }
 
   peerStateOf(record: MemberRecord, nowMs: number): PeerState {

@@ -266,8 +266,7 @@ export class Protocol {
   }
 
   #sendSelf(peerStates: readonly PeerState[]): void {
-    for (const { peer } of peerStates)
-      this.#memberTable.send(peer, { type: 'news', records: [this.#memberTable.toFields(this.self)] })
+    for (const { peer } of peerStates) this.#memberTable.sendNews(peer, [this.self])
   }
 
   #linkUp(record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
@@ -304,7 +303,7 @@ export class Protocol {
       case 'pong':
         this.#failureDetector.ponged(peerState)
         peerState.hasAcknowledgedLeave = this.#memberTable.hasLeft
-        this.#sendNews(peer, this.#merge(peer, message.news, nowMs))
+        this.#memberTable.sendNews(peer, this.#merge(peer, message.news, nowMs))
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
       case 'probe':
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
@@ -324,10 +323,10 @@ export class Protocol {
         return
       }
       case 'swapped':
-        this.#sendNews(peer, this.#merge(peer, message.records, nowMs))
+        this.#memberTable.sendNews(peer, this.#merge(peer, message.records, nowMs))
         return this.#viewSync.handleSwapped(peerState, message)
       case 'news':
-        return this.#sendNews(peer, this.#merge(peer, message.records, nowMs))
+        return this.#memberTable.sendNews(peer, this.#merge(peer, message.records, nowMs))
       default:
         message satisfies never
     }
@@ -341,11 +340,7 @@ export class Protocol {
     for (const { id, status } of records)
       if (status === 'dead' && this.hasToRefute(id))
         this.#withPeer(id, peerState => this.#failureDetector.pingUnlessSilent(peerState, nowMs))
-    return outdated.map(record => this.#memberTable.toFields(record))
-  }
-
-  #sendNews(peer: PeerId, records: readonly MemberFields[]): void {
-    if (records.length > 0) this.#memberTable.send(peer, { type: 'news', records })
+    return outdated
   }
 
   #dialFailed(
