@@ -243,7 +243,7 @@ export class LocalMember implements Mesh {
       ...this.modules.stats,
       ...this.modules.caches.totals(),
       members: this.modules.membership.view.present().length,
-      refusedBy: this.modules.membership.refusedBy,
+      refusedBy: this.modules.membership.discovery.refusedBy,
       primaryPartitions: this.modules.partitionMap.primaryPartitions(),
       partitionsWithoutBackup: this.modules.partitions.partitionsWithoutBackup(),
       partitionsSyncing: this.modules.partitions.syncing,

@@ -67,11 +67,12 @@ export class Membership {
   companion: PeerId | undefined
   /** Answers questions about peers. Only this class steps it. */
   readonly peers: Omit<Protocol, 'step'>
+  /** Only this class starts and stops it. */
+  readonly discovery: Discovery
   readonly #deps: MembershipDeps
   readonly #protocol: Protocol
   readonly #gossip: Gossip<MemberGossip>
   #hasJoined = false
-  readonly #discovery: Discovery
   /** The latest running dial to each member. */
   readonly #latestDials = new Map<PeerId, symbol>()
   /** The peers to which relays are asked for a link. */
@@ -91,7 +92,7 @@ export class Membership {
     this.peers = protocol
     this.view = protocol.view
     deps.outbox.viewHash = protocol.view.hash
-    this.#discovery = new Discovery({
+    this.discovery = new Discovery({
       ...deps,
       isKnown: (address, peer) => this.#isKnown(address, peer),
       isOther: peer => this.#isOther(peer),
@@ -117,7 +118,7 @@ export class Membership {
     this.#unsubscribe = this.#gossip.listen(message => this.#step({ type: 'gossip', ...message }))
     this.tickedWallMs = this.#deps.clock.wall()
     this.#tickLater(this.#deps.clock.processorMs())
-    await this.#discovery.start(addresses)
+    await this.discovery.start(addresses)
     // A broken path must not keep this member out for ever.
     await this.#waits.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
     this.#hasJoined = true
@@ -159,7 +160,7 @@ export class Membership {
     this.#disarmTick()
     this.#waits.recheck()
     for (const peer of [...this.#runningSyncs.keys()]) this.#viewSyncEnded(peer)
-    await this.#discovery.stop()
+    await this.discovery.stop()
   }
 
   /** `relay` is the member that passes the bytes of this link on. */
@@ -181,19 +182,9 @@ export class Membership {
     this.#step({ type: 'unanswered', peer })
   }
 
-  /** See `Discovery.named`. */
-  get named(): readonly Address[] {
-    return this.#discovery.named
-  }
-
   /** See `Starvation.deathDelayMs`. */
   get deathDelayMs(): number {
     return this.#starvation.deathDelayMs(this.#deps.clock.monotonic())
-  }
-
-  /** See `Refusals`. */
-  get refusedBy(): number {
-    return this.#discovery.refusedBy
   }
 
   /**
@@ -255,7 +246,7 @@ export class Membership {
   #isComplete(): boolean {
     if (!this.#protocol.isAgreed()) return false
     const hasOtherDataMember = this.view.dataMembers().some(({ id }) => this.#isOther(id))
-    return hasOtherDataMember || !(this.#discovery.mayOthersExist || this.#deps.links.isGreeting)
+    return hasOtherDataMember || !(this.discovery.mayOthersExist || this.#deps.links.isGreeting)
   }
 
   #notReady(present: number, members: number, timeoutMs: number): MeshError {
@@ -291,7 +282,7 @@ export class Membership {
   #perform(effect: Effect): void {
     switch (effect.type) {
       case 'dial':
-        void this.#dial(effect.peer, this.#discovery.knownAddresses.worthDialling(effect.addresses, effect.isGone))
+        void this.#dial(effect.peer, this.discovery.knownAddresses.worthDialling(effect.addresses, effect.isGone))
         return
       case 'relay':
         void this.#relay(effect.peer, effect.relays)
@@ -324,7 +315,7 @@ export class Membership {
   /** Without a data member, this one can serve nothing. The next one may not know of it, and cannot dial a client. */
   #viewChanged(change: { readonly before: View; readonly after: View }): void {
     const hasLostAll = change.before.dataMembers().length > 0 && change.after.dataMembers().length === 0
-    if (hasLostAll && this.self.weight === 0) this.#discovery.hurry()
+    if (hasLostAll && this.self.weight === 0) this.discovery.hurry()
     this.viewChanged.emit(change)
   }
 
@@ -369,7 +360,7 @@ export class Membership {
       if (!isLatest()) break
       try {
         const found = await this.#deps.transport.connect(address, { anew })
-        this.#discovery.knownAddresses.answered(address, found)
+        this.discovery.knownAddresses.answered(address, found)
         if (found === peer) return undefined
         foundOther = true
       } catch (error) {

@@ -84,7 +84,7 @@ export class ThreadedMember extends LocalMember {
     const sources = remakesOf(all)
     const regions = [...others].map(([region, its]) => [region, remakesOf(its)] as const)
     const { membership } = this.modules
-    const [application, named] = [membership.self.addresses, membership.named]
+    const [application, named] = [membership.self.addresses, membership.discovery.named]
     // The id must be known before the first link. Otherwise the thread would count as another process.
     membership.companion = await this.#thread.ask('make', { settings, sources, regions, application, named })
     this.#threadHealth = await this.#thread.ask('join', undefined)
