@@ -1,6 +1,6 @@
 /** Regions: meshes that tell each other of their changes. `regions.ts` has the overview. */
 import type { Modules } from '../../member/build-member.ts'
-import type { Feature, Life } from '../../member/feature.ts'
+import type { Feature } from '../../member/feature.ts'
 import { Regions } from './regions.ts'
 
 export function regions(modules: Modules): Feature {
@@ -15,31 +15,15 @@ export function regions(modules: Modules): Feature {
   // It still answers other regions, and passes their changes on. They drop a contact that gives no sign of life.
   if (sources.size === 0)
     return { calls, life: { joined: async () => void all.contacts.start(), stop: () => all.stop() } }
-  const refusal = (namespace: string) => {
-    const untold = all.untold(namespace)
-    return untold && ({ type: 'regionUntold', ...untold } as const)
-  }
   return {
     calls,
-    changes: { refusal },
+    changes: { refusal: namespace => all.refusal(namespace) },
     loads: {
       isInformed: () => all.knowsOthers,
       askOutside: (target, onEnd) => all.ask(target, onEnd),
       ttlMsMax: (target, beganMs) => all.rowMsMax(target, beganMs)
     },
     news: all,
-    life: lifeOf(all)
-  }
-}
-
-function lifeOf(all: Regions): Life {
-  return {
-    joined: () => all.start().then(() => undefined),
-    serving: () => all.told(),
-    tableChanged: lost => all.handedOver(lost),
-    needsPrimary: () => all.isLastToTell,
-    gauges: () => ({ regionLagMs: all.lagMs, regionPartitionsWaiting: all.waiting }),
-    report: () => ({ regions: all.lags }),
-    stop: () => all.stop()
+    life: all
   }
 }

@@ -107,11 +107,11 @@ export class RegionStart {
   }
 
   /** A region that may still tell this one a missing value, and for how long a write has to wait for that at most. */
-  untold(): Omit<MessageOf<'regionUntold'>, 'type'> | undefined {
+  untold(): MessageOf<'regionUntold'> | undefined {
     if (this.#untold.size === 0) return undefined
     const { clock, meshClock, topology } = this.#deps
     const leftMs = Math.min(UNTOLD_MS_MAX, topology.servesSinceMs() + UNTOLD_MS_MAX - meshClock.now())
     const reachable = [...this.#untold].find(([, reachedMs]) => clock.monotonic() - reachedMs < ALONE_MS)
-    return reachable === undefined || leftMs <= 0 ? undefined : { region: reachable[0].region, leftMs }
+    return reachable && leftMs > 0 ? { type: 'regionUntold', region: reachable[0].region, leftMs } : undefined
   }
 }

@@ -5,13 +5,17 @@
  *
  * No change goes in circles, because the primary there marks nothing as news of its own region.
  */
+import type { MemberStats } from '../../api/mesh.ts'
 import { waitUntil } from '../../base/async.ts'
 import type { LoadResult } from '../../loading/run-loader.ts'
+import type { Life } from '../../member/feature.ts'
+import type { Gauges } from '../../observe/stats.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { Cancel } from '../../ports/runtime.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { Clears } from '../../primary/clears.ts'
 import type { Primary } from '../../primary/primary.ts'
+import type { MessageOf } from '../../rpc/messages.ts'
 import { CHANGES_MAX } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
@@ -57,7 +61,7 @@ export interface RegionsDeps
   readonly clears: Pick<Clears, 'softened'>
 }
 
-export class Regions implements NewsReader {
+export class Regions implements NewsReader, Life {
   readonly #deps: RegionsDeps
   readonly contacts: Contacts
   readonly #followers: readonly RegionFollower[]
@@ -163,11 +167,11 @@ export class Regions implements NewsReader {
   }
 
   /** Resolves when this member may take partitions. */
-  start(): Promise<void> {
+  async joined(): Promise<undefined> {
     this.#resume()
     this.contacts.start()
     this.#tick()
-    return this.#start.start()
+    await this.#start.start()
   }
 
   /** Goes on from the bookmarks, if the files count. The other members hear them too, because they may have no files. */
@@ -188,22 +192,19 @@ export class Regions implements NewsReader {
     this.contacts.stop()
   }
 
-  /** The age of the oldest change that another region may not have heard of. */
-  get lagMs(): number {
-    return Math.max(0, ...this.#followers.map(({ lagMs }) => lagMs))
+  gauges(): Partial<Gauges> {
+    return {
+      regionLagMs: Math.max(0, ...this.#followers.map(({ lagMs }) => lagMs)),
+      regionPartitionsWaiting: this.#followers.reduce((sum, { waiting }) => sum + waiting, 0)
+    }
   }
 
-  get lags(): Record<string, { readonly lagMs: number }> {
-    return Object.fromEntries(this.#followers.map(({ region, lagMs }) => [region, { lagMs }]))
-  }
-
-  /** Partitions with changes that another region has not confirmed. */
-  get waiting(): number {
-    return this.#followers.reduce((sum, { waiting }) => sum + waiting, 0)
+  report(): Partial<MemberStats> {
+    return { regions: Object.fromEntries(this.#followers.map(({ region, lagMs }) => [region, { lagMs }])) }
   }
 
   /** All members of this region leave, so no later primary tells the changes that wait. A region that is cut off misses them. */
-  get isLastToTell(): boolean {
+  needsPrimary(): boolean {
     const isWaiting = ({ region, waiting }: RegionFollower) => waiting > 0 && this.contacts.mayReach(region)
     const { clock, topology } = this.#deps
     if (topology.nextTable().ids.length > 0 || !this.#followers.some(isWaiting)) return false
@@ -221,12 +222,12 @@ export class Regions implements NewsReader {
   }
 
   /** Another region may still have to tell this value, because this one has started a moment ago. */
-  untold(namespace: string): ReturnType<RegionStart['untold']> {
+  refusal(namespace: string): MessageOf<'regionUntold'> | undefined {
     return this.#deps.versions.regionsOf(namespace) === 'copy' ? this.#start.untold() : undefined
   }
 
   /** Resolves when the other regions have told this one everything, or cannot go on without the application. */
-  async told(): Promise<void> {
+  async serving(): Promise<void> {
     const { clock } = this.#deps
     const isTold = (): boolean => this.#hasAwaitedCaches || this.#start.untold() === undefined
     await waitUntil(clock, clock.monotonic() + READY_MS_MAX, isTold)
@@ -277,7 +278,7 @@ export class Regions implements NewsReader {
   }
 
   /** Partitions have another primary. It must know how much of them the other regions have. */
-  handedOver(lost: readonly number[]): void {
+  tableChanged(lost: readonly number[]): void {
     for (const follower of this.#followers) follower.cursors.handedOver(lost)
     this.#tellPositions(this.#deps.links.peers())
     this.#look()
