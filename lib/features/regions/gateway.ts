@@ -10,12 +10,13 @@ import { PARTITIONS } from '../../placement/hash.ts'
 import type { PeerId } from '../../ports/transport.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
-import { ASIDE, type RegionMode } from '../../store/record.ts'
+import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
 import type { ForeignChanges } from './foreign-changes.ts'
+import { modeOf } from './region-follower.ts'
 
 /** A backup that has nothing by then is full or dead, and nobody waits for it. */
 const BACKUP_MS_MAX = 1_000
@@ -23,11 +24,10 @@ const NO_VALUE = { type: 'regionValue', value: undefined } as const
 
 type Part = MessageOf<'regionChanges'>['parts'][number]
 
-export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs' | 'versions'> {
+export interface GatewayDeps extends AnswerDeps, Pick<Context, 'links' | 'timeoutMs'> {
   readonly store: Pick<Store, 'namesIn' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isCaughtUp' | 'confirm' | 'spreadTombstones'>
   readonly changes: ForeignChanges
-  readonly modeOf: (namespace: string) => RegionMode | undefined
   /** Whether this region has heard of all changes in the others, except for one of them. */
   readonly knowsAllBut: (region: string | undefined) => boolean
 }
@@ -100,10 +100,10 @@ export class Gateway {
 
   /** The other region has forgotten some changes, so these records may be old. */
   #doubtfulIn({ partition, forgotten }: Part): readonly RecordKey[] {
-    const { store, topology, modeOf } = this.#deps
+    const { store, topology } = this.#deps
     const namespaces = new Set(forgotten.flatMap(namespace => topology.versionsOf(namespace)))
     const isForgotten = (namespace: string): boolean =>
-      namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(namespace) !== 'none')
+      namespaces.has(namespace) || (namespaces.has(ALL_CACHES) && modeOf(this.#deps, namespace) !== 'none')
     return store.namesIn(partition, 0).filter(({ namespace, key }) => isForgotten(namespace) && !key.startsWith(ASIDE))
   }
 

@@ -30,6 +30,7 @@ import { ASIDE, IN_PLACE, type RegionMode, type StoredRecord } from '../../store
 import { NO_END, type PositionedRecord, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
+import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import type { Contacts } from './contacts.ts'
 import { Cursors, type CursorsDeps, type Progress } from './cursors.ts'
@@ -75,7 +76,7 @@ interface PartUnderWay {
 
 export interface RegionFollowerDeps
   extends CursorsDeps,
-    Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'log'> {
+    Pick<Context, 'clock' | 'meshClock' | 'client' | 'stats' | 'log' | 'versions'> {
   readonly ownRegion: string
   readonly region: string
   readonly contacts: Contacts
@@ -83,8 +84,6 @@ export interface RegionFollowerDeps
     Store,
     'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUntold'
   >
-  /** How much the region has to do with a cache. Undefined if no member has declared it yet. */
-  readonly modeOf: (namespace: string) => RegionMode | undefined
   readonly partitions: CursorsDeps['partitions'] & Pick<Partitions, 'isCaughtUp'>
 }
 
@@ -164,7 +163,7 @@ export class RegionFollower {
   #clearAgain(): void {
     const sinceMs = this.#heardMs - UNWRITTEN_MS_MAX
     const { tombstones } = this.#deps.store.rangeTombstonesSince()
-    const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && this.#deps.modeOf(namespace) !== 'none')
+    const lost = tombstones.filter(({ atMs, namespace }) => atMs > sinceMs && modeOf(this.#deps, namespace) !== 'none')
     this.#addClears(lost.filter(({ isFolded }) => !isFolded).map(withFirstStamp))
     // With a `foreignStamp`, the region does not raise the stamp. So values that it wrote after the clear stay.
     for (const { tombstones } of this.#lastConfirmed.splice(0))
@@ -237,7 +236,7 @@ export class RegionFollower {
   }
 
   #noClears(): Clears {
-    const tombstones = new RangeTombstones(Number.POSITIVE_INFINITY, this.#deps.stats, () => {})
+    const tombstones = new RangeTombstones(Number.POSITIVE_INFINITY, this.#deps.stats)
     return { sinceMs: Number.POSITIVE_INFINITY, tombstones }
   }
 
@@ -375,7 +374,7 @@ export class RegionFollower {
 
   #copiedCachesOf(tombstones: readonly RangeTombstone[]): readonly string[] {
     const namespaces = new Set(tombstones.map(({ namespace }) => namespace))
-    return [...namespaces].filter(namespace => this.#deps.modeOf(namespace) === 'copy')
+    return [...namespaces].filter(namespace => modeOf(this.#deps, namespace) === 'copy')
   }
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
@@ -452,8 +451,8 @@ export class RegionFollower {
 
   /** The region keeps these keys, although changes were forgotten. An untold change replaces its older value by itself. */
   #copiesIn(partition: number): Part['copies'] {
-    const { store, modeOf } = this.#deps
-    const names = store.namesIn(partition, 0).filter(({ namespace }) => isCopied(modeOf(namespace)))
+    const { store } = this.#deps
+    const names = store.namesIn(partition, 0).filter(({ namespace }) => isCopied(modeOf(this.#deps, namespace)))
     return names.map(({ namespace, key }) => ({
       print: printOf({ namespace, key }),
       stamp: store.isUntold(namespace, key) ? 0 : store.stampOf(namespace, key)
@@ -471,7 +470,7 @@ export class RegionFollower {
   }
 
   #modeOf({ namespace, regions }: StoredRecord): RegionMode {
-    return this.#deps.modeOf(namespace) ?? regions
+    return modeOf(this.#deps, namespace) ?? regions
   }
 
   #changeOf(record: StoredRecord): Part['changes'][number] {
@@ -482,6 +481,11 @@ export class RegionFollower {
     const value = isFresh ? { bytes, freshUntilMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined
     return { namespace, key: key.startsWith(ASIDE) ? key.slice(ASIDE.length) : key, stamp, value }
   }
+}
+
+/** How much other regions have to do with a cache. Undefined if no member has declared it yet. */
+export function modeOf({ versions }: Pick<Context, 'versions'>, namespace: string): RegionMode | undefined {
+  return isCounter(namespace) ? 'none' : versions.regionsOf(namespace)
 }
 
 /** This region raises the stamp of a foreign tombstone. Other regions must get the original one (PROTOCOL R4). */

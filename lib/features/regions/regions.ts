@@ -19,11 +19,10 @@ import type { MessageOf } from '../../rpc/messages.ts'
 import { CHANGES_MAX } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import { ASIDE, type RegionMode, type StoredRecord } from '../../store/record.ts'
+import { ASIDE, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
-import { isCounter } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 import { askInTurn, type ForeignValue, mustLoadAlone } from './ask.ts'
 import { Bookmarks, CURSORS_MAX } from './bookmarks.ts'
@@ -32,7 +31,7 @@ import type { Progress } from './cursors.ts'
 import { RegionFlush } from './flush.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
-import { changedIn, RegionFollower, withFirstStamp } from './region-follower.ts'
+import { changedIn, modeOf, RegionFollower, withFirstStamp } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
 
 const TICK_MS = 1_000
@@ -51,7 +50,7 @@ const NEW_CLEAR_MS_MAX = 60_000
 
 export interface RegionsDeps
   extends ContactsDeps,
-    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut' | 'modeOf'>,
+    Omit<GatewayDeps, 'store' | 'partitions' | 'changes' | 'knowsAllBut'>,
     Context {
   /** The names of all other regions. A member without keys has no `sources` for them. */
   readonly others: readonly string[]
@@ -90,13 +89,12 @@ export class Regions implements NewsReader, Life {
     }
     const knowsAllBut = (asker: string | undefined): boolean =>
       deps.others.every(region => region === asker || this.contacts.isSteadyIn(region))
-    const modeOf = (namespace: string): RegionMode | undefined => this.#modeOf(namespace)
     const changes = new ForeignChanges({ ...deps, followerOf, awaitsCaches, softClears: this.#softClears })
-    new Gateway({ ...deps, knowsAllBut, modeOf, changes })
+    new Gateway({ ...deps, knowsAllBut, changes })
     const contacts = new Contacts(deps)
     this.contacts = contacts
     this.#followers = [...deps.sources.keys()].map(
-      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region, modeOf })
+      region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region })
     )
     this.flush = new RegionFlush({ ...deps, followers: this.#followers })
     this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.flush })
@@ -122,14 +120,14 @@ export class Regions implements NewsReader, Life {
   #lost(change: StoredRecord): void {
     const { store, primary } = this.#deps
     const { namespace, key, stamp } = change
-    const mode = this.#modeOf(namespace) ?? change.regions
+    const mode = modeOf(this.#deps, namespace) ?? change.regions
     if (mode === 'none' || mode === 'copy' || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
 
   /** A soft clear reaches only data members, and no store spreads it. A newcomer may outlast them all. */
   #softened(tombstone: RangeTombstone): void {
-    if (tombstone.isFolded || this.#modeOf(tombstone.namespace) === 'none') return
+    if (tombstone.isFolded || modeOf(this.#deps, tombstone.namespace) === 'none') return
     this.#cleared(tombstone)
     const joining = this.#deps.topology.members().filter(({ weight, nextWeight }) => weight === 0 && nextWeight > 0)
     const peers = joining.map(({ id }) => id)
@@ -145,12 +143,12 @@ export class Regions implements NewsReader, Life {
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
     const isNews = foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
     // A folded tombstone covers more than was cleared. The followers keep the exact ones (PROTOCOL R4).
-    if (!isNews || tombstone.isFolded || this.#modeOf(namespace) === 'none') return
+    if (!isNews || tombstone.isFolded || modeOf(this.#deps, namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
 
   isUntold(namespace: string, partition: number, position: number): boolean {
-    if (this.#modeOf(namespace) === 'none') return false
+    if (modeOf(this.#deps, namespace) === 'none') return false
     return this.#followers.some(follower => follower.cursors.isUntold(partition, position))
   }
 
@@ -253,7 +251,7 @@ export class Regions implements NewsReader, Life {
    * load it itself.
    */
   ask({ namespace, key }: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined {
-    if (this.#modeOf(namespace) === 'none' || mustLoadAlone(this.#deps, namespace)) return undefined
+    if (modeOf(this.#deps, namespace) === 'none' || mustLoadAlone(this.#deps, namespace)) return undefined
     const { store, meshClock, versions } = this.#deps
     const record = store.record(namespace, key)
     const stamp = record?.stamp ?? 0
@@ -332,9 +330,5 @@ export class Regions implements NewsReader, Life {
       this.#late.delete(region)
       log.info({ region }, `the region '${region}' has heard of all changes`)
     }
-  }
-
-  #modeOf(namespace: string): RegionMode | undefined {
-    return isCounter(namespace) ? 'none' : this.#deps.versions.regionsOf(namespace)
   }
 }
