@@ -22,13 +22,13 @@ const LATE_MS = 5_000
 
 export function originWrites(modules: Modules): Feature {
   const { random, topology, links } = modules
-  const moved = new MovedWrites(modules)
+  const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
+  const moved = new MovedWrites({ ...modules, onAbandoned })
   const later = laterWrites(modules)
   const onStored = (write: PendingWrite) =>
     later.wasAwaySince(write) && !later.isReplaced(write)
       ? tellStored(modules, asCached(modules, write), 'self too')
       : tellStored(modules, write)
-  const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
   const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
@@ -36,7 +36,6 @@ export function originWrites(modules: Modules): Feature {
   const stranded = (): OpenWrite[] =>
     topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
   const isBusy = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
-  moved.abandoned.on(write => void onAbandoned(write))
   links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
     calls: { writeWithStore: (...call) => writes.run(...call) },

@@ -12,7 +12,6 @@
  * stall and a crash need no rule of their own.
  */
 import { recordName } from '../../base/bytes.ts'
-import { Signal } from '../../base/signal.ts'
 import { Waiters } from '../../base/waiters.ts'
 import { withoutVersion } from '../../placement/partitioner.ts'
 import type { Cancel } from '../../ports/runtime.ts'
@@ -43,11 +42,12 @@ interface HeardKey {
   readonly waiters: Waiters
 }
 
-export type MovedWritesDeps = Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'>
+export interface MovedWritesDeps extends Pick<Context, 'clock' | 'links' | 'outbox' | 'topology'> {
+  /** The holder of this token has gone silent. The origin may have got its value. */
+  readonly onAbandoned: (write: OpenWrite) => void
+}
 
 export class MovedWrites {
-  /** The holder of this token has gone silent. The origin may have got its value. */
-  readonly abandoned = new Signal<OpenWrite>()
   readonly #deps: MovedWritesDeps
   /** The writes of this member. A member that was primary meanwhile hears of them too, because its own may wait. */
   readonly #told = new Map<string, { readonly notice: Notice; readonly peers: ReadonlySet<PeerId> }>()
@@ -149,7 +149,7 @@ export class MovedWrites {
   }
 
   #forget(holder: PeerId, notice: Notice): void {
-    if (notice.kind !== 'queued') this.abandoned.emit(this.#writeOf(notice))
+    if (notice.kind !== 'queued') this.#deps.onAbandoned(this.#writeOf(notice))
     this.#hear(holder, { ...notice, stamp: 0 })
   }
 }

@@ -43,7 +43,7 @@ export class OriginChanges implements ChangeRules {
     this.#changes = deps.primary.changes
     this.#tokens = deps.tokens
     // Widening these removes no stored value, so it does not count in the numbers of the member.
-    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, { rangeTombstonesFoldedTotal: 0 }, () => {})
+    this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, { rangeTombstonesFoldedTotal: 0 })
     deps.clears.softened.on(tombstone => {
       this.#softClears.expire(tombstone.atMs)
       if (!deps.tokens.isEmpty) this.#softClears.add(tombstone, tombstone.atMs)

@@ -67,8 +67,7 @@ class QueuedWrite {
   queuedAtMs: number
   failures = 0
   failedAtMs = 0
-  /** The versions of the last call of `store`, and of the last successful one. */
-  triedStamp = 0
+  /** The version of the last successful call of `store`. */
   storedStamp = 0
   /** Another member has queued this version of the row, and waits for this write. */
   laterStamp = 0
@@ -329,7 +328,6 @@ export class WriteBehind {
   async #store(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { queue, write } = queued
     queued.state = 'storing'
-    queued.triedStamp = write.stamp
     const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
@@ -348,7 +346,7 @@ export class WriteBehind {
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
     if (failed === undefined) this.#stored(queued, write, definition)
-    else this.#failed(queued, failed, definition)
+    else this.#failed(queued, write, failed, definition)
   }
 
   #stored(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
@@ -358,14 +356,14 @@ export class WriteBehind {
     this.#schedule(queued, isUrgent ? 0 : (definition.writeBehind as BehindTerms).delayMs)
   }
 
-  #failed(queued: QueuedWrite, error: Error, definition: CacheDefinition): void {
+  #failed(queued: QueuedWrite, tried: PendingWrite, error: Error, definition: CacheDefinition): void {
     const { throttledLog, clock } = this.#deps
     queued.failures++
     queued.failedAtMs = clock.monotonic()
     throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
     if (queued.isOutdated) return this.#remove(queued)
     const { retryForMs } = definition.writeBehind as BehindTerms
-    const isUntried = queued.write.stamp !== queued.triedStamp
+    const isUntried = queued.write.stamp !== tried.stamp
     if (isUntried || clock.monotonic() - queued.queuedAtMs < retryForMs)
       return this.#schedule(queued, this.#pauseMs(queued))
     this.#remove(queued)
