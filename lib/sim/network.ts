@@ -72,8 +72,12 @@ export class Network {
   lastLinkChangeMs = 0
   /** The arrival time of the latest delayed frame. */
   lateUntilMs = 0
-  readonly #listeners: { process: Process; name: string; topic: string; onMessage: (message: Uint8Array) => void }[] =
-    []
+  readonly #listeners = new Set<{
+    process: Process
+    name: string
+    topic: string
+    onMessage: (message: Uint8Array) => void
+  }>()
 
   constructor(world: World, random: Random, faults: NetworkFaults) {
     this.world = world
@@ -103,11 +107,8 @@ export class Network {
       reachesAll: () => true,
       subscribe: (topic, onMessage): Cancel => {
         const listener = { process, name: self, topic, onMessage }
-        this.#listeners.push(listener)
-        return () => {
-          const index = this.#listeners.indexOf(listener)
-          if (index >= 0) this.#listeners.splice(index, 1)
-        }
+        this.#listeners.add(listener)
+        return () => void this.#listeners.delete(listener)
       }
     }
   }
@@ -134,9 +135,7 @@ export class Network {
       link.end(transport).state = 'down'
       this.#reportDown(link, transport, 'connection reset')
     }
-    for (let i = this.#listeners.length - 1; i >= 0; i--) {
-      if (this.#listeners[i]?.process === transport.process) this.#listeners.splice(i, 1)
-    }
+    for (const listener of this.#listeners) if (listener.process === transport.process) this.#listeners.delete(listener)
   }
 
   listen(address: Address, transport: SimTransport): void {
@@ -201,8 +200,7 @@ export class Network {
 
   send(from: SimTransport, link: Link, lane: Lane, frame: Uint8Array): boolean {
     assert(frame.length <= FRAME_BYTES_MAX, 'a frame is at most FRAME_BYTES_MAX long')
-    const end = link.end(from)
-    const state = end.lanes[lane]
+    const state = link.end(from).lanes[lane]
     if (state.inFlightBytes > 0 && state.inFlightBytes + frame.length > IN_FLIGHT_BYTES_MAX) {
       state.isBlocked = true
       return false
@@ -210,9 +208,7 @@ export class Network {
     state.inFlightBytes += frame.length
     const to = link.otherEnd(from)
     const copy = receivedCopy(frame)
-    const parcel = { bytes: frame.length, deliver: () => to.receive(link, lane, copy) }
-    if (this.#isCutVia(link.relay, from, to)) end.heldBack.push({ lane, parcel })
-    else this.#transmit(from, link, lane, parcel, 0)
+    this.#transmit(from, link, lane, { bytes: frame.length, deliver: () => to.receive(link, lane, copy) })
     return true
   }
 
@@ -305,15 +301,13 @@ export class Network {
   }
 
   #reportDown(link: Link, closed: SimTransport, reason: string): void {
-    const other = link.otherEnd(closed)
-    const parcel = { bytes: 0, deliver: () => other.takeDown(link, reason) }
-    if (this.#isCutVia(link.relay, closed, other)) link.end(closed).heldBack.push({ lane: 'data', parcel })
-    else this.#transmit(closed, link, 'data', parcel, 0)
+    this.#transmit(closed, link, 'data', { bytes: 0, deliver: () => link.otherEnd(closed).takeDown(link, reason) })
   }
 
-  #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs: number): void {
+  #transmit(from: SimTransport, link: Link, lane: Lane, parcel: Parcel, extraMs = 0): void {
     const to = link.otherEnd(from)
-    const { lanes } = link.end(from)
+    const { lanes, heldBack } = link.end(from)
+    if (this.#isCutVia(link.relay, from, to)) return void heldBack.push({ lane, parcel })
     const state = lanes[lane]
     const msPerByte = 1_000 / this.faults.bytesPerSecond
     const isFull = Math.max(lanes.bulk.inFlightBytes, lanes.gossip.inFlightBytes) > WINDOW_BYTES
