@@ -34,7 +34,7 @@ export type StorableWrite = ChangeOf<'write' | 'remove' | 'compareAndSet'>
 /** Reads one key at its primary, and writes it if no other write came between. */
 export interface KeySteps {
   readonly queue: UpdateQueue
-  read(limits: CallOptions): Promise<Entry<unknown> | undefined>
+  read(limits: WaitLimits): Promise<Entry<unknown> | undefined>
   compareAndSet(expected: Version | null, next: unknown, options: SetOptions): Promise<Version | false>
 }
 

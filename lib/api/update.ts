@@ -13,6 +13,7 @@
  */
 import { awaited, orAborted, pause, unlessAborted, within } from '../base/async.ts'
 import { MeshError } from '../base/errors.ts'
+import type { WaitLimits } from '../client/reads.ts'
 import type { Key } from '../codec/keys.ts'
 import type { Clock, Random } from '../ports/runtime.ts'
 import type { Version } from '../topology/cache-definition.ts'
@@ -48,7 +49,7 @@ export interface UpdateTerms {
   readonly fn: (now: unknown) => unknown
   readonly steps: {
     readonly queue: UpdateQueue
-    read(limits: CallOptions): Promise<{ value: unknown; version: Version; from?: string } | undefined>
+    read(limits: WaitLimits): Promise<{ value: unknown; version: Version; from?: string } | undefined>
     compareAndSet(expected: Version | null, next: unknown, limits: CallOptions): Promise<Version | false>
   }
   /** The time for all tries, with their pauses and the calls of `fn`. */
@@ -117,15 +118,15 @@ async function tryUntilWritten(
   place: Place
 ): Promise<unknown> {
   const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
-  const limits = (): CallOptions => ({ signal, timeout: leftMsUntil(endMs, clock, cache) })
+  const leftMs = (): number | undefined => leftMsUntil(endMs, clock, cache)
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
     signal?.throwIfAborted()
     const turn = place.take(clock, tries > 0, endMs)
-    if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMsUntil(endMs, clock, cache)))
+    if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMs()))
     // The second try comes without a pause, because one conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
-    const entry = await steps.read(limits())
+    const entry = await steps.read({ signal, timeoutMs, spentMs: (timeoutMs ?? 0) - (leftMs() ?? 0) })
     isAlwaysLoaded &&= entry?.from === 'load'
     const result = fn(entry?.value)
     const next = await (endMs === undefined ? result : resultUntil(endMs, clock, cache, result))
@@ -134,7 +135,7 @@ async function tryUntilWritten(
       place.closeQueue()
       return entry?.value
     }
-    const version = await steps.compareAndSet(entry?.version ?? null, next, limits())
+    const version = await steps.compareAndSet(entry?.version ?? null, next, { signal, timeout: leftMs() })
     if (version !== false) return next
   }
   const message = isAlwaysLoaded

@@ -301,6 +301,16 @@ describe('update', () => {
     expect((await errorOf(t, hanging)).code).toBe('ERR_MESH_TIMEOUT')
   })
 
+  it('names its whole timeout if the read of a later try is late', async () => {
+    const t: Cluster = await withProducts(1, 1026, {
+      load: () => t.sleep('600ms').then(() => 1),
+      store: async () => {}
+    })
+    const losing = () => products(t, 0).delete('k')
+    const error = await errorOf(t, products(t, 0).update('k', losing, { timeout: '1s' }))
+    expect(error.message).toContain('within the 1000 ms that this call allowed')
+  })
+
   it('changes nothing if it times out or is aborted', async () => {
     const t: Cluster = await withProducts(3, 1025)
     const slow = (): Promise<string> => t.sleep('5s').then(() => 'late')

@@ -7,6 +7,7 @@ import type { CallOptions } from '../../api/call-options.ts'
 import type { RunCommand, TransactionWork } from '../../api/commands.ts'
 import type { KeySteps } from '../../api/feature-calls.ts'
 import { updateInTries } from '../../api/update.ts'
+import type { WaitLimits } from '../../client/reads.ts'
 import type { Key } from '../../codec/keys.ts'
 import type { CacheDefinition, Entry, Version } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
@@ -31,7 +32,7 @@ export async function transact<R>(
   // The commands need the lifetime too, so the whole entry stands for the value.
   const steps = {
     queue,
-    read: async (limits: CallOptions) => {
+    read: async (limits: WaitLimits) => {
       const entry = await read(limits)
       return entry && { value: entry, version: entry.version }
     },
