@@ -134,7 +134,7 @@ export class OwnLog implements Course {
    * than `bytesMax` is released. Undefined if it lacks nothing, or has changes of its own that the part would cut off.
    */
   lastPartFor(other: LogState, epoch: Epoch, bytesMax: number): Part | undefined {
-    // A loss behind the end of that log is no change. Its member has made room, and drops the log at this part.
+    // An eviction after the end of the other log is no change of its own. Its member drops that log at this part.
     if (Math.max(other.last, Math.min(other.gone.position, other.upTo)) > knownUpTo(this, other)) return undefined
     const { log } = this.#deps
     const [partition, fork, { depth }] = [this.#number, forkOf(this, other), other]
