@@ -53,10 +53,10 @@ export class ChangeRequests {
     this.#deps = deps
     this.#windows = windows
     // A read must not pass a write that has begun, even if nobody has awaited the write.
-    deps.client.beforeRequest = peer => {
+    deps.client.requesting.on(peer => {
       const open = this.#open.get(peer)
       if (open !== undefined) this.#send(open)
-    }
+    })
   }
 
   /** `onEnd` is called once. */

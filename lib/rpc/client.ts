@@ -105,8 +105,8 @@ export class Client {
   readonly unanswered = new Signal<PeerId>()
   /** A read or a write has given up on a peer that had sent neither a reply nor `waiting`. */
   readonly waitedInVain = new Signal<PeerId>()
-  /** Called before each request, so that changes which still wait for others leave before it. */
-  beforeRequest: (peer: PeerId) => void = () => {}
+  /** A request to this peer is about to be posted. A listener may post earlier ones before it. */
+  readonly requesting = new Signal<PeerId>()
   readonly #deps: ClientDeps
   readonly #openCalls = new RisingMap<OpenCall>()
   /** Peers with a link. */
@@ -136,7 +136,7 @@ export class Client {
 
   /** `onEnd` is called once, unless the call is cancelled. For a refused call, that happens before `begin` returns. */
   begin(peer: PeerId, request: Request, terms: CallTerms, onEnd: OnEnd): OpenCall {
-    this.beforeRequest(peer)
+    this.requesting.emit(peer)
     const known = this.#latencies.get(peer)
     const latency = known ?? this.#newLatency(peer)
     const { tracing, outbox } = this.#deps

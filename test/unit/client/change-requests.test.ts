@@ -1,5 +1,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import { turn } from '../../../lib/adapters/node-runtime.ts'
+import { Signal } from '../../../lib/base/signal.ts'
 import { type ChangeEnd, ChangeRequests, type ChangeRequestsDeps } from '../../../lib/client/change-requests.ts'
 import { WriteWindows } from '../../../lib/client/write-windows.ts'
 import { noTracing } from '../../../lib/ports/tracing.ts'
@@ -26,7 +27,7 @@ beforeEach(() => {
     const { timeoutMs, onPart } = terms as { timeoutMs: number; onPart: Sent['part'] }
     sent.push({ peer, keys: changes.map(({ change }) => change.key), timeoutMs, part: onPart, end })
   }
-  const deps = { clock, client: { begin }, timeoutMs: 2_000, tracing: noTracing }
+  const deps = { clock, client: { begin, requesting: new Signal() }, timeoutMs: 2_000, tracing: noTracing }
   requests = new ChangeRequests(deps as unknown as ChangeRequestsDeps, new WriteWindows(clock))
 })
 
