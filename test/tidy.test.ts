@@ -221,7 +221,7 @@ describe('the rules', () => {
 
   it('refuse a core that knows a feature, by an import or by a hook', () => {
     expect(mayImport('member/build-member.ts', 'features/topics/topics.ts')).toBe(false)
-    expect(SETS_HOOK.test('    store.removalHooks.forgotten = partition => {')).toBe(true)
+    expect(SETS_HOOK.test('    store.hooks.forgotten = partition => {')).toBe(true)
     expect(SETS_HOOK.test('    this.#cancel = () => {}')).toBe(false)
   })
 

@@ -62,8 +62,6 @@ function buildServing(ports: Ports, settings: MeshSettings, points: ExtensionPoi
 
   // Records and their backups.
   const store = new Store({ ...context, bytesMax: settings.memoryBytes, random: random.fork('store') })
-  store.removalHooks.cacheEvents = context.cacheEvents
-  store.removalHooks.isReplaced = namespace => context.versions.isReplaced(namespace)
   const writeLog = new WriteLog()
   const partitions = new Partitions({
     ...{ ...context, store, writeLog },

@@ -26,7 +26,7 @@
  * no member brings an older record back (rule T1). The tombstone is no larger than the record, and is evicted later.
  * It counts towards the limit of tombstones.
  *
- * Hooks run at the end of a call, when the store is consistent. So a hook may use the store.
+ * Evictions are reported at the end of a call, when the store is consistent. So the listener may use the store then.
  */
 import { assert } from '../base/assert.ts'
 import type { CacheEventBus } from '../observe/cache-events.ts'
@@ -49,7 +49,7 @@ const HEADROOM_SHARE = 1 / 8
 const SHRINK_BYTES = 1_024
 /** The tombstone of a change that the `NewsReader` has not heard of is looked at again after this time. */
 export const UNTOLD_MS = 60_000
-/** A call that evicts more than this runs the hooks in between. */
+/** A call that evicts more than this reports it in between. */
 const PENDING_MAX = 1_000
 
 export interface Evicted {
@@ -68,23 +68,29 @@ interface GivenUp {
 /** The cache, the version and the number of backups of a record that is gone. */
 export type Loss = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
-export interface RemovalHooks {
+/** Hears of the records that the store removes by itself. */
+export interface RemovalListener {
   /** An own or unread record has made room. A tombstone may have taken its place, or a record with fewer backups. */
-  evicted: ((entry: Evicted) => void) | undefined
-  /** A tombstone has expired. Other members may still have an older record of the key. The hook must not change records. */
-  ended: ((partition: number, position: number, loss: Loss) => void) | undefined
-  /** The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has ended, so others refuse it. */
-  cleared: ((partition: number, position: number, loss: Loss, isLate: boolean) => void) | undefined
-  /** The change at this position has left no record of its key, so the log does not show it. */
-  vanished: ((name: RecordKey, partition: number, position: number) => void) | undefined
+  evicted(entry: Evicted): void
   /** All copies of a partition were evicted. They took so many bytes. */
-  givenUp: ((partition: number, bytes: number) => void) | undefined
-  /** The next primary may lack changes of this log, so each loss must be noted. The hook must not use the store. */
-  isUnread: ((partition: number) => boolean) | undefined
-  /** A deploy has replaced this version of a cache. The hook must not use the store. */
-  isReplaced: ((namespace: string) => boolean) | undefined
-  /** A value was evicted or has expired. The application may listen to this. */
-  cacheEvents: CacheEventBus | undefined
+  givenUp(partition: number, bytes: number): void
+  /** A tombstone has expired. Other members may still have an older record of the key. This must not change records. */
+  ended(partition: number, position: number, loss: Loss): void
+  /** The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has ended, so others refuse it. */
+  cleared(partition: number, position: number, loss: Loss, isLate: boolean): void
+  /** The change at this position has left no record of its key, so the log does not show it. */
+  vanished(name: RecordKey, partition: number, position: number): void
+  /** The next primary may lack changes of this log, so each loss must be noted. This must not use the store. */
+  isUnread(partition: number): boolean
+}
+
+export const NO_LISTENER: RemovalListener = {
+  evicted: () => {},
+  givenUp: () => {},
+  ended: () => {},
+  cleared: () => {},
+  vanished: () => {},
+  isUnread: () => false
 }
 
 /**
@@ -107,44 +113,41 @@ export interface NewsReader {
   }
 }
 
-interface EvictorDeps {
+export interface EvictorDeps {
   readonly index: RecordIndex
   readonly bytesMax: number
   readonly stats: Stats
   readonly tombstoneTtlMs: number
+  /** Tells the application of values that are evicted or expire. */
+  readonly cacheEvents?: CacheEventBus
+  /** Knows the versions of caches that a deploy has replaced. It must not use the store. */
+  readonly versions?: { isReplaced(namespace: string): boolean }
 }
 
 export class Evictor {
-  readonly hooks: RemovalHooks = {
-    evicted: undefined,
-    ended: undefined,
-    cleared: undefined,
-    vanished: undefined,
-    givenUp: undefined,
-    isUnread: undefined,
-    isReplaced: undefined,
-    cacheEvents: undefined
-  }
+  listener = NO_LISTENER
   newsReader: NewsReader | undefined
   hasHeadroom = false
   readonly #index: RecordIndex
   readonly #bytesMax: number
   readonly #stats: Stats
   readonly #tombstoneTtlMs: number
+  readonly #cacheEvents: CacheEventBus | undefined
   readonly #mostValues: LargestCache
   readonly #mostTombstones: LargestCache
-  /** Evicted records and partitions of this call. The first `#delivered` of them have reached the hooks. */
+  /** Evicted records and partitions of this call. The first `#delivered` of them have reached the listener. */
   #pending: (Evicted | GivenUp)[] = []
   #delivered = 0
-  #isCallingHooks = false
+  #isReporting = false
 
-  constructor({ index, bytesMax, stats, tombstoneTtlMs }: EvictorDeps) {
+  constructor({ index, bytesMax, stats, tombstoneTtlMs, cacheEvents, versions }: EvictorDeps) {
     this.#index = index
     this.#bytesMax = bytesMax
     this.#stats = stats
     this.#tombstoneTtlMs = tombstoneTtlMs
+    this.#cacheEvents = cacheEvents
     this.#mostValues = new LargestCache(index.usages, ({ name, valueBytes }) =>
-      valueBytes > 0 && this.hooks.isReplaced?.(name) === true ? Number.POSITIVE_INFINITY : valueBytes
+      valueBytes > 0 && versions?.isReplaced(name) === true ? Number.POSITIVE_INFINITY : valueBytes
     )
     this.#mostTombstones = new LargestCache(index.usages, ({ tombstoneBytes }) => tombstoneBytes)
   }
@@ -176,7 +179,7 @@ export class Evictor {
   enforceLimit(usage: CacheUsage): void {
     while (mustEvict(usage, 0, false)) {
       this.#evictFrom(usage)
-      if (this.#pending.length >= PENDING_MAX) this.callHooks()
+      if (this.#pending.length >= PENDING_MAX) this.report()
     }
   }
 
@@ -197,13 +200,13 @@ export class Evictor {
     const isTombstone = this.#index.isTombstone(id)
     if (!isTombstone) {
       this.#stats.expirationsTotal++
-      if (this.hooks.cacheEvents?.isHeard.evict) this.#emitEvict(this.hooks.cacheEvents, usage, id, 'ttl')
+      this.#emitEvict(usage, id, 'ttl')
     }
     // After a long stall, the tombstone that takes the place of a value may be over too.
     const untilMs = Math.min(records.shadowUntilMs(id), records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs)
     const hasEnded = isTombstone || (untilMs > 0 && untilMs <= nowMs)
     if (hasEnded && !this.isUntold(id))
-      this.hooks.ended?.(records.partitionOf(id), records.rows.positionOf(id), {
+      this.listener.ended(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
         stamp: records.stampOf(id),
         backups: records.backupsOf(id)
@@ -237,20 +240,20 @@ export class Evictor {
     return dropped
   }
 
-  /** A hook may cause more evictions. The same loop reports them. */
-  callHooks(): void {
-    if (this.#pending.length === 0 || this.#isCallingHooks) return
-    this.#isCallingHooks = true
+  /** The listener may cause more evictions. The same loop reports them. */
+  report(): void {
+    if (this.#pending.length === 0 || this.#isReporting) return
+    this.#isReporting = true
     try {
       while (this.#delivered < this.#pending.length) {
         const one = this.#pending[this.#delivered++] as Evicted | GivenUp
-        if ('bytes' in one) this.hooks.givenUp?.(one.partition, one.bytes)
-        else this.hooks.evicted?.(one)
+        if ('bytes' in one) this.listener.givenUp(one.partition, one.bytes)
+        else this.listener.evicted(one)
       }
       this.#pending = []
       this.#delivered = 0
     } finally {
-      this.#isCallingHooks = false
+      this.#isReporting = false
     }
   }
 
@@ -275,7 +278,7 @@ export class Evictor {
     if (records.rows.getDouble(id, EXPIRES_AT) <= nowMs) return this.expire(usage, id, nowMs)
     this.#stats.evictionsTotal++
     usage.evictions++
-    if (this.hooks.cacheEvents?.isHeard.evict) this.#emitEvict(this.hooks.cacheEvents, usage, id, 'size')
+    this.#emitEvict(usage, id, 'size')
     this.#addPending(usage, id)
     this.#retire(usage, id, nowMs)
   }
@@ -288,7 +291,7 @@ export class Evictor {
     this.#lose(usage, id)
   }
 
-  /** Removes a record, and leaves no tombstone. The hooks and the `NewsReader` hear of the loss. */
+  /** Removes a record, and leaves no tombstone. The listener and the `NewsReader` hear of the loss. */
   #lose(usage: CacheUsage, id: number): void {
     const { records } = this.#index
     if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, records.partitionOf(id), records.rows.positionOf(id))
@@ -300,7 +303,7 @@ export class Evictor {
     const id = usage.copies.first(0)
     if (this.#index.reorder(id)) return true
     const partition = this.#index.records.partitionOf(id)
-    if (partition !== sparedPartition && this.hooks.isUnread?.(partition) === true) {
+    if (partition !== sparedPartition && this.listener.isUnread(partition)) {
       this.#lose(usage, id)
       return true
     }
@@ -310,7 +313,7 @@ export class Evictor {
     this.#stats.backupPartitionsDroppedTotal++
     const { bytes } = this.#index
     this.dropPartition(partition)
-    if (this.hooks.givenUp !== undefined) this.#pending.push({ partition, bytes: bytes - this.#index.bytes })
+    this.#pending.push({ partition, bytes: bytes - this.#index.bytes })
     return true
   }
 
@@ -332,7 +335,6 @@ export class Evictor {
   }
 
   #addPending(usage: CacheUsage, id: number): void {
-    if (this.hooks.evicted === undefined) return
     const { records } = this.#index
     const [partition, stamp] = [records.partitionOf(id), records.stampOf(id)]
     this.#pending.push({
@@ -345,10 +347,11 @@ export class Evictor {
   }
 
   /** A negative record is no value, so it causes no event. */
-  #emitEvict(cacheEvents: CacheEventBus, usage: CacheUsage, id: number, reason: 'size' | 'ttl'): void {
+  #emitEvict(usage: CacheUsage, id: number, reason: 'size' | 'ttl'): void {
+    if (this.#cacheEvents?.isHeard.evict !== true) return
     const { records } = this.#index
     if (this.#index.isCopy(records.partitionOf(id)) || records.rows.hasFlag(id, FLAG.negative)) return
-    cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
+    this.#cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
   }
 
   /** The cache with the most tombstones loses its oldest ones. So the few deletes of another cache still find room. */

@@ -26,11 +26,10 @@
 
 import { assert } from '../base/assert.ts'
 import { Signal } from '../base/signal.ts'
-import type { Stats } from '../observe/stats.ts'
 import type { Random } from '../ports/runtime.ts'
 import type { CacheUsage } from './cache-usage.ts'
 import { plainLifetime, shadowOf, withShadow } from './lifetime.ts'
-import { Evictor, type NewsReader, type RemovalHooks, UNTOLD_MS } from './memory-limit.ts'
+import { Evictor, type EvictorDeps, type NewsReader, type RemovalListener, UNTOLD_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
 import { entryBytes, hidesOlder, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
@@ -55,9 +54,7 @@ const ROWS_SWEPT_PER_EXPIRE = 10_000
 const COMPACTED_PER_EXPIRE_BYTES = 64 * 1024
 const TOMBSTONE_TTL_MS = 3_600_000
 
-export interface StoreOptions {
-  readonly bytesMax: number
-  readonly stats: Stats
+export interface StoreOptions extends Omit<EvictorDeps, 'index' | 'tombstoneTtlMs'> {
   readonly random: Random
   /** The lifetime of range tombstones, and the longest time by which a tombstone outlasts the value that it follows. */
   readonly tombstoneTtlMs?: number
@@ -87,11 +84,12 @@ export class Store {
   readonly #rows: RecordIndex['records']['rows']
   readonly #usages: RecordIndex['usages']
 
-  constructor({ bytesMax, stats, random, tombstoneTtlMs = TOMBSTONE_TTL_MS }: StoreOptions) {
+  constructor(options: StoreOptions) {
+    const { bytesMax, stats, random, tombstoneTtlMs = TOMBSTONE_TTL_MS } = options
     this.bytesMax = bytesMax
     this.tombstoneTtlMs = tombstoneTtlMs
     this.#index = new RecordIndex(random)
-    this.#evictor = new Evictor({ index: this.#index, bytesMax, stats, tombstoneTtlMs })
+    this.#evictor = new Evictor({ ...options, index: this.#index, tombstoneTtlMs })
     this.#tombstones = new RangeTombstones(tombstoneTtlMs, stats, tombstone => {
       this.#sweep.seekCovered(tombstone)
       this.tombstoneAdded.emit(tombstone)
@@ -126,9 +124,8 @@ export class Store {
     return this.#usages.added
   }
 
-  /** The hooks for records that are evicted or expire. */
-  get removalHooks(): RemovalHooks {
-    return this.#evictor.hooks
+  reportRemovalsTo(listener: RemovalListener): void {
+    this.#evictor.listener = listener
   }
 
   keepNewsFor(reader: NewsReader): void {
@@ -316,14 +313,15 @@ export class Store {
   follow({ position, record }: PositionedRecord, nowMs: number): boolean {
     this.#index.advance(nowMs)
     assertValid(record)
+    const { listener } = this.#evictor
     const isCleared = this.tombstoneOver(record, record.stamp) !== undefined
     // The sender has not swept yet, and may hand the partition on before it has noted the loss (PROTOCOL P7).
-    if (isCleared) this.removalHooks.cleared?.(record.partition, position, record, false)
+    if (isCleared) listener.cleared(record.partition, position, record, false)
     const lasting = this.#lasting(record, position, nowMs, isCleared)
     if (lasting !== undefined) return this.#put(lasting, position)
-    if (this.drop(record.namespace, record.key)) this.removalHooks.vanished?.(record, record.partition, position)
+    if (this.drop(record.namespace, record.key)) listener.vanished(record, record.partition, position)
     // A tombstone may end on its way. Other logs may still have the record that it has deleted.
-    if (hidesOlder(record) && record.expiresAtMs <= nowMs) this.removalHooks.ended?.(record.partition, position, record)
+    if (hidesOlder(record) && record.expiresAtMs <= nowMs) listener.ended(record.partition, position, record)
     return true
   }
 
@@ -515,7 +513,7 @@ export class Store {
   /** Ends each call that has changed something. */
   #finish(): void {
     this.#usages.forgetUnused()
-    this.#evictor.callHooks()
+    this.#evictor.report()
   }
 }
 

@@ -34,7 +34,7 @@ const SPARE_ROWS_MIN = 2_048
 export class Sweep {
   readonly #index: RecordIndex
   readonly #tombstones: RangeTombstones
-  readonly #evictor: Pick<Evictor, 'hooks' | 'drop' | 'expire'>
+  readonly #evictor: Pick<Evictor, 'listener' | 'drop' | 'expire'>
   /** The row that was looked at last. */
   #row = 0
   /** A tombstone may cover records until the sweep has come to the last row so many times. */
@@ -44,7 +44,7 @@ export class Sweep {
   #lapBeganMs = 0
   #fullLapBeganMs = 0
 
-  constructor(index: RecordIndex, tombstones: RangeTombstones, evictor: Pick<Evictor, 'hooks' | 'drop' | 'expire'>) {
+  constructor(index: RecordIndex, tombstones: RangeTombstones, evictor: Pick<Evictor, 'listener' | 'drop' | 'expire'>) {
     this.#index = index
     this.#tombstones = tombstones
     this.#evictor = evictor
@@ -99,9 +99,9 @@ export class Sweep {
     const loss = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
-    if (isRemoved) this.#evictor.hooks.vanished?.(name, partition, position)
+    if (isRemoved) this.#evictor.listener.vanished(name, partition, position)
     // A value counts also if its tombstone stays, because the end of that one counts only older versions.
-    if (isRemoved || wasValue) this.#evictor.hooks.cleared?.(partition, position, loss, isLate)
+    if (isRemoved || wasValue) this.#evictor.listener.cleared(partition, position, loss, isLate)
     return isRemoved ? NO_RECORD : id
   }
 

@@ -9,7 +9,7 @@ import { encodeTags } from '../../lib/codec/tags.ts'
 import { Stats } from '../../lib/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { expiryWithTags, withShadow } from '../../lib/store/lifetime.ts'
-import type { Evicted } from '../../lib/store/memory-limit.ts'
+import { type Evicted, NO_LISTENER } from '../../lib/store/memory-limit.ts'
 import type { RangeTombstone } from '../../lib/store/range-tombstones.ts'
 import { entryBytes, type StoredRecord } from '../../lib/store/record.ts'
 import type { PositionedRecord, RecordKey } from '../../lib/store/scan.ts'
@@ -88,8 +88,11 @@ class Play {
     this.#store = storeOf(bytesMax, this.stats)
     this.#store.expire(this.#nowMs)
     for (const [partition, isPrimary] of this.#roles.entries()) this.#store.setRole(partition, isPrimary)
-    this.#store.removalHooks.evicted = one => this.#evicted.push(one)
-    this.#store.removalHooks.givenUp = partition => this.#givenUp.push(partition)
+    this.#store.reportRemovalsTo({
+      ...NO_LISTENER,
+      evicted: one => this.#evicted.push(one),
+      givenUp: partition => this.#givenUp.push(partition)
+    })
   }
 
   step(step: Step): void {

@@ -254,9 +254,9 @@ it.each([
   await t.until(cache('one').invalidateTag('sale'))
   await t.run('3s')
   if (hasClearedAhead) {
-    const { store } = t.partsOf(second)
+    const { store, partitions } = t.partsOf(second)
     const { namespace, key } = store.namesIn(0, 2)[0]!
-    store.removalHooks.cleared?.(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
+    partitions.removals.cleared(0, store.positionOf(namespace, key), store.record(namespace, key)!, false)
   }
   // The loner takes its partition back, and reaches only the second backup at first.
   t.heal()

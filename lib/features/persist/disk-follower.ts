@@ -37,7 +37,7 @@ const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
   readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'newsReader'>
-  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'dropped' | 'cut'>
+  readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'removals' | 'cut'>
   readonly writeLog: Pick<WriteLog, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
   /** Undefined if that is unknown (`persisted-caches.ts`). */
@@ -60,7 +60,7 @@ export class DiskFollower {
 
   constructor(deps: DiskFollowerDeps) {
     this.#deps = deps
-    deps.partitions.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
+    deps.partitions.removals.dropped.on(({ partition, namespace, key, position = Number.POSITIVE_INFINITY }) => {
       // The files may have an older value of the key, which lacks the tag that has removed this one.
       if (position > (this.#positions[partition] as number)) this.#noteDropped(partition, { namespace, key })
     })

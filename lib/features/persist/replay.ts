@@ -42,9 +42,9 @@ export class Replay {
   constructor(deps: ReplayDeps) {
     this.#deps = deps
     // There may be less memory than before.
-    deps.partitions.givenUp.on(partition => this.#logs.delete(partition))
+    deps.partitions.removals.emptied.on(partition => this.#logs.delete(partition))
     // The partition has no log yet, so it cannot remember the loss (PROTOCOL P7).
-    deps.partitions.ended.on(({ partition, position, loss }) => {
+    deps.partitions.removals.gone.on(({ partition, position, loss }) => {
       const log = this.#logs.get(partition)
       if (log !== undefined) this.#logs.set(partition, { ...log, gone: joined(log.gone, goneOf(loss, position)) })
     })
@@ -111,12 +111,12 @@ export class Replay {
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
-    const { store, writeLog, isVoid } = this.#deps
+    const { store, partitions, writeLog, isVoid } = this.#deps
     const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
       // Other copies of this log may have brought the record back, and deletes would not reach it there (PROTOCOL D2).
-      store.removalHooks.cleared?.(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
+      partitions.removals.cleared(partition, position, { namespace, stamp: VOID_STAMP, backups }, false)
       store.drop(namespace, record.key)
       this.hasVoidRecords = true
       return

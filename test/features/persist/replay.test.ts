@@ -26,7 +26,7 @@ function afterClears(): { store: Store; replay: Replay } {
   } as const
   for (let i = 0; i < RECORDS; i++)
     store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false, regions: 'none' })
-  const partitions = { givenUp: new Signal(), ended: new Signal() }
+  const partitions = { removals: { emptied: new Signal(), gone: new Signal() } }
   const clock = { after: (_: number, fn: () => void) => fn(), wall: () => Date.now() }
   const replay = new Replay({
     isVoid: () => false,
@@ -76,7 +76,7 @@ it('no cleared record is left at the end of the files', async () => {
 it('no deleted value comes back from a partition that has found no room', () => {
   const store = new Store({ bytesMax: 100_000, stats: new Stats(), random: seededRandom(1) })
   store.setRole(0, false)
-  const partitions = { givenUp: new Signal(), ended: new Signal() }
+  const partitions = { removals: { emptied: new Signal(), gone: new Signal() } }
   const replay = new Replay({
     isVoid: () => false,
     store,

@@ -5,6 +5,7 @@
 import { describe, expect, it } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
+import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
@@ -137,7 +138,7 @@ it('a few survivors of many small records keep no free rows, and all stay in the
     survivors.filter(record => record.partition === partition && record.kind === 'value').map(({ key }) => key)
   expect([...store.keysIn('free', copied, '', START_MS)]).toEqual(keysOf(copied))
   const evicted: string[] = []
-  store.removalHooks.evicted = ({ key }) => evicted.push(key)
+  store.reportRemovalsTo({ ...NO_LISTENER, evicted: ({ key }) => evicted.push(key) })
   store.evictOwn('free', Number.POSITIVE_INFINITY)
   expect(evicted).toEqual(keysOf(own))
   store.expire(START_MS + 1)

@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
+import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
@@ -42,7 +43,7 @@ const present = (store: Store, keys: readonly number[]): number[] =>
 /** The keys of the evicted values, in their order. */
 function evictedBy(store: Store): string[] {
   const evicted: string[] = []
-  store.removalHooks.evicted = one => evicted.push(one.key)
+  store.reportRemovalsTo({ ...NO_LISTENER, evicted: one => evicted.push(one.key) })
   return evicted
 }
 

@@ -1,8 +1,8 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withShadow } from '../../../lib/store/lifetime.ts'
-import type { Evicted } from '../../../lib/store/memory-limit.ts'
+import { type Evicted, NO_LISTENER, type RemovalListener } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
@@ -33,11 +33,15 @@ interface Setup {
   readonly givenUp: number[]
 }
 
-function storeFor(records: number): Setup {
+function storeFor(records: number, listener: Partial<RemovalListener> = {}): Setup {
   const [stats, evicted, givenUp] = [new Stats(), [] as Evicted[], [] as number[]]
   const store = new Store({ bytesMax: ONE * records, stats, random: seededRandom(1) })
-  store.removalHooks.evicted = one => evicted.push(one)
-  store.removalHooks.givenUp = partition => givenUp.push(partition)
+  store.reportRemovalsTo({
+    ...NO_LISTENER,
+    evicted: one => evicted.push(one),
+    givenUp: partition => givenUp.push(partition),
+    ...listener
+  })
   store.expire(1)
   return { store, stats, evicted, givenUp }
 }
@@ -90,9 +94,8 @@ describe('room in a store with copies', () => {
   })
 
   it('is made by single records of an unread log, and the reader of news hears that one is missing', () => {
-    const [setup, forgotten] = [storeFor(20), [] as number[]]
+    const [setup, forgotten] = [storeFor(20, { isUnread: () => true }), [] as number[]]
     const { store } = setup
-    store.removalHooks.isUnread = () => true
     store.keepNewsFor({ isUntold: () => true, forgotten: (_, partition) => forgotten.push(partition) })
     store.setRole(1, false)
     for (let i = 0; i < 20; i++) follow(store, record(keyOf(i), { partition: 1, isNews: true }))
@@ -168,28 +171,27 @@ describe('room in a store with copies', () => {
     expect(setup.evicted[0]?.key).toBe('deleted 0')
   })
 
-  it('is reported at the end of the call, so a hook may use the store', () => {
-    const { store } = storeFor(3)
+  it('is reported at the end of the call, so the listener may use the store', () => {
     const seen: string[] = []
-    store.removalHooks.evicted = ({ key }) => {
+    const evicted = ({ key }: Evicted): void => {
       seen.push(`${key} ${store.record('n', key)?.kind} ${store.size}`)
       if (seen.length < 4) expect(store.put(record(`again ${seen.length}`, { bytes: new Uint8Array(90) }))).toBe(true)
     }
+    const { store } = storeFor(3, { evicted })
     for (let i = 0; i < 4; i++) store.put(record(keyOf(i)))
     expect(seen).toEqual(['k00 undefined 3', 'k01 undefined 3', 'k02 undefined 3', 'k03 undefined 3'])
   })
 
-  it('is still reported after a hook has thrown', () => {
-    const { store, givenUp } = storeFor(3)
+  it('is still reported after the listener has thrown', () => {
+    const evicted = vi.fn().mockImplementationOnce(() => {
+      throw new Error('broken listener')
+    })
+    const { store, givenUp } = storeFor(3, { evicted })
     store.setRole(1, false)
     follow(store, record('copy', { partition: 1 }))
-    store.removalHooks.evicted = () => {
-      throw new Error('broken hook')
-    }
     store.put(record('k1'))
     store.put(record('k2'))
-    expect(() => store.put(record('k3', { bytes: new Uint8Array(290) }))).toThrow('broken hook')
-    store.removalHooks.evicted = () => {}
+    expect(() => store.put(record('k3', { bytes: new Uint8Array(290) }))).toThrow('broken listener')
     store.drop('n', 'k3')
     expect([givenUp, store.size]).toEqual([[1], 0])
   })

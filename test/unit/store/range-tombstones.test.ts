@@ -1,6 +1,7 @@
 import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
+import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { RangeTombstones } from '../../../lib/store/range-tombstones.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
@@ -56,7 +57,7 @@ describe('a range tombstone', () => {
 
   it('counts a value as cleared, also if a tombstone stays for another region', () => {
     const cleared = vi.fn()
-    store.removalHooks.cleared = cleared
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared })
     store.keepNewsFor({ isUntold: () => true, forgotten: () => {} })
     store.put({ ...record('sa', 5), isNews: true })
     store.addRangeTombstone(tombstone('sa', 9))

@@ -3,6 +3,7 @@ import { Copies } from '../../../lib/base/memory.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withShadow } from '../../../lib/store/lifetime.ts'
+import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
 
@@ -34,7 +35,10 @@ describe('a store', () => {
   it('reports a tombstone that has ended on its way here, and no value that has merely expired', () => {
     const store = new Store({ bytesMax: 2_000, stats: new Stats(), random: seededRandom(1) })
     const ended: number[][] = []
-    store.removalHooks.ended = (partition, position, { stamp }) => void ended.push([partition, position, stamp])
+    store.reportRemovalsTo({
+      ...NO_LISTENER,
+      ended: (partition, position, { stamp }) => void ended.push([partition, position, stamp])
+    })
     store.follow({ position: 7, record: record('s0') }, 1_500)
     store.follow({ position: 8, record: record('s1', 0, { kind: 'tombstone', stamp: 5 }) }, 1_500)
     expect([ended, store.size]).toEqual([[[0, 8, 5]], 0])

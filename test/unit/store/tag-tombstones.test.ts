@@ -3,6 +3,7 @@ import { encodeTags } from '../../../lib/codec/tags.ts'
 import { Stats } from '../../../lib/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { expiryWithTags, type LifetimeTerms } from '../../../lib/store/lifetime.ts'
+import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import type { RangeTombstone } from '../../../lib/store/range-tombstones.ts'
 import { TOMBSTONES_MAX } from '../../../lib/store/range-tombstones.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
@@ -71,7 +72,7 @@ describe('a tag tombstone', () => {
 
   it('is reported for each record that it removes, because others may have an older one without the tag', () => {
     const cleared: unknown[][] = []
-    store.removalHooks.cleared = (...record) => cleared.push(record)
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared: (...record) => cleared.push(record) })
     store.put(record('one', 5, ['a']))
     store.put(record('other', 5, ['b']))
     store.addRangeTombstone(tombstone('a', 9))
@@ -83,7 +84,7 @@ describe('a tag tombstone', () => {
 
   it('is reported for a record of another log that it keeps out', () => {
     const cleared: unknown[][] = []
-    store.removalHooks.cleared = (...record) => cleared.push(record)
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared: (...record) => cleared.push(record) })
     store.addRangeTombstone(tombstone('a', 9))
     store.follow({ position: 7, record: record('one', 5, ['a']) }, NOW_MS)
     expect([cleared, store.size]).toEqual([[[0, 7, expect.objectContaining({ stamp: 5 }), false]], 0])
@@ -91,7 +92,7 @@ describe('a tag tombstone', () => {
 
   it('is reported as late if it has ended before it removes a record', () => {
     const cleared: unknown[][] = []
-    store.removalHooks.cleared = (...record) => cleared.push(record)
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared: (...record) => cleared.push(record) })
     store.put(record('one', 5, ['a']))
     store.addRangeTombstone(tombstone('a', 9))
     store.expire(NOW_MS + 5_000)

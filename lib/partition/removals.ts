@@ -1,0 +1,70 @@
+/**
+ * The store removes records by itself: it evicts them, they expire, or a range tombstone covers them. Such a removal has
+ * no position in the log. So this module tells the partition of it, and then the readers of the log.
+ */
+import { Signal } from '../base/signal.ts'
+import type { Evicted, Loss, RemovalListener } from '../store/memory-limit.ts'
+import type { StoredRecord } from '../store/record.ts'
+import type { RecordKey } from '../store/scan.ts'
+import type { Store } from '../store/store.ts'
+import type { Reminders } from './reminders.ts'
+import type { Partition } from './state/partition.ts'
+
+export interface RemovalsDeps {
+  readonly store: Store
+  readonly reminders: Pick<Reminders, 'givenUp'>
+  readonly partitionAt: (number: number) => Partition
+  readonly onChanged: (record: StoredRecord) => void
+}
+
+export class Removals implements RemovalListener {
+  /** A record is gone, and the log does not show it. With a `position`, a reader that has the log up to there may ignore it. */
+  readonly dropped = new Signal<RecordKey & { readonly partition: number; readonly position?: number }>()
+  /** A record has left no tombstone, and another log may still have an older one of its key. */
+  readonly gone = new Signal<{ readonly partition: number; readonly position: number; readonly loss: Loss }>()
+  /** The partition found no room here. */
+  readonly emptied = new Signal<number>()
+  readonly #deps: RemovalsDeps
+
+  constructor(deps: RemovalsDeps) {
+    this.#deps = deps
+    deps.store.reportRemovalsTo(this)
+  }
+
+  evicted(record: Evicted): void {
+    const { store, partitionAt, onChanged } = this.#deps
+    const { namespace, key, partition } = record
+    partitionAt(partition).evicted(record)
+    this.dropped.emit(record)
+    // A tombstone has taken its place, and followers need it too.
+    if (!store.isUntold(namespace, key)) return
+    store.renew(namespace, key)
+    onChanged(store.record(namespace, key) as StoredRecord)
+  }
+
+  ended(partition: number, position: number, { namespace, stamp, backups }: Loss): void {
+    // Only older records are gone. A value of the same version has expired too, unless a `touch` has prolonged it.
+    const loss = { namespace, stamp: stamp - 1, backups }
+    this.#deps.partitionAt(partition).recordEnded(position, loss)
+    this.gone.emit({ partition, position, loss })
+  }
+
+  cleared(partition: number, position: number, loss: Loss, isLate: boolean): void {
+    this.#deps.partitionAt(partition).cleared(position, loss, isLate)
+    this.gone.emit({ partition, position, loss })
+  }
+
+  vanished({ namespace, key }: RecordKey, partition: number, position: number): void {
+    this.dropped.emit({ namespace, key, partition, position })
+  }
+
+  givenUp(partition: number, bytes: number): void {
+    this.#deps.partitionAt(partition).dropped()
+    this.#deps.reminders.givenUp(partition, bytes)
+    this.emptied.emit(partition)
+  }
+
+  isUnread(partition: number): boolean {
+    return this.#deps.partitionAt(partition).isUnread
+  }
+}
