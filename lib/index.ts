@@ -17,6 +17,7 @@ export type {
   SetOptions,
   WarmOptions
 } from './api/call-options.ts'
+export type { Warmed } from './api/calls/warm-up.ts'
 export type { CommandName, CommandReplies, RunCommand } from './api/commands.ts'
 export type { AddOptions, Count, Counter } from './api/counter.ts'
 export type { Exists } from './api/exists.ts'
@@ -26,7 +27,6 @@ export type { MemberStats, Mesh, MeshEvents, MeshStats, ReadyOptions, StatsOptio
 export type { MeshOptions } from './api/mesh-options.ts'
 export type { Topic } from './api/topic.ts'
 export type { BackupAcks } from './api/validate.ts'
-export type { Warmed } from './api/warm-up.ts'
 export { BackupsError, type ErrorCode, isMeshError, LoadError, MeshError, PartialError } from './base/errors.ts'
 export type { Bytes, Duration } from './base/units.ts'
 export type { Explanation } from './client/explain.ts'

@@ -11,7 +11,7 @@ import type { Cancel } from '../ports/runtime.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
-import type { Warmed } from './warm-up.ts'
+import type { Warmed } from './calls/warm-up.ts'
 
 export interface CacheListenersDeps extends Pick<Runtime, 'cacheEvents' | 'throttledLog'> {
   /** The current definition. A later declaration may bring another namespace. */

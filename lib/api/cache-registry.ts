@@ -25,7 +25,7 @@ import {
   counterDefinition
 } from './cache-options.ts'
 import { checkCall, type DeleteOptions } from './call-options.ts'
-import { invalidateTags } from './clears.ts'
+import { invalidateTags } from './calls/clears.ts'
 import { CounterHandle } from './counter.ts'
 
 /** A bare number below 1,000 is suspicious in these options. In a timeout it is not. */

@@ -22,9 +22,9 @@ import type {
   SetOptions,
   WarmOptions
 } from './call-options.ts'
+import type { Warmed } from './calls/warm-up.ts'
 import type { CommandName, CommandReplies, TransactionWork } from './commands.ts'
 import type { Exists } from './exists.ts'
-import type { Warmed } from './warm-up.ts'
 
 export interface Cache<V, K extends Key = string> {
   readonly name: string

@@ -20,7 +20,7 @@ import {
   runCall,
   ttlMsOf
 } from './call-options.ts'
-import { clearKeys } from './clears.ts'
+import { clearKeys } from './calls/clears.ts'
 import { addressOf, flushAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
 export interface Count {
@@ -141,7 +141,7 @@ export class CounterHandle implements Counter<Key> {
     this.#beginCall(call, options)
     const { reads, meshClock } = this.#deps
     const request = { definition: this.definition, key, encodedKey: encodeKey(key, this.name) }
-    const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options))
+    const answer = await reads.read({ ...request, ...STORED, isExact: true }, waitLimitsOf(options, this.#deps.clock))
     if (answer === undefined) return undefined
     return { value: decodeCount(answer.bytes), expiresAt: Math.round(meshClock.wallOf(answer.expiresAtMs)) }
   }

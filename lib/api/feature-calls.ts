@@ -3,23 +3,23 @@
  * that an application sees, so its types and options are in one place.
  */
 import { orAborted } from '../base/async.ts'
-import type { WaitLimits } from '../client/reads.ts'
+import type { CallLimits, WaitLimits } from '../client/reads.ts'
 import type { WriteClient } from '../client/write.ts'
 import type { Key } from '../codec/keys.ts'
 import type { ChangeOf, ReplyTo } from '../rpc/messages.ts'
 import type { CacheDefinition, Entry, Version } from '../topology/cache-definition.ts'
 import { type CallOptions, callTimeoutMs, defaultTimeoutMs, type SetOptions } from './call-options.ts'
+import type { UpdateQueue } from './calls/update.ts'
 import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
 import type { Exists } from './exists.ts'
 import type { Topic } from './topic.ts'
-import type { UpdateQueue } from './update.ts'
 
 export interface FeatureCalls {
   /** Makes a write of a cache with a `store`, in the origin and in the cache. */
   writeWithStore<W extends StorableWrite>(
     definition: CacheDefinition,
     write: W,
-    limits: WaitLimits
+    limits: CallLimits
   ): Promise<ReplyTo<W>>
   /** The rest of a `flush` with `regions: true`. `acked` backups have the writes already. */
   flushRegions(cache: string, acked: number, timeoutMs: number): Promise<void>

@@ -4,7 +4,7 @@
  */
 import { MeshError, refuse } from '../base/errors.ts'
 import { type Duration, ttlMs } from '../base/units.ts'
-import { type ReadOptions, STORED } from '../client/read-request.ts'
+import { type ReadOptions, type ReadRequest, STORED } from '../client/read-request.ts'
 import type { WaitLimits } from '../client/reads.ts'
 import { encodeKey, type Key } from '../codec/keys.ts'
 import { rowVersionText } from '../codec/numbers.ts'
@@ -152,6 +152,15 @@ function bytesOf({ name, codec, valueBytesMax }: CacheDefinition, key: Key, valu
   )
 }
 
+export function readRequestOf(
+  definition: CacheDefinition,
+  key: Key,
+  { mode, freshness, loader, needsBytes, isExact }: ReadOptions,
+  encodedKey = encodeKey(key, definition.name)
+): ReadRequest {
+  return { definition, key, encodedKey, mode, freshness, loader, needsBytes, isExact }
+}
+
 /** For reads that use the registered loader, if the cache has one and `load` is not false. */
 export function readOptionsOf(definition: CacheDefinition, options?: GetOptions | undefined): ReadOptions {
   const freshness = freshnessOf(options)
@@ -200,10 +209,13 @@ export function checkSeesRows({ name, load, store }: CacheDefinition, call: stri
 }
 
 /** The limits of a call without a timeout and without a signal. */
-const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined }
+const NO_LIMITS: WaitLimits = { signal: undefined, timeoutMs: undefined, beganMs: 0 }
 
-export function waitLimitsOf(options: CallOptions | undefined): WaitLimits {
-  return options === undefined ? NO_LIMITS : { signal: options.signal, timeoutMs: callTimeoutMs(options) }
+/** The limits of a call that begins now. A call without a timeout does not pay for a look at the clock. */
+export function waitLimitsOf(options: CallOptions | undefined, clock: Pick<Clock, 'monotonic'>): WaitLimits {
+  if (options === undefined) return NO_LIMITS
+  const timeoutMs = callTimeoutMs(options)
+  return { signal: options.signal, timeoutMs, beganMs: timeoutMs === undefined ? 0 : clock.monotonic() }
 }
 
 function freshnessOf(options: GetOptions | undefined): ReadOptions['freshness'] {

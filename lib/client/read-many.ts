@@ -146,9 +146,8 @@ export class ReadMany {
   async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
     const { clock } = this.#deps
     const { definition, encodedKeys, room, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
-    const beganMs = clock.monotonic()
     const found = new Array<KeyState>(encodedKeys.length).fill('alone')
-    const askUntilMs = beganMs + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
+    const askUntilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const hasRoom = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
@@ -157,7 +156,7 @@ export class ReadMany {
       room.check(definition.name)
       shares?.count(encodedKeys[index] as string, 1)
       try {
-        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]), beganMs)
+        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]))
       } finally {
         shares?.count(encodedKeys[index] as string, -1)
       }
@@ -176,21 +175,15 @@ export class ReadMany {
     })
   }
 
-  async #readAlone(
-    request: ManyRequest,
-    index: number,
-    undecodable: Undecodable | undefined,
-    beganMs: number
-  ): Promise<KeyState> {
-    const { from, signal, timeoutMs } = request
+  async #readAlone(request: ManyRequest, index: number, undecodable: Undecodable | undefined): Promise<KeyState> {
+    const { from, timeoutMs, beganMs } = request
     const reads = request.keepsNear ? request.cacheReads : this.#deps.reads
     const single = singleRead(request, index)
-    const nowMs = this.#deps.clock.monotonic()
-    if (timeoutMs !== undefined && nowMs >= beganMs + timeoutMs) return { error: timedOut(single, timeoutMs) }
-    const limits = { signal, timeoutMs, spentMs: nowMs - beganMs }
+    if (timeoutMs !== undefined && this.#deps.clock.monotonic() >= beganMs + timeoutMs)
+      return { error: timedOut(single, timeoutMs) }
     const read = undecodable
-      ? this.#deps.reads.loadInstead(undecodable, single, limits)
-      : reads.read(single, limits, from)
+      ? this.#deps.reads.loadInstead(undecodable, single, request)
+      : reads.read(single, request, from)
     const result = await read.catch((error: unknown) => ({ error }))
     return result === undefined || 'error' in result ? result : taken(request, index, result)
   }

@@ -29,12 +29,15 @@ import { type Answer, isRetained, type ReadRequest, type Stored } from './read-r
 /** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
 const CALLERS_MAX = 262_144
 
-export interface WaitLimits {
+export interface CallLimits {
   readonly signal: AbortSignal | undefined
   /** The limit of this call, a load included. Undefined if the caller gave none. */
   readonly timeoutMs: number | undefined
-  /** The part of that limit that an earlier read of the call has used. */
-  readonly spentMs?: number
+}
+
+export interface WaitLimits extends CallLimits {
+  /** The monotonic time from which `timeoutMs` counts. So all reads of a call share it. */
+  readonly beganMs: number
 }
 
 /** The reads of this process. */
@@ -114,15 +117,16 @@ export class Reads {
   }
 
   /** Sets the caller's own deadline and signal, if it has any. */
-  #limitWait(read: Read, caller: Caller, { signal, timeoutMs, spentMs = 0 }: WaitLimits): void {
+  #limitWait(read: Read, caller: Caller, { signal, timeoutMs, beganMs }: WaitLimits): void {
     if (signal === undefined && timeoutMs === undefined) return
     const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
     const onLate = (): void =>
       read.isOver || read.loaded === undefined
         ? giveUp(timedOut(read.request, timeoutMs as number, read.isOver))
         : read.answered(read.loaded)
+    const { clock } = this.#deps
     const cancelTimer =
-      timeoutMs === undefined ? undefined : this.#deps.clock.after(Math.max(0, timeoutMs - spentMs), onLate)
+      timeoutMs === undefined ? undefined : clock.after(Math.max(0, timeoutMs - (clock.monotonic() - beganMs)), onLate)
     const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
     const clearLimits = (): void => {
       cancelTimer?.()

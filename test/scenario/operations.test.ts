@@ -311,6 +311,21 @@ describe('update', () => {
     expect(error.message).toContain('within the 1000 ms that this call allowed')
   })
 
+  it('ends at its timeout if a later try reads the stored value first, and then waits for a load', async () => {
+    let loads = 0
+    const t: Cluster = await withProducts(2, 1027, {
+      load: () => t.sleep(loads++ === 0 ? '1ms' : '10s').then(() => 1),
+      store: async () => {}
+    })
+    const key = keyOf(t, 1)
+    const beganMs = t.now
+    const update = products(t, 0).update(key, () => products(t, 0).delete(key), { timeout: '1s' })
+    expect(await t.until(update.catch(({ code }) => [code, t.now - beganMs]))).toEqual([
+      'ERR_MESH_TIMEOUT',
+      expect.closeTo(1_000)
+    ])
+  })
+
   it('changes nothing if it times out or is aborted', async () => {
     const t: Cluster = await withProducts(3, 1025)
     const slow = (): Promise<string> => t.sleep('5s').then(() => 'late')

@@ -23,7 +23,7 @@ import { readOptionsOf, removeOf } from '../../api/requests.ts'
 import { pause } from '../../base/async.ts'
 import { isMeshError, MeshError } from '../../base/errors.ts'
 import { overloaded } from '../../client/call-errors.ts'
-import type { Reads, WaitLimits } from '../../client/reads.ts'
+import type { CallLimits, Reads } from '../../client/reads.ts'
 import type { WriteClient } from '../../client/write.ts'
 import { decodeKey } from '../../codec/keys.ts'
 import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../rpc/messages.ts'
@@ -70,7 +70,7 @@ export class OriginWrites {
   async run<W extends Write>(
     definition: CacheDefinition,
     write: W,
-    { timeoutMs, signal }: WaitLimits
+    { timeoutMs, signal }: CallLimits
   ): Promise<ReplyTo<W>> {
     const { clock, writeClient } = this.#deps
     const [beganMs, callMs] = [clock.monotonic(), defaultTimeoutMs(this.#deps.timeoutMs)]
@@ -144,7 +144,8 @@ export class OriginWrites {
   async #hasRow(definition: CacheDefinition, write: Write, timeoutMs: number): Promise<boolean> {
     const target = { definition, key: decodeKey(write.key), encodedKey: write.key }
     const request = { ...target, ...readOptionsOf(definition), freshness: 'refresh', isExact: true } as const
-    return (await this.#deps.reads.read(request, { signal: undefined, timeoutMs }))?.negative === false
+    const limits = { signal: undefined, timeoutMs, beganMs: this.#deps.clock.monotonic() }
+    return (await this.#deps.reads.read(request, limits))?.negative === false
   }
 
   /** Undefined if the key had another version. */

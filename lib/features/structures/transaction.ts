@@ -4,9 +4,9 @@
  */
 
 import type { CallOptions } from '../../api/call-options.ts'
+import { updateInTries } from '../../api/calls/update.ts'
 import type { RunCommand, TransactionWork } from '../../api/commands.ts'
 import type { KeySteps } from '../../api/feature-calls.ts'
-import { updateInTries } from '../../api/update.ts'
 import type { WaitLimits } from '../../client/reads.ts'
 import type { Key } from '../../codec/keys.ts'
 import type { CacheDefinition, Entry, Version } from '../../topology/cache-definition.ts'

@@ -78,3 +78,10 @@ it('tells the end of each call, also of a write and of a read that is given up',
   await t.run('1s')
   expect([...open].map(({ request }) => request)).toEqual([])
 })
+
+it('tells of a get whose signal was aborted before it began', async () => {
+  const t = await withProducts(1, 4)
+  const heard = listen()
+  await expect(products(t, 0).get('k', { signal: AbortSignal.abort() })).rejects.toThrow('aborted')
+  expect(heard).toEqual(['start', 'end', 'error', 'asyncStart', 'asyncEnd'])
+})

@@ -44,7 +44,7 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
     timeoutMs: 50
   })
   const ask: ManyRequest = {
-    ...{ definition, signal: undefined, timeoutMs: undefined },
+    ...{ definition, signal: undefined, timeoutMs: undefined, beganMs: 0 },
     ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
     ...{ loader, keepsNear: true },
     cacheReads: fake({

@@ -3,12 +3,12 @@
  * for go first. The keys may be a long stream, because only a few of them are in memory at a time.
  */
 
-import { orAborted, pause, unlessAborted } from '../base/async.ts'
-import { isMeshError, MeshError, refuse } from '../base/errors.ts'
-import type { Key } from '../codec/keys.ts'
-import type { Runtime } from '../rpc/runtime.ts'
-import type { Topology } from '../topology/topology.ts'
-import { checkIterable } from './call-options.ts'
+import { orAborted, pause, unlessAborted } from '../../base/async.ts'
+import { isMeshError, MeshError, refuse } from '../../base/errors.ts'
+import type { Key } from '../../codec/keys.ts'
+import type { Runtime } from '../../rpc/runtime.ts'
+import type { Topology } from '../../topology/topology.ts'
+import { checkIterable } from '../call-options.ts'
 
 /** Keys that are checked or loaded at the same time. */
 const AT_ONCE_MAX = 64

@@ -11,13 +11,13 @@
  * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
  * again. After 32 tries the call fails, because a key with so many writers needs another design.
  */
-import { awaited, orAborted, pause, unlessAborted, within } from '../base/async.ts'
-import { MeshError } from '../base/errors.ts'
-import type { WaitLimits } from '../client/reads.ts'
-import type { Key } from '../codec/keys.ts'
-import type { Clock, Random } from '../ports/runtime.ts'
-import type { Version } from '../topology/cache-definition.ts'
-import type { CallOptions } from './call-options.ts'
+import { awaited, orAborted, pause, unlessAborted, within } from '../../base/async.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { WaitLimits } from '../../client/reads.ts'
+import type { Key } from '../../codec/keys.ts'
+import type { Clock, Random } from '../../ports/runtime.ts'
+import type { Version } from '../../topology/cache-definition.ts'
+import type { CallOptions } from '../call-options.ts'
 
 const TRIES_MAX = 32
 const PAUSE_MS_MAX = 100
@@ -117,7 +117,8 @@ async function tryUntilWritten(
   { cache, key, fn, steps, timeoutMs, signal }: UpdateTerms,
   place: Place
 ): Promise<unknown> {
-  const endMs = timeoutMs === undefined ? undefined : clock.monotonic() + timeoutMs
+  const beganMs = clock.monotonic()
+  const endMs = timeoutMs === undefined ? undefined : beganMs + timeoutMs
   const leftMs = (): number | undefined => leftMsUntil(endMs, clock, cache)
   let isAlwaysLoaded = true
   for (let tries = 0; tries < TRIES_MAX; tries++) {
@@ -126,7 +127,8 @@ async function tryUntilWritten(
     if (turn !== undefined) await awaited(untilTurn(clock, turn, cache, leftMs()))
     // The second try comes without a pause, because one conflict is seldom followed by another.
     if (tries > 1) await awaited(pause(clock, random.float() * Math.min(2 ** tries, PAUSE_MS_MAX)))
-    const entry = await steps.read({ signal, timeoutMs, spentMs: (timeoutMs ?? 0) - (leftMs() ?? 0) })
+    if (endMs !== undefined && clock.monotonic() >= endMs) throw tooSlow(cache)
+    const entry = await steps.read({ signal, timeoutMs, beganMs })
     isAlwaysLoaded &&= entry?.from === 'load'
     const result = fn(entry?.value)
     const next = await (endMs === undefined ? result : resultUntil(endMs, clock, cache, result))

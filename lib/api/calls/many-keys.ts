@@ -1,6 +1,6 @@
 /** The parts that calls with many keys share: writes in batches, and one error for all keys that have failed. */
-import { PartialError } from '../base/errors.ts'
-import type { CacheDefinition } from '../topology/cache-definition.ts'
+import { PartialError } from '../../base/errors.ts'
+import type { CacheDefinition } from '../../topology/cache-definition.ts'
 
 /** A batch takes a quarter of a window at most (`client/write-windows.ts`), so that other callers find room too. */
 const BATCH_MAX = 4_096

@@ -1,14 +1,14 @@
 /** The calls that drop values in all members: `clear` and `invalidateTag`. */
-import { MeshError } from '../base/errors.ts'
-import type { Broadcast } from '../client/broadcast.ts'
-import type { LongCalls } from '../client/long-calls.ts'
-import { decodeTags, encodeTags } from '../codec/tags.ts'
-import type { NearCaches } from '../near-cache/near-caches.ts'
-import { traced } from '../ports/tracing.ts'
-import { ALL_CACHES } from '../store/range-tombstones.ts'
-import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
-import type { Context } from '../topology/context.ts'
-import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from './call-options.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { Broadcast } from '../../client/broadcast.ts'
+import type { LongCalls } from '../../client/long-calls.ts'
+import { decodeTags, encodeTags } from '../../codec/tags.ts'
+import type { NearCaches } from '../../near-cache/near-caches.ts'
+import { traced } from '../../ports/tracing.ts'
+import { ALL_CACHES } from '../../store/range-tombstones.ts'
+import { type CacheDefinition, mayBeStale } from '../../topology/cache-definition.ts'
+import type { Context } from '../../topology/context.ts'
+import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from '../call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {
   readonly broadcast: Broadcast
