@@ -13,18 +13,20 @@ import {
   type StoredResponse
 } from './build.ts'
 import { type Joined, type NextMesh, replace } from './next-mesh.ts'
-import type { Durations } from './revalidations.ts'
+import type { Durations, Known } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
 /** Keys whose first `get` a handler remembers. The handler for images lives as long as its process. */
 const ASKED_MAX = 4_096
 
-/** `beganAt`: its render has read no data before this time. A page of the build has none. */
-type MeshResponse = StoredResponse & { readonly beganAt?: number }
+/** `beganAt`: its render has read no data before this time. A page of the build has neither field. */
+type MeshResponse = StoredResponse & { readonly beganAt?: number; readonly known?: Known }
 
 interface WriteContext {
-  /** True for the result of `fetch`. */
+  /** True for the result of `fetch` or `unstable_cache`. */
   readonly fetchCache?: boolean
+  /** The tags of such a result. */
+  readonly tags?: string[]
   readonly cacheControl?: CacheControl
 }
 
@@ -61,15 +63,19 @@ export function responseHandler(mesh: NextMesh): ResponseHandler {
     }
 
     async set(key: string, value: ResponseValue, context: WriteContext): Promise<void> {
-      const { fetchCache = false, cacheControl } = context
+      const { fetchCache = false, tags = [], cacheControl } = context
       const storedKey = this.#keyOf(key, fetchCache)
-      const askedAt = this.#askedAt.get(key) ?? this.#madeAt
+      const beganAt = this.#askedAt.get(key) ?? this.#madeAt
       this.#askedAt.delete(key)
       const response = { value, lastModified: nowMs(), ...(cacheControl && { cacheControl }) }
       await mesh.write(async joined => {
-        // Fetched data is not made of other cached values.
-        const beganAt = fetchCache ? askedAt : await joined.revalidations.dateOf(tagsOf(value, {}), askedAt)
-        await replace(responsesOf(joined), storedKey, { ...response, beganAt }, { ttl: ttlOf(cacheControl?.expire) })
+        const known = joined.revalidations.knownSince(tagsOf(value, { tags }), beganAt)
+        await replace(
+          responsesOf(joined),
+          storedKey,
+          { ...response, beganAt, known },
+          { ttl: ttlOf(cacheControl?.expire) }
+        )
       })
       // The new page may be evicted, and that of the build must not come back then. Only `pages/` has the value null.
       const asRead = { ...context, kind: value?.kind ?? 'PAGES' }
@@ -109,8 +115,8 @@ async function usableResponse(
     ? responses.get(key)
     : responses.getOrSet(key, loaderOf(joined, key, built)))
   if (response === undefined) return undefined
-  const { value, lastModified, beganAt = lastModified } = response
-  const state = await joined.revalidations.stateOf(tagsOf(value, context), beganAt)
+  const { value, lastModified, beganAt = lastModified, known } = response
+  const state = await joined.revalidations.stateOf(tagsOf(value, context), beganAt, known)
   if (state === 'expired') return undefined
   return state === 'stale' ? stale(response) : response
 }

@@ -6,10 +6,12 @@
  * A second cache has the answers for readers, also for tags without a record. Each process keeps near copies of them, so
  * most reads wait for nobody. In one cache, such answers would evict the records, and replace them after a split.
  *
- * An answer lags behind its record, so a render may use data that is outdated already. `dateOf` finds such a render.
+ * An answer lags behind its record, for long in a split or in another region. So a render may begin after a revalidation,
+ * and still use the data that it has ended. Its result keeps the answers that were used (`Known`), and is outdated by any
+ * later one.
  */
 import { LRUCache } from 'lru-cache'
-import { type Cache, isMeshError, type LoadingCache, type Mesh } from '../../index.ts'
+import type { Cache, LoadingCache, Mesh } from '../../index.ts'
 import { shortKey } from '../short-key.ts'
 import { unlessWritten } from '../unless-written.ts'
 import { nowMs } from './times.ts'
@@ -24,12 +26,14 @@ interface Revalidation {
   readonly expiredAt: number
 }
 
-/** When this process last used its present answer for a tag, and when it last used an earlier one. */
+/** An answer for a tag: the time of the revalidation in it, and when this process last used it. */
 interface Use {
   readonly revalidatedAt: number
   usedAt: number
-  readonly earlierUsedAt: number
 }
+
+/** The last revalidation that a render knew, for each tag that it has asked about. */
+export type Known = readonly (readonly [key: string, revalidatedAt: number])[]
 
 export interface Durations {
   /** Seconds for which outdated values may still be used. */
@@ -42,14 +46,13 @@ const ALL = 'all'
 const TAG = 'tag '
 /** The use of a tag is needed only until its render has ended. */
 const USES_MAX = 10_000
-/** Each page has many tags. So a member that hangs would delay all pages, if they waited long for its records. */
-const RECORDS_WAIT_MS = 250
-const NEAR_LAG_MS_MAX = 2_000
+/** A render that has used more answers for one tag is outdated by the later ones anyway. */
+const ANSWERS_MAX = 2
 
 export class Revalidations {
   readonly #records: Cache<Revalidation>
   readonly #answers: LoadingCache<Revalidation>
-  readonly #uses = new LRUCache<string, Use>({ max: USES_MAX })
+  readonly #uses = new LRUCache<string, readonly Use[]>({ max: USES_MAX })
   #beginning: Promise<void> | undefined
 
   constructor(mesh: Mesh) {
@@ -75,7 +78,10 @@ export class Revalidations {
     })
   }
 
-  /** Adds the tags twice. Processes render pages from old data until the first write is made. The second one ends these pages. */
+  /**
+   * Adds the tags twice. Next stores a result without the tags of its path, so `Known` lacks them. Processes render such
+   * results from old data until the first write is made, and the second one ends them.
+   */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)
     await this.add(tags, durations)
@@ -86,40 +92,35 @@ export class Revalidations {
     await Promise.all(tags.map(tag => this.#add(keyOf(tag), durations)))
   }
 
-  /** The state of a value that was made at this time. A stale one may be used once more. */
-  async stateOf(tags: readonly string[], madeAt: number): Promise<'fresh' | 'stale' | 'expired'> {
+  /** The state of a value whose render began at this time. A stale one may be used once more. */
+  async stateOf(tags: readonly string[], beganAt: number, known?: Known): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
-    const keys = keysOf(tags)
-    const found = await Promise.all(keys.map(key => this.#answers.get(key)))
-    for (const [index, key] of keys.entries()) this.#noteUse(key, timeOf(found[index]), now)
-    if (found.some(one => expiredAtOf(one, now) >= madeAt)) return 'expired'
-    return found.some(({ staleAt }) => staleAt >= madeAt) ? 'stale' : 'fresh'
+    const knownAt = new Map(known)
+    const states = await Promise.all(
+      keysOf(tags).map(async key => {
+        const answer = await this.#answers.get(key)
+        this.#noteUse(key, timeOf(answer), now)
+        const isMissed = (at: number): boolean => at >= beganAt || at > (knownAt.get(key) ?? at)
+        if (isMissed(expiredAtOf(answer, now))) return 'expired'
+        return isMissed(answer.staleAt) ? 'stale' : 'fresh'
+      })
+    )
+    return states.includes('expired') ? 'expired' : states.includes('stale') ? 'stale' : 'fresh'
   }
 
-  /** The time at which the result of a render counts as made: its beginning, or a revalidation that it may have missed. */
-  async dateOf(tags: readonly string[], beganAt: number): Promise<number> {
-    const keys = keysOf(tags).filter(key => (this.#uses.get(key)?.usedAt ?? 0) >= beganAt)
-    try {
-      const times = (await this.#records.getMany(keys, { timeout: RECORDS_WAIT_MS })).map(timeOf)
-      return Math.min(beganAt, ...times.filter((at, index) => this.#unawareUntil(keys[index] as string, at) >= beganAt))
-    } catch (error) {
-      if (!isMeshError(error)) throw error
-      return beganAt - NEAR_LAG_MS_MAX
-    }
+  /** The oldest answers that this process has used since a render began. Any of its requests may have been that render. */
+  knownSince(tags: readonly string[], beganAt: number): Known {
+    return keysOf(tags).flatMap(key => {
+      const uses = this.#uses.get(key)?.filter(({ usedAt }) => usedAt >= beganAt) ?? []
+      return uses.length === 0 ? [] : [[key, Math.min(...uses.map(({ revalidatedAt }) => revalidatedAt))] as const]
+    })
   }
 
   #noteUse(key: string, revalidatedAt: number, now: number): void {
-    const last = this.#uses.get(key)
-    const usedAt = Math.max(now, last?.usedAt ?? 0)
-    if (last?.revalidatedAt === revalidatedAt) last.usedAt = usedAt
-    else this.#uses.set(key, { revalidatedAt, usedAt, earlierUsedAt: last?.usedAt ?? 0 })
-  }
-
-  /** When this process last used an answer without this revalidation. */
-  #unawareUntil(key: string, revalidatedAt: number): number {
-    const use = this.#uses.get(key)
-    if (use === undefined || revalidatedAt === 0) return 0
-    return use.revalidatedAt < revalidatedAt ? use.usedAt : use.earlierUsedAt
+    const uses = this.#uses.get(key) ?? []
+    const same = uses.find(use => use.revalidatedAt === revalidatedAt)
+    if (same !== undefined) same.usedAt = Math.max(same.usedAt, now)
+    else this.#uses.set(key, [{ revalidatedAt, usedAt: now }, ...uses.slice(0, ANSWERS_MAX - 1)])
   }
 
   async #add(key: string, durations?: Durations): Promise<void> {
@@ -144,7 +145,7 @@ function keysOf(tags: readonly string[]): string[] {
   return [ALL, ...new Set(tags.map(keyOf))]
 }
 
-function timeOf({ staleAt, expiredAt }: Revalidation = NEVER): number {
+function timeOf({ staleAt, expiredAt }: Revalidation): number {
   return Math.max(staleAt, expiredAt)
 }
 

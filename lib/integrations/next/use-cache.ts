@@ -4,7 +4,7 @@
  */
 import { shortKey } from '../short-key.ts'
 import { type Joined, type NextMesh, replace, within } from './next-mesh.ts'
-import type { Durations } from './revalidations.ts'
+import type { Durations, Known } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
 /** `CacheEntry` of Next. `timestamp` is in milliseconds, and the durations are in seconds. */
@@ -27,7 +27,7 @@ export interface UseCacheHandler {
 }
 
 /** A stream can be read only once, so its bytes are stored. */
-type StoredEntry = Omit<UseCacheEntry, 'value'> & { readonly bytes: Uint8Array<ArrayBuffer> }
+type StoredEntry = Omit<UseCacheEntry, 'value'> & { readonly bytes: Uint8Array<ArrayBuffer>; readonly known?: Known }
 
 /** Next wants `get` to wait for a rendering. But one that hangs must not block its key for ever. */
 const RENDER_MS_MAX = 10_000
@@ -71,8 +71,8 @@ export function useCacheHandler(mesh: NextMesh): UseCacheHandler {
 async function usable(joined: Joined, key: string, softTags: string[]): Promise<UseCacheEntry | undefined> {
   const stored = await entriesOf(joined).get(shortKey(key))
   if (stored === undefined) return undefined
-  const { bytes, ...entry } = stored
-  const state = await joined.revalidations.stateOf([...entry.tags, ...softTags], entry.timestamp)
+  const { bytes, known, ...entry } = stored
+  const state = await joined.revalidations.stateOf([...entry.tags, ...softTags], entry.timestamp, known)
   if (state === 'expired') return undefined
   // Next uses an entry with a negative `revalidate` once more, and makes a new one in the background.
   const revalidate = state === 'stale' ? -1 : entry.revalidate
@@ -84,8 +84,8 @@ async function store(mesh: NextMesh, key: string, entry: StoredEntry | undefined
   // Next never asks for an entry that expires at once.
   if (entry === undefined || entry.expire <= 0) return
   await mesh.write(async joined => {
-    const timestamp = await joined.revalidations.dateOf(entry.tags, entry.timestamp)
-    await replace(entriesOf(joined), shortKey(key), { ...entry, timestamp }, { ttl: ttlOf(entry.expire) })
+    const known = joined.revalidations.knownSince(entry.tags, entry.timestamp)
+    await replace(entriesOf(joined), shortKey(key), { ...entry, known }, { ttl: ttlOf(entry.expire) })
   })
 }
 

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, afterEach, beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type Mesh, sharedMesh } from '../../../lib/index.ts'
 import { NextMesh } from '../../../lib/integrations/next/next-mesh.ts'
-import { responseHandler } from '../../../lib/integrations/next/responses.ts'
+import { type ResponseHandler, responseHandler } from '../../../lib/integrations/next/responses.ts'
 import { Revalidations } from '../../../lib/integrations/next/revalidations.ts'
 import { nowMs } from '../../../lib/integrations/next/times.ts'
 import { type UseCacheEntry, type UseCacheHandler, useCacheHandler } from '../../../lib/integrations/next/use-cache.ts'
@@ -421,7 +421,7 @@ describe('a process that has not heard of a revalidation', () => {
     const [beganAt, Pages] = [nowMs(), responseHandler(there)]
     const request = new Pages({})
     expect(await stateOf(fetchedAt)).toBe('fresh')
-    return { t, there, revalidations, tags, stateOf, beganAt, request, Pages }
+    return { t, there, tags, stateOf, beganAt, request, Pages }
   }
 
   it.each(['before', 'after'])('ends its page if it hears %s the page is stored', async when => {
@@ -444,31 +444,73 @@ describe('a process that has not heard of a revalidation', () => {
     expect(await t.until(entries.get('menu', []))).toBeUndefined()
   })
 
-  it('expects the longest lag if the records cannot be read', async () => {
-    const { t, revalidations, beganAt } = await rendersOldData()
-    await t.until(revalidations.stateOf(TAGS, beganAt))
-    t.pause(0)
-    expect(await t.until(revalidations.dateOf(TAGS, beganAt))).toBe(beganAt - 2_000)
+  it('ends its result of unstable_cache', async () => {
+    const { t, tags, request, Pages } = await rendersOldData()
+    await t.until(request.set('menu', { kind: 'FETCH' }, { fetchCache: true, tags }))
+    await t.run('3s')
+    expect(await t.until(new Pages({}).get('menu', { kind: 'FETCH', tags }))).toBeNull()
   })
 })
 
-it('ends a page that was rendered while a revalidation was on its way', async () => {
-  const t = simulated(2, { seed: 12 })
-  await t.run('3s')
-  const [here, there] = t.meshes.map(member => new Revalidations(member)) as [Revalidations, Revalidations]
-  const fetchedAt = nowMs()
-  for (const tag of ['tea', 'coffee', 'milk', 'juice']) {
-    await t.until(there.stateOf([tag], fetchedAt))
-    const revalidated = here.revalidate([tag])
-    const renders: Promise<number>[] = []
-    for (let at = nowMs(); (await t.until(there.stateOf([tag], fetchedAt))) === 'fresh'; at = nowMs()) {
-      renders.push(there.dateOf([tag], at))
-      await t.run(0.2)
+it.each([
+  ['in another region', (index: number) => ({ region: index === 0 ? 'eu' : 'us' })],
+  ['on the other side of a split', {}]
+])('ends a page that was rendered from old data %s', async (_, options) => {
+  const t = simulated(2, { seed: 12, options })
+  await t.run('8s')
+  const [here, there] = t.meshes.map(member => responseHandler(new NextMesh(async () => member))) as [
+    ResponseHandler,
+    ResponseHandler
+  ]
+  const prices = (request = new there({})) => t.until(request.get('prices', { kind: 'FETCH', tags: ['drinks'] }))
+  const menu = (request = new there({})) => t.until(request.get('/menu', { kind: 'APP_PAGE' }))
+  const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': 'drinks' } }
+  await t.until(new there({}).set('prices', { kind: 'FETCH' }, { fetchCache: true }))
+  await t.until(new here({}).get('joins', { kind: 'FETCH' }))
+  await t.run('1s')
+  t.cut([0], [1])
+  await t.run('10s')
+  await t.until(new here({}).revalidateTag('drinks'))
+  const request = new there({})
+  expect([await menu(request), await prices(request)]).toEqual([
+    null,
+    expect.objectContaining({ value: { kind: 'FETCH' } })
+  ])
+  await t.until(request.set('/menu', page, {}))
+  expect(await menu()).toMatchObject({ value: page })
+  t.heal()
+  await t.run('35s')
+  expect(await menu()).toBeNull()
+})
+
+describe('results that were rendered while a revalidation was on its way', () => {
+  async function statesOfRenders(areTagsStored: boolean): Promise<string[]> {
+    const t = simulated(2, { seed: 12 })
+    await t.run('3s')
+    const [here, there] = t.meshes.map(member => new Revalidations(member)) as [Revalidations, Revalidations]
+    const fetchedAt = nowMs()
+    const renders: Parameters<Revalidations['stateOf']>[] = []
+    for (const tag of ['tea', 'coffee', 'milk', 'juice']) {
+      await t.until(there.stateOf([tag], fetchedAt))
+      const revalidated = here.revalidate([tag])
+      for (let at = nowMs(); (await t.until(there.stateOf([tag], fetchedAt))) === 'fresh'; at = nowMs()) {
+        renders.push([[tag], at, there.knownSince(areTagsStored ? [tag] : [], at)])
+        await t.run(0.2)
+      }
+      await t.until(revalidated)
     }
-    await t.until(revalidated)
     await t.run('100ms')
-    expect(await t.until(there.stateOf([tag], Math.max(...(await Promise.all(renders)))))).toBe('expired')
+    return t.until(Promise.all(renders.map(render => there.stateOf(...render))))
   }
+
+  it('all end', async () => {
+    expect(new Set(await statesOfRenders(true))).toEqual(new Set(['expired']))
+  })
+
+  it('nearly all end if Next stores them without their tags', async () => {
+    const states = await statesOfRenders(false)
+    expect(states.filter(state => state === 'expired').length).toBeGreaterThan(0.8 * states.length)
+  })
 })
 
 it('caches data again after a revalidation during a long request', async () => {
