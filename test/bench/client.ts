@@ -14,10 +14,11 @@ const CALLS_PER_CLOCK_READ = 32
 
 export type ValueKind = 'buffer' | 'object'
 
-export type Operation = 'get' | 'many' | 'set' | 'setMany' | 'load'
+export type Operation = 'get' | 'many' | 'set' | 'setNew' | 'setMany' | 'load'
 
 export type Order =
   | { readonly do: 'fill'; readonly value: ValueKind; readonly bytes: number }
+  | { readonly do: 'setNew'; readonly count: number }
   | {
       readonly do: 'run'
       readonly operation: Operation
@@ -61,6 +62,8 @@ class Client {
     switch (order.do) {
       case 'fill':
         return this.#fill(order)
+      case 'setNew':
+        return this.#setNew(order.count)
       case 'run':
         return { slice: await this.#run(order) }
       case 'end':
@@ -73,6 +76,12 @@ class Client {
   async #fill({ value, bytes }: Order & { do: 'fill' }): Promise<Answer> {
     this.#value = value === 'buffer' ? Buffer.alloc(bytes, 7) : product(0)
     for (const [i, key] of keys.entries()) await this.#contender.set(key, value === 'buffer' ? this.#value : product(i))
+    return { done: true }
+  }
+
+  async #setNew(count: number): Promise<Answer> {
+    for (let done = 0; done < count; done += KEYS_AT_ONCE)
+      await Promise.all(Array.from({ length: KEYS_AT_ONCE }, () => this.#call('setNew')))
     return { done: true }
   }
 
@@ -137,8 +146,8 @@ class Client {
   async #call(operation: Operation): Promise<void> {
     if (operation === 'get') return check(await this.#contender.get(this.#key()))
     if (operation === 'load') return check(await this.#contender.load?.(`missing:${this.#next++}`, this.#load))
-    if (operation === 'set') {
-      await this.#contender.set(this.#key(), this.#value)
+    if (operation === 'set' || operation === 'setNew') {
+      await this.#contender.set(operation === 'set' ? this.#key() : `new:${this.#next++}`, this.#value)
       return
     }
     const from = (this.#batches++ * KEYS_AT_ONCE) % KEYS

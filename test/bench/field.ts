@@ -6,6 +6,7 @@ import type { ChildProcess } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { userInfo } from 'node:os'
 import { join } from 'node:path'
+import { Redis } from 'ioredis'
 import type { Order, Slice } from './client.ts'
 import type { ContenderPlan } from './contenders.ts'
 import { NO_COPIES } from './mesh-options.ts'
@@ -33,6 +34,7 @@ export class Field {
   /** The operations that each contender has run since the last `fill`. */
   readonly #warmedUp = new Set<string>()
   #meshes = 0
+  #memoryBytes: number | undefined
 
   private constructor(processes: Processes) {
     this.#processes = processes
@@ -51,12 +53,24 @@ export class Field {
     return this.#processes
   }
 
+  /** Limits the memory of Redis, and of each data member that starts later. */
+  async limitMemory(bytes: number): Promise<void> {
+    this.#memoryBytes = bytes
+    if (this.#redis === undefined) return
+    const client = new Redis(this.redisSocket)
+    await client.config('SET', 'maxmemory-policy', 'allkeys-lru')
+    await client.config('SET', 'maxmemory', bytes)
+    client.disconnect()
+  }
+
   /** Starts a mesh of data members, and a client member of weight 0. */
   async mesh(name: string, dataMembers: number, copying = NO_COPIES, bySocketFile = false): Promise<void> {
     const mesh = { kind: 'cachemesh', name: `bench-${++this.#meshes}`, secret: this.secret, bySocketFile } as const
     const addresses: string[] = []
     for (let i = 0; i < dataMembers; i++)
-      addresses.push(...(await this.#serve({ ...mesh, runningMembers: [...addresses] }, name)))
+      addresses.push(
+        ...(await this.#serve({ ...mesh, runningMembers: [...addresses], memoryBytes: this.#memoryBytes }, name))
+      )
     await this.add(name, { ...mesh, dataMembers: addresses, copying, cache: `bench ${name}` })
   }
 
@@ -107,6 +121,11 @@ export class Field {
   async fill(order: Omit<Order & { do: 'fill' }, 'do'>): Promise<void> {
     for (const client of this.#clients.values()) await client.ask({ ...order, do: 'fill' }, ORDER_MS_MAX)
     this.#warmedUp.clear()
+  }
+
+  /** Each contender stores so many new keys, with the value of the last `fill`. */
+  async setNew(count: number): Promise<void> {
+    for (const client of this.#clients.values()) await client.ask({ do: 'setNew', count }, 5 * ORDER_MS_MAX)
   }
 
   /** Measures interleaved rounds of one kind of call, after a warm-up and a round that do not count. */

@@ -5,6 +5,7 @@ const SECTIONS = [
   'get',
   'many',
   'set',
+  'full',
   'load',
   'members',
   'local',
@@ -20,7 +21,7 @@ export interface BenchOptions {
   readonly rounds: number
   /** How long each contender runs in each round. */
   readonly sliceMs: number
-  /** The size of a value in the sections `get`, `many`, `set`, `load` and `members`. */
+  /** The size of a value in the sections `get`, `many`, `set`, `full`, `load` and `members`. */
   readonly valueBytes: number
   readonly sections: readonly Section[]
   /** Entries of the memory section. */

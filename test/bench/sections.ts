@@ -16,6 +16,9 @@ import type { Holder, WeighPlan, Weight } from './weigh.ts'
 const CALLERS = [1, 16, 64, 256]
 const MEMBERS = 12
 const BY_SOCKET_FILE = '  by a socket file'
+const FULL_MIB = 32
+/** A value takes more memory than this beside its own bytes, in each contender. */
+const ENTRY_BYTES_MIN = 64
 const WEIGH_MS_MAX = 600_000
 
 type Measured = { cases: Case[]; notes?: string[] }
@@ -59,6 +62,21 @@ export const measures: Record<
       const names = field.names.filter(name => !name.startsWith('memcached'))
       const rows = await field.measure(names, options.rounds, { operation: 'setMany', callers: 1, ms: options.sliceMs })
       return { cases: [...single, { title: '1 caller that writes 100 keys at once', compared: 'calls/s', rows }] }
+    }
+  },
+  full: {
+    about:
+      `set of new keys when each server has filled its ${FULL_MIB} MiB, so that each write evicts a value. Redis ` +
+      'evicts by allkeys-lru.',
+    async measure(options, field) {
+      await field.limitMemory(FULL_MIB * 2 ** 20)
+      await field.mesh('cachemesh', 2, ONE_BACKUP)
+      await field.mesh(BY_SOCKET_FILE, 2, ONE_BACKUP, true)
+      await field.mesh('  without a backup', 1)
+      await field.redis()
+      await field.fill({ value: 'buffer', bytes: options.valueBytes })
+      await field.setNew((FULL_MIB * 2 ** 20) / (options.valueBytes + ENTRY_BYTES_MIN))
+      return { cases: await byCallers([1, 64], 'setNew', options, field) }
     }
   },
   load: {

@@ -15,6 +15,7 @@ export type ServerPlan =
       /** The addresses of the data members that run already. */
       readonly runningMembers: readonly string[]
       readonly bySocketFile?: boolean
+      readonly memoryBytes?: number | undefined
     }
 
 export type Listening = { readonly addresses: readonly string[] }
@@ -29,9 +30,9 @@ async function listen(plan: ServerPlan): Promise<Listening> {
     const mesh = await createMesh({ ...where, memory: '512mb', log: false })
     return { addresses: [(await redisDoor(mesh, { path: plan.path })).address] }
   }
-  const { name, secret, runningMembers, bySocketFile } = plan
+  const { name, secret, runningMembers, bySocketFile, memoryBytes = '512mb' } = plan
   const discovery = discoveryOf(runningMembers, bySocketFile)
-  const mesh = await createMesh({ name, secret, listen: '127.0.0.1:0', discovery, memory: '512mb', log: false })
+  const mesh = await createMesh({ name, secret, listen: '127.0.0.1:0', discovery, memory: memoryBytes, log: false })
   // The writer decides how many backups a value has.
   mesh.cache('bench', cacheOptions(NO_COPIES))
   return { addresses: mesh.members.find(member => member.self)?.addresses ?? [] }
