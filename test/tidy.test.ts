@@ -152,6 +152,12 @@ describe('the source code', () => {
     expect(wrong).toEqual([])
   })
 
+  it('only the table of region modes compares with the modes that send or fetch values', () => {
+    const compares = (file: string) =>
+      codeLines(file).some(({ text }) => /(regions|mode)\b.*== '(copy|fetch)'/.test(text))
+    expect(files.filter(compares)).toEqual(['store/region-mode.ts'])
+  })
+
   it('no file or folder has a name without a meaning, like utils or helpers', () => {
     expect(files.filter(file => /(^|\/)(utils?|helpers?|types|common|misc)(\/|\.ts$)/.test(file))).toEqual([])
     expect(files.filter(file => file.endsWith('/index.ts'))).toEqual([])

@@ -11,7 +11,7 @@ import type { Key } from '../codec/keys.ts'
 import { customCodec, defaultCodec, type UserCodec, VALUE_BYTES_MAX } from '../codec/values.ts'
 import { CacheCounters } from '../observe/cache-counters.ts'
 import { BACKUPS_MAX } from '../rpc/fields.ts'
-import { REGION_MODES, type RegionMode } from '../store/record.ts'
+import { REGION_MODES, type RegionMode } from '../store/region-mode.ts'
 import {
   type BehindTerms,
   type CacheDefinition,

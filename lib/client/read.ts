@@ -35,6 +35,7 @@ import type { Primary } from '../primary/primary.ts'
 import { CallFailed, type OpenCall, type Slowness } from '../rpc/client.ts'
 import type { Deadlines } from '../rpc/deadlines.ts'
 import type { MessageOf, Reply } from '../rpc/messages.ts'
+import { asksFirst } from '../store/region-mode.ts'
 import { type CacheDefinition, mayBeStale } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
 import {
@@ -465,8 +466,7 @@ export class Read implements OpenRead {
   /** A primary grants its lease late if it is slow, or if it asks other regions first (PROTOCOL F5). */
   #stayForLease(): void {
     const { clock, staying } = this.#deps
-    const { regions } = this.request.definition
-    const mayBeLate = this.#call?.waits === 0 || regions === 'fetch' || regions === 'copy'
+    const mayBeLate = this.#call?.waits === 0 || asksFirst(this.request.definition.regions)
     if (!mayBeLate || staying.size >= STAYING_MAX) return this.withdraw()
     staying.add(this)
     clock.after(this.attemptMs, () => {

@@ -22,6 +22,7 @@ import type { CacheDefinition, LoadContext, LoadMany } from '../topology/cache-d
 import {
   ABORTED,
   type Chosen,
+  callInTime,
   chosenOf,
   failed,
   type LoadDeps,
@@ -31,8 +32,7 @@ import {
   loaded,
   NESTED_LOADS,
   previousEntry,
-  refused,
-  settleInTime
+  refused
 } from './run-loader.ts'
 
 const WINDOW_MS = 2
@@ -246,7 +246,7 @@ class LoaderCall {
     const beganMs = clock.monotonic()
     this.#beganMs = beganMs
     const call = (within: Within) =>
-      settleInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
+      callInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
     const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly))
       .then(results => {
         if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)

@@ -140,7 +140,7 @@ export function previousEntry(
   }
 }
 
-export function settleInTime(
+export function callInTime(
   deps: LoadDeps,
   definition: CacheDefinition,
   aborter: AbortController,

@@ -22,6 +22,7 @@ import {
   withShadow
 } from '../store/lifetime.ts'
 import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../store/record.ts'
+import { sendsValues } from '../store/region-mode.ts'
 import type { Store } from '../store/store.ts'
 import { keepTermsOf } from '../topology/cache-definition.ts'
 import type { Context } from '../topology/context.ts'
@@ -193,7 +194,7 @@ export class Changes {
     const reply = { type: 'touched', existed: true } as const
     const regions = versions.regionsOf(request.namespace) ?? found.regions
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
-    const isCopied = regions === 'copy'
+    const isCopied = sendsValues(regions)
     if (expiry.expiresAtMs < found.expiresAtMs)
       return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews: isCopied, regions }) }
     const isNews = isCopied || store.isUntold(request.namespace, request.key)

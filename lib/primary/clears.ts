@@ -20,6 +20,7 @@ import type { MessageOf } from '../rpc/messages.ts'
 import type { Respond } from '../rpc/server.ts'
 import { ALL_CACHES, type RangeTombstone } from '../store/range-tombstones.ts'
 import type { StoredRecord } from '../store/record.ts'
+import { sendsValues } from '../store/region-mode.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import type { Context } from '../topology/context.ts'
@@ -139,7 +140,7 @@ export class Clears {
     if (record?.kind !== 'value' || record.expiresAtMs <= meshClock.now()) return
     const { namespace, key, backups } = record
     // Another region may have replaced this copy with one that lacks the tag. That one must win.
-    const stamp = soft && record.regions === 'copy' ? record.stamp + 1 : undefined
+    const stamp = soft && sendsValues(record.regions) ? record.stamp + 1 : undefined
     // The clear meets the other versions of the key too, and they may have other tags.
     primary.removeInVersion({ namespace, key, soft, row: '', backups }, { isNews: true, stamp })
   }

@@ -4,7 +4,8 @@
  */
 import { TAGS_BYTES_MAX } from '../codec/tags.ts'
 import type { RangeTombstone } from '../store/range-tombstones.ts'
-import { REGION_MODES, type StoredRecord } from '../store/record.ts'
+import type { StoredRecord } from '../store/record.ts'
+import { REGION_MODES } from '../store/region-mode.ts'
 import { MADE_LAYOUTS } from './change-messages.ts'
 import {
   anyOf,

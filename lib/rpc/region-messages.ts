@@ -5,7 +5,6 @@
  * (`frame.ts`).
  */
 import { TAGS_BYTES_MAX } from '../codec/tags.ts'
-import type { RegionMode } from '../store/record.ts'
 import {
   backups,
   bytes,
@@ -22,11 +21,6 @@ import {
   valueBytes
 } from './fields.ts'
 import { PRINTS_MAX, tombstone } from './partition-messages.ts'
-
-/** A cache whose mode is unknown takes the values that come, because they are not sent again. */
-export function isCopied(mode: RegionMode | undefined): boolean {
-  return (mode ?? 'copy') === 'copy'
-}
 
 const REGIONS_MAX = 256
 const PARTS_MAX = 4_096

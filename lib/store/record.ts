@@ -2,10 +2,7 @@
 import { NO_BYTES } from '../base/bytes.ts'
 import { isWideKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, withShadow } from './lifetime.ts'
-
-/** How much other regions have to do with a cache. */
-export const REGION_MODES = ['none', 'invalidate', 'fetch', 'copy'] as const
-export type RegionMode = (typeof REGION_MODES)[number]
+import type { RegionMode } from './region-mode.ts'
 
 /** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
 export interface StoredRecord {

@@ -19,16 +19,8 @@ import { allocateBytes, release, retain } from '../base/memory.ts'
 import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
-import {
-  type Copy,
-  IN_PLACE,
-  keyBytes,
-  REGION_MODES,
-  type RegionMode,
-  recordCost,
-  SLAB_VALUE_BYTES_MAX,
-  type StoredRecord
-} from './record.ts'
+import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
+import { REGION_MODES, type RegionMode } from './region-mode.ts'
 import {
   BACKUPS_MASK,
   BACKUPS_SHIFT,

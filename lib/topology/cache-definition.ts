@@ -17,7 +17,7 @@ import { NO_VERSION } from '../placement/partitioner.ts'
 import type { Within } from '../ports/tracing.ts'
 import type { LoadReason } from '../rpc/messages.ts'
 import { arePlain, type LifetimeTerms } from '../store/lifetime.ts'
-import type { RegionMode } from '../store/record.ts'
+import type { RegionMode } from '../store/region-mode.ts'
 
 export const DEFAULT_LOAD_TIMEOUT = '10s'
 

@@ -9,6 +9,7 @@ import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
+import { sendsValues } from '../../store/region-mode.ts'
 import { stampMs, stampOf } from '../../store/version.ts'
 import { cacheNameOf } from '../../topology/cache-definition.ts'
 import { FencingTokens } from './fencing-tokens.ts'
@@ -134,7 +135,7 @@ function tellStored(
   whom: 'others' | 'self too' = 'others'
 ): Promise<void> | undefined {
   const isLate = meshClock.now() - stampMs(stamp) > LATE_MS
-  const mustTellRegions = isLate && settings.regions.size > 0 && versions.regionsOf(namespace) !== 'copy'
+  const mustTellRegions = isLate && settings.regions.size > 0 && !sendsValues(versions.regionsOf(namespace))
   const primary = topology.primaryOf(partition) ?? topology.self
   if (primary === topology.self && whom === 'others' && !mustTellRegions) return undefined
   const notice = { type: 'originStored', namespace, key, stamp } as const

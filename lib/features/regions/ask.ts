@@ -7,6 +7,7 @@ import type { Primary } from '../../primary/primary.ts'
 import { CallFailed } from '../../rpc/client.ts'
 import type { MessageOf, Reply } from '../../rpc/messages.ts'
 import type { Respond } from '../../rpc/server.ts'
+import { sendsValues } from '../../store/region-mode.ts'
 import { keepTermsOf } from '../../topology/cache-definition.ts'
 import type { Context } from '../../topology/context.ts'
 
@@ -32,7 +33,7 @@ export function mustLoadAlone(
   { topology, versions }: Pick<Context, 'topology' | 'versions'>,
   namespace: string
 ): boolean {
-  return (topology.isAnySilent() || topology.losses.isAnyCutOff()) && versions.regionsOf(namespace) !== 'copy'
+  return (topology.isAnySilent() || topology.losses.isAnyCutOff()) && !sendsValues(versions.regionsOf(namespace))
 }
 
 /** Asks one contact after the other. */

@@ -8,6 +8,7 @@ import { flag, object } from '../../rpc/fields.ts'
 import { readStored, writeStored } from '../../rpc/frame.ts'
 import { CHANGES_MAX, REGION_LAYOUTS } from '../../rpc/region-messages.ts'
 import { RangeTombstones } from '../../store/range-tombstones.ts'
+import { sendsValues } from '../../store/region-mode.ts'
 import type { Store } from '../../store/store.ts'
 import type { Context } from '../../topology/context.ts'
 import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
@@ -67,7 +68,7 @@ export class Bookmarks {
   #forFiles(cursor: Cursor): Cursor {
     const { versions } = this.#deps
     const isKept = (namespace: string): boolean =>
-      versions.isPersisted(namespace) !== false || versions.regionsOf(namespace) !== 'copy'
+      versions.isPersisted(namespace) !== false || !sendsValues(versions.regionsOf(namespace))
     return { ...cursor, forgotten: cursor.forgotten.filter(isKept) }
   }
 

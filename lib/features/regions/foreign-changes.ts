@@ -9,10 +9,10 @@ import { SAME_END_MS } from '../../partition/log.ts'
 import type { Partitions } from '../../partition/partitions.ts'
 import type { Primary } from '../../primary/primary.ts'
 import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
-import { isCopied } from '../../rpc/region-messages.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
+import { sendsValues, takesValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -84,8 +84,8 @@ export class ForeignChanges {
     const { store, primary, meshClock } = this.#deps
     const own = store.record(namespace, key)
     // This region has changed the key meanwhile. But the other one may have done so later, and a row can be loaded again.
-    if (store.isUntold(namespace, key) && (this.#isCopied(namespace) || own?.kind !== 'value')) return 0
-    if (!this.#isCopied(namespace))
+    if (store.isUntold(namespace, key) && (this.#takesValues(namespace) || own?.kind !== 'value')) return 0
+    if (!this.#takesValues(namespace))
       return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
     const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
     if (own?.kind !== 'value' || own.stamp > stamp) return 0
@@ -102,11 +102,11 @@ export class ForeignChanges {
   /** False if the change only makes the value here old. */
   #isCopy({ namespace, key, value }: ForeignChange): boolean {
     const { store, versions, topology } = this.#deps
-    if (value !== undefined || versions.declared(namespace) !== undefined) return this.#isCopied(namespace)
+    if (value !== undefined || versions.declared(namespace) !== undefined) return this.#takesValues(namespace)
     // A version that only the other region has declared stands for those that are here, also for those from the files.
     return topology.versionsOf(namespace).every(version => {
       const own = store.record(version, key)
-      return isCopied(versions.regionsOf(version) ?? (own?.kind === 'value' ? own.regions : undefined))
+      return takesValues(versions.regionsOf(version) ?? (own?.kind === 'value' ? own.regions : undefined))
     })
   }
 
@@ -120,8 +120,8 @@ export class ForeignChanges {
     return followerOf(region)?.isCleared(target, stamp) === true
   }
 
-  #isCopied(namespace: string): boolean {
-    return isCopied(this.#deps.versions.regionsOf(namespace))
+  #takesValues(namespace: string): boolean {
+    return takesValues(this.#deps.versions.regionsOf(namespace))
   }
 
   /** Both regions have written a value, and neither knew of the other one. */
@@ -188,7 +188,7 @@ export class ForeignChanges {
     const mark = { isNews: store.isUntold(namespace, key), regions, stamp }
     const others = versions
       .othersOf(namespace)
-      .filter(other => !this.#isCopied(other) || store.stampOf(other, key) < stamp)
+      .filter(other => !this.#takesValues(other) || store.stampOf(other, key) < stamp)
     const remove = (): void => void primary.perform(removeOf(namespace, key, backups), mark, others)
     if (value === undefined) return remove()
     const { bytes, freshUntilMs, tags } = value
@@ -226,7 +226,7 @@ export class ForeignChanges {
     const mode = versions.regionsOf(namespace)
     // A member that starts tells its clears before it knows their caches.
     if (mode === 'none') return
-    const hasCopies = mode === undefined ? isCopiedThere : mode === 'copy'
+    const hasCopies = mode === undefined ? isCopiedThere : sendsValues(mode)
     // A clear with a `foreignStamp` was passed on. This region may have made it, and values written after it must stay.
     const keepsStamp = hasCopies || clear.foreignStamp !== undefined
     const marginStamps = (known?.foreignStamp ?? 0) >= stamp ? 0 : CLOCKS_APART_STAMPS

@@ -23,10 +23,10 @@ import type { PeerId } from '../../ports/transport.ts'
 import { TRANSFER_MS_MAX } from '../../rpc/client.ts'
 import { regionPartBytes } from '../../rpc/frame.ts'
 import type { MessageOf } from '../../rpc/messages.ts'
-import { isCopied } from '../../rpc/region-messages.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
-import { ASIDE, IN_PLACE, type RegionMode, type StoredRecord } from '../../store/record.ts'
+import { ASIDE, IN_PLACE, type StoredRecord } from '../../store/record.ts'
+import { type RegionMode, sendsValues, takesValues } from '../../store/region-mode.ts'
 import { NO_END, type PositionedRecord, pageBytesMax } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
@@ -374,7 +374,7 @@ export class RegionFollower {
 
   #copiedCachesOf(tombstones: readonly RangeTombstone[]): readonly string[] {
     const namespaces = new Set(tombstones.map(({ namespace }) => namespace))
-    return [...namespaces].filter(namespace => modeOf(this.#deps, namespace) === 'copy')
+    return [...namespaces].filter(namespace => sendsValues(modeOf(this.#deps, namespace)))
   }
 
   #answered(parts: readonly PartUnderWay[], held: readonly boolean[]): void {
@@ -452,7 +452,7 @@ export class RegionFollower {
   /** The region keeps these keys, although changes were forgotten. An untold change replaces its older value by itself. */
   #copiesIn(partition: number): Part['copies'] {
     const { store } = this.#deps
-    const names = store.namesIn(partition, 0).filter(({ namespace }) => isCopied(modeOf(this.#deps, namespace)))
+    const names = store.namesIn(partition, 0).filter(({ namespace }) => takesValues(modeOf(this.#deps, namespace)))
     return names.map(({ namespace, key }) => ({
       print: printOf({ namespace, key }),
       stamp: store.isUntold(namespace, key) ? 0 : store.stampOf(namespace, key)
@@ -465,7 +465,7 @@ export class RegionFollower {
     const mode = this.#modeOf(record)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost =
-      mode === 'copy' && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
+      sendsValues(mode) && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
     return isLost || (isNews && mode !== 'none')
   }
 
@@ -475,7 +475,7 @@ export class RegionFollower {
 
   #changeOf(record: StoredRecord): Part['changes'][number] {
     const { namespace, key, stamp, kind, negative, bytes, lifetime, backups } = record
-    const hasCopy = kind === 'value' && !negative && this.#modeOf(record) === 'copy'
+    const hasCopy = kind === 'value' && !negative && sendsValues(this.#modeOf(record))
     const freshUntilMs = freshUntil(record)
     const isFresh = hasCopy && freshUntilMs > this.#deps.meshClock.now()
     const value = isFresh ? { bytes, freshUntilMs, tags: lifetime?.tags ?? NO_TAGS, backups } : undefined

@@ -20,6 +20,7 @@ import { CHANGES_MAX } from '../../rpc/region-messages.ts'
 import type { NewsReader } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
+import { asksFirst, sendsValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
@@ -121,7 +122,7 @@ export class Regions implements NewsReader, Life {
     const { store, primary } = this.#deps
     const { namespace, key, stamp } = change
     const mode = modeOf(this.#deps, namespace) ?? change.regions
-    if (mode === 'none' || mode === 'copy' || key.startsWith(ASIDE)) return
+    if (mode === 'none' || sendsValues(mode) || key.startsWith(ASIDE)) return
     if (store.stampOf(namespace, ASIDE + key) < stamp) primary.changes.keepAside(change)
   }
 
@@ -221,7 +222,7 @@ export class Regions implements NewsReader, Life {
 
   /** Another region may still have to tell this value, because this one has started a moment ago. */
   refusal(namespace: string): MessageOf<'regionUntold'> | undefined {
-    return this.#deps.versions.regionsOf(namespace) === 'copy' ? this.#start.untold() : undefined
+    return sendsValues(this.#deps.versions.regionsOf(namespace)) ? this.#start.untold() : undefined
   }
 
   /** Resolves when the other regions have told this one everything, or cannot go on without the application. */
@@ -258,7 +259,7 @@ export class Regions implements NewsReader, Life {
     // The origin of this region may be a replica that lags behind.
     const changer = changedIn(record)
     const isRecent = changer !== undefined && meshClock.now() - stampMs(stamp) < REPLICA_MS_MAX
-    if (!isRecent && (versions.regionsOf(namespace) ?? 'invalidate') === 'invalidate') return undefined
+    if (!isRecent && !asksFirst(versions.regionsOf(namespace))) return undefined
     const regions = isRecent ? [changer] : this.#followers.map(({ region }) => region)
     const contacts = regions.flatMap(region => {
       const contact = this.contacts.awakeIn(region)
