@@ -1,6 +1,6 @@
 /**
- * One member of a mesh: how it starts, what it offers to the application, and how it leaves. `build-member.ts` builds
- * its modules. All ports are arguments, so the same class runs over real sockets and in the simulator.
+ * One member of a mesh, as the application sees it. `build-member.ts` builds its modules, and `start.ts` and `leave.ts`
+ * have the steps of its life. All ports are arguments, so the same class runs over real sockets and in the simulator.
  *
  *   joining ─▶ ready ─▶ leaving ─▶ left
  *
@@ -17,7 +17,7 @@ import type { MemberStats, Mesh, MeshEvents, MeshStats, ReadyOptions, StatsOptio
 import type { MeshSettings } from '../api/mesh-options.ts'
 import type { Topic } from '../api/topic.ts'
 import { checkNames, checkSignal, checkText } from '../api/validate.ts'
-import { awaited, pause, unlessAborted, waitUntil } from '../base/async.ts'
+import { awaited, pause, unlessAborted } from '../base/async.ts'
 import { cutText } from '../base/cut-text.ts'
 import { got, MeshError, refuse } from '../base/errors.ts'
 import { Signal } from '../base/signal.ts'
@@ -28,36 +28,24 @@ import type { MemberRecord, ViewChanges } from '../membership/view.ts'
 import type { HotKey } from '../near-cache/hot-keys.ts'
 import { Emitter } from '../observe/events.ts'
 import { memberLog } from '../observe/log.ts'
-import type { Rebalanced, Remaining } from '../observe/stats.ts'
+import type { Remaining } from '../observe/stats.ts'
 import type { PeerId } from '../ports/transport.ts'
 import { sweep } from '../store/expiry-timer.ts'
 import type { May } from '../topology/cache-definition.ts'
 import type { Ports } from './build-context.ts'
 import { buildMember, type MakeFeature, type Modules } from './build-member.ts'
+import { isBusy, type LeaveTime, leaveMesh } from './leave.ts'
 import { countOf, SplitWarning } from './split-warning.ts'
+import { beginToServe, joinMesh } from './start.ts'
 
 const LEAVE_MS_MIN = 5_000
 /** By default, Kubernetes kills a process after 30 s. */
 const LEAVE_MS_MAX = 25_000
-/** A default deadline moves, so that the answers to the goodbye have this time. */
-const GOODBYE_MS_MIN = 1_000
-/** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
-const COPY_MS_MAX = 1_000
-/** The same for a member that comes back with its records. The others may have newer ones. */
-const RETURN_MS_MAX = 10_000
-/** A newcomer takes its partitions after this time, even if copies are missing. */
-const WEIGHTLESS_MS_MAX = 10 * 60_000
 /** How often `ready` checks whether enough partitions have finished syncing. */
 const SYNC_CHECK_MS = 20
 /** The latest warnings, for reports to other members. */
 const WARNINGS_MAX = 8
 const WARNING_UNITS_MAX = 400
-
-export interface LeaveTime {
-  readonly deadlineMs: number
-  /** Extra time for the handover while a successor has a link, and for the goodbye. It is 0 if `deadline` is given. */
-  readonly extraMs: number
-}
 
 export class LocalMember implements Mesh {
   readonly #ports: Ports
@@ -105,36 +93,12 @@ export class LocalMember implements Mesh {
 
   /** Listens and looks for other members. Resolves when this member knows them all, or after 10 s. */
   async start(): Promise<void> {
-    const addresses = await this.#ports.transport.start(this.modules.links)
-    this.modules.partitions.start()
-    await this.modules.membership.join(addresses)
-    let seat: string | undefined
-    for (const life of this.modules.lives) seat = (await life.joined?.()) ?? seat
+    const seat = await joinMesh(this.modules)
     this.#stopSweep = sweep(this.modules.store, this.#ports.clock, this.modules.meshClock)
-    // After the pause, nobody waits for the copies any more, so an error would be lost.
-    const taking = this.#takeWeight(seat).catch((error: unknown) =>
-      this.#ports.log.error(
-        { err: error },
-        'This member could not take its keys, and the others keep them. Restart it.'
-      )
-    )
-    await Promise.race([taking, pause(this.#ports.clock, seat === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
-    for (const life of this.modules.lives) await life.serving?.()
+    await beginToServe(this.modules, seat)
     if (this.modules.topology.state !== 'joining') return
     this.modules.topology.state = 'ready'
     this.#events.emit('ready', undefined)
-  }
-
-  /** This member gets copies first, and partitions after that. Then they can answer at once. */
-  async #takeWeight(seat: string | undefined): Promise<void> {
-    const { clock } = this.#ports
-    const { weight } = this.#settings
-    const { partitions, membership } = this.modules
-    if (weight === 0) return
-    await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, seat !== undefined)
-    membership.takeWeight(weight, seat)
-    // All others come back too, and until then a read would have to load what they bring.
-    if (seat !== undefined) await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)
   }
 
   cache<R, K extends Key = string>(
@@ -214,7 +178,7 @@ export class LocalMember implements Mesh {
   }
 
   get isBusy(): boolean {
-    return this.modules.lives.some(life => life.isBusy?.())
+    return isBusy(this.modules)
   }
 
   protected get storedBytes(): number {
@@ -222,11 +186,9 @@ export class LocalMember implements Mesh {
   }
 
   /** Public for the thread with the keys, which gets its time from the application. */
-  async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
+  async leaveWithin(time: LeaveTime): Promise<Remaining> {
     const startMs = this.#ports.clock.monotonic()
-    const held = await this.#resign(deadlineMs)
-    await this.#finishCalls(startMs + deadlineMs)
-    const handedOver = await this.#handOver(startMs + deadlineMs, extraMs, held)
+    const handedOver = await leaveMesh(this.modules, time)
     const { records } = handedOver.remaining
     if (records > 0)
       this.warn(
@@ -364,50 +326,6 @@ export class LocalMember implements Mesh {
     return membership.self.weight === this.#settings.weight ? partitions.syncedShare() : 0
   }
 
-  /**
-   * Gives the partitions up, and returns what this member held. Until `close`, it still serves its own callers through
-   * the others.
-   */
-  async #resign(deadlineMs: number): Promise<Rebalanced> {
-    const untilMs = this.#ports.clock.monotonic() + deadlineMs
-    this.modules.topology.state = 'leaving'
-    const { topology, membership, partitions, lives, longCalls } = this.modules
-    const haveCallsEnded = longCalls.watch()
-    for (const life of lives) life.leaving?.(deadlineMs)
-    membership.planWeight(0)
-    const hasOthers = topology.dataMembers().length > 1
-    // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
-    if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
-    // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
-    const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
-    if (!mayGoOn()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 2, mayGoOn)
-    for (const life of lives) life.callsEnded?.()
-    const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
-    if (!mayResign()) await waitUntil(this.#ports.clock, untilMs - deadlineMs / 5, mayResign)
-    for (const life of lives) life.resigning?.()
-    const held = partitions.held()
-    if (this.#settings.weight > 0) membership.resign()
-    for (const life of lives) await life.resigned?.()
-    return held
-  }
-
-  /** Gives the records to other members, and says goodbye. */
-  async #handOver(untilMs: number, extraMs: number, held: Rebalanced): Promise<Remaining> {
-    const { membership, partitions } = this.modules
-    await partitions.handOver(untilMs, extraMs, held)
-    // Other members count the origin calls of this one only while it is linked. So these calls must end first.
-    const { links, gates, reads } = this.modules
-    if (links.peers().length > 0) await waitUntil(this.#ports.clock, untilMs, () => gates.running === 0)
-    // No new work comes, because other members are primary now.
-    await waitUntil(this.#ports.clock, untilMs, () => !this.isBusy && !reads.isHandingOut)
-    // The last member may have got a successor meanwhile.
-    const remaining = await partitions.handOver(untilMs, extraMs, held)
-    const hasHandedOver = this.modules.store.size === 0
-    const leftMs = untilMs - this.#ports.clock.monotonic()
-    await membership.leave(Math.min(Math.max(GOODBYE_MS_MIN, leftMs), leftMs + extraMs), hasHandedOver)
-    return remaining
-  }
-
   /** Ends this member. All later calls fail. */
   async close(): Promise<void> {
     for (const life of this.modules.lives) life.stop?.()
@@ -423,18 +341,6 @@ export class LocalMember implements Mesh {
     this.modules.topology.state = 'left'
     this.modules.topology.changed()
     this.closed.emit()
-  }
-
-  /**
-   * Waits until the open calls of this member have ended, and the loads for which other members wait. Otherwise those
-   * members would have to call the origin again.
-   */
-  async #finishCalls(untilMs: number): Promise<void> {
-    const { clock } = this.#ports
-    const hasOpenCalls = this.modules.client.watch()
-    const isBusy = (): boolean =>
-      this.modules.singleFlight.awaited + this.modules.leasedLoads.size > 0 || hasOpenCalls()
-    await waitUntil(clock, untilMs, () => !isBusy())
   }
 
   #notSynced(share: number): MeshError {

@@ -1,0 +1,83 @@
+/**
+ * The steps of a member that leaves, until it has said goodbye (PROTOCOL P5 and P6).
+ *
+ *   copies for the next primaries ─▶ resign ─▶ finish the open calls ─▶ hand the records over ─▶ goodbye
+ *
+ * Each step ends at its part of the deadline. Features take part through `Life` (`feature.ts`).
+ */
+import { waitUntil } from '../base/async.ts'
+import type { Rebalanced, Remaining } from '../observe/stats.ts'
+import type { Modules } from './build-member.ts'
+
+/** A default deadline moves, so that the answers to the goodbye have this time. */
+const GOODBYE_MS_MIN = 1_000
+
+export interface LeaveTime {
+  readonly deadlineMs: number
+  /** Extra time for the handover while a successor has a link, and for the goodbye. It is 0 if `deadline` is given. */
+  readonly extraMs: number
+}
+
+export async function leaveMesh(modules: Modules, { deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
+  const untilMs = modules.clock.monotonic() + deadlineMs
+  const held = await resign(modules, deadlineMs)
+  await finishCalls(modules, untilMs)
+  return await handOver(modules, untilMs, extraMs, held)
+}
+
+/** A feature has work left. */
+export function isBusy({ lives }: Modules): boolean {
+  return lives.some(life => life.isBusy?.())
+}
+
+/**
+ * Gives the partitions up, and returns what this member held. From then on, it serves its own callers through the
+ * others.
+ */
+async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced> {
+  const { clock, settings, topology, membership, partitions, lives, longCalls } = modules
+  const untilMs = clock.monotonic() + deadlineMs
+  topology.state = 'leaving'
+  const haveCallsEnded = longCalls.watch()
+  for (const life of lives) life.leaving?.(deadlineMs)
+  membership.planWeight(0)
+  const hasOthers = topology.dataMembers().length > 1
+  // Without a weight, this member has no keys to move. It would only wait for the copies of a newcomer.
+  if (hasOthers && membership.self.weight > 0) await partitions.prepare(0, untilMs - deadlineMs / 2)
+  // If all members leave, one that waited would become primary of everything (PROTOCOL P5).
+  const mayGoOn = (): boolean => haveCallsEnded() || (hasOthers && topology.nextTable().ids.length === 0)
+  if (!mayGoOn()) await waitUntil(clock, untilMs - deadlineMs / 2, mayGoOn)
+  for (const life of lives) life.callsEnded?.()
+  const mayResign = (): boolean => topology.hasSuccessor() && !lives.some(life => life.needsPrimary?.())
+  if (!mayResign()) await waitUntil(clock, untilMs - deadlineMs / 5, mayResign)
+  for (const life of lives) life.resigning?.()
+  const held = partitions.held()
+  if (settings.weight > 0) membership.resign()
+  for (const life of lives) await life.resigned?.()
+  return held
+}
+
+/**
+ * Waits until the open calls of this member have ended, and the loads for which other members wait. Otherwise those
+ * members would have to call the origin again.
+ */
+async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules, untilMs: number): Promise<void> {
+  const hasOpenCalls = client.watch()
+  await waitUntil(clock, untilMs, () => singleFlight.awaited + leasedLoads.size === 0 && !hasOpenCalls())
+}
+
+/** Gives the records to other members, and says goodbye. */
+async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<Remaining> {
+  const { clock, store, membership, partitions, links, gates, reads } = modules
+  await partitions.handOver(untilMs, extraMs, held)
+  // Other members count the origin calls of this one only while it is linked. So these calls must end first.
+  if (links.peers().length > 0) await waitUntil(clock, untilMs, () => gates.running === 0)
+  // No new work comes, because other members are primary now.
+  await waitUntil(clock, untilMs, () => !isBusy(modules) && !reads.isHandingOut)
+  // The last member may have got a successor meanwhile.
+  const remaining = await partitions.handOver(untilMs, extraMs, held)
+  const hasHandedOver = store.size === 0
+  const leftMs = untilMs - clock.monotonic()
+  await membership.leave(Math.min(Math.max(GOODBYE_MS_MIN, leftMs), leftMs + extraMs), hasHandedOver)
+  return remaining
+}

@@ -1,0 +1,55 @@
+/**
+ * The steps of a member that starts, until it can serve.
+ *
+ *   listen ─▶ find the others ─▶ features bring records back ─▶ get copies ─▶ take the partitions
+ *
+ * The application waits only a moment for the last two steps. Until they end, the other members answer for it.
+ */
+import { pause, waitUntil } from '../base/async.ts'
+import type { Modules } from './build-member.ts'
+
+/** `start` waits this long for copies of the records that this member will have. After that, the application goes on. */
+const COPY_MS_MAX = 1_000
+/** The same for a member that comes back with its records. The others may have newer ones. */
+const RETURN_MS_MAX = 10_000
+/** A newcomer takes its partitions after this time, even if copies are missing. */
+const WEIGHTLESS_MS_MAX = 10 * 60_000
+
+/** Resolves with the seat of this member, if it has brought records back. */
+export async function joinMesh({
+  transport,
+  links,
+  partitions,
+  membership,
+  lives
+}: Modules): Promise<string | undefined> {
+  const addresses = await transport.start(links)
+  partitions.start()
+  await membership.join(addresses)
+  let seat: string | undefined
+  for (const life of lives) seat = (await life.joined?.()) ?? seat
+  return seat
+}
+
+export async function beginToServe(modules: Modules, seat: string | undefined): Promise<void> {
+  const { clock, log, lives } = modules
+  // After the pause, nobody waits for the copies any more, so an error would be lost.
+  const taking = takeWeight(modules, seat).catch((err: unknown) =>
+    log.error({ err }, 'This member could not take its keys, and the others keep them. Restart it.')
+  )
+  await Promise.race([taking, pause(clock, seat === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
+  for (const life of lives) await life.serving?.()
+}
+
+/** This member gets copies first, and partitions after that. Then they can answer at once. */
+async function takeWeight(
+  { clock, settings, partitions, membership }: Modules,
+  seat: string | undefined
+): Promise<void> {
+  const { weight } = settings
+  if (weight === 0) return
+  await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, seat !== undefined)
+  membership.takeWeight(weight, seat)
+  // All others come back too, and until then a read would have to load what they bring.
+  if (seat !== undefined) await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)
+}
