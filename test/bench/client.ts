@@ -163,7 +163,11 @@ class Client {
   async #untimed(tally: { calls: number }, until: number): Promise<void> {
     const { getNow } = this.#contender
     while (performance.now() < until) {
-      if (getNow !== undefined) for (let i = 0; i < CALLS_PER_CLOCK_READ; i++) check(getNow(this.#key()))
+      if (getNow !== undefined)
+        for (let i = 0; i < CALLS_PER_CLOCK_READ; i++) {
+          const key = this.#key()
+          if (getNow(key) === undefined) check(await this.#contender.get(key))
+        }
       else for (let i = 0; i < CALLS_PER_CLOCK_READ; i++) check(await this.#contender.get(this.#key()))
       tally.calls += CALLS_PER_CLOCK_READ
     }

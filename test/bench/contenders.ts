@@ -2,7 +2,6 @@
  * The contenders, each with the code that its users would write. Each has one client object with default options, and
  * one connection to its own server on loopback. Values are Buffers.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { BentoCache, bentostore } from 'bentocache'
 import { memoryDriver } from 'bentocache/drivers/memory'
 import { createMesh } from 'cachemesh'
@@ -19,7 +18,7 @@ const LOADED_TTL = `${LOADED_TTL_S}s` as const
 
 export interface Contender {
   get(key: string): Promise<unknown>
-  /** Returns the value without a promise, if the contender can do that. */
+  /** Returns the value without a promise, if the contender can do that. After undefined, the caller uses `get`. */
   getNow?: ((key: string) => unknown) | undefined
   getMany(keys: readonly string[]): Promise<readonly unknown[]>
   set(key: string, value: unknown): Promise<unknown>
@@ -29,7 +28,7 @@ export interface Contender {
   load?(key: string, origin: () => Promise<unknown>): Promise<unknown>
   /** Throws if the calls were not answered in the way that is measured. */
   verify?(): void
-  /** Called before each slice, because near entries that were not used for a while must be confirmed. */
+  /** Called before each slice, because a near entry ends after two seconds. */
   prepare?(keys: readonly string[]): Promise<void>
   close(): Promise<void>
 }
@@ -83,18 +82,10 @@ async function remoteMesh(plan: ContenderPlan & { kind: 'cachemesh' }): Promise<
   await mesh.ready({ members: dataMembers.length + 1, timeout: '20s' })
   let loads = 0
   return {
-    ...(near === 'peek' && {
-      getNow: (key: string) => cache.peek(key),
-      async prepare(keys: readonly string[]) {
-        for (let missing = keys; missing.length > 0; missing = keys.filter(key => cache.peek(key) === undefined)) {
-          for (let i = 0; i < missing.length; i += 500)
-            await Promise.all(missing.slice(i, i + 500).map(key => cache.get(key)))
-          await sleep(5)
-        }
-        // By then, the entries that were just used are confirmed.
-        await sleep(20)
-      }
-    }),
+    getNow: near === 'peek' ? key => cache.peek(key) : undefined,
+    async prepare(keys) {
+      if (near !== undefined) await Promise.all(keys.map(key => cache.get(key, { from: 'primary' })))
+    },
     get: key => cache.get(key),
     getMany: keys => cache.getMany(keys),
     set: (key, value) => cache.set(key, value),
