@@ -4,7 +4,7 @@
  *
  * The processes import the built package, as applications do. Its speed differs from that of the modules in `lib`.
  *
- *     npm run bench                                   everything, some minutes
+ *     npm run bench                                   everything, 20 minutes
  *     npm run bench -- --only get,many --rounds 9
  *     npm run bench -- --quick --json bench.json
  */
