@@ -18,7 +18,7 @@ const SHOWN_OF_RPC = /^rpc\/(client (begin|reply)|server request|links on(Up|Dow
 const QUESTION = /^(is|has|may|can)[A-Z]/
 /** These run by the clock, whatever happens. */
 const TIMED = / (tick|ranLate|endWindow)$/
-const CALL_DEPTH_MAX = 4
+const CALL_DEPTH_MAX = 6
 const EVENT_DEPTH_MAX = 1
 /** Here a frame of another member arrives. */
 const ARRIVAL = 'rpc/links onFrame'

@@ -36,7 +36,7 @@ type Decode<T> = (definition: CacheDefinition, key: Key, answer: Found) => T
 interface ManyCall {
   readonly name: 'getMany' | 'getOrSetMany' | 'hasMany' | 'entries'
   readonly keys: readonly Key[]
-  readonly how: ReadOptions
+  readonly readOptions: ReadOptions
   readonly options: GetManyOptions | undefined
 }
 
@@ -50,12 +50,21 @@ export class CacheReader {
   }
 
   /**
-   * Without `how`, a missing key is loaded as `get` does it. This is no async function, because its frame would take half
+   * Without `readOptions`, a missing key is loaded as `get` does it. This is no async function, because its frame would take half
    * the time of a near read. So it may throw.
    */
-  value(definition: CacheDefinition, key: Key, options: GetOptions | undefined, how?: ReadOptions): Promise<unknown> {
+  value(
+    definition: CacheDefinition,
+    key: Key,
+    options: GetOptions | undefined,
+    readOptions?: ReadOptions
+  ): Promise<unknown> {
     if (this.#deps.tracing.get.isHeard)
-      return this.#ask(readRequestOf(definition, key, how ?? readOptionsOf(definition, options)), options, decodeAnswer)
+      return this.#ask(
+        readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options)),
+        options,
+        decodeAnswer
+      )
     options?.signal?.throwIfAborted()
     const entry = this.#reads.nearEntry(definition, key, options?.from)
     if (entry?.isShared === true) return Promise.resolve(entry.value)
@@ -64,14 +73,14 @@ export class CacheReader {
       const encodedKey = encodeKey(key, definition.name)
       here = this.#reads.readHere(definition, key, encodedKey)
       if (here === undefined) {
-        const request = readRequestOf(definition, key, how ?? readOptionsOf(definition, options), encodedKey)
+        const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options), encodedKey)
         return this.#ask(request, options, decodeAnswer)
       }
     }
     try {
       return Promise.resolve(decodeAnswer(definition, key, here))
     } catch (error) {
-      const request = readRequestOf(definition, key, how ?? readOptionsOf(definition, options))
+      const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options))
       const loaded = this.#deps.reads.loadInstead(error, request, waitLimitsOf(options, this.#deps.clock))
       return loaded.then(answer => decodeAnswer(definition, key, answer))
     }
@@ -91,11 +100,11 @@ export class CacheReader {
     )
   }
 
-  async many(definition: CacheDefinition, { name, keys: given, how, options }: ManyCall): Promise<unknown[]> {
+  async many(definition: CacheDefinition, { name, keys: given, readOptions, options }: ManyCall): Promise<unknown[]> {
     const encodedKeys = encodeKeys(given, name, definition.name)
     // The caller may change its array while it waits.
     const keys = given.slice()
-    const { mode, freshness, loader, needsBytes } = how
+    const { mode, freshness, loader, needsBytes } = readOptions
     const maxBytes = options?.maxBytes
     const room = new ValueRoom(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
     const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)

@@ -36,7 +36,7 @@ export interface CacheWriterDeps extends Pick<Context, 'clock' | 'tracing' | 'ti
 }
 
 /** A key with its new value. */
-export interface Setting {
+export interface NewValue {
   readonly key: Key
   readonly value: unknown
   readonly options: SetOptions | undefined
@@ -51,17 +51,21 @@ export class CacheWriter {
     this.#deps = deps
   }
 
-  /** This is no async function, because its frame would take a share of the time. So it may throw. */
+  /** This is no async function, because that would make each call slower. So it may throw. */
   set(definition: CacheDefinition, key: Key, value: unknown, options: SetOptions | undefined): Promise<Version> {
     const write = writeOf(definition, key, value, withRemainingTtl(options, this.#deps.clock))
     const isTraced = this.#deps.tracing.set.isHeard
     return isTraced ? this.#tracedSet(definition, key, write, options) : this.#set(definition, write, options)
   }
 
-  setMany(definition: CacheDefinition, settings: readonly Setting[], options: CallOptions | undefined): Promise<void> {
+  setMany(
+    definition: CacheDefinition,
+    newValues: readonly NewValue[],
+    options: CallOptions | undefined
+  ): Promise<void> {
     const { clock, longCalls } = this.#deps
     // All entries are encoded before the first write. So one bad entry fails the whole call, and nothing is written.
-    const writes = settings.map(({ key, value, options: setOptions }) => ({
+    const writes = newValues.map(({ key, value, options: setOptions }) => ({
       write: writeOf(definition, key, value, withRemainingTtl(setOptions, clock)),
       setOptions
     }))
@@ -90,7 +94,7 @@ export class CacheWriter {
   async compareAndSet(
     definition: CacheDefinition,
     expected: Version | null,
-    { key, value, options }: Setting
+    { key, value, options }: NewValue
   ): Promise<Version | false> {
     const compare = compareOf(definition, key, expected, value, withRemainingTtl(options, this.#deps.clock))
     const reply = await this.#traced('set', key, () => awaited(sendWrite(this.#deps, definition, compare, options)))

@@ -13,14 +13,14 @@ import {
   type StoredResponse
 } from './build.ts'
 import { type Joined, type NextMesh, replace } from './next-mesh.ts'
-import type { Durations, Known } from './revalidations.ts'
+import type { Durations, KnownRevalidations } from './revalidations.ts'
 import { nowMs, ttlOf } from './times.ts'
 
 /** Keys whose first `get` a handler remembers. The handler for images lives as long as its process. */
 const ASKED_MAX = 4_096
 
 /** `beganAt`: its render has read no data before this time. A page of the build has neither field. */
-type MeshResponse = StoredResponse & { readonly beganAt?: number; readonly known?: Known }
+type MeshResponse = StoredResponse & { readonly beganAt?: number; readonly known?: KnownRevalidations }
 
 interface WriteContext {
   /** True for the result of `fetch` or `unstable_cache`. */

@@ -6,9 +6,9 @@
  * A second cache has the answers for readers, also for tags without a record. Each process keeps near copies of them, so
  * most reads wait for nobody. In one cache, such answers would evict the records, and replace them after a split.
  *
- * An answer lags behind its record, for long in a split or in another region. So a render may begin after a revalidation,
- * and still use the data that it has ended. Its result keeps the answers that were used (`Known`), and is outdated by any
- * later one.
+ * An answer lags behind its record. The lag is long in a split, or in another region. So a render may begin after a
+ * revalidation, and still use outdated data. Its result therefore keeps the answers that the render has used. A later
+ * revalidation makes that result outdated too.
  */
 import { LRUCache } from 'lru-cache'
 import type { Cache, LoadingCache, Mesh } from '../../index.ts'
@@ -33,7 +33,7 @@ interface Use {
 }
 
 /** The last revalidation that a render knew, for each tag that it has asked about. */
-export type Known = readonly (readonly [key: string, revalidatedAt: number])[]
+export type KnownRevalidations = readonly (readonly [key: string, revalidatedAt: number])[]
 
 export interface Durations {
   /** Seconds for which outdated values may still be used. */
@@ -79,8 +79,8 @@ export class Revalidations {
   }
 
   /**
-   * Adds the tags twice. Next stores a result without the tags of its path, so `Known` lacks them. Processes render such
-   * results from old data until the first write is made, and the second one ends them.
+   * Adds the tags twice. Next stores a result without the tags of its path, so `knownSince` misses them. Processes render
+   * such results from old data until the first write is made. The second write ends most of them.
    */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)
@@ -93,7 +93,11 @@ export class Revalidations {
   }
 
   /** The state of a value whose render began at this time. A stale one may be used once more. */
-  async stateOf(tags: readonly string[], beganAt: number, known?: Known): Promise<'fresh' | 'stale' | 'expired'> {
+  async stateOf(
+    tags: readonly string[],
+    beganAt: number,
+    known?: KnownRevalidations
+  ): Promise<'fresh' | 'stale' | 'expired'> {
     const now = nowMs()
     const knownAt = new Map(known)
     const states = await Promise.all(
@@ -109,7 +113,7 @@ export class Revalidations {
   }
 
   /** The oldest answers that this process has used since a render began. Any of its requests may have been that render. */
-  knownSince(tags: readonly string[], beganAt: number): Known {
+  knownSince(tags: readonly string[], beganAt: number): KnownRevalidations {
     return keysOf(tags).flatMap(key => {
       const uses = this.#uses.get(key)?.filter(({ usedAt }) => usedAt >= beganAt) ?? []
       return uses.length === 0 ? [] : [[key, Math.min(...uses.map(({ revalidatedAt }) => revalidatedAt))] as const]

@@ -4,7 +4,7 @@
  */
 import { shortKey } from '../short-key.ts'
 import { type Joined, type NextMesh, replace, within } from './next-mesh.ts'
-import type { Durations, Known } from './revalidations.ts'
+import type { Durations, KnownRevalidations } from './revalidations.ts'
 import { ttlOf } from './times.ts'
 
 /** `CacheEntry` of Next. `timestamp` is in milliseconds, and the durations are in seconds. */
@@ -27,7 +27,10 @@ export interface UseCacheHandler {
 }
 
 /** A stream can be read only once, so its bytes are stored. */
-type StoredEntry = Omit<UseCacheEntry, 'value'> & { readonly bytes: Uint8Array<ArrayBuffer>; readonly known?: Known }
+type StoredEntry = Omit<UseCacheEntry, 'value'> & {
+  readonly bytes: Uint8Array<ArrayBuffer>
+  readonly known?: KnownRevalidations
+}
 
 /** Next wants `get` to wait for a rendering. But one that hangs must not block its key for ever. */
 const RENDER_MS_MAX = 10_000
