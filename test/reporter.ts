@@ -10,6 +10,7 @@ const PROGRESS_EVERY_MS = 15_000
 const NEED_BUILD = /^test\/(e2e|next|package|bench)\//
 
 export class FailuresFirst implements Reporter {
+  readonly #command: string
   #vitest: Vitest | undefined
   #beganMs = 0
   #toldMs = 0
@@ -17,6 +18,11 @@ export class FailuresFirst implements Reporter {
   #filesDone = 0
   #passed = 0
   #failed = 0
+
+  /** `command` runs a single test in the mode of this run. */
+  constructor(command: string) {
+    this.#command = command
+  }
 
   onInit(vitest: Vitest): void {
     this.#vitest = vitest
@@ -64,7 +70,7 @@ export class FailuresFirst implements Reporter {
     this.#failed++
     this.#print(`\nFAILED ${place} > ${name}`)
     for (const error of errors) this.#vitest?.logger.printError(error, { showCodeFrame: false })
-    this.#print(`again: ${NEED_BUILD.test(place) ? 'npm run build && ' : ''}npm run only ${place}\n`)
+    this.#print(`again: ${NEED_BUILD.test(place) ? 'npm run build && ' : ''}${this.#command} ${place}\n`)
   }
 
   /** Errors are printed there too, so that all lines stay in their order. */

@@ -190,14 +190,8 @@ describe('the source code', () => {
     expect(wrong).toEqual([])
   })
 
-  it('`npm run quick` has tests for each folder, and all of them exist', () => {
-    const tests = JSON.parse(readFileSync(join(ROOT, '.build/scenarios.json'), 'utf8')) as Record<string, string[]>
-    const folders = new Set(files.filter(file => file.includes('/')).map(file => file.split('/')[0]))
-    expect(new Set([...Object.keys(tests), 'features'])).toEqual(folders)
+  it('each feature has a folder of tests', () => {
     expect(readdirSync(join(ROOT, 'test/features'))).toEqual(FEATURES)
-    const names = readdirSync(join(ROOT, 'test'), { recursive: true }).map(String)
-    const isTest = (test: string): boolean => names.some(name => name.startsWith(test) && name.endsWith('.test.ts'))
-    expect(Object.values(tests).filter(each => each.length === 0 || !each.every(isTest))).toEqual([])
   })
 
   it('the root folder has only known files and folders', () => {

@@ -1,6 +1,11 @@
+/**
+ * The tests run in one of two modes. By default, every test runs, with the 4,096 partitions that users get. `--mode quick`
+ * is for `npm test`: it uses 256 partitions, which halves the cost of a simulated mesh, and leaves out most tests of real
+ * sockets and processes.
+ */
 import { availableParallelism } from 'node:os'
 import { resolve } from 'node:path'
-import { defineConfig, type Plugin } from 'vitest/config'
+import { defineConfig, type Plugin, type TestProjectInlineConfiguration } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
 import { FailuresFirst } from './reporter.ts'
 
@@ -16,18 +21,26 @@ const ALONE = [
   'test/conformance/backpressure.test.ts'
 ]
 
-/** These stories run once more, with few partitions and with members that have no feature. So the core stands alone. */
+/** The part of `ALONE` that the quick mode keeps: one run of real processes, and the only tests of an integration. */
+const QUICK_ALONE = ['test/e2e/stories.test.ts', 'test/unit/integrations/drizzle.test.ts']
+
+/** These scenarios run once more, with few partitions and with members that have no feature. So the core stands alone. */
 const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
-/** Each `fill` of an exists filter changes a record in each partition twice, and these tests make over a hundred of them. */
+/**
+ * Each `fill` of a key filter changes a record in each partition twice, and these tests make over a hundred of them. With
+ * 512 partitions, a `fill` still needs more than one batch of changes.
+ */
 const WITH_FEW_PARTITIONS = ['test/features/exists-filter/{exists-filter,histories}.test.ts']
 
-/** An eighth of the partitions. A `fill` still needs more than one batch of changes. */
-const FEW_PARTITIONS: Plugin = {
-  name: 'few-partitions',
-  transform: {
-    filter: { id: /\/lib\/placement\/hash\.ts$/ },
-    handler: code => ({ code: code.replace(/(?<=const PARTITIONS = )\w+/, '$& / 8'), map: null })
+/** Replaces the constant `PARTITIONS`. It is not an option of the mesh, because the hot path depends on it. */
+function partitions(count: number): Plugin {
+  return {
+    name: 'partitions',
+    transform: {
+      filter: { id: /\/placement\/hash\.ts$/ },
+      handler: code => ({ code: code.replace(/(?<=const PARTITIONS = )\w+/, `${count}`), map: null })
+    }
   }
 }
 
@@ -83,67 +96,55 @@ class WaitingFirst extends BaseSequencer {
   }
 }
 
+type Project = TestProjectInlineConfiguration
+
 /**
- * Each file of `ALONE` has a process of its own, and the others share a few. All of them run in parallel. No test measures
- * time, so a busy machine makes them slow, and never red.
+ * A project whose files share a few processes, because a new process for each file takes a third of the CPU time. No test
+ * may leave the loaded modules changed.
  */
-export default defineConfig({
+function shared(test: Project['test'], ...plugins: Plugin[]): Project {
+  // Vitest never forgets a spy. With its calls, a spy would keep a whole mesh in memory.
+  const mocks = { restoreMocks: true, mockReset: true }
+  return { extends: true, plugins, test: { ...test, ...mocks, isolate: false, execArgv: FOR_SIMULATORS } }
+}
+
+/** A project that gives each file a process of its own. */
+function alone(include: string[]): Project {
+  return { extends: true, test: { name: 'alone', include, setupFiles: ['test/e2e/node-warnings.ts'] } }
+}
+
+const EVERY_FILE = ['test/**/*.test.ts']
+
+const ALL_PROJECTS = [
+  shared({ name: 'inside', include: EVERY_FILE, exclude: [...ALONE, ...WITH_FEW_PARTITIONS] }),
+  shared({ name: 'core', include: CORE, setupFiles: ['test/without-features.ts'] }, partitions(512)),
+  shared({ name: 'few-partitions', include: WITH_FEW_PARTITIONS }, partitions(512)),
+  alone(ALONE)
+]
+
+const QUICK_PROJECTS = [
+  shared(
+    { name: 'inside', include: EVERY_FILE, exclude: [...ALONE, 'test/{conformance,releases,bench}/**'] },
+    partitions(256)
+  ),
+  alone(QUICK_ALONE)
+]
+
+/** All projects run in parallel. No test measures time, so a busy machine makes them slow, and never red. */
+export default defineConfig(({ mode }) => ({
   root: resolve(import.meta.dirname, '..'),
   plugins: [PLAIN_EXPORTS],
   test: {
-    reporters: [new FailuresFirst()],
+    reporters: [new FailuresFirst(mode === 'quick' ? 'npm run only -- --mode quick' : 'npm run only')],
     sequence: { sequencer: WaitingFirst },
     includeTaskLocation: true,
+    maxWorkers: WORKERS,
     globalSetup: 'test/temporary-folder.ts',
     setupFiles: ['test/property-seed.ts', 'test/equality.ts'],
-    tags: [{ name: 'long', description: 'not part of `npm test`, but of `npm run test:all`' }],
+    tags: [{ name: 'long', description: 'slow, or needs all 4,096 partitions: runs only in `npm run test:all`' }],
     // A test that hangs ends after this time. No test depends on it.
     testTimeout: 600_000,
     hookTimeout: 600_000,
-    projects: [
-      {
-        extends: true,
-        test: {
-          name: 'inside',
-          include: ['test/**/*.test.ts'],
-          exclude: [...ALONE, ...WITH_FEW_PARTITIONS],
-          maxWorkers: WORKERS,
-          // A new process for each file takes a third of the processor time. So files share the loaded modules, and no
-          // test may leave them changed.
-          isolate: false,
-          execArgv: FOR_SIMULATORS,
-          restoreMocks: true,
-          // Vitest never forgets a spy. With its calls, a spy would keep a whole mesh in memory.
-          mockReset: true
-        }
-      },
-      {
-        extends: true,
-        plugins: [FEW_PARTITIONS],
-        test: {
-          name: 'core',
-          include: CORE,
-          maxWorkers: WORKERS,
-          isolate: false,
-          execArgv: FOR_SIMULATORS,
-          setupFiles: ['test/without-features.ts']
-        }
-      },
-      {
-        extends: true,
-        plugins: [FEW_PARTITIONS],
-        test: {
-          name: 'few-partitions',
-          include: WITH_FEW_PARTITIONS,
-          maxWorkers: WORKERS,
-          isolate: false,
-          execArgv: FOR_SIMULATORS
-        }
-      },
-      {
-        extends: true,
-        test: { name: 'alone', include: ALONE, maxWorkers: WORKERS, setupFiles: ['test/e2e/node-warnings.ts'] }
-      }
-    ]
+    projects: mode === 'quick' ? QUICK_PROJECTS : ALL_PROJECTS
   }
-})
+}))

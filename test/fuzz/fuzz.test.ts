@@ -152,7 +152,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure(decoderOf('memcached'))).toMatch(/another division/)
   })
 
-  it('a value decoder that throws an undocumented error', async () => {
+  it('a value decoder that throws an undocumented error', { tags: ['long'] }, async () => {
     const value = decoderOf('value')
     const isRefusal = (error: unknown): boolean => value.isRefusal(error)
     const read = (input: Uint8Array): unknown => {
@@ -195,7 +195,7 @@ describe('the fuzzer finds', () => {
     expect(await failureInMember()).toMatch(/changed the member/)
   })
 
-  it('a member that throws an error when it gets a reply', async () => {
+  it('a member that throws an error when it gets a reply', { tags: ['long'] }, async () => {
     const { reply } = Client.prototype
     vi.spyOn(Client.prototype, 'reply').mockImplementation(function (this: Client, ...args) {
       if (args[2].type === 'absent') throw new TypeError('planted')

@@ -139,7 +139,7 @@ describe('a view', () => {
     )
   })
 
-  it('merges many records at once with the same result as one by one', () => {
+  it('merges many records at once with the same result as one by one', { tags: ['long'] }, () => {
     fc.assert(
       fc.property(anyRecords, anyRecords, (before, records) => {
         const view = merged(NOBODY, before)

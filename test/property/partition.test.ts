@@ -109,7 +109,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
 }
 
 describe('random histories find', () => {
-  it.each(Object.entries(PLANTED))('%s', (_, [mode, plant]) => {
+  it.each(Object.entries(PLANTED))('%s', { tags: ['long'] }, (_, [mode, plant]) => {
     plant()
     expect(failureOf(MODES[mode] as Mode, 1, 3_000)).toBeDefined()
   })

@@ -233,7 +233,7 @@ describe('loadConcurrency', () => {
     )
   })
 
-  it('holds again after members have joined and crashed, and links were broken', async () => {
+  it('holds again after members have joined and crashed, and links were broken', { tags: ['long'] }, async () => {
     await fc.assert(
       fc.asyncProperty(anySeed, async seed => {
         const random = seededRandom(seed)

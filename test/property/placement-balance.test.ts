@@ -24,7 +24,9 @@ it('gives none of 2 to 32 equal members more than 1.35 of its share', { tags: ['
   expect(Math.max(...peaks)).toBeLessThanOrEqual(1.35)
 })
 
-it('gives members of weight 1, 2 and 4 shares that differ from their weights by at most 10 %', () => {
+it('gives members of weight 1, 2 and 4 shares that differ from their weights by at most 10 %', {
+  tags: ['long']
+}, () => {
   const weights = [1, 2, 4]
   const sets = Array.from({ length: SETS }, (_, set) =>
     relativeShares(

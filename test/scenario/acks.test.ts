@@ -68,7 +68,9 @@ describe('a write that waits for a backup', () => {
     await expect(t.until(write)).resolves.toBeTypeOf('string')
   })
 
-  it('survives a crash of its primary, even if that one was the first to take partitions', async () => {
+  it('survives a crash of its primary, even if that one was the first to take partitions', {
+    tags: ['long']
+  }, async () => {
     for (const seed of times(12, i => 8_260 + i)) {
       const start = (member: Mesh): unknown => member.cache<number>('products', { ttl: '1h', backupAcks: 1 })
       const t = cluster(3, { seed, start })

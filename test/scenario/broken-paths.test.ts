@@ -86,7 +86,7 @@ it('a broken path between two hosts costs no member its place, if only one membe
   expect(t.meshes.flatMap(({ members }) => members.filter(({ relay }) => relay !== undefined))).toHaveLength(2 * 7 * 7)
 })
 
-it('a late batch reveals a broken path in a large mesh, where pings are rare', async () => {
+it('a late batch reveals a broken path in a large mesh, where pings are rare', { tags: ['long'] }, async () => {
   const t = await withProducts(24, 7_319)
   await t.run('5s')
   const [primary, backup] = rankedMembers(t)('k') as [number, number]
@@ -169,7 +169,7 @@ describe('a silent link', () => {
     for (let i = 0; i < 40; i++, await t.run('100ms')) await t.until(products(t, 0).set(key, 'value'))
   })
 
-  it('stays if a peer wakes, and another member hears that first', async () => {
+  it('stays if a peer wakes, and another member hears that first', { tags: ['long'] }, async () => {
     const t = await withProducts(10, 7_317)
     for (let stallMs = 1_500; stallMs < 2_500; stallMs += 50) {
       t.pause(1)

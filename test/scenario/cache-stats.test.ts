@@ -103,7 +103,7 @@ it('is not safe to stop while a backup answers, but is far behind', async () => 
   expect(mesh(t, 0).health().safeToStop.ok).toBe(false)
 })
 
-it('is not safe to stop while it leaves, and has the only copies', async () => {
+it('is not safe to stop while it leaves, and has the only copies', { tags: ['long'] }, async () => {
   const t = await formed(4, { seed: 9607, start, options: { transferRate: '64kb' } })
   await t.until(products(t, 0).setMany(times(200, i => [`key-${i}`, 'x'.repeat(20_000)])))
   await t.run('1s')
@@ -138,7 +138,9 @@ it.each([
   expect(() => mesh(t, 0).cache(name, { ttl: '1h', version })).toThrow(/without control characters, got/)
 })
 
-it('a member is not safe to stop after a split until the next primaries have its writes', async () => {
+it('a member is not safe to stop after a split until the next primaries have its writes', {
+  tags: ['long']
+}, async () => {
   const t = await formed(3, {
     seed: 9716,
     options: { transferRate: '1mb' },

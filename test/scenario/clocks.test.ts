@@ -77,17 +77,21 @@ describe('a paused machine whose clocks stood still', () => {
     [5, [0, 1], 5 * MINUTE_MS],
     [5, [0, 1, 2], 5 * MINUTE_MS],
     [12, [0], 2 * MINUTE_MS]
-  ])('takes over the clock of the others at once (of %i members, %j for %i ms)', async (size, paused, ms) => {
-    const t = await formed(size, { seed: 5_200 + size, start })
-    await t.until(writeAll(t, 0, 'old'))
-    await standStill(t, paused, ms, () => writeAll(t, size - 1, 'new'))
-    await t.world.run(2_000)
-    await check(t, 'new')
-    expect(memberCounts(t)).toEqual(times(size, () => size))
-    expect(t.meshes.map(member => member.health().ready)).toEqual(times(size, () => ({ ok: true, reasons: [] })))
-  })
+  ])(
+    'takes over the clock of the others at once (of %i members, %j for %i ms)',
+    { tags: ['long'] },
+    async (size, paused, ms) => {
+      const t = await formed(size, { seed: 5_200 + size, start })
+      await t.until(writeAll(t, 0, 'old'))
+      await standStill(t, paused, ms, () => writeAll(t, size - 1, 'new'))
+      await t.world.run(2_000)
+      await check(t, 'new')
+      expect(memberCounts(t)).toEqual(times(size, () => size))
+      expect(t.meshes.map(member => member.health().ready)).toEqual(times(size, () => ({ ok: true, reasons: [] })))
+    }
+  )
 
-  it('refuses no link whose second hello comes late', async () => {
+  it('refuses no link whose second hello comes late', { tags: ['long'] }, async () => {
     const t = await withProducts(8, 1)
     const codes: string[] = []
     for (const member of t.meshes) member.on('warning', ({ code }) => codes.push(code))
@@ -100,7 +104,7 @@ describe('a paused machine whose clocks stood still', () => {
     expect(codes).not.toContain('CACHEMESH_LINK_REFUSED')
   })
 
-  it('does so each time, also after many short pauses', async () => {
+  it('does so each time, also after many short pauses', { tags: ['long'] }, async () => {
     const t = await formed(4, { seed: 5_211, start })
     for (const value of times(5, i => `${i}`)) {
       await standStill(t, [0], 40_000, () => writeAll(t, 1, value))
@@ -291,7 +295,9 @@ describe('a process that has run apart, with a wrong clock', () => {
     expect(memberCounts(t)).toEqual(times(size, () => size))
   })
 
-  it('stays apart if its clock is ahead of most others, says so, and joins when it is restarted', async () => {
+  it('stays apart if its clock is ahead of most others, says so, and joins when it is restarted', {
+    tags: ['long']
+  }, async () => {
     const warned: string[] = []
     const t = await startedApart(3, 5 * MINUTE_MS, warned)
     const reason = expect.stringMatching(/2 members refuse this one, .* 5 min ahead of theirs\. Restart this process/)
@@ -497,7 +503,7 @@ describe('a member that began alone with another clock', () => {
     expect(await t.until(products(t, 0).size())).toBe(1)
   })
 
-  it('stays apart until its restart if it has read a clear from the future', async () => {
+  it('stays apart until its restart if it has read a clear from the future', { tags: ['long'] }, async () => {
     const t = await withFiles(3)
     for (const member of [0, 2]) t.crash(member)
     t.restart(1, { clockAheadMs: AHEAD_MS })

@@ -35,7 +35,7 @@ describe('a counter', () => {
     expect(new Set(reads.map(({ value, state }) => value ?? state))).toEqual(new Set([2, 'pending']))
   })
 
-  it('counts no add of a burst twice if the primary dies with all replies', async () => {
+  it('counts no add of a burst twice if the primary dies with all replies', { tags: ['long'] }, async () => {
     const t = await formed(4, { seed: 2 })
     await t.until(hits(t, 0).add('k', 0))
     await t.run('1s')
@@ -226,7 +226,7 @@ it('a counter refuses the options that only a cache has', async () => {
 })
 
 describe('many names', () => {
-  it('are refused beyond 4,096 in one process, and the known ones go on', async () => {
+  it('are refused beyond 4,096 in one process, and the known ones go on', { tags: ['long'] }, async () => {
     const t = await formed(1, { seed: 2190, start: () => {} })
     const declare = (user: number) => mesh(t, 0).counter(`quota:${user}`, { ttl: '1m' })
     times(4_096, declare)

@@ -86,7 +86,9 @@ it('a member that wakes up behind a split loads again, or without a loader retur
   expect(new Set(found.map(list => list?.join()))).toEqual(new Set(['first', undefined]))
 })
 
-it('a member that is cut off says how long it refuses an update, and `set` ends the refusal', async () => {
+it('a member that is cut off says how long it refuses an update, and `set` ends the refusal', {
+  tags: ['long']
+}, async () => {
   const t = await startWithLists(5, 1)
   const holders = rankedMembers(t)
   const key = KEYS.find(key => !holders(key).slice(0, 2).includes(4)) as string
@@ -100,7 +102,7 @@ it('a member that is cut off says how long it refuses an update, and `set` ends 
   expect(await t.until(lists(t, 4).update(key, now => [...(now ?? []), 'bolt']))).toEqual(['nail', 'bolt'])
 })
 
-it('a member that is cut off accepts all updates again after a minute', async () => {
+it('a member that is cut off accepts all updates again after a minute', { tags: ['long'] }, async () => {
   const t = await startWithLists(5, 1)
   t.cut([4], [0, 1, 2, 3])
   await t.run('75s')
@@ -138,7 +140,9 @@ it('updates are refused if two machines are lost at once, but only for keys that
   expect((await t.until(count())).every(({ status }) => status === 'fulfilled')).toBe(true)
 })
 
-it('updates stay refused if a third member is lost later, and the keys of that one are not refused', async () => {
+it('updates stay refused if a third member is lost later, and the keys of that one are not refused', {
+  tags: ['long']
+}, async () => {
   const t = await startWithLists(6, 1)
   const holders = rankedMembers(t)
   const keys = times(400, i => `new-${i}`)
@@ -151,24 +155,30 @@ it('updates stay refused if a third member is lost later, and the keys of that o
   expect(await refusedKeys(t, keys)).toEqual(lost)
 })
 
-it.each([5, 20])('updates stay refused if one of two lost members is back too briefly, after %i s', async seconds => {
-  const t = await startWithLists(6, 1)
-  const holders = rankedMembers(t)
-  const keys = times(400, i => `new-${i}`).filter(key => holders(key).slice(0, 2).sort().join() === '4,5')
-  expect(keys.length).toBeGreaterThan(5)
-  t.cut([5], [0, 1, 2, 3, 4])
-  await t.run('1s')
-  t.losePower(4)
-  await t.run(seconds * 1_000)
-  t.heal()
-  while (mesh(t, 0).members.length < 5) await t.run('20ms')
-  await t.run('100ms')
-  t.cut([5], [0, 1, 2, 3])
-  await t.run('8s')
-  expect(await refusedKeys(t, keys)).toEqual(keys)
-})
+it.each([5, 20])(
+  'updates stay refused if one of two lost members is back too briefly, after %i s',
+  { tags: ['long'] },
+  async seconds => {
+    const t = await startWithLists(6, 1)
+    const holders = rankedMembers(t)
+    const keys = times(400, i => `new-${i}`).filter(key => holders(key).slice(0, 2).sort().join() === '4,5')
+    expect(keys.length).toBeGreaterThan(5)
+    t.cut([5], [0, 1, 2, 3, 4])
+    await t.run('1s')
+    t.losePower(4)
+    await t.run(seconds * 1_000)
+    t.heal()
+    while (mesh(t, 0).members.length < 5) await t.run('20ms')
+    await t.run('100ms')
+    t.cut([5], [0, 1, 2, 3])
+    await t.run('8s')
+    expect(await refusedKeys(t, keys)).toEqual(keys)
+  }
+)
 
-it('two losses that are far apart refuse nothing, although a third member has just come back', async () => {
+it('two losses that are far apart refuse nothing, although a third member has just come back', {
+  tags: ['long']
+}, async () => {
   const t = await startWithLists(6, 1)
   async function stall(index: number, seconds: number): Promise<void> {
     t.pause(index)
@@ -276,7 +286,9 @@ it('a member that stood still and is then cut off reads its own keys before its 
   }
 })
 
-it('a process that starts during a split replaces no list of the other side, and begins new ones after it', async () => {
+it('a process that starts during a split replaces no list of the other side, and begins new ones after it', {
+  tags: ['long']
+}, async () => {
   const t = await startWithLists(6, 7)
   await t.until(mesh(t, 5).leave())
   await t.run('15s')
@@ -296,7 +308,7 @@ it('a process that starts during a split replaces no list of the other side, and
 it.each([
   ['an application and its thread', 0],
   ['two of five data members', 1]
-])('%s stall together, and do not overwrite what the others have written', async (_, weight) => {
+])('%s stall together, and do not overwrite what the others have written', { tags: ['long'] }, async (_, weight) => {
   const t = await withProducts(5, 1, {}, { options: index => ({ weight: index === 0 ? weight : 1 }) })
   await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))
   await t.run('2s')
@@ -348,7 +360,7 @@ it('a member that was left behind does not confirm the other one of its machine'
   await expectNoListReplaced(t)
 })
 
-it('a member on the smaller side still doubts its records after it has stalled again', async () => {
+it('a member on the smaller side still doubts its records after it has stalled again', { tags: ['long'] }, async () => {
   const t = await stallMachine()
   for (const index of [0, 1]) t.resume(index)
   await t.run('8s')

@@ -27,7 +27,9 @@ describe('a cache', () => {
     expect(hasLoader).toEqual([false, true])
   })
 
-  it('is refused beyond the limit of a process, and works beside as many caches of others', async () => {
+  it('is refused beyond the limit of a process, and works beside as many caches of others', {
+    tags: ['long']
+  }, async () => {
     const t = await formed(2, { seed: 732 })
     const declare = (index: number, name: string) => mesh(t, index).cache(name, { ttl: '1h', version: index })
     for (const index of [0, 1]) for (let i = 0; i < 4_000; i++) declare(index, `c${i}`)

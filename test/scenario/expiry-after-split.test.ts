@@ -8,23 +8,27 @@ import { products, times, withProducts } from './story.ts'
 it.each([
   ['takes over the later value', [0, 3, 1]],
   ['has the later value already', [4, 0, 3]]
-])('an overwritten value does not come back from a sleeping backup if the primary %s', async (_, ranks) => {
-  const t = await withProducts(5, 8420, { backups: 1 })
-  const keys = keysHeldBy(t, 60, ...ranks)
-  t.cut([4], [0, 1, 2, 3])
-  await t.run('8s')
-  await t.until(products(t, 0).setMany(keys.map(key => [key, 'overwritten'] as const)))
-  await t.run('1s')
-  await t.until(products(t, 4).setMany(keys.slice(30).map(key => [key, 'later', { ttl: '6s' }] as const)))
-  t.heal()
-  t.pause(3)
-  await t.run('12s')
-  t.resume(3)
-  await t.run('5s')
-  t.crash(ranks[0] as number)
-  await t.run('8s')
-  expect(await t.until(products(t, 1).getMany(keys.slice(30)))).toEqual(times(30, () => undefined))
-})
+])(
+  'an overwritten value does not come back from a sleeping backup if the primary %s',
+  { tags: ['long'] },
+  async (_, ranks) => {
+    const t = await withProducts(5, 8420, { backups: 1 })
+    const keys = keysHeldBy(t, 60, ...ranks)
+    t.cut([4], [0, 1, 2, 3])
+    await t.run('8s')
+    await t.until(products(t, 0).setMany(keys.map(key => [key, 'overwritten'] as const)))
+    await t.run('1s')
+    await t.until(products(t, 4).setMany(keys.slice(30).map(key => [key, 'later', { ttl: '6s' }] as const)))
+    t.heal()
+    t.pause(3)
+    await t.run('12s')
+    t.resume(3)
+    await t.run('5s')
+    t.crash(ranks[0] as number)
+    await t.run('8s')
+    expect(await t.until(products(t, 1).getMany(keys.slice(30)))).toEqual(times(30, () => undefined))
+  }
+)
 
 /** When it wakes, the value is over, and so is the tombstone that should have taken its place. */
 it('an overwritten value does not come back if the only member with the later one sleeps too long', async () => {

@@ -22,7 +22,9 @@ function keysInSharedPartitions(t: Cluster): { one: string; two: string[] }[] {
   return [...found.values()].filter(({ two }) => two.length === 3).slice(0, 24)
 }
 
-it('a write that a backup has confirmed survives the crash of its primary while another member joins', async () => {
+it('a write that a backup has confirmed survives the crash of its primary while another member joins', {
+  tags: ['long']
+}, async () => {
   const start = (member: ReturnType<typeof mesh>): void => {
     member.cache('one', { ttl: '1h', backups: 1 })
     member.cache('two', { ttl: '1h', backups: 2 })

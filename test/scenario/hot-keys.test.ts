@@ -107,7 +107,9 @@ describe('a hot key', () => {
     expect((await requestsAfter(10)) - before).toBeLessThanOrEqual(6)
   })
 
-  it('stays hot although near entries answer most reads, because these reads count too', async () => {
+  it('stays hot although near entries answer most reads, because these reads count too', {
+    tags: ['long']
+  }, async () => {
     const scenario = await begin({ seed: 9601 })
     const counts: number[] = []
     for (let i = 0; i < 20; i++) {
@@ -139,7 +141,7 @@ describe('a hot key', () => {
     expect(scenario.sum('invalidationsSentTotal')).toBe(sentBefore)
   })
 
-  it('is not kept near in a cache with `near: false`', async () => {
+  it('is not kept near in a cache with `near: false`', { tags: ['long'] }, async () => {
     const scenario = await begin({ seed: 9603, cache: { near: false } })
     await scenario.read(3)
     expect(scenario.sum('hotKeyHintsTotal')).toBeGreaterThan(0)
@@ -148,7 +150,9 @@ describe('a hot key', () => {
   })
 })
 
-it('a hot key whose gossip is lost is outdated for less than 2 s, and never for the writer', async () => {
+it('a hot key whose gossip is lost is outdated for less than 2 s, and never for the writer', {
+  tags: ['long']
+}, async () => {
   const scenario = await begin({ seed: 9605, faults: { gossipLoss: 1 } })
   await scenario.read(2)
   const nearBefore = scenario.sum('readsNearTotal')
@@ -168,7 +172,9 @@ it('a hot key whose gossip is lost is outdated for less than 2 s, and never for 
   expect(scenario.sum('readsNearTotal') - nearBefore).toBeGreaterThan(1_000)
 })
 
-it('keys that are read equally often are not kept near, and cause no messages between near caches', async () => {
+it('keys that are read equally often are not kept near, and cause no messages between near caches', {
+  tags: ['long']
+}, async () => {
   const scenario = await begin({ seed: 9610 })
   await scenario.read(4, 0)
   await scenario.t.until(scenario.cache(1).set(scenario.hotKey, 'v1'))
@@ -178,7 +184,7 @@ it('keys that are read equally often are not kept near, and cause no messages be
 })
 
 describe('a hot value', () => {
-  it('is copied for each caller and keeps its tags', async () => {
+  it('is copied for each caller and keeps its tags', { tags: ['long'] }, async () => {
     const scenario = await begin({ seed: 9620, cache: { tags: () => ['tagged'] } })
     await scenario.read(2)
     const entry = await scenario.t.until(scenario.cache(1).getEntry(scenario.hotKey))

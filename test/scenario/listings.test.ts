@@ -37,7 +37,7 @@ async function listingsWhileMembersMove(rounds: number): Promise<void> {
   expect(listings).toBeGreaterThan(rounds)
 }
 
-it('a listing is exact while members join and leave', async () => {
+it('a listing is exact while members join and leave', { tags: ['long'] }, async () => {
   await listingsWhileMembersMove(4)
 })
 
@@ -46,7 +46,9 @@ it('a listing is exact in each of 12 joins and leaves', { tags: ['long'] }, asyn
   await listingsWhileMembersMove(12)
 })
 
-it('a cursor is continued by any member, and lists each key once, while a member joins and leaves', async () => {
+it('a cursor is continued by any member, and lists each key once, while a member joins and leaves', {
+  tags: ['long']
+}, async () => {
   const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 1 })
   const t = await formed(3, { seed: 8_501, start })
   const keys = times(9_000, i => `key-${i}`).sort()
@@ -82,7 +84,7 @@ it('many listings at once ask for a few pages at a time', async () => {
   expect(most).toBe(4)
 })
 
-it('a member refuses more than 1,024 listings at once, and takes new ones after them', async () => {
+it('a member refuses more than 1,024 listings at once, and takes new ones after them', { tags: ['long'] }, async () => {
   const t = await formed(1, { seed: 8_511, start: member => member.cache('products', { ttl: '1h' }) })
   const scanEnd = () => products(t, 0).scan(4_095)
   const results = await t.until(Promise.allSettled(times(1_025, scanEnd)))

@@ -309,7 +309,7 @@ it('getOrSet stores the right tags if the caller changes them meanwhile', async 
   expect(await t.until(rows.getMany(['a', 'b']))).toEqual([undefined, 'b'])
 })
 
-it('the error of a batch tells why its first key failed', async () => {
+it('the error of a batch tells why its first key failed', { tags: ['long'] }, async () => {
   const { t, cache } = await meshWithLoadMany(1144, keys => keys.map(() => new Error('the database is down')))
   expect((await errorOf(t, cache(0).getMany(KEYS))).message).toContain('the database is down')
 })

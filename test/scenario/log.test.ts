@@ -98,7 +98,7 @@ describe('the warnings of a split', () => {
         .setMany(keys.map(key => [key, index] as const))
     )
 
-  it('say at its beginning what it means, and at its end how many writes are lost', async () => {
+  it('say at its beginning what it means, and at its end how many writes are lost', { tags: ['long'] }, async () => {
     const { t, warned } = await warningMesh(5, 9463)
     await write(t, 0, KEYS)
     t.cut([0, 1], [2, 3, 4])

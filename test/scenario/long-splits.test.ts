@@ -59,7 +59,7 @@ describe('a value that is deleted while a member is cut off', () => {
       expect(new Set(await readAfterSplit(restOfSplit)), restOfSplit).toEqual(new Set([undefined]))
   })
 
-  it('stays deleted by a clear or by its tag', async () => {
+  it('stays deleted by a clear or by its tag', { tags: ['long'] }, async () => {
     for (const crashed of [undefined, 1]) {
       const cleared = await readAfterSplit('60s', crashed, cache => cache.clear())
       const invalidated = await readAfterSplit('60s', crashed, cache => cache.invalidateTag('old'))
@@ -79,11 +79,11 @@ describe('a value that is deleted while a member is cut off', () => {
     expect(KEYS.filter(key => holds(t, 0, key) || holds(t, 1, key))).toEqual([])
   })
 
-  it('stays deleted if its primary crashes before the end of the split', async () => {
+  it('stays deleted if its primary crashes before the end of the split', { tags: ['long'] }, async () => {
     for (const primary of [0, 1, 2]) expect(new Set(await readAfterSplit('60s', primary))).toEqual(new Set([undefined]))
   })
 
-  it('would come back if the member kept its old records', async () => {
+  it('would come back if the member kept its old records', { tags: ['long'] }, async () => {
     vi.spyOn(StoreLog.prototype, 'dropOthers').mockReturnValue([])
     expect((await readAfterSplit('60s')).filter(value => value === 'old').length).toBeGreaterThan(0)
   })
@@ -126,7 +126,7 @@ it('an invalidated value does not come back if a newcomer takes over right after
   expect(KEYS.filter(key => holds(t, 0, key))).toEqual([])
 })
 
-it('a near cache on the smaller side forgets values that the larger side has deleted', async () => {
+it('a near cache on the smaller side forgets values that the larger side has deleted', { tags: ['long'] }, async () => {
   const t = await withProducts(5, 8304, { backups: 1, near: {} }, { options: { tombstoneTtl: '10s' } })
   const readAll = (): Promise<(string | undefined)[]> => t.until(Promise.all(KEYS.map(key => products(t, 4).get(key))))
   const readOften = async (times: number): Promise<void> => {
@@ -150,7 +150,9 @@ it('a near cache on the smaller side forgets values that the larger side has del
 })
 
 /** Their tombstones end one after the other, some of them between the question of a new primary and the answer. */
-it('a value stays deleted everywhere if its tombstone ends while the sides meet again', async () => {
+it('a value stays deleted everywhere if its tombstone ends while the sides meet again', {
+  tags: ['long']
+}, async () => {
   const t = await formedWithShortTombstones(8306)
   const [keys, neighbours] = [times(1_500, i => `key-${i}`), times(1_500, i => `neighbour-${i}`)]
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'] as const)))
@@ -251,7 +253,9 @@ describe('after a split longer than `tombstoneTtl`', () => {
     expect(await keysRevivedByCrashes(t, 3, 4)).toEqual([])
   })
 
-  it('the latest value of a key stays, even if its neighbours have been deleted later', async () => {
+  it('the latest value of a key stays, even if its neighbours have been deleted later', {
+    tags: ['long']
+  }, async () => {
     const t = await formedWithShortTombstones(8308, 3)
     const { topology } = t.partsOf(0)
     const partitionOf = (key: string): number =>
@@ -271,7 +275,7 @@ describe('after a split longer than `tombstoneTtl`', () => {
     expect(new Set(await t.until(products(t, 0).getMany(keys)))).toEqual(new Set(['new']))
   })
 
-  it('the larger side keeps its old values, and both sides keep their new ones', async () => {
+  it('the larger side keeps its old values, and both sides keep their new ones', { tags: ['long'] }, async () => {
     const t = await formedWithShortTombstones(8301)
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'] as const)))
     await t.run('2s')

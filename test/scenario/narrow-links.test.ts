@@ -32,7 +32,7 @@ it('a primary fetches each value once after a split', async () => {
   expect(sent()).toBeLessThanOrEqual(24)
 })
 
-it('a primary keeps its partitions if the link has no room for all that it fetches', async () => {
+it('a primary keeps its partitions if the link has no room for all that it fetches', { tags: ['long'] }, async () => {
   const t = await withProducts(2, 8, { maxValueBytes: '8mb' }, ROOMY)
   const keys = keysOf(t, 0, 8)
   t.cut([0], [1])

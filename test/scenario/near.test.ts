@@ -308,7 +308,7 @@ describe('a change', () => {
     expect(mesh(t, 1).stats().readsNearTotal).toBeGreaterThan(20)
   })
 
-  it('keeps the old value out of the near cache if it overtakes a read', async () => {
+  it('keeps the old value out of the near cache if it overtakes a read', { tags: ['long'] }, async () => {
     for (const delayMs of times(12, i => i / 3)) {
       const { t, key } = await startMesh({ seed: 9210 })
       await t.until(products<string>(t, 0).set(key, 'v1'))

@@ -235,7 +235,7 @@ describe('update', () => {
     expect(updates.filter(({ state }) => state !== 'fulfilled')).toEqual([])
   })
 
-  it('refuses an update if too many of its key wait', async () => {
+  it('refuses an update if too many of its key wait', { tags: ['long'] }, async () => {
     const t = await withProducts(1, 1019)
     const cache = products(t, 0)
     void cache.update('k', inc)
@@ -475,7 +475,7 @@ it.each([['5s'], [5_000], [{ tll: '5s' }]])('a load fails if its loader calls st
   expect(error.message).toContain("Write store({ ttl: '5s' }).")
 })
 
-it('setMany writes more bytes than may wait for one member', async () => {
+it('setMany writes more bytes than may wait for one member', { tags: ['long'] }, async () => {
   const t = await withProducts(2, 1430, { backups: 0 }, { options: { memory: '200mb' } })
   const page = new Uint8Array(100_000)
   await t.until(products(t, 0).setMany(times(1_000, i => [`page-${i}`, page])))

@@ -310,7 +310,9 @@ describe('far more loads than the origin can take', () => {
     return { t, read }
   }
 
-  it('keep all permits in use, and no member gets less than a quarter of an even share', async () => {
+  it('keep all permits in use, and no member gets less than a quarter of an even share', {
+    tags: ['long']
+  }, async () => {
     const { read } = await flooded(1145, 2 * LOAD_MS)
     await read(6 * LOAD_MS)
     const members = await read(18 * LOAD_MS)
@@ -319,7 +321,7 @@ describe('far more loads than the origin can take', () => {
     expect(Math.min(...shares)).toBeGreaterThanOrEqual(members.length / MEMBERS / 4)
   })
 
-  it('do not exceed the limit by far after a short cut, in which permits have ended', async () => {
+  it('do not exceed the limit by far after a short cut, in which permits have ended', { tags: ['long'] }, async () => {
     const { t, read } = await flooded(1148, LOAD_MS + 50)
     const coordinator = coordinatorOf(t, 'products')
     await read(4 * LOAD_MS)
@@ -332,7 +334,7 @@ describe('far more loads than the origin can take', () => {
     expect((await read(LOAD_MS)).length).toBeLessThanOrEqual(2 * LIMIT)
   })
 
-  it('get no more permits from the coordinator before, when a new one has joined', async () => {
+  it('get no more permits from the coordinator before, when a new one has joined', { tags: ['long'] }, async () => {
     const { t, read } = await flooded(1146, 20 * LOAD_MS)
     const coordinator = coordinatorOf(t, 'products')
     t.crash(coordinator)
@@ -344,7 +346,9 @@ describe('far more loads than the origin can take', () => {
   })
 })
 
-it('thousands of callers that give up in the queue do not overflow the stack of the coordinator', async () => {
+it('thousands of callers that give up in the queue do not overflow the stack of the coordinator', {
+  tags: ['long']
+}, async () => {
   const loadConcurrency = 3_000
   const load = (): Promise<string> => t.sleep('1s').then(() => 'row')
   const t: Cluster = await withProducts(1, 1147, { load, loadConcurrency })
@@ -372,7 +376,9 @@ it('all members load again soon after the probe of the circuit breaker has succe
   expect(await readEverywhere(2)).toEqual(['row', 'row', 'row'])
 })
 
-it('a member with few loads gets permits, although the questions of others fill the line', async () => {
+it('a member with few loads gets permits, although the questions of others fill the line', {
+  tags: ['long']
+}, async () => {
   const t: Cluster = await withProducts(5, 1149, { loadConcurrency: 8, loadTimeout: '5s' })
   const load = (): Promise<string> => t.sleep(1_600 + 800 * t.random.float()).then(() => 'row')
   const rare: Promise<unknown>[] = []

@@ -67,12 +67,16 @@ async function renderPages(t: Cluster, index: number, msPerPage: number, untilMs
   return reads
 }
 
-it.each([50, 120, 300])('one in a hundred at most does so if all members render pages of %s ms', async msPerPage => {
-  const { t, loads } = await meshWithCachedKeys(8480)
-  const untilMs = t.now + 10_000
-  const reads = await t.until(Promise.all(MEMBERS.map(index => renderPages(t, index, msPerPage, untilMs))))
-  expect(loads()).toBeLessThanOrEqual(reads.reduce((sum, each) => sum + each) / 100)
-})
+it.each([50, 120, 300])(
+  'one in a hundred at most does so if all members render pages of %s ms',
+  { tags: ['long'] },
+  async msPerPage => {
+    const { t, loads } = await meshWithCachedKeys(8480)
+    const untilMs = t.now + 10_000
+    const reads = await t.until(Promise.all(MEMBERS.map(index => renderPages(t, index, msPerPage, untilMs))))
+    expect(loads()).toBeLessThanOrEqual(reads.reduce((sum, each) => sum + each) / 100)
+  }
+)
 
 it.each([
   ['is killed', (t: Cluster) => t.crash(0)],
@@ -100,7 +104,7 @@ it.each([
   expect(tookMs.filter(ms => ms >= 350).length).toBeLessThanOrEqual(tookMs.length / 100)
 })
 
-it('a backup that is known to be slow gets more time if the primary is silent', async () => {
+it('a backup that is known to be slow gets more time if the primary is silent', { tags: ['long'] }, async () => {
   let loads = 0
   const t = await withProducts(
     3,
@@ -178,12 +182,14 @@ async function burstOf(
   return { loads, found: values.filter(each => each !== undefined).length, wasOverloaded }
 }
 
-it('a getMany gets all values, although they do not fit into the link at once', async () => {
+it('a getMany gets all values, although they do not fit into the link at once', { tags: ['long'] }, async () => {
   const outcome = await burstOf(1_200, new Uint8Array(45_000), (cache, keys) => cache.getMany(keys))
   expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: false })
 })
 
-it('all results of a getOrSetMany are stored, although they do not fit into the link at once', async () => {
+it('all results of a getOrSetMany are stored, although they do not fit into the link at once', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(2, 8491, { backups: 0 }, { options: index => ({ memory: '400mb', weight: index }) })
   const value = new Uint8Array(500_000)
   await t.until(products(t, 0).getOrSetMany(KEYS, missing => missing.map(() => value)))
@@ -191,7 +197,7 @@ it('all results of a getOrSetMany are stored, although they do not fit into the 
   expect(await t.until(products(t, 0).size())).toBe(KEYS.length)
 })
 
-it('single reads wait for their turn if the values of earlier ones fill the link', async () => {
+it('single reads wait for their turn if the values of earlier ones fill the link', { tags: ['long'] }, async () => {
   const readEach = (cache: Cache<unknown>, keys: string[]) => Promise.all(keys.map(key => cache.get(key)))
   const outcome = await burstOf(1_200, new Uint8Array(45_000), readEach)
   expect(outcome).toEqual({ loads: 0, found: 1_200, wasOverloaded: true })

@@ -26,7 +26,7 @@ async function filled(seed: number, transferRate: `${number}kb`): Promise<Cluste
   return t
 }
 
-it('a newcomer has the records before it has the partitions', async () => {
+it('a newcomer has the records before it has the partitions', { tags: ['long'] }, async () => {
   const t = await filled(9600, '32000kb')
   t.restart(2)
   const moved = watch(t, new Promise<Rebalanced>(resolve => mesh(t, 2).on('rebalanced', resolve)))
@@ -54,7 +54,9 @@ it('a newcomer that is blocked while it takes its partitions causes no call of t
   expect(load).toHaveBeenCalledTimes(KEYS.length)
 })
 
-it('the previous primaries answer for a blocked newcomer, until it has asked them for the partition', async () => {
+it('the previous primaries answer for a blocked newcomer, until it has asked them for the partition', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 9612)
   t.crash(2)
   await t.run('6s')
@@ -96,7 +98,9 @@ it('a previous primary does not answer for a blocked member that was on the othe
   expect(await t.until(read.promise)).toBe('new')
 })
 
-it('a newcomer that waits for a busy member before it takes each partition causes no call of the origin', async () => {
+it('a newcomer that waits for a busy member before it takes each partition causes no call of the origin', {
+  tags: ['long']
+}, async () => {
   const load = vi.fn((key: string) => `row ${key}`)
   const t = await withProducts(3, 9611, { load })
   const keys = times(2_000, i => `key-${i}`)
@@ -148,7 +152,7 @@ it('a newcomer that loses its link to the only holder begins no counter anew', a
   expect(await errorOf(t, add(1))).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
 })
 
-it('a newcomer answers its callers while it still waits for records', async () => {
+it('a newcomer answers its callers while it still waits for records', { tags: ['long'] }, async () => {
   const t = await filled(9601, '64kb')
   t.restart(2)
   await t.run('2s')
@@ -223,6 +227,7 @@ it('a member that leaves warns if its deadline was too short', async () => {
 
 it.each([1, 2, 3])(
   'newcomers get all values if the deadline of the others allows only one copy of each, seed %d',
+  { tags: ['long'] },
   async seed => {
     const [old, fresh] = [times(3, i => i), times(3, i => 3 + i)]
     const t = await withProducts(6, seed, {}, { newIds: true, options: { transferRate: '64kb' } })
@@ -238,7 +243,9 @@ it.each([1, 2, 3])(
   }
 )
 
-it('a rolling deploy keeps all values if each member resigns before its successor has all copies', async () => {
+it('a rolling deploy keeps all values if each member resigns before its successor has all copies', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(6, 1, {}, { newIds: true, options: { transferRate: '64kb' } })
   for (const index of [3, 4, 5]) t.crash(index)
   await t.run('12s')

@@ -54,14 +54,14 @@ async function joinBesideSecondBackup(seed: number) {
   return { t, cache, primary, first, newcomers }
 }
 
-it('a newcomer gets the older values when the split ends', async () => {
+it('a newcomer gets the older values when the split ends', { tags: ['long'] }, async () => {
   const { t, cache } = await joinBesideSecondBackup(9_300)
   t.heal()
   await t.run('15s')
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
 })
 
-it('it also gets them if it begins again with the longer log of the other side', async () => {
+it('it also gets them if it begins again with the longer log of the other side', { tags: ['long'] }, async () => {
   const { t, cache, primary, first } = await joinBesideSecondBackup(9_302)
   t.crash(primary)
   await t.run('3s')
@@ -71,7 +71,7 @@ it('it also gets them if it begins again with the longer log of the other side',
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
 })
 
-it('an older value without backups does not come with them', async () => {
+it('an older value without backups does not come with them', { tags: ['long'] }, async () => {
   const { t, cache, newcomers } = await joinBesideSecondBackup(9_301)
   await t.until(cache('none').set(UNCOPIED, 'new'))
   t.crash(newcomers[0])
@@ -81,7 +81,9 @@ it('an older value without backups does not come with them', async () => {
   expect(await t.until(cache('none').get(UNCOPIED))).toBeUndefined()
 })
 
-it('a later delete without backups at the second backup wins, even if the primary begins with a third log', async () => {
+it('a later delete without backups at the second backup wins, even if the primary begins with a third log', {
+  tags: ['long']
+}, async () => {
   const t = await formed(6, { seed: 9_303, start })
   const [primary, first, second] = ranksOf(t)
   const cache = (name: string, by: number) => mesh(t, by).cache<string>(name)
@@ -115,7 +117,9 @@ it('the primary keeps the older values if the other side has the better log, and
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
 })
 
-it('the primary does not keep a value that the other side has deleted, even if the tombstone has ended', async () => {
+it('the primary does not keep a value that the other side has deleted, even if the tombstone has ended', {
+  tags: ['long']
+}, async () => {
   // In this partition, a second backup of the other side offers its log first.
   const partition = 4
   const [deleted] = keysOfOnePartition('sim', 'one', 1, partition) as [string]
@@ -137,7 +141,9 @@ it('the primary does not keep a value that the other side has deleted, even if t
   expect(await t.until(cache('one').get(deleted))).toBeUndefined()
 })
 
-it('a later value without backups at the primary wins, even if a tombstone of the other side has ended', async () => {
+it('a later value without backups at the primary wins, even if a tombstone of the other side has ended', {
+  tags: ['long']
+}, async () => {
   const [, deleted] = keysOfOnePartition('sim', 'none', 2) as [string, string]
   const t = await formed(6, { seed: 9_312, start, options: { tombstoneTtl: '20s' } })
   const [primary, first, second] = ranksOf(t)

@@ -85,7 +85,7 @@ describe('a member that stands still', () => {
     expect(new Set(await t.until(products(t, 0).getMany(keys)))).toEqual(new Set(['new']))
   })
 
-  it('again and again for 3.5 s makes no write fail, and loses none', async () => {
+  it('again and again for 3.5 s makes no write fail, and loses none', { tags: ['long'] }, async () => {
     const t = await withProducts(4, 111, { backups: 1 })
     const writes: [key: string, id: number, Watched<unknown>][] = []
     for (let id = 0; id < 480; id++) {
@@ -110,26 +110,30 @@ it.each([
   [4, 4],
   [6, 2],
   [12, 3]
-])('of %i members on %i machines, one machine loses its power, and no call fails', async (size, machines) => {
-  const options = (index: number) => ({ host: `host-${index % machines}` })
-  const t: Cluster = await withProducts(size, 31, { backups: 1 }, { options })
-  const keys = times(200, i => `key-${i}`)
-  await t.until(products(t, 1).setMany(keys.map(key => [key, key])))
-  await t.run('2s')
-  t.losePower(0)
-  const live = times(size, i => i).filter(index => index % machines !== 0)
-  const calls: Watched<unknown>[] = []
-  for (const [i, key] of keys.entries()) {
-    const by = live[i % live.length] as number
-    calls.push(watch(t, i % 2 === 0 ? products(t, by).get(key) : products(t, by).set(key, key)))
-    await t.run('25ms')
+])(
+  'of %i members on %i machines, one machine loses its power, and no call fails',
+  { tags: ['long'] },
+  async (size, machines) => {
+    const options = (index: number) => ({ host: `host-${index % machines}` })
+    const t: Cluster = await withProducts(size, 31, { backups: 1 }, { options })
+    const keys = times(200, i => `key-${i}`)
+    await t.until(products(t, 1).setMany(keys.map(key => [key, key])))
+    await t.run('2s')
+    t.losePower(0)
+    const live = times(size, i => i).filter(index => index % machines !== 0)
+    const calls: Watched<unknown>[] = []
+    for (const [i, key] of keys.entries()) {
+      const by = live[i % live.length] as number
+      calls.push(watch(t, i % 2 === 0 ? products(t, by).get(key) : products(t, by).set(key, key)))
+      await t.run('25ms')
+    }
+    // All of them are gone from all views within 5 s.
+    for (const index of live) expect(mesh(t, index).members).toHaveLength(live.length)
+    await t.run('1s')
+    expect(calls.filter(call => !isResolved(call))).toEqual([])
+    expect(await t.until(products(t, live[0] as number).getMany(keys))).toEqual(keys)
   }
-  // All of them are gone from all views within 5 s.
-  for (const index of live) expect(mesh(t, index).members).toHaveLength(live.length)
-  await t.run('1s')
-  expect(calls.filter(call => !isResolved(call))).toEqual([])
-  expect(await t.until(products(t, live[0] as number).getMany(keys))).toEqual(keys)
-})
+)
 
 it.each([
   [4, 2, 1],

@@ -90,7 +90,7 @@ it('a cold cache fills, although its loads begin just before their callers give 
   expect(await t.until(products(t, 0).size())).toBe(origin.calls)
 })
 
-it('a popular key that always fails does not keep the breaker open after an outage', async () => {
+it('a popular key that always fails does not keep the breaker open after an outage', { tags: ['long'] }, async () => {
   let isDown = false
   const load = (id: string) => (isDown || id === 'bad' ? Promise.reject(new Error('no row')) : id)
   const t = await formed(1, { seed: 9711, start: m => m.cache('products', { ttl: '1h', breaker: true, load }) })

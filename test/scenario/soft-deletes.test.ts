@@ -334,7 +334,7 @@ describe('a soft clear', () => {
     expect(await staleKeys(t, KEYS)).toEqual(KEYS.filter(key => tags.includes(key) || key.startsWith('odd:')))
   })
 
-  it('reaches all values if it joins a walk half way, and no value after its end', async () => {
+  it('reaches all values if it joins a walk half way, and no value after its end', { tags: ['long'] }, async () => {
     const { t, cache } = await startMesh(1127, { staleWhileRevalidate: '30s' })
     const keys = times(6_000, i => `k${i}`).filter(key => primaryOfKey(t, key) === 0)
     const [first, second] = [keys.slice(0, 1_000), keys.slice(1_000)]
@@ -348,7 +348,9 @@ describe('a soft clear', () => {
     expect(await staleKeys(t, keys)).toEqual(second)
   })
 
-  it('does not wait for the changes in another cache, and succeeds beside those of many caches', async () => {
+  it('does not wait for the changes in another cache, and succeeds beside those of many caches', {
+    tags: ['long']
+  }, async () => {
     const { t, cache } = await startMesh(1128, { staleWhileRevalidate: '30s' })
     await t.until(cache(0).setMany(times(9_000, i => [`k${i}`, 1])))
     const clear = (name: string) => mesh(t, 0).cache(name, { ttl: '1h', staleIfError: '1m' }).clear({ soft: true })
@@ -366,7 +368,7 @@ describe('a soft clear', () => {
     await t.until(Promise.all([large, ...times(40, i => clear(`other ${i}`))]))
   })
 
-  it('spares other values, however many tags are invalidated at once', async () => {
+  it('spares other values, however many tags are invalidated at once', { tags: ['long'] }, async () => {
     const t = await withProducts(1, 1129, { staleWhileRevalidate: '30s' })
     await t.until(products(t, 0).set('lamp', 1, { tags: ['kept'] }))
     const lists = times(600, i => times(64, j => `${i} ${j}`))

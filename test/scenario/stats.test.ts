@@ -31,7 +31,7 @@ it('loads, writes, deletes and records are counted at the member where they happ
   expect(t.meshes.reduce((sum, member) => sum + member.stats().records, 0)).toBe(6)
 })
 
-it('the numbers of all members add up, and no load is left running', async () => {
+it('the numbers of all members add up, and no load is left running', { tags: ['long'] }, async () => {
   const t: Cluster = await withProducts(4, 902, { load: (id: string) => t.sleep('20ms').then(() => id) })
   await t.until(Promise.all(times(400, i => products(t, i % 4).get(`k${i % 97}`))))
   await t.run('100ms')
@@ -90,7 +90,7 @@ it('an integration adds how far the mesh is behind its database, and its warning
   expect([mesh(t, 0), mesh(t, 1)].map(member => member.stats().originLagMs)).toEqual([30, 0])
 })
 
-it('a member with thousands of caches gives its report to the others', async () => {
+it('a member with thousands of caches gives its report to the others', { tags: ['long'] }, async () => {
   const t = await formed(2, { seed: 906 })
   for (let i = 0; i < 4_000; i++) mesh(t, 1).cache(`tenant-${i}`, { ttl: '1h' })
   const reports = await t.until(mesh(t, 0).statsOfAll())

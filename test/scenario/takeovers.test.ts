@@ -20,7 +20,7 @@ async function untilSyncing(t: Cluster, index: number): Promise<void> {
   }
 }
 
-it('a newcomer answers reads before it has taken its other partitions', async () => {
+it('a newcomer answers reads before it has taken its other partitions', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_100, {}, SLOW)
   const keys = keysOf(t, 2, 20)
   await t.until(products(t, 0).setMany(keys.map(key => [key, key])))
@@ -89,19 +89,23 @@ async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: st
 it.each([
   { stall: '1200ms', value: 'new' },
   { stall: '2s', value: 'old' }
-] as const)('a read waits up to 1.5 s for the last write of the previous primary (%o)', async ({ stall, value }) => {
-  const t = await withProducts(3, 9_119, { load: () => 'loaded' }, SLOW)
-  const [key] = keysHeldBy(t, 1, 2, 1) as [string]
-  await t.until(products(t, 2).set(key, 'old'))
-  await t.run('5s')
-  await writeLeaveAndStall(t, [key], 'new')
-  const reading = products(t, 0).get(key)
-  await t.run(stall)
-  t.resume(2)
-  expect(await t.until(reading)).toBe(value)
-})
+] as const)(
+  'a read waits up to 1.5 s for the last write of the previous primary (%o)',
+  { tags: ['long'] },
+  async ({ stall, value }) => {
+    const t = await withProducts(3, 9_119, { load: () => 'loaded' }, SLOW)
+    const [key] = keysHeldBy(t, 1, 2, 1) as [string]
+    await t.until(products(t, 2).set(key, 'old'))
+    await t.run('5s')
+    await writeLeaveAndStall(t, [key], 'new')
+    const reading = products(t, 0).get(key)
+    await t.run(stall)
+    t.resume(2)
+    expect(await t.until(reading)).toBe(value)
+  }
+)
 
-it('a read also waits while the link to the previous primary is made again', async () => {
+it('a read also waits while the link to the previous primary is made again', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_120, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 1) as [string]
   await t.until(products(t, 2).set(key, 'old'))
@@ -130,7 +134,9 @@ it('a read also waits if the link breaks while a newcomer fetches the last write
   expect(await t.until(products(t, 0).get(key))).toBe('new')
 })
 
-it('a touch and a soft delete wait for a newer value that the silent previous primary still has', async () => {
+it('a touch and a soft delete wait for a newer value that the silent previous primary still has', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 9_112, { staleWhileRevalidate: '1h' }, SLOW)
   const keys = keysHeldBy(t, 2, 2, 1) as [string, string]
   await t.until(products(t, 2).setMany(keys.map(key => [key, 'old'])))
@@ -144,7 +150,7 @@ it('a touch and a soft delete wait for a newer value that the silent previous pr
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(['new', 'new'])
 })
 
-it('a load does not replace a value that the silent previous primary still has', async () => {
+it('a load does not replace a value that the silent previous primary still has', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_113, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 1) as [string]
   await writeLeaveAndStall(t, [key], 'written')
@@ -170,7 +176,9 @@ async function joinBehindSilentLeaver(seed: number) {
   return { t, key }
 }
 
-it('a newcomer does not update an old value while a silent member that leaves has a newer one', async () => {
+it('a newcomer does not update an old value while a silent member that leaves has a newer one', {
+  tags: ['long']
+}, async () => {
   const { t, key } = await joinBehindSilentLeaver(9_114)
   await t.run('1500ms')
   const updating = products(t, 1).update(key, now => `${now}, updated`)
@@ -179,7 +187,7 @@ it('a newcomer does not update an old value while a silent member that leaves ha
   expect(await t.until(updating)).toBe('new, updated')
 })
 
-it('a newcomer takes its keys although a member that leaves never answers again', async () => {
+it('a newcomer takes its keys although a member that leaves never answers again', { tags: ['long'] }, async () => {
   const { t } = await joinBehindSilentLeaver(9_115)
   await t.run('8s')
   expect(t.partsOf(3).membership.self.weight).toBe(1)
@@ -220,7 +228,9 @@ it('a newcomer does not wait for a member that has begun to leave after they wer
   expect(t.partsOf(3).membership.self.weight).toBe(1)
 })
 
-it('two newcomers fetch the rest from the last member, which has left before all copies were there', async () => {
+it('two newcomers fetch the rest from the last member, which has left before all copies were there', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 9_118)
   await t.until(Promise.all([mesh(t, 1).leave(), mesh(t, 2).leave()]))
   const keys = times(20, i => `key-${i}`)
@@ -235,7 +245,7 @@ it('two newcomers fetch the rest from the last member, which has left before all
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys)
 })
 
-it('the slices share one epoch, so later questions about them share a message', async () => {
+it('the slices share one epoch, so later questions about them share a message', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_104, {}, SLOW)
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
@@ -246,7 +256,7 @@ it('the slices share one epoch, so later questions about them share a message', 
   expect(new Set(take.mock.calls.map(([epoch]) => epoch.stamp)).size).toBe(1)
 })
 
-it('a later slice gets a higher epoch if another member has begun one meanwhile', async () => {
+it('a later slice gets a higher epoch if another member has begun one meanwhile', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_109, {}, SLOW)
   await t.until(mesh(t, 2).leave())
   await t.run('3s')
@@ -274,7 +284,7 @@ it('a write that waits for its backup does not lift the transfer rate for a newc
   expect(mesh(t, 0).stats().recordsPushedTotal).toBe(1)
 })
 
-it('a member drops the records that a newcomer has taken in many turns', async () => {
+it('a member drops the records that a newcomer has taken in many turns', { tags: ['long'] }, async () => {
   const t = await withProducts(3, 9_105)
   await t.until(mesh(t, 2).leave())
   await t.until(products(t, 0).setMany(times(60_000, i => [`key-${i}`, i])))

@@ -106,7 +106,7 @@ describe('memory', () => {
     expect(await t.until(cache.has('k1'))).toBe(false)
   })
 
-  it('is limited by maxBytes for one cache, without effect on the others', async () => {
+  it('is limited by maxBytes for one cache, without effect on the others', { tags: ['long'] }, async () => {
     const t = await formed(2, {
       seed: 86,
       start: member => {

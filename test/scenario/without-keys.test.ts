@@ -37,7 +37,7 @@ describe('a client that a newcomer knows only from others', () => {
     expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
   })
 
-  it('stays without a link to the newcomer, although no other client hears it', async () => {
+  it('stays without a link to the newcomer, although no other client hears it', { tags: ['long'] }, async () => {
     const clients = times(20, i => CLIENT + i)
     makeClient(...clients)
     const t = await formed(22, { seed: 9103, seeds: [OLD], options: index => ({ weight: index < CLIENT ? 1 : 0 }) })
@@ -50,7 +50,9 @@ describe('a client that a newcomer knows only from others', () => {
     expect(mesh(t, CLIENT).stats().deathsRefutedTotal).toBe(0)
   })
 
-  it('has the time to find a relay, although the other newcomers do not hear it either', async () => {
+  it('has the time to find a relay, although the other newcomers do not hear it either', {
+    tags: ['long']
+  }, async () => {
     const newcomers = times(10, i => CLIENT + 1 + i)
     makeClient(CLIENT)
     const options = (index: number) => ({ weight: index === CLIENT ? 0 : 1 })
@@ -126,7 +128,7 @@ describe('while a newcomer gets its copies slowly', () => {
     return t
   }
 
-  it('a member without keys leaves, and does not wait for them', async () => {
+  it('a member without keys leaves, and does not wait for them', { tags: ['long'] }, async () => {
     const t = await duringJoin(9110, [1, 1, 0, 1])
     await t.until(mesh(t, 2).leave({ deadline: '1m' }), '1s')
   })

@@ -88,14 +88,18 @@ describe('a Bloom filter', () => {
     expect(denied(joined(filled(['first'], 0.01, SALT + 2, 300_000), after), ['nowhere'])).toEqual(['nowhere'])
   })
 
-  it.each([0.1, 0.01, 0.001])('lets through a share of at most %f of the keys that were not added', share => {
-    for (const name of ['s', 'a["shop",', 'suser:']) {
-      const filter = filled(numbered(name, 0, PLANNED), share)
-      const passed = 200_000 - denied(filter, numbered(name, PLANNED, 200_000)).length
-      expect(passed / 200_000).toBeLessThan(share * 1.1)
-      expect(passed / 200_000).toBeGreaterThan(share * 0.3)
+  it.each([0.1, 0.01, 0.001])(
+    'lets through a share of at most %f of the keys that were not added',
+    { tags: ['long'] },
+    share => {
+      for (const name of ['s', 'a["shop",', 'suser:']) {
+        const filter = filled(numbered(name, 0, PLANNED), share)
+        const passed = 200_000 - denied(filter, numbered(name, PLANNED, 200_000)).length
+        expect(passed / 200_000).toBeLessThan(share * 1.1)
+        expect(passed / 200_000).toBeGreaterThan(share * 0.3)
+      }
     }
-  })
+  )
 
   it('lets through as few crafted keys as others, if their maker knows all keys but not the salt', () => {
     const keys = numbered('product:', 0, PLANNED)

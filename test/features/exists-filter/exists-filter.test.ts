@@ -53,7 +53,7 @@ describe('an exists filter', () => {
     expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('without exists') })
   })
 
-  it('has an added key in every member as soon as the `add` is confirmed', async () => {
+  it('has an added key in every member as soon as the `add` is confirmed', { tags: ['long'] }, async () => {
     const setup = await startMesh(5)
     const { t } = setup
     await t.until(products(t, 0).exists.fill(times(100, existingKey)))
@@ -65,7 +65,7 @@ describe('an exists filter', () => {
     }
   })
 
-  it('denies old keys after a new `fill` without them', async () => {
+  it('denies old keys after a new `fill` without them', { tags: ['long'] }, async () => {
     const setup = await startMesh(4)
     const { t } = setup
     const [oldKeys, newKeys] = [times(1_000, existingKey), times(1_000, i => existingKey(i + 500))]
@@ -127,7 +127,7 @@ describe('an exists filter', () => {
   it.each([
     { what: 'a machine that fails again and again', fault: 'losePower', pause: '12s' },
     { what: 'a process that crashes after each start', fault: 'crash', pause: '500ms' }
-  ] as const)('goes on after $what', async ({ fault, pause }) => {
+  ] as const)('goes on after $what', { tags: ['long'] }, async ({ fault, pause }) => {
     const setup = await startMesh(4, { newIds: true })
     const { t } = setup
     await t.until(products(t, 0).exists.fill(times(100, existingKey)))

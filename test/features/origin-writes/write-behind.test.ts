@@ -883,7 +883,7 @@ describe('a cache with write-behind', () => {
     expect(await wrongValuesAfterChaos(seed)).toEqual([])
   })
 
-  it('would end with such values if loads did not wait for pending writes', async () => {
+  it('would end with such values if loads did not wait for pending writes', { tags: ['long'] }, async () => {
     const spy = vi.spyOn(WriteBehind.prototype, 'whenStored').mockReturnValue(undefined)
     const wrong: string[] = []
     for (let seed = 3100; seed < 3120 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))

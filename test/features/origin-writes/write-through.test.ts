@@ -361,7 +361,7 @@ describe('a row that changes again before its store has returned', () => {
     expect([await t.until(products(t, 0).get('lamp')), await cached(t, 'desk')]).toEqual(['new', 'old'])
   })
 
-  it('is loaded if the store returns between the two rounds of a clear', async () => {
+  it('is loaded if the store returns between the two rounds of a clear', { tags: ['long'] }, async () => {
     for (const afterMs of times(12, i => 100 + i)) {
       const { t, origin } = await startMesh(2026)
       const key = keyOf(t, 0)

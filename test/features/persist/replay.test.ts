@@ -42,13 +42,13 @@ function afterClears(): { store: Store; replay: Replay } {
   return { store, replay }
 }
 
-it('later frames free the memory of cleared records', () => {
+it('later frames free the memory of cleared records', { tags: ['long'] }, () => {
   const { store, replay } = afterClears()
   for (let i = 1; i <= 4; i++) replay.apply({ ...frameOf([]), atMs: 100 + i * 60_000 })
   expect(store.size).toBe(RECORDS - CLEARS)
 })
 
-it('cleared records make room for new ones at once', () => {
+it('cleared records make room for new ones at once', { tags: ['long'] }, () => {
   const { store, replay } = afterClears()
   for (let partition = 1; partition <= 4; partition++) {
     const record = { namespace: 'n', key: `new ${partition}`, kind: 'value', stamp: 3, backups: 0, expiresAtMs: 1e9 }
@@ -59,7 +59,7 @@ it('cleared records make room for new ones at once', () => {
   expect(store.size).toBe(RECORDS - CLEARS + 4)
 })
 
-it('steady invalidations do not cost a sweep for each frame', () => {
+it('steady invalidations do not cost a sweep for each frame', { tags: ['long'] }, () => {
   const { store, replay } = afterClears()
   const sweeps = vi.spyOn(store, 'expire')
   for (let i = 0; i < 100; i++)
@@ -67,7 +67,7 @@ it('steady invalidations do not cost a sweep for each frame', () => {
   expect(sweeps).not.toHaveBeenCalled()
 })
 
-it('no cleared record is left at the end of the files', async () => {
+it('no cleared record is left at the end of the files', { tags: ['long'] }, async () => {
   const { store, replay } = afterClears()
   await replay.end(100)
   expect(store.size).toBe(RECORDS - CLEARS)

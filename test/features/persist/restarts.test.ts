@@ -76,7 +76,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'old')).toBe(150)
   })
 
-  it('full processes evict nothing if the last one reads its files slowly', async () => {
+  it('full processes evict nothing if the last one reads its files slowly', { tags: ['long'] }, async () => {
     const t = await onDisks(4, 9380, {}, { memory: '1mb' })
     const [keys, value] = [times(150, i => `key-${i}`), 'x'.repeat(10_000)]
     await write(t, value, keys)
@@ -94,21 +94,25 @@ describe('after all processes were killed', () => {
   it.each([
     [8, 130],
     [13, 600]
-  ])('no process takes partitions while another one reads its files (%i)', async (seed, apartMs) => {
-    const t = await onDisks(4, seed)
-    await write(t, 'x'.repeat(10_000), KEYS.slice(0, 100))
-    await t.run('2s')
-    const records = t.partsOf(3).store.size
-    killAll(t)
-    t.diskOf(3).delayMs = 100
-    for (const index of t.meshes.keys()) {
-      t.restart(index)
-      await t.run(apartMs)
+  ])(
+    'no process takes partitions while another one reads its files (%i)',
+    { tags: ['long'] },
+    async (seed, apartMs) => {
+      const t = await onDisks(4, seed)
+      await write(t, 'x'.repeat(10_000), KEYS.slice(0, 100))
+      await t.run('2s')
+      const records = t.partsOf(3).store.size
+      killAll(t)
+      t.diskOf(3).delayMs = 100
+      for (const index of t.meshes.keys()) {
+        t.restart(index)
+        await t.run(apartMs)
+      }
+      const isServed = (): boolean => t.meshes.some(({ members }) => members.some(({ weight }) => weight > 0))
+      for (let steps = 0; steps < 600 && !isServed(); steps++) await t.run('10ms')
+      expect([isServed(), t.partsOf(3).store.size]).toEqual([true, records])
     }
-    const isServed = (): boolean => t.meshes.some(({ members }) => members.some(({ weight }) => weight > 0))
-    for (let steps = 0; steps < 600 && !isServed(); steps++) await t.run('10ms')
-    expect([isServed(), t.partsOf(3).store.size]).toEqual([true, records])
-  })
+  )
 
   it('an add whose reply was lost counts once, although its caller sends it to the new processes again', async () => {
     const size = 4
@@ -141,7 +145,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
-  it('what was written after a restart is back after the next one', async () => {
+  it('what was written after a restart is back after the next one', { tags: ['long'] }, async () => {
     const t = await onDisks(3, 9480)
     await write(t, 'old')
     await t.run('1s')
@@ -157,7 +161,7 @@ describe('after all processes were killed', () => {
     expect([await countOf(t, 'newer'), await countOf(t, 'old'), await countOf(t, undefined)]).toEqual([100, 80, 20])
   })
 
-  it('no old value comes from the files of a member that had given its copy up', async () => {
+  it('no old value comes from the files of a member that had given its copy up', { tags: ['long'] }, async () => {
     const t = await onDisks(4, 9482)
     t.crash(3)
     await write(t, 'old')
@@ -236,7 +240,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value')).toBe(KEYS.length)
   })
 
-  it('the first process that is back begins no value anew that another one may have', async () => {
+  it('the first process that is back begins no value anew that another one may have', { tags: ['long'] }, async () => {
     const t = await onDisks(4, 9411)
     await write(t, 'old')
     const hits = (by: number): Counter => mesh(t, by).counter('hits', { ttl: '1h' })
@@ -347,7 +351,9 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, undefined)).toBe(KEYS.length)
   })
 
-  it('the values are complete, even if a process had given their partitions away, and tombstones are over', async () => {
+  it('the values are complete, even if a process had given their partitions away, and tombstones are over', {
+    tags: ['long']
+  }, async () => {
     const t = await onDisks(3, 9407, {}, { tombstoneTtl: '10s' })
     t.crash(2)
     await t.run('8s')
@@ -482,6 +488,7 @@ describe.each([1, 3])('while all %i processes leave', size => {
 
 it.each([9456, 9458, 9461])(
   'no process evicts while all leave, though none has room for all values (%i)',
+  { tags: ['long'] },
   async seed => {
     const t = await onDisks(4, seed, {}, { memory: '2mb' })
     await write(
@@ -625,7 +632,9 @@ describe('the last member', () => {
   })
 })
 
-it('a process with spare files begins no value anew that is on the disks of members that have just left', async () => {
+it('a process with spare files begins no value anew that is on the disks of members that have just left', {
+  tags: ['long']
+}, async () => {
   const t = await onDisks(5, 9486)
   await t.until(mesh(t, 4).leave())
   await write(t, 'old')
@@ -646,7 +655,9 @@ it('a process with spare files begins no value anew that is on the disks of memb
   expect(updates.filter(one => one.status === 'fulfilled' && one.value === 'anew')).toHaveLength(0)
 })
 
-it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', async () => {
+it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(3, 9483, {}, { newIds: true, options: { persist: 'cache', tombstoneTtl: '20s' } })
   const keys = times(3_000, i => `key-${i}`)
   await t.until(mesh(t, 0).leave())
@@ -663,7 +674,9 @@ it('spare files bring no deleted value back after a newcomer has replaced a memb
   expect(await countOf(t, 'old', keys)).toBe(0)
 })
 
-it('spare files bring no deleted value back after a rolling deploy, even into an empty partition', async () => {
+it('spare files bring no deleted value back after a rolling deploy, even into an empty partition', {
+  tags: ['long']
+}, async () => {
   const t = await onDisks(3, 9480, {}, { tombstoneTtl: '20s' })
   await write(t, 'old')
   await t.until(mesh(t, 2).leave())
@@ -871,7 +884,7 @@ it('a crash loop does not move the clock further and further ahead', async () =>
   expect(leadMs() - beforeMs).toBeLessThan(23_000)
 })
 
-it('two members with the same files share the keys, and agree', async () => {
+it('two members with the same files share the keys, and agree', { tags: ['long'] }, async () => {
   const t = await onDisks(2, 9415)
   await write(t, 'value')
   await t.run('2s')
@@ -1137,7 +1150,9 @@ describe('a disk', () => {
   /** The records of these tests take 2 MB. */
   const BYTES_MAX = 28_000_000
 
-  it('that never catches up does not fill, and keeps the values that have not changed', async () => {
+  it('that never catches up does not fill, and keeps the values that have not changed', {
+    tags: ['long']
+  }, async () => {
     const t = await onDisks(1, 9427)
     const busy = times(20, i => `busy-${i}`)
     await write(t, 'value')
@@ -1155,7 +1170,7 @@ describe('a disk', () => {
     expect([await countOf(t, 'value'), await countOf(t, LARGE, busy)]).toEqual([KEYS.length, busy.length])
   })
 
-  it('does not fill if each process lives only for seconds', async () => {
+  it('does not fill if each process lives only for seconds', { tags: ['long'] }, async () => {
     const t = await onDisks(1, 9428)
     await write(t, 'value')
     for (let life = 0; life < 4; life++) {
@@ -1234,6 +1249,7 @@ describe('a disk', () => {
 
 it.each([1, 2])(
   'values are back after deploys have replaced a version, beside a cache with %i backups',
+  { tags: ['long'] },
   async backups => {
     let version = 1
     const start = (member: Mesh): void => {
@@ -1284,7 +1300,7 @@ it('values without backups that are older than an invalidated one are back after
   expect(await countOf(t, 'kept', kept)).toBe(kept.length)
 })
 
-it('full members drop no partition for the writes that have waited for their restart', async () => {
+it('full members drop no partition for the writes that have waited for their restart', { tags: ['long'] }, async () => {
   const options = (index: number): MemberOptions => (index === 0 ? { weight: 0 } : { persist: 'cache', memory: '1mb' })
   const t = await withProducts(4, 9457, {}, { options })
   const writeMany = (round: number) =>
@@ -1303,7 +1319,9 @@ it('full members drop no partition for the writes that have waited for their res
   expect(t.meshes.map(member => member.stats().backupPartitionsDroppedTotal)).toEqual([0, 0, 0, 0])
 })
 
-it('the long keys of many evicted records reach a backup and the disk in small frames', async () => {
+it('the long keys of many evicted records reach a backup and the disk in small frames', {
+  tags: ['long']
+}, async () => {
   const t = await formed(3, { seed: 9530, options: index => (index === 0 ? { weight: 0 } : { persist: 'cache' }) })
   mesh(t, 0).cache('products', { ttl: '1h' })
   await write(
@@ -1447,7 +1465,9 @@ it('a clear by the last member lasts through a stop that is longer than tombston
   expect(await countOf(t, 'old')).toBe(0)
 })
 
-it('the files keep no replaced value of a copy that was dropped and made again between two of their writes', async () => {
+it('the files keep no replaced value of a copy that was dropped and made again between two of their writes', {
+  tags: ['long']
+}, async () => {
   // Member 3 has the next release, with one backup.
   const start = (member: Mesh, index: number) => member.cache('products', { ttl: '1h', backups: index === 3 ? 1 : 2 })
   const t = await formed(4, { seed: 9721, start, options: { persist: 'cache' }, newIds: true })

@@ -54,7 +54,7 @@ async function twoRegions(seed: number, tombstoneTtl: '20s' | '1h' = '20s') {
 }
 
 describe.each(['leave', 'crash'] as const)('a region that comes back with its files after a %s', how => {
-  it('does not merge its old carts with the newer ones of the other region', async () => {
+  it('does not merge its old carts with the newer ones of the other region', { tags: ['long'] }, async () => {
     const { t, write, read, end, start } = await twoRegions(1)
     await write(EU, 'carts', ['lamp'])
     await t.run(500)
@@ -64,7 +64,7 @@ describe.each(['leave', 'crash'] as const)('a region that comes back with its fi
     for (const region of [EU, US]) expect(await read(region, 'carts')).toEqual(KEYS.map(() => []))
   })
 
-  it('costs the other region no loads, also the second time', async () => {
+  it('costs the other region no loads, also the second time', { tags: ['long'] }, async () => {
     const { t, origin, write, read, end, start } = await twoRegions(2)
     await write(EU, 'rows', 1)
     await t.run('11s')
@@ -78,7 +78,7 @@ describe.each(['leave', 'crash'] as const)('a region that comes back with its fi
   })
 })
 
-it('a restart with a full table of tags costs the other region no loads', async () => {
+it('a restart with a full table of tags costs the other region no loads', { tags: ['long'] }, async () => {
   const { t, origin, cache, read, end, start } = await twoRegions(6, '1h')
   for (let round = 0; round < 66; round++) {
     await t.until(Promise.all(times(500, i => cache(EU, 'rows').invalidateTag(`${round} ${i}`))))
@@ -92,7 +92,7 @@ it('a restart with a full table of tags costs the other region no loads', async 
 })
 
 describe('a restart from the files during a cut', () => {
-  it('keeps an invalidation that is some minutes old', async () => {
+  it('keeps an invalidation that is some minutes old', { tags: ['long'] }, async () => {
     const { t, origin, cache, read, end, start, heal } = await twoRegions(7, '1h')
     await read(US, 'rows')
     t.cut(EU, US)
@@ -105,22 +105,28 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
   })
 
-  it.each([false, true])('keeps an invalidation that no store has any more, with soft: %s', async soft => {
-    const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
-    await read(US, 'rows')
-    t.cut(EU, US)
-    origin.row = 2
-    await t.until(cache(EU, 'rows').invalidateTag('all', { soft }))
-    await t.run('30s')
-    for (let round = 0; round < 2; round++) {
-      await end(EU, 'crash')
-      await start(EU)
+  it.each([false, true])(
+    'keeps an invalidation that no store has any more, with soft: %s',
+    { tags: ['long'] },
+    async soft => {
+      const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
+      await read(US, 'rows')
+      t.cut(EU, US)
+      origin.row = 2
+      await t.until(cache(EU, 'rows').invalidateTag('all', { soft }))
+      await t.run('30s')
+      for (let round = 0; round < 2; round++) {
+        await end(EU, 'crash')
+        await start(EU)
+      }
+      await heal()
+      expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
     }
-    await heal()
-    expect(await read(US, 'rows')).toEqual(KEYS.map(() => 2))
-  })
+  )
 
-  it('keeps an invalidation through a second crash during the start, although the files are due to shrink', async () => {
+  it('keeps an invalidation through a second crash during the start, although the files are due to shrink', {
+    tags: ['long']
+  }, async () => {
     const { t, origin, cache, read, end, start, heal } = await twoRegions(3)
     await read(US, 'rows')
     t.cut(EU, US)
@@ -180,7 +186,7 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'carts')).toEqual(KEYS.map(() => ['lamp']))
   })
 
-  it('loses no copies of a cache without files, whose tombstones have found no room', async () => {
+  it('loses no copies of a cache without files, whose tombstones have found no room', { tags: ['long'] }, async () => {
     const { t, cache, write, read, end, start, heal } = await twoRegions(5)
     await write(US, 'secrets', 1)
     await t.run('1s')
@@ -195,18 +201,22 @@ describe('a restart from the files during a cut', () => {
   it.each([
     ['sender', EU],
     ['receiver', US]
-  ])('undoes no deletes whose tombstones have found no room, if the %s restarts', async (_, restarted) => {
-    const { t, cache, write, read, end, start, heal } = await twoRegions(4)
-    await write(US, 'carts', ['lamp'], [...KEYS, 'kept'])
-    await t.run('1s')
-    t.cut(EU, US)
-    for (const keys of [KEYS, FLOOD]) await t.until(cache(EU, 'carts').deleteMany(keys))
-    await end(restarted, 'crash')
-    await start(restarted)
-    await heal()
-    for (const region of [EU, US]) {
-      expect(await read(region, 'carts')).toEqual(KEYS.map(() => undefined))
-      expect(await t.until(cache(region, 'carts').get('kept'))).toEqual(['lamp'])
+  ])(
+    'undoes no deletes whose tombstones have found no room, if the %s restarts',
+    { tags: ['long'] },
+    async (_, restarted) => {
+      const { t, cache, write, read, end, start, heal } = await twoRegions(4)
+      await write(US, 'carts', ['lamp'], [...KEYS, 'kept'])
+      await t.run('1s')
+      t.cut(EU, US)
+      for (const keys of [KEYS, FLOOD]) await t.until(cache(EU, 'carts').deleteMany(keys))
+      await end(restarted, 'crash')
+      await start(restarted)
+      await heal()
+      for (const region of [EU, US]) {
+        expect(await read(region, 'carts')).toEqual(KEYS.map(() => undefined))
+        expect(await t.until(cache(region, 'carts').get('kept'))).toEqual(['lamp'])
+      }
     }
-  })
+  )
 })

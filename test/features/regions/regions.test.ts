@@ -360,7 +360,7 @@ it('a new link brings each position once, although the first member was primary 
 })
 
 describe('a cut between two regions', () => {
-  it('stops nobody, and ends with equal values', async () => {
+  it('stops nobody, and ends with equal values', { tags: ['long'] }, async () => {
     const { t, write, read } = await twoRegions(6)
     await read(3)
     t.cut(EU, US)
@@ -375,7 +375,7 @@ describe('a cut between two regions', () => {
     expect([await read(0), await read(3)]).toEqual([[2], [2]])
   })
 
-  it('may last longer than tombstones and values', async () => {
+  it('may last longer than tombstones and values', { tags: ['long'] }, async () => {
     const { t, write, read } = await twoRegions(7, {}, { tombstoneTtl: '10s' })
     await read(3)
     t.cut(EU, US)
@@ -512,6 +512,7 @@ describe('a cut between two regions', () => {
 
   it.each([false, 'invalidate'] as const)(
     'may overfill a cache with regions: %s, and harms no other',
+    { tags: ['long'] },
     async regions => {
       const { t } = await twoRegions(41, { regions, maxBytes: '20kb' })
       const sessions = (index: number) => mesh(t, index).cache<number>('sessions', { ttl: '1d', regions: 'copy' })
@@ -541,7 +542,7 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it('loses no change that reaches the next primary after the news of an earlier one', async () => {
+  it('loses no change that reaches the next primary after the news of an earlier one', { tags: ['long'] }, async () => {
     const { t } = await twoRegions(8)
     const key = keyOf(t, 2)
     t.cut(EU, US)
@@ -642,7 +643,7 @@ describe('a region that asks another one', () => {
     expect(await get(3)).toBe(2)
   })
 
-  it('keeps few calls open after softTimeout, and not for long', async () => {
+  it('keeps few calls open after softTimeout, and not for long', { tags: ['long'] }, async () => {
     const { t } = await twoRegions(65, { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' })
     const key = keyOf(t, 0)
     const waiters = async () => (await t.until(products(t, 1).explain(key))).fill?.waiters
@@ -710,7 +711,7 @@ describe('a region that asks another one', () => {
     return { t, replica, read, change }
   }
 
-  it('loads no old row from a replica of the database that lags behind', async () => {
+  it('loads no old row from a replica of the database that lags behind', { tags: ['long'] }, async () => {
     const { t, replica, read, change } = await withReplica(12)
     await read(3)
     change(2)
@@ -761,7 +762,7 @@ describe('a region that asks another one', () => {
     }
   })
 
-  it('starts without a load, if it may fetch values', async () => {
+  it('starts without a load, if it may fetch values', { tags: ['long'] }, async () => {
     const loads: string[] = []
     const t = await formed(6, {
       seed: 13,
@@ -963,7 +964,7 @@ describe('an exists filter', () => {
   const deniedIn = (t: Cluster, region: readonly number[]): number =>
     region.reduce((sum, index) => sum + mesh(t, index).stats().loadsDeniedTotal, 0)
 
-  it('is shared by two regions, and so are the keys that either adds', async () => {
+  it('is shared by two regions, and so are the keys that either adds', { tags: ['long'] }, async () => {
     const { t, rows } = await twoRegions(16, { exists: { keys: 100 }, negativeTtl: 0 })
     await t.run('10s')
     await t.until(filterOf(t, 0).fill(KEYS))
@@ -977,7 +978,7 @@ describe('an exists filter', () => {
     for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(added))).toEqual(added.map(() => 1))
   })
 
-  it('denies no key while the other region may have added it', async () => {
+  it('denies no key while the other region may have added it', { tags: ['long'] }, async () => {
     const { t, rows } = await twoRegions(24, { exists: { keys: 100 }, negativeTtl: 0 })
     await t.until(filterOf(t, 0).fill(KEYS))
     await t.run('10s')
@@ -1152,7 +1153,7 @@ describe('regions with copies', () => {
     for (const index of [0, 1, 2]) expect(t.partsOf(index).store.rangeTombstonesSince().tombstones).toEqual([])
   })
 
-  it('lose no value to the many other tags that a new process hears of', async () => {
+  it('lose no value to the many other tags that a new process hears of', { tags: ['long'] }, async () => {
     const t = await sessions(27)
     await t.until(products(t, 0).set('ada', 'cart', { tags: ['ada'] }))
     await t.until(Promise.all(times(1_100, i => products(t, 0).invalidateTag(`other ${i}`))))
@@ -1162,7 +1163,7 @@ describe('regions with copies', () => {
     expect(await t.until(products(t, 3).get('ada'))).toBe('cart')
   })
 
-  it('go on with a clear while large values fill the link', async () => {
+  it('go on with a clear while large values fill the link', { tags: ['long'] }, async () => {
     const t = await formed(2, {
       seed: 28,
       start: member => member.cache('products', { ttl: '1h', regions: 'copy', maxValueBytes: '4mb' }),
@@ -1532,7 +1533,7 @@ describe('a third region that is down', () => {
     expect(await t.until(carts(1).get('ada'))).toEqual(['new'])
   })
 
-  it('lets the others keep their newer rows when a table of tags is full', async () => {
+  it('lets the others keep their newer rows when a table of tags is full', { tags: ['long'] }, async () => {
     const { t, carts } = await withoutThird(75, { load: () => ['lamp'], tags: () => ['other'] })
     for (let round = 0; round < 66; round++)
       await t.until(Promise.all(times(500, i => carts(0).invalidateTag(`${round} ${i}`))))
@@ -1544,7 +1545,7 @@ describe('a third region that is down', () => {
     expect(await t.until(carts(1).has('ada'))).toBe(true)
   })
 
-  it('passes on no clear that was folded for it', async () => {
+  it('passes on no clear that was folded for it', { tags: ['long'] }, async () => {
     const { t, carts } = await withoutThird(74, { regions: 'copy' })
     await t.until(carts(0).set('ada', ['lamp']))
     // The table of a store never fills, but that of the cut does.

@@ -113,7 +113,7 @@ describe('apply', () => {
     expect(await t.until(stock(t, 2).get(key))).toBe(5)
   })
 
-  it('loses no count while the primary leaves and another member joins', async () => {
+  it('loses no count while the primary leaves and another member joins', { tags: ['long'] }, async () => {
     const t = await withProducts(3, 1403)
     const key = keyOf(t, 2)
     let isOver = false

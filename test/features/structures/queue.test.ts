@@ -54,7 +54,7 @@ it('the primary ends its turn after a large command, and keeps the order of a ke
   expect(await t.until(cache.get(large))).toBe('last')
 })
 
-it('large replies wait for room in the link, and a small command passes them', async () => {
+it('large replies wait for room in the link, and a small command passes them', { tags: ['long'] }, async () => {
   const { t, cache, small, readOften } = await start()
   t.network.faults.bytesPerSecond = 30e6
   const reads = readOften()
@@ -65,7 +65,7 @@ it('large replies wait for room in the link, and a small command passes them', a
   expect(reads.map(({ value, error }) => value ?? error)).toEqual(times(160, () => LARGE.length))
 })
 
-it('a command that waits when its link is lost is made once', async () => {
+it('a command that waits when its link is lost is made once', { tags: ['long'] }, async () => {
   const { t, cache, large, readOften } = await start()
   t.network.faults.bytesPerSecond = 30e6
   readOften()
@@ -86,7 +86,7 @@ it('the write log keeps a large reply only if its command might write when it ru
   expect(remember.mock.calls.length).toBe(1)
 })
 
-it('replies that wait for a slow backup find room too', async () => {
+it('replies that wait for a slow backup find room too', { tags: ['long'] }, async () => {
   const t = await withProducts(
     3,
     1,

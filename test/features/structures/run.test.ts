@@ -29,7 +29,7 @@ function name(dice: Dice): string {
   return dice.pick(NAMES)
 }
 
-it('keeps the bytes equal to the value', () => {
+it('keeps the bytes equal to the value', { tags: ['long'] }, () => {
   const dice = new Dice('live values')
   let bytes: Uint8Array | undefined
   let live: LiveValue | undefined

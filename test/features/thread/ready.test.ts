@@ -165,7 +165,7 @@ it('waits for the end of its thread after a handover that has outlasted the defa
   expect(ended).toHaveBeenCalled()
 })
 
-it('is not live while its thread hangs', async () => {
+it('is not live while its thread hangs', { tags: ['long'] }, async () => {
   const t = await formed(2, { seed: 5 })
   const member = await application(t, () => [THREAD_ADDRESS])
   await expectLive(t, member, 10)

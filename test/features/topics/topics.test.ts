@@ -190,7 +190,7 @@ describe('a publisher', () => {
     expect(received).toEqual([])
   })
 
-  it('does not wait if it publishes too much, and dropped messages are counted', async () => {
+  it('does not wait if it publishes too much, and dropped messages are counted', { tags: ['long'] }, async () => {
     // With equal delays, no batch overtakes another one. An overtaken one would be dropped.
     const t = await formed(2, { seed: 7011, faults: { delayMsMin: 1, delayMsMax: 1 } })
     const received = listenInAll(t)

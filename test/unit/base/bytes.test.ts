@@ -102,7 +102,7 @@ describe('a ByteReader', () => {
     expect(() => new ByteReader(Uint8Array.of(1, 0, 0, 0, 0xff)).repeatedText(9, 'name')).toThrow(/not UTF-8/)
   })
 
-  it('reads the right repeated text when its frame is overwritten', () => {
+  it('reads the right repeated text when its frame is overwritten', { tags: ['long'] }, () => {
     const frame = Buffer.of(2, 0, 0, 0, 0, 0)
     for (let i = 0; i < 128 ** 2; i++) {
       frame.set([i >> 7, i & 127], 4)

@@ -23,7 +23,7 @@ describe('the default codec', () => {
     ],
     ['an object of very many keys', Object.fromEntries(Array.from({ length: 70_000 }, (_, i) => [`k${i}`, i]))],
     ['objects of many shapes', Array.from({ length: 300 }, (_, i) => ({ [`p${i}`]: { [`q${i}`]: i } }))]
-  ])('gives back %s', (_, value) => {
+  ])('gives back %s', { tags: ['long'] }, (_, value) => {
     deepStrictEqual(roundTrip(value), value)
   })
 

@@ -332,7 +332,9 @@ describe('MeshModule', () => {
     return Application
   }
 
-  it('serves CacheInterceptor, @CacheKey and @CacheTTL, and leaves the mesh on shutdown', async () => {
+  it('serves CacheInterceptor, @CacheKey and @CacheTTL, and leaves the mesh on shutdown', {
+    tags: ['long']
+  }, async () => {
     const imported = MeshModule.forRoot({ name: 'nest shop', listen: false })
     const app = await NestFactory.create(applicationWith(imported), { logger: false })
     await app.listen(0, '127.0.0.1')
@@ -401,7 +403,7 @@ describe('MeshModule', () => {
   })
 })
 
-it('mset writes and deletes more keys than calls may be under way', async () => {
+it('mset writes and deletes more keys than calls may be under way', { tags: ['long'] }, async () => {
   const t = cluster(2, { seed: 45 })
   await t.run('5s')
   const [cache] = t.meshes.map(each => new MeshCacheManager(each)) as [MeshCacheManager]

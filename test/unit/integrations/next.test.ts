@@ -50,7 +50,7 @@ it('gives each reader a stream of its own, and keeps the rest of the entry', asy
   expect(first).toMatchObject(rest)
 })
 
-it('keeps no memory for entries that were read', async () => {
+it('keeps no memory for entries that were read', { tags: ['long'] }, async () => {
   await handler.set('menu', Promise.resolve(entryOf('t'.repeat(500_000))))
   const meter = new AllocationMeter()
   const before = process.memoryUsage().arrayBuffers
@@ -199,7 +199,7 @@ describe('a revalidation is not forgotten', () => {
     return { t, all, first, used }
   }
 
-  it('if the other side of a split has read the tag later', async () => {
+  it('if the other side of a split has read the tag later', { tags: ['long'] }, async () => {
     const { t, first, used } = await site(3)
     t.cut([0, 1], [2])
     await t.run('10s')
@@ -222,7 +222,7 @@ describe('a revalidation is not forgotten', () => {
     expect(await used()).toBe(0)
   })
 
-  it('if its primary crashes right after it', async () => {
+  it('if its primary crashes right after it', { tags: ['long'] }, async () => {
     const { t, all } = await site(6)
     const replicasOf = async (cache: string, tag: string) => {
       const { replicas } = await t.until((t.meshes[0] as Mesh).cache(cache).explain(`tag ${tag}`))
@@ -242,7 +242,7 @@ describe('a revalidation is not forgotten', () => {
     expect.unreachable()
   })
 
-  it('if a crawler tries many paths', async () => {
+  it('if a crawler tries many paths', { tags: ['long'] }, async () => {
     const { t, first, used } = await site(1, { memory: '1mb' })
     await t.until(first.add(TAGS))
     for (const path of long(300)) expect(await t.until(first.stateOf([path], 1))).toBe('fresh')
@@ -507,7 +507,7 @@ describe('results that were rendered while a revalidation was on its way', () =>
     expect(new Set(await statesOfRenders(true))).toEqual(new Set(['expired']))
   })
 
-  it('nearly all end if Next stores them without their tags', async () => {
+  it('nearly all end if Next stores them without their tags', { tags: ['long'] }, async () => {
     const states = await statesOfRenders(false)
     expect(states.filter(state => state === 'expired').length).toBeGreaterThan(0.8 * states.length)
   })

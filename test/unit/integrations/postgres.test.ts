@@ -200,7 +200,7 @@ describe('a table is followed', () => {
     await database.exec(`DROP TABLE "${table}"`)
   })
 
-  it('with its own trigger, in whatever order the database finds the triggers', async () => {
+  it('with its own trigger, in whatever order the database finds the triggers', { tags: ['long'] }, async () => {
     const tables = Array.from({ length: 20 }, (_, i) => `table_${i}`)
     // Each foreign key has four triggers. With so many of them, PostgreSQL joins in another order.
     for (const table of tables)

@@ -151,20 +151,24 @@ it('lets the application reset its registry', async () => {
   expect(await register.metrics()).toContain('cachemesh_members 2')
 })
 
-it.each([false, true])('counts nothing twice in the sum of two workers, with all: %s', async all => {
-  const t = cluster(2, { seed: 1 })
-  await t.run('8s')
-  const workers = t.meshes.map(member => {
-    const register = new Registry()
-    collectMetrics(member, register, { all })
-    return register.getMetricsAsJSON()
-  })
-  const text = await AggregatorRegistry.aggregate(await t.until(Promise.all(workers))).metrics()
-  const valuesOf = (name: string) => samplesIn(text, `cachemesh_${name}`).map(line => Number(line.split(' ').at(-1)))
-  expect(new Set(valuesOf('members'))).toEqual(new Set([2]))
-  expect(valuesOf('info')).toEqual([1])
-  expect(valuesOf('primary_partitions').reduce((sum, value) => sum + value)).toBe(4_096)
-})
+it.each([false, true])(
+  'counts nothing twice in the sum of two workers, with all: %s',
+  { tags: ['long'] },
+  async all => {
+    const t = cluster(2, { seed: 1 })
+    await t.run('8s')
+    const workers = t.meshes.map(member => {
+      const register = new Registry()
+      collectMetrics(member, register, { all })
+      return register.getMetricsAsJSON()
+    })
+    const text = await AggregatorRegistry.aggregate(await t.until(Promise.all(workers))).metrics()
+    const valuesOf = (name: string) => samplesIn(text, `cachemesh_${name}`).map(line => Number(line.split(' ').at(-1)))
+    expect(new Set(valuesOf('members'))).toEqual(new Set([2]))
+    expect(valuesOf('info')).toEqual([1])
+    expect(valuesOf('primary_partitions').reduce((sum, value) => sum + value)).toBe(4_096)
+  }
+)
 
 it('tells how far the disk and other regions lag behind, and takes the worst of two workers', async () => {
   const t = cluster(3, { seed: 1, options: index => ({ region: index < 2 ? 'eu' : 'us' }) })

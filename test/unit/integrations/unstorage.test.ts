@@ -129,7 +129,7 @@ it('tells watchers about the written items of a list that fails in part', async 
   ])
 })
 
-it('writes a list with more items than calls may be under way', async () => {
+it('writes a list with more items than calls may be under way', { tags: ['long'] }, async () => {
   const t = cluster(2, { seed: 45 })
   await t.run('5s')
   const [storage] = t.meshes.map(mesh => createStorage({ driver: meshDriver({ mesh, name: 'pages' }) })) as [Storage]

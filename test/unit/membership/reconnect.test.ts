@@ -238,12 +238,12 @@ describe('a member that has seen many crashes', () => {
     expect(dialled(t.linkDown('z'))).toEqual(['z'])
   })
 
-  it('dials each dead member in turn, because it may live behind a split', () => {
+  it('dials each dead member in turn, because it may live behind a split', { tags: ['long'] }, () => {
     const t = withDead(1_000)
     expect(new Set(inVain(t, 200_000)).size).toBe(1_000)
   })
 
-  it('dials only the latest 1,024 of them', () => {
+  it('dials only the latest 1,024 of them', { tags: ['long'] }, () => {
     const t = withDead(1_500)
     const failAtOnce = (): string[] => dialled(t.pass(200)).filter(peer => t.dialFailed(peer))
     for (let tick = 0; tick < 310; tick++) failAtOnce()

@@ -30,14 +30,14 @@ function windows(count: number, reads: Record<string, number>): void {
 }
 
 describe('a key', () => {
-  it('becomes hot in the window in which it is read often enough, and is reported once', () => {
+  it('becomes hot in the window in which it is read often enough, and is reported once', { tags: ['long'] }, () => {
     expect(read('k', (HOT_PER_SECOND * WINDOW_MS) / 1_000)).toBe(false)
     expect([read('k', 20), reported, heavyHitters.hot]).toEqual([true, ['k'], 1])
     windows(5, { k: 60 })
     expect(reported).toEqual(['k'])
   })
 
-  it('is not hot if many other keys are read as often', () => {
+  it('is not hot if many other keys are read as often', { tags: ['long'] }, () => {
     const many = Object.fromEntries(Array.from({ length: 400 }, (_, i) => [`key ${i}`, 200]))
     for (let round = 0; round < 200; round++) for (const key of Object.keys(many)) read(key, 1)
     expect(heavyHitters.hot, 'in the first window').toBe(0)
@@ -49,14 +49,14 @@ describe('a key', () => {
     expect([heavyHitters.hot, reported]).toEqual([0, []])
   })
 
-  it('is hot if it is read eight times as often as the mean, and the other keys are not', () => {
+  it('is hot if it is read eight times as often as the mean, and the other keys are not', { tags: ['long'] }, () => {
     const many = Object.fromEntries(Array.from({ length: 400 }, (_, i) => [`key ${i}`, 100]))
     windows(6, { ...many, k: 2_000 })
     const hot = heavyHitters.top().filter(({ isHot }) => isHot)
     expect(hot.map(({ key }) => key)).toEqual(['k'])
   })
 
-  it('stays hot down to half the rate that made it hot', () => {
+  it('stays hot down to half the rate that made it hot', { tags: ['long'] }, () => {
     windows(4, { k: 200 })
     windows(10, { k: 30 })
     expect(heavyHitters.hot).toBe(1)
@@ -77,7 +77,7 @@ describe('a key', () => {
 })
 
 describe('a rate', () => {
-  it('is never higher than the reads', () => {
+  it('is never higher than the reads', { tags: ['long'] }, () => {
     for (let round = 0; round < 50; round++) {
       for (let i = 0; i < 300; i++) read(`key ${round} ${i}`, 40, { partition: i % 50 })
       read('k', 300)
@@ -89,7 +89,7 @@ describe('a rate', () => {
 })
 
 describe('many keys', () => {
-  it('share the counters, and the most read keys have one', () => {
+  it('share the counters, and the most read keys have one', { tags: ['long'] }, () => {
     const heavy = Object.fromEntries(Array.from({ length: 20 }, (_, i) => [`heavy ${i}`, 2_000]))
     const light = Object.fromEntries(Array.from({ length: 500 }, (_, i) => [`light ${i}`, 30]))
     windows(6, { ...light, ...heavy })

@@ -90,7 +90,7 @@ it('moves few entries for a write that comes out of order', () => {
   expect(moved).toBeLessThan(2_000)
 })
 
-it('gives all writes of a record, or the latest ones that fit into a frame with its value', () => {
+it('gives all writes of a record, or the latest ones that fit into a frame with its value', { tags: ['long'] }, () => {
   const log = new WriteLog()
   const name = { partition: 0, namespace: 'n', key: 'k' }
   for (let number = 1; number <= WRITES_MAX; number++) {

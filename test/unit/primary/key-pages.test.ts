@@ -91,7 +91,7 @@ describe('a page', () => {
     expect(walk().keys).toEqual(long)
   })
 
-  it('skips the partitions of other primaries', () => {
+  it('skips the partitions of other primaries', { tags: ['long'] }, () => {
     put('smine', 4_000)
     put('sother', 4_001)
     isPrimaryOf = partition => partition % 2 === 0

@@ -67,7 +67,7 @@ describe('frames', () => {
     expect(readFrame(frameOf([newsOf({})])).messages).toHaveLength(1)
   })
 
-  it('refuse too many members in a ping or in news, and too many prints in a digest', () => {
+  it('refuse too many members in a ping or in news, and too many prints in a digest', { tags: ['long'] }, () => {
     const records = (length: number) => Array(length).fill(record('a'))
     const digest = { type: 'digest', round: 1, same: false, certain: true } as const
     const ping = (length: number): Message => ({ type: 'ping', stateHash: 1, news: records(length) })

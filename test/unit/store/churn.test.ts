@@ -116,7 +116,7 @@ describe('a store in use', () => {
   })
 })
 
-it('a few survivors of many small records keep no free rows, and all stay in their order', () => {
+it('a few survivors of many small records keep no free rows, and all stay in their order', { tags: ['long'] }, () => {
   const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(6) })
   const [own, copied, removed] = [0, 1, 2]
   store.setRole(copied, false)

@@ -104,7 +104,9 @@ describe('a range tombstone', () => {
     expect([store.rangeTombstonesSince().tombstones, store.put(record('k', 8))]).toEqual([[], true])
   })
 
-  it('becomes one for the whole cache if there are too many, the oldest first, and this is counted', () => {
+  it('becomes one for the whole cache if there are too many, the oldest first, and this is counted', {
+    tags: ['long']
+  }, () => {
     store.put(record('other', 2))
     for (let i = 0; i < PREFIXES_MAX; i++) store.addRangeTombstone(tombstone(`s${i}`, 10 + i))
     const { tombstones } = store.rangeTombstonesSince()

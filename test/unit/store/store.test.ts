@@ -160,7 +160,7 @@ it('knows the shadow over a new record: the latest expiry of those that it repla
 })
 
 describe('time', () => {
-  it('may jump by an hour: no expired value is returned, and no call does all the work', () => {
+  it('may jump by an hour: no expired value is returned, and no call does all the work', { tags: ['long'] }, () => {
     const stats = new Stats()
     const store = new Store({ bytesMax: 1e9, stats, random: seededRandom(1) })
     store.expire(1e11)

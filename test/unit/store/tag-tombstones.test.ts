@@ -152,7 +152,7 @@ describe('a tag tombstone', () => {
     expect(store.put(record('one', 8, ['a']))).toBe(true)
   })
 
-  it('ends while others keep coming, but only after it has removed its records', () => {
+  it('ends while others keep coming, but only after it has removed its records', { tags: ['long'] }, () => {
     for (let i = 0; i < 25_000; i++) store.put(record(`k${i}`, 5, ['a']))
     store.addRangeTombstone(tombstone('a', 9))
     for (let atMs = 2_000; atMs < 12_000; atMs += 100) {
@@ -184,18 +184,18 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     }
   })
 
-  it('does not hurry, and still removes all of them', () => {
+  it('does not hurry, and still removes all of them', { tags: ['long'] }, () => {
     expect(store.isBehind).toBe(false)
     for (let i = 0; i < 10 && store.mayHaveCovered; i++) store.expire(NOW_MS)
     expect([store.size, store.mayHaveCovered]).toEqual([30_000 - 300, false])
   })
 
-  it('hurries after a clear of a whole cache', () => {
+  it('hurries after a clear of a whole cache', { tags: ['long'] }, () => {
     store.addRangeTombstone(tombstone('', 9, { kind: 'prefix' }))
     expect(store.isBehind).toBe(true)
   })
 
-  it('does not hurry when a full table folds its oldest prefix', () => {
+  it('does not hurry when a full table folds its oldest prefix', { tags: ['long'] }, () => {
     for (let i = 0; i <= TOMBSTONES_MAX; i++) store.addRangeTombstone(tombstone(`p${i}`, 2, { kind: 'prefix' }))
     expect([stats.rangeTombstonesFoldedTotal, store.isBehind]).toEqual([1, false])
   })
@@ -203,14 +203,18 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
   it.each([
     [1e7, false],
     [1_000, true]
-  ])('hurries after a clear of a small cache only if that needs the room: maxBytes %i', (bytesMax, hurries) => {
-    store.limit('small', bytesMax)
-    store.put({ ...record('k', 5, ['other']), namespace: 'small' })
-    store.addRangeTombstone(tombstone('', 9, { kind: 'prefix', namespace: 'small' }))
-    expect(store.isBehind).toBe(hurries)
-  })
+  ])(
+    'hurries after a clear of a small cache only if that needs the room: maxBytes %i',
+    { tags: ['long'] },
+    (bytesMax, hurries) => {
+      store.limit('small', bytesMax)
+      store.put({ ...record('k', 5, ['other']), namespace: 'small' })
+      store.addRangeTombstone(tombstone('', 9, { kind: 'prefix', namespace: 'small' }))
+      expect(store.isBehind).toBe(hurries)
+    }
+  )
 
-  it('hurries if a tombstone could end before its records are gone', () => {
+  it('hurries if a tombstone could end before its records are gone', { tags: ['long'] }, () => {
     const hurries = [300, 600].map(ms => {
       store.expire(NOW_MS + ms)
       return store.isBehind
@@ -218,7 +222,7 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     expect(hurries).toContain(true)
   })
 
-  it('makes a lap while large values fill an eighth of the memory', () => {
+  it('makes a lap while large values fill an eighth of the memory', { tags: ['long'] }, () => {
     for (let i = 0; i < 13; i++) store.put({ ...record(`large ${i}`, 10), bytes: new Uint8Array(100_000) })
     expect(store.size).toBe(30_000 - 300 + 13)
   })

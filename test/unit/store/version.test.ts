@@ -21,7 +21,7 @@ describe('versions', () => {
 })
 
 describe('a mesh clock', () => {
-  it('makes rising stamps, many in a millisecond and after a jump of the wall clock', () => {
+  it('makes rising stamps, many in a millisecond and after a jump of the wall clock', { tags: ['long'] }, () => {
     const { clock, mesh } = clocks()
     let last = 0
     for (let i = 0; i < 10_000; i++) {
@@ -94,7 +94,7 @@ describe('a mesh clock', () => {
     expect(mesh.now()).toBeCloseTo(before + 86_400_000, 3)
   })
 
-  it('follows a clock that drifts, for months', () => {
+  it('follows a clock that drifts, for months', { tags: ['long'] }, () => {
     const { clock, mesh } = clocks()
     mesh.stamp()
     const start = mesh.now()

@@ -55,7 +55,9 @@ function proxyTo(address: string): Promise<string> {
   )
 }
 
-it('each path of the page is closed without the word, also behind a proxy that adds no header', async () => {
+it('each path of the page is closed without the word, also behind a proxy that adds no header', {
+  tags: ['long']
+}, async () => {
   const { address } = await pageOf()
   const proxied = `${await proxyTo(address)}/cachemesh`
   for (const place of [address, proxied])

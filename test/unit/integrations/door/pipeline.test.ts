@@ -130,7 +130,7 @@ function isInConflict(a: Command, b: Command): boolean {
   return (a.isWrite || b.isWrite) && a.keys.some(key => b.keys.includes(key))
 }
 
-it('keeps the order of replies and of conflicting commands, however they end', async () => {
+it('keeps the order of replies and of conflicting commands, however they end', { tags: ['long'] }, async () => {
   const dice = new Dice('pipeline')
   for (let history = 0; history < 200; history++) {
     const writeShare = history % 2 === 0 ? 0.5 : 0.05

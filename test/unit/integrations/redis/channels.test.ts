@@ -99,7 +99,7 @@ it('a client that listens has only a few commands, unless its protocol tells mes
   )
 })
 
-it('slows a burst down, and drops none of its messages', async () => {
+it('slows a burst down, and drops none of its messages', { tags: ['long'] }, async () => {
   await Promise.all(Array.from({ length: 250 }, () => publisher.publish('burst', Buffer.alloc(60_000))))
   expect(mesh.stats().topicMessagesDroppedTotal).toBe(0)
 })

@@ -146,7 +146,7 @@ describe('a client', () => {
     await expect(redis.incrby('lock', 'x')).rejects.toThrow(/^ERR value is not an integer or out of range$/)
   })
 
-  it('gets its replies in order, and each command sees the ones before it', async () => {
+  it('gets its replies in order, and each command sees the ones before it', { tags: ['long'] }, async () => {
     const pipeline = redis.pipeline()
     for (let i = 0; i < 3_000; i++) pipeline.set('k', i).get('k').get(`other ${i}`).strlen('k')
     const replies = (await pipeline.exec())?.map(([, reply]) => reply)
@@ -239,7 +239,7 @@ describe('a client', () => {
 describe('a client that asks for too much', () => {
   const LARGE = Buffer.alloc(13 * 1024 ** 2, 'x')
 
-  it('gets a refusal in place of many large values', async () => {
+  it('gets a refusal in place of many large values', { tags: ['long'] }, async () => {
     await redis.set('large', LARGE)
     expect(await redis.strlen('large')).toBe(LARGE.length)
     const several = Array.from({ length: 30 }, () => 'large')
@@ -258,7 +258,7 @@ describe('a client that asks for too much', () => {
     await redis.del('large set')
   })
 
-  it('gets large replies one after the other, as fast as it reads', async () => {
+  it('gets large replies one after the other, as fast as it reads', { tags: ['long'] }, async () => {
     await redis.set('large', LARGE)
     const reads = vi.spyOn(mesh.cache('redis'), 'peek')
     const socket = connect(door.address)
@@ -272,7 +272,7 @@ describe('a client that asks for too much', () => {
     expect(bytes).toBeGreaterThan(10 * LARGE.length)
   })
 
-  it('gets all replies if its requests take many turns', async () => {
+  it('gets all replies if its requests take many turns', { tags: ['long'] }, async () => {
     vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
     const replies = await talk('PING\r\n'.repeat(50_000))
     expect(replies.length).toBe('+PONG\r\n'.length * 50_000 + '+OK\r\n'.length)
