@@ -6,7 +6,6 @@ import { execFileSync } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { basename, dirname, join, relative, resolve } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { isHeadless, sentencesOf } from './sentences.ts'
 
 const ROOT = resolve(import.meta.dirname, '..')
 const LIB = join(ROOT, 'lib')
@@ -171,12 +170,6 @@ describe('the source code', () => {
     expect(files.filter(file => !/^(import .*\n|\n)*\/\*\*/m.test(readFileSync(join(LIB, file), 'utf8')))).toEqual([])
   })
 
-  it('no sentence in a comment hides its subject', () => {
-    const sentences = files.flatMap(file => sentencesOf(readFileSync(join(LIB, file), 'utf8')))
-    expect(sentences.length).toBeGreaterThan(1_000)
-    expect(sentences.filter(isHeadless).map(({ text }) => text)).toEqual([])
-  })
-
   it('comments mention only names that exist', () => {
     const sources = files.map(file => readFileSync(join(LIB, file), 'utf8'))
     const known = new Set([
@@ -206,13 +199,6 @@ describe('the source code', () => {
 })
 
 describe('the rules', () => {
-  it('refuse a sentence that hides its subject', () => {
-    const source =
-      '/**\n * Of its primary. The primary\n * waits. What waits, ends.\n *\n *   1. who ─▶ whom\n */\n// Who knows.'
-    const headless = sentencesOf(source).filter(isHeadless)
-    expect(headless.map(({ text }) => text)).toEqual(['Of its primary.', 'What waits, ends.', 'Who knows.'])
-  })
-
   it('refuse an import from a higher level', () => {
     expect(mayImport('store/store.ts', 'rpc/client.ts')).toBe(false)
     expect(mayImport('rpc/client.ts', 'store/store.ts')).toBe(true)

@@ -12,7 +12,6 @@ import { FailuresFirst } from './reporter.ts'
 /** These tests change the loaded modules, watch or measure the whole process, or start other processes. */
 const ALONE = [
   'test/{e2e,next,package}/**/*.test.ts',
-  'test/docs/ways.test.ts',
   'test/unit/adapters/{data-thread,timers}.test.ts',
   'test/unit/integrations/cli/join.test.ts',
   // The async context of its queries cannot be ended (`async-context.ts`).

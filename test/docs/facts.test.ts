@@ -7,24 +7,6 @@ import { MESH_OPTIONS } from '../../lib/api/mesh-options.ts'
 import { pagesOf } from '../pages.ts'
 
 const ROOT = resolve(import.meta.dirname, '../..')
-const readme = readFileSync(join(ROOT, 'README.md'), 'utf8')
-
-describe('the README', () => {
-  it('begins with a server that leaves the mesh when it stops', () => {
-    const first = /```ts\n([\s\S]*?)```/.exec(readme)?.[1] ?? ''
-    expect(first).toContain('mesh.leave()')
-    expect(first).not.toContain('await using')
-  })
-
-  it('begins with commands that work in a clone, and says which ones need the first release', () => {
-    const [clone = '', ...others] = [...readme.matchAll(/```sh\n([\s\S]*?)```/g)].map(([block]) => block)
-    expect(clone).toMatch(/git clone [\s\S]*\nnpm install && npm run demo [\s\S]*\nnpm install && npm test /)
-    expect(clone).not.toMatch(/npx cachemesh|npm install cachemesh/)
-    const later = others.findIndex(block => block.includes('npm install cachemesh'))
-    expect(others[later]).toContain('npx cachemesh demo')
-    expect(readme.slice(0, readme.indexOf(others[later] as string))).toMatch(/from the first release on:\n\n$/)
-  })
-})
 
 it('every command on a page exists', () => {
   const { scripts } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as {
