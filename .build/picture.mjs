@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { chromium } from 'playwright-core'
 
 const ROOT = join(import.meta.dirname, '..')
-const PICTURE = join(ROOT, 'lib', 'docs', 'live-page.png')
+const PICTURE = join(ROOT, 'lib', 'docs', 'dashboard.png')
 const BYTES_MAX = 300 * 1024
 const START_MS_MAX = 60_000
 /** By then the charts have something to show. */

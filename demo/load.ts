@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { popularProduct } from './catalogue.ts'
-import { counted } from './numbers.ts'
+import { counted } from './metrics.ts'
 import type { Shops } from './shops.ts'
 
 const VISITORS = 30

@@ -4,7 +4,7 @@
  * - `shop.ts` serves its pages through the mesh. It runs in five processes, and is the file to read first.
  * - `database.ts` is its database, in a process of its own. It is PostgreSQL, if the package PGlite is installed.
  * - `load.ts` sends visitors.
- * - `story.ts` has the buttons of the live page. They kill, freeze, add, restart and separate processes, and more.
+ * - `scenario.ts` has the buttons of the live page. They kill, freeze, add, restart and separate processes, and more.
  *
  * This process has the live page. It is a member too, but of weight 0, so it stores no keys.
  *
@@ -22,10 +22,10 @@ import { createMesh, type Member } from 'cachemesh'
 import { type Action, type Dashboard, dashboard } from 'cachemesh/dashboard'
 import type { DemoOptions } from '../lib/integrations/cli/demo.ts'
 import { Visitors } from './load.ts'
-import { Counter, describe } from './numbers.ts'
+import { Counter, describe } from './metrics.ts'
 import { DemoError, start } from './processes.ts'
+import { Story } from './scenario.ts'
 import { Shops } from './shops.ts'
-import { Story } from './story.ts'
 
 export { DemoError }
 

@@ -18,15 +18,15 @@ import { type MeshOptions, type MeshSettings, meshSettings, optionsInBuild } fro
 import { awaited, hasCallers } from './base/async.ts'
 import { MeshError } from './base/errors.ts'
 import { prepareFreeing } from './base/memory.ts'
-import { seeds } from './discovery/sources.ts'
+import { formatAddress, parseAddress, parseListen } from './base/ports/address.ts'
+import type { DiscoverySource, Remake } from './base/ports/discovery.ts'
+import { type Logger, noLog } from './base/ports/runtime.ts'
+import { seeds } from './cluster/discovery/sources.ts'
 import { FEATURES } from './features/features.ts'
 import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/thread/threaded-member.ts'
 import type { Ports } from './member/build-context.ts'
 import type { MakeFeature } from './member/build-member.ts'
 import { LocalMember } from './member/local-member.ts'
-import { formatAddress, parseAddress, parseListen } from './ports/address.ts'
-import type { DiscoverySource, Remake } from './ports/discovery.ts'
-import { type Logger, noLog } from './ports/runtime.ts'
 
 export { dns, local }
 

@@ -2,10 +2,10 @@
 // It is loaded now, while the member of the application joins.
 import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
+import { noLog } from './base/ports/runtime.ts'
 import { madeAgain, makeMember, startMember } from './create.ts'
 import type { ThreadAnswers, ThreadNews } from './features/thread/threaded-member.ts'
 import type { LocalMember } from './member/local-member.ts'
-import { noLog } from './ports/runtime.ts'
 
 const HEALTH_EVERY_MS = 500
 

@@ -5,7 +5,7 @@ import { detachHere, drained } from './adapters/node-runtime.ts'
 import { checkNames, wholeNumber } from './api/validate.ts'
 import { useVirtualTime } from './base/async.ts'
 import { refuse } from './base/errors.ts'
-import { MEMBERS_MAX } from './rpc/fields.ts'
+import { MEMBERS_MAX } from './cluster/rpc/fields.ts'
 import { Cluster, type ClusterOptions } from './sim/cluster.ts'
 
 export type { ClusterOptions, MemberOptions } from './sim/cluster.ts'

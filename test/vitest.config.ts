@@ -7,30 +7,30 @@ import { availableParallelism } from 'node:os'
 import { resolve } from 'node:path'
 import { defineConfig, type Plugin, type TestProjectInlineConfiguration } from 'vitest/config'
 import { BaseSequencer, type TestSpecification } from 'vitest/node'
-import { FailuresFirst } from './reporter.ts'
+import { FailuresFirst } from './support/reporter.ts'
 
 /** These tests change the loaded modules, watch or measure the whole process, or start other processes. */
 const ALONE = [
-  'test/{e2e,next,package}/**/*.test.ts',
+  'test/e2e/**/*.test.ts',
   'test/unit/adapters/{data-thread,timers}.test.ts',
-  'test/unit/integrations/cli/join.test.ts',
+  'test/integrations/cli/join.test.ts',
   // The async context of its queries cannot be ended (`async-context.ts`).
-  'test/unit/integrations/drizzle.test.ts',
+  'test/integrations/drizzle.test.ts',
   'test/property/{codec-values-without-native,piece-queue}.test.ts',
   'test/conformance/backpressure.test.ts'
 ]
 
 /** The part of `ALONE` that the quick mode keeps: one run of real processes, and the only tests of an integration. */
-const QUICK_ALONE = ['test/e2e/stories.test.ts', 'test/unit/integrations/drizzle.test.ts']
+const QUICK_ALONE = ['test/e2e/lifecycle.test.ts', 'test/integrations/drizzle.test.ts']
 
 /** These scenarios run once more, with few partitions and with members that have no feature. So the core stands alone. */
-const CORE = ['test/scenario/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
+const CORE = ['test/scenario/*/{one-load,crashes,merge,ttl,leave-during-loads}.test.ts']
 
 /**
  * Each `fill` of a key filter changes a record in each partition twice, and these tests make over a hundred of them. With
  * 512 partitions, a `fill` still needs more than one batch of changes.
  */
-const WITH_FEW_PARTITIONS = ['test/features/exists-filter/{exists-filter,histories}.test.ts']
+const WITH_FEW_PARTITIONS = ['test/features/key-filter/{key-filter,histories}.test.ts']
 
 /** Replaces the constant `PARTITIONS`. It is not an option of the mesh, because the hot path depends on it. */
 function partitions(count: number): Plugin {
@@ -89,7 +89,7 @@ class WaitingFirst extends BaseSequencer {
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
     const sorted = await super.sort(files)
     const isIn = (folders: RegExp) => (file: TestSpecification) => folders.test(file.moduleId)
-    const [waiting, long] = [isIn(/\/test\/(e2e|next|conformance)\//), isIn(/\/test\/(sim|fuzz)\//)]
+    const [waiting, long] = [isIn(/\/test\/(e2e|conformance)\//), isIn(/\/test\/(sim|property\/fuzz)\//)]
     const urgentFirst = [...new Set([...sorted.filter(waiting), ...sorted.filter(long), ...sorted])]
     return urgentFirst.sort((a, b) => a.project.name.localeCompare(b.project.name))
   }
@@ -116,16 +116,13 @@ const EVERY_FILE = ['test/**/*.test.ts']
 
 const ALL_PROJECTS = [
   shared({ name: 'inside', include: EVERY_FILE, exclude: [...ALONE, ...WITH_FEW_PARTITIONS] }),
-  shared({ name: 'core', include: CORE, setupFiles: ['test/without-features.ts'] }, partitions(512)),
+  shared({ name: 'core', include: CORE, setupFiles: ['test/support/without-features.ts'] }, partitions(512)),
   shared({ name: 'few-partitions', include: WITH_FEW_PARTITIONS }, partitions(512)),
   alone(ALONE)
 ]
 
 const QUICK_PROJECTS = [
-  shared(
-    { name: 'inside', include: EVERY_FILE, exclude: [...ALONE, 'test/{conformance,releases,bench}/**'] },
-    partitions(256)
-  ),
+  shared({ name: 'inside', include: EVERY_FILE, exclude: [...ALONE, 'test/{conformance,bench}/**'] }, partitions(256)),
   alone(QUICK_ALONE)
 ]
 
@@ -138,8 +135,8 @@ export default defineConfig(({ mode }) => ({
     sequence: { sequencer: WaitingFirst },
     includeTaskLocation: true,
     maxWorkers: WORKERS,
-    globalSetup: 'test/temporary-folder.ts',
-    setupFiles: ['test/property-seed.ts', 'test/equality.ts'],
+    globalSetup: 'test/support/temporary-folder.ts',
+    setupFiles: ['test/support/property-seed.ts', 'test/support/equality.ts'],
     tags: [{ name: 'long', description: 'slow, or needs all 4,096 partitions: runs only in `npm run test:all`' }],
     // A test that hangs ends after this time. No test depends on it.
     testTimeout: 600_000,

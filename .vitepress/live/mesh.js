@@ -1,7 +1,7 @@
 /** Starts the mesh of the website's live page in the browser, and then its server. The scripts of the page come after it. */
 import { serveHere } from './server.js'
 import { Shop } from './shop.js'
-import { actionsFor } from './story.js'
+import { actionsFor } from './scenario.js'
 
 const shop = new Shop()
 const opened = shop.open()

@@ -5,7 +5,7 @@
  * The simulator makes its own time. Here it follows the clock of the browser.
  */
 import { popularProduct } from '../../demo/catalogue.ts'
-import { noTracing } from '../../lib/ports/tracing.ts'
+import { noTracing } from '../../lib/base/ports/tracing.ts'
 import { Cluster } from '../../lib/sim/cluster.ts'
 import { Process } from '../../lib/sim/world.ts'
 

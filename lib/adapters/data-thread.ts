@@ -8,7 +8,7 @@ import { createRequire } from 'node:module'
 import { MessageChannel, type MessagePort, parentPort, Worker } from 'node:worker_threads'
 import { unlessAborted } from '../base/async.ts'
 import { type ErrorCode, got, isMeshError, MeshError } from '../base/errors.ts'
-import type { Answers, Thread } from '../ports/thread.ts'
+import type { Answers, Thread } from '../base/ports/thread.ts'
 
 interface Question {
   readonly name: string

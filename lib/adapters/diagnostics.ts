@@ -5,7 +5,7 @@
  * Node could trace a promise by itself. But then the context would have the value of the cache.
  */
 import { tracingChannel } from 'node:diagnostics_channel'
-import { directly, type TraceChannel, type TraceContext, tracingOf, type Within } from '../ports/tracing.ts'
+import { directly, type TraceChannel, type TraceContext, tracingOf, type Within } from '../base/ports/tracing.ts'
 
 class NodeTraceChannel implements TraceChannel {
   readonly #channel: ReturnType<typeof tracingChannel>

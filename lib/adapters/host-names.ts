@@ -7,8 +7,8 @@
 import dns, { type LookupAddress, type LookupOptions } from 'node:dns'
 import type { LookupFunction } from 'node:net'
 import { LRUCache } from 'lru-cache'
-import { formatAddress, parseAddress } from '../ports/address.ts'
-import type { Address } from '../ports/transport.ts'
+import { formatAddress, parseAddress } from '../base/ports/address.ts'
+import type { Address } from '../base/ports/transport.ts'
 
 const SHARED_NAMES_MAX = 256
 

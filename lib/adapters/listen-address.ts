@@ -11,8 +11,8 @@ import { lookup } from 'node:dns/promises'
 import { isIP } from 'node:net'
 import { type NetworkInterfaceInfo, networkInterfaces } from 'node:os'
 import { got, MeshError } from '../base/errors.ts'
-import { formatAddress, parseListen, readRange } from '../ports/address.ts'
-import type { Address } from '../ports/transport.ts'
+import { formatAddress, parseListen, readRange } from '../base/ports/address.ts'
+import type { Address } from '../base/ports/transport.ts'
 
 /** The rest of a range, or any free port in place of a single one. Discovery mostly names only the first port. */
 export function besideFirstPort(listen: string): string {

@@ -4,10 +4,10 @@
  * libp2p is loaded here, and only if there is a network to join. Loading it costs a third of a second and 35 MB, which
  * tests, scripts and builds should not pay.
  */
-import type { DiscoverySource } from '../ports/discovery.ts'
-import { noPubSub, type PubSub } from '../ports/pubsub.ts'
-import type { Logger } from '../ports/runtime.ts'
-import { noTransport, type Transport } from '../ports/transport.ts'
+import type { DiscoverySource } from '../base/ports/discovery.ts'
+import { noPubSub, type PubSub } from '../base/ports/pubsub.ts'
+import type { Logger } from '../base/ports/runtime.ts'
+import { noTransport, type Transport } from '../base/ports/transport.ts'
 import { userSecret } from './discovery/user-secret.ts'
 import { derivedSecrets, meshKeys, type Secret } from './mesh-keys.ts'
 import { nodeRandom } from './node-runtime.ts'

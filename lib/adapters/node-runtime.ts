@@ -9,10 +9,10 @@ import { randomFillSync } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { clearTimeout, setImmediate, setTimeout } from 'node:timers'
 import { isPromise } from '../base/async.ts'
+import type { Cancel, Clock, Detach, Logger, Random } from '../base/ports/runtime.ts'
 import { printable } from '../base/printable.ts'
 import { errorText } from '../base/thrown.ts'
 import { TIMER_MS_MAX } from '../base/units.ts'
-import type { Cancel, Clock, Detach, Logger, Random } from '../ports/runtime.ts'
 
 const monotonicMs = performance.now.bind(performance)
 const wallMs = Date.now.bind(Date)

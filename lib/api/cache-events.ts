@@ -3,12 +3,12 @@
  * while the application listens.
  */
 
+import { decodeKey, type Key } from '../base/codec/keys.ts'
 import { refuse } from '../base/errors.ts'
-import { decodeKey, type Key } from '../codec/keys.ts'
-import { type CacheEventMap, KEY_EVENTS } from '../observe/cache-events.ts'
-import { Emitter, guarded } from '../observe/events.ts'
-import type { Cancel } from '../ports/runtime.ts'
-import type { Runtime } from '../rpc/runtime.ts'
+import { type CacheEventMap, KEY_EVENTS } from '../base/observe/cache-events.ts'
+import { Emitter, guarded } from '../base/observe/events.ts'
+import type { Cancel } from '../base/ports/runtime.ts'
+import type { Runtime } from '../cluster/rpc/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
 import type { Warmed } from './calls/warm-up.ts'

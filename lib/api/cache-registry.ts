@@ -2,19 +2,20 @@
  * The caches, counters and cached functions that this process has declared. The same name always gives the same object.
  * A second declaration may bring new functions, but no other options.
  */
+
+import type { KeyPart } from '../base/codec/keys.ts'
 import { got, MeshError } from '../base/errors.ts'
-import type { KeyPart } from '../codec/keys.ts'
-import { CacheCounters, type CacheStats, totalsOf } from '../observe/cache-counters.ts'
-import type { CallTotals } from '../observe/stats.ts'
-import { directly, noTracing, type Within } from '../ports/tracing.ts'
+import { CacheCounters, type CacheStats, totalsOf } from '../base/observe/cache-counters.ts'
+import type { CallTotals } from '../base/observe/stats.ts'
+import { directly, noTracing, type Within } from '../base/ports/tracing.ts'
 import {
   type CacheDefinition,
   cacheNameOf,
   checkRedefinition,
   isCache,
   type May
-} from '../topology/cache-definition.ts'
-import type { Context } from '../topology/context.ts'
+} from '../cluster/topology/cache-definition.ts'
+import type { Context } from '../cluster/topology/context.ts'
 import type { LoadingCache } from './cache.ts'
 import { CacheHandle, type CacheHandleDeps } from './cache-handle.ts'
 import {

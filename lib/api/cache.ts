@@ -2,12 +2,13 @@
  * A cache as an application uses it: all operations, with what they promise. `cache-handle.ts` implements them. Editors
  * show these comments, so they are written for readers who do not know this library.
  */
+
+import type { Key } from '../base/codec/keys.ts'
 import type { MeshError } from '../base/errors.ts'
+import type { CacheStats } from '../base/observe/cache-counters.ts'
 import type { Duration } from '../base/units.ts'
-import type { Explanation } from '../client/explain.ts'
-import type { Key } from '../codec/keys.ts'
-import type { CacheStats } from '../observe/cache-counters.ts'
-import type { Entry, LoadContext, LoadManyContext, May, Version } from '../topology/cache-definition.ts'
+import type { Explanation } from '../cache/client/explain.ts'
+import type { Entry, LoadContext, LoadManyContext, May, Version } from '../cluster/topology/cache-definition.ts'
 import type {
   AckOptions,
   CallOptions,
@@ -24,7 +25,7 @@ import type {
 } from './call-options.ts'
 import type { Warmed } from './calls/warm-up.ts'
 import type { CommandName, CommandReplies, TransactionWork } from './commands.ts'
-import type { Exists } from './exists.ts'
+import type { Exists } from './key-filter.ts'
 
 export interface Cache<V, K extends Key = string> {
   readonly name: string

@@ -3,14 +3,14 @@
  * refused, and the error shows the line to write instead.
  */
 import { unlessAborted } from '../base/async.ts'
+import { encodeKey, encodePrefix, type Key, type KeyPart } from '../base/codec/keys.ts'
 import { got, MeshError, refuse } from '../base/errors.ts'
+import type { Clock } from '../base/ports/runtime.ts'
 import { type Bytes, type Duration, ttlMs } from '../base/units.ts'
-import { TIMEOUT_FACTOR } from '../client/read.ts'
-import { encodeKey, encodePrefix, type Key, type KeyPart } from '../codec/keys.ts'
-import type { Clock } from '../ports/runtime.ts'
+import { TIMEOUT_FACTOR } from '../cache/client/read.ts'
+import { type CacheDefinition, keepTermsOf, tagsOf } from '../cluster/topology/cache-definition.ts'
 import { ELAPSED_MS, type LifetimeTerms } from '../store/lifetime.ts'
 import { parseVersion } from '../store/version.ts'
-import { type CacheDefinition, keepTermsOf, tagsOf } from '../topology/cache-definition.ts'
 import { acksOf, type BackupAcks, checkNames, checkSignal, timerMs } from './validate.ts'
 
 export interface CallOptions {

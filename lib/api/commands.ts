@@ -1,5 +1,5 @@
 /** The commands of `apply` and `transaction`, as an application sees them: those of Redis on one value. */
-import type { May, Version } from '../topology/cache-definition.ts'
+import type { May, Version } from '../cluster/topology/cache-definition.ts'
 
 /** With scores, each member is a list of two. */
 type Members = readonly (Buffer | string | readonly [member: Buffer, score: string])[]

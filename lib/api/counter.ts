@@ -2,13 +2,14 @@
  * Counters: the interface that an application uses, and the class behind it. The primary of a key adds in one step, so
  * that no two adds overwrite each other.
  */
+
+import { encodeKey, type Key } from '../base/codec/keys.ts'
+import { decodeCount, encodeCount, isExact } from '../base/codec/numbers.ts'
 import { MeshError, refuse } from '../base/errors.ts'
 import type { Duration } from '../base/units.ts'
-import { STORED } from '../client/read-request.ts'
-import { encodeKey, type Key } from '../codec/keys.ts'
-import { decodeCount, encodeCount, isExact } from '../codec/numbers.ts'
-import { CACHE_ONLY, type Change, type ReplyTo } from '../rpc/messages.ts'
-import type { CacheDefinition } from '../topology/cache-definition.ts'
+import { STORED } from '../cache/client/read-request.ts'
+import { CACHE_ONLY, type Change, type ReplyTo } from '../cluster/rpc/messages.ts'
+import type { CacheDefinition } from '../cluster/topology/cache-definition.ts'
 import type { CacheHandleDeps } from './cache-handle.ts'
 import {
   type AckOptions,

@@ -3,15 +3,15 @@
  * that an application sees, so its types and options are in one place.
  */
 import { orAborted } from '../base/async.ts'
-import type { CallLimits, WaitLimits } from '../client/reads.ts'
-import type { WriteClient } from '../client/write.ts'
-import type { Key } from '../codec/keys.ts'
-import type { ChangeOf, ReplyTo } from '../rpc/messages.ts'
-import type { CacheDefinition, Entry, Version } from '../topology/cache-definition.ts'
+import type { Key } from '../base/codec/keys.ts'
+import type { CallLimits, WaitLimits } from '../cache/client/reads.ts'
+import type { WriteClient } from '../cache/client/write.ts'
+import type { ChangeOf, ReplyTo } from '../cluster/rpc/messages.ts'
+import type { CacheDefinition, Entry, Version } from '../cluster/topology/cache-definition.ts'
 import { type CallOptions, callTimeoutMs, defaultTimeoutMs, type SetOptions } from './call-options.ts'
 import type { UpdateQueue } from './calls/update.ts'
 import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
-import type { Exists } from './exists.ts'
+import type { Exists } from './key-filter.ts'
 import type { Topic } from './topic.ts'
 
 export interface FeatureCalls {

@@ -1,5 +1,5 @@
 /** Whether a process with a mesh is well, for the probes of an orchestrator and for people. */
-import type { Gauges } from '../observe/stats.ts'
+import type { Gauges } from '../base/observe/stats.ts'
 
 const DISK_LAG_MS_MAX = 5_000
 

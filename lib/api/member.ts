@@ -1,6 +1,6 @@
 /** A member of the mesh, as an application sees it. */
-import type { MemberRecord } from '../membership/view.ts'
-import type { Topology } from '../topology/topology.ts'
+import type { MemberRecord } from '../cluster/membership/view.ts'
+import type { Topology } from '../cluster/topology/topology.ts'
 
 export interface Member {
   readonly id: string

@@ -3,12 +3,12 @@
  * optional. To add an option, add a row to `MESH_OPTIONS`, and a field to `MeshSettings` for the code that uses it.
  */
 import { MeshError, refuse } from '../base/errors.ts'
+import { isLoopback, parseListen } from '../base/ports/address.ts'
+import type { Discovery, DiscoverySource } from '../base/ports/discovery.ts'
+import type { Logger } from '../base/ports/runtime.ts'
 import { type Bytes, byteCount, type Duration, durationMs } from '../base/units.ts'
-import { asSource } from '../discovery/sources.ts'
-import { isLoopback, parseListen } from '../ports/address.ts'
-import type { Discovery, DiscoverySource } from '../ports/discovery.ts'
-import type { Logger } from '../ports/runtime.ts'
-import { WEIGHT_MAX } from '../rpc/fields.ts'
+import { asSource } from '../cluster/discovery/sources.ts'
+import { WEIGHT_MAX } from '../cluster/rpc/fields.ts'
 import { type CheckContext, checkOptions, type GivenOptions, type Option } from './option-table.ts'
 import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
 

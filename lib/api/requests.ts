@@ -2,19 +2,20 @@
  * Builds the request of a call from its arguments, its options and the definition of the cache. All of them are checked
  * here, before anything is sent.
  */
+
+import { encodeKey, type Key } from '../base/codec/keys.ts'
+import { rowVersionText } from '../base/codec/numbers.ts'
+import { checkTags } from '../base/codec/tags.ts'
 import { MeshError, refuse } from '../base/errors.ts'
+import type { Clock } from '../base/ports/runtime.ts'
 import { type Duration, ttlMs } from '../base/units.ts'
-import { type ReadOptions, type ReadRequest, STORED } from '../client/read-request.ts'
-import type { WaitLimits } from '../client/reads.ts'
-import { encodeKey, type Key } from '../codec/keys.ts'
-import { rowVersionText } from '../codec/numbers.ts'
-import { checkTags } from '../codec/tags.ts'
-import type { Loader } from '../loading/run-loader.ts'
-import type { Clock } from '../ports/runtime.ts'
-import { ACKS_ALL } from '../rpc/fields.ts'
-import { CACHE_ONLY, type ChangeOf } from '../rpc/messages.ts'
+import { type ReadOptions, type ReadRequest, STORED } from '../cache/client/read-request.ts'
+import type { WaitLimits } from '../cache/client/reads.ts'
+import type { Loader } from '../cache/loading/run-loader.ts'
+import { ACKS_ALL } from '../cluster/rpc/fields.ts'
+import { CACHE_ONLY, type ChangeOf } from '../cluster/rpc/messages.ts'
+import type { CacheDefinition, Version } from '../cluster/topology/cache-definition.ts'
 import { ELAPSED_MS, PLAIN_TERMS } from '../store/lifetime.ts'
-import type { CacheDefinition, Version } from '../topology/cache-definition.ts'
 import {
   type AckOptions,
   backupTermsOf,

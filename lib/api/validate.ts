@@ -4,7 +4,7 @@
  */
 import { got, MeshError, refuse } from '../base/errors.ts'
 import { durationMs, TIMER_MS_MAX } from '../base/units.ts'
-import { ACKS_ALL } from '../rpc/fields.ts'
+import { ACKS_ALL } from '../cluster/rpc/fields.ts'
 
 const NAME_BYTES_MAX = 200
 

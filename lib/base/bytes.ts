@@ -24,7 +24,7 @@ export class Malformed extends Error {
 }
 
 export class ByteWriter {
-  /** Fields of later wire versions are left out (`since` in `rpc/fields.ts`). */
+  /** Fields of later wire versions are left out (`since` in `cluster/rpc/fields.ts`). */
   version = Number.POSITIVE_INFINITY
   #bytes: Uint8Array
   #view: DataView

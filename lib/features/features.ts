@@ -3,7 +3,7 @@
  * `thread` makes two members.
  */
 import type { MakeFeature } from '../member/build-member.ts'
-import { existsFilter } from './exists-filter/feature.ts'
+import { existsFilter } from './key-filter/feature.ts'
 import { originWrites } from './origin-writes/feature.ts'
 import { regions } from './regions/feature.ts'
 import { structures } from './structures/feature.ts'

@@ -21,9 +21,9 @@ import { randomUUID } from 'node:crypto'
 import { inspect } from 'node:util'
 import type { Cache as DrizzleCache, MutationOption } from 'drizzle-orm/cache/core'
 import type { CacheOptions, Duration, LoadContext, Mesh } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { exactTtl } from './exact-ttl.ts'
-import { shortKey } from './short-key.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+import { exactTtl } from './shared/exact-ttl.ts'
+import { shortKey } from './shared/short-key.ts'
 
 export interface DrizzleOptions
   extends Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'store' | 'writeBehind' | 'tags' | 'exists'> {

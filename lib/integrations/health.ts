@@ -8,7 +8,7 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Health, Mesh } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
+import { checkMesh } from './shared/check-mesh.ts'
 
 export interface HealthOptions {
   /** Default '/livez'. */

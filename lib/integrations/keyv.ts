@@ -11,9 +11,9 @@
  */
 import { EventEmitter } from 'node:events'
 import { type Cache, type CacheOptions, type Mesh, PartialError, type SetOptions } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { exactTtl } from './exact-ttl.ts'
-import { shortKey } from './short-key.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+import { exactTtl } from './shared/exact-ttl.ts'
+import { shortKey } from './shared/short-key.ts'
 
 /** The namespace is a part of its own. So `clear` of 'a' cannot reach the namespace 'a:b'. */
 type StoreKey = readonly [namespace: string, key: string]

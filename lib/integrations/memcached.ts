@@ -4,11 +4,11 @@
  *   const door = await memcachedDoor(mesh, { path: './memcached.sock' })
  */
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { Connection } from './door/connection.ts'
-import { type Door, openDoor } from './door/listen.ts'
 import { MemcachedConversation } from './memcached/conversation.ts'
 import { type Database, DOOR_CACHE, type StoredKey } from './redis/session.ts'
+import { Connection } from './server/connection.ts'
+import { type Door, openDoor } from './server/listen.ts'
+import { checkMesh } from './shared/check-mesh.ts'
 
 type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist'
 

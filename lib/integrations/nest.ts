@@ -24,11 +24,11 @@ import {
   type MeshOptions,
   sharedMesh
 } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { exactTtl } from './exact-ttl.ts'
-import { addUser, leaveIfLast } from './mesh-users.ts'
 import { answerOf, exceptionOf, isAnswer, portable, thrownElsewhere } from './nest/exceptions.ts'
-import { shortKey } from './short-key.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+import { exactTtl } from './shared/exact-ttl.ts'
+import { addUser, leaveIfLast } from './shared/mesh-users.ts'
+import { shortKey } from './shared/short-key.ts'
 
 /** Injects the mesh, for counters, topics and further caches: `@Inject(MESH) mesh: Mesh`. */
 export const MESH = 'CACHEMESH'

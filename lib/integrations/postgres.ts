@@ -7,11 +7,11 @@
  * reads the notes, and drops the values of these rows in all members.
  */
 import { type Duration, type Mesh, MeshError } from '../index.ts'
-import { msOf } from './amounts.ts'
-import { checkMesh } from './check-mesh.ts'
 import type { PostgresClient } from './postgres/connection.ts'
 import { Follower } from './postgres/follower.ts'
 import { type Followed, targetsOf } from './postgres/targets.ts'
+import { msOf } from './shared/amounts.ts'
+import { checkMesh } from './shared/check-mesh.ts'
 
 export { type SetupOptions, setupSql } from './postgres/setup-sql.ts'
 

@@ -13,8 +13,8 @@
  */
 import { createRequire } from 'node:module'
 import type { Duration, MemberStats, Mesh } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { METRICS, type Metric, type Sample, withLabels } from './metrics.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+import { METRICS, type Metric, type Sample, withLabels } from './shared/metrics.ts'
 
 /** Prometheus itself gives up after 10 s by default. */
 const TIMEOUT = '1s'

@@ -11,12 +11,12 @@
  */
 import { createHash, timingSafeEqual } from 'node:crypto'
 import type { CacheOptions, Mesh } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { checkAddress, type Door, type DoorAddress, openDoor } from './door/listen.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
 import { type Database, type Databases, DOOR_CACHE, type StoredKey } from './redis/session.ts'
+import { checkAddress, type Door, type DoorAddress, openDoor } from './server/listen.ts'
+import { checkMesh } from './shared/check-mesh.ts'
 
 type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist' | 'regions'
 

@@ -9,9 +9,9 @@
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
 import type { Cache, Duration, Mesh } from '../index.ts'
-import { checkMesh } from './check-mesh.ts'
-import { exactTtl } from './exact-ttl.ts'
-import { unlessWritten } from './unless-written.ts'
+import { checkMesh } from './shared/check-mesh.ts'
+import { exactTtl } from './shared/exact-ttl.ts'
+import { unlessWritten } from './shared/unless-written.ts'
 
 /** `express-session` computes `originalMaxAge` anew in each request, so it drifts. */
 const DRIFT_MS_MAX = 500

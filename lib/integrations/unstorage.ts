@@ -19,9 +19,9 @@ import {
   type SetOptions,
   sharedMesh
 } from '../index.ts'
-import { exactTtl } from './exact-ttl.ts'
-import { addUser, leaveIfLast } from './mesh-users.ts'
-import { shortKey } from './short-key.ts'
+import { exactTtl } from './shared/exact-ttl.ts'
+import { addUser, leaveIfLast } from './shared/mesh-users.ts'
+import { shortKey } from './shared/short-key.ts'
 
 type OriginOption = 'load' | 'loadMany' | 'store' | 'storeTimeout' | 'writeBehind' | 'exists'
 

@@ -6,7 +6,7 @@
  * Each step ends at its part of the deadline. Features take part through `Life` (`feature.ts`).
  */
 import { waitUntil } from '../base/async.ts'
-import type { Rebalanced, Remaining } from '../observe/stats.ts'
+import type { Rebalanced, Remaining } from '../base/observe/stats.ts'
 import type { Modules } from './build-member.ts'
 
 /** A default deadline moves, so that the answers to the goodbye have this time. */

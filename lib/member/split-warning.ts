@@ -14,10 +14,10 @@
  * Only members with keys count. So a process with a thread for its keys counts once, and `npx cachemesh` never.
  */
 
-import { isPresentIn, type MemberRecord, type ViewChanges } from '../membership/view.ts'
-import type { PeerId } from '../ports/transport.ts'
+import type { PeerId } from '../base/ports/transport.ts'
+import { isPresentIn, type MemberRecord, type ViewChanges } from '../cluster/membership/view.ts'
+import { cacheNameOf } from '../cluster/topology/cache-definition.ts'
 import type { StoredRecord } from '../store/record.ts'
-import { cacheNameOf } from '../topology/cache-definition.ts'
 import type { Modules } from './build-member.ts'
 
 /** Members of the other side of a split are suspected or dead within this time. */

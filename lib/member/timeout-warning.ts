@@ -3,8 +3,8 @@
  * lossy network, so no other warning comes. A read with a loader does not even fail.
  */
 import { LRUCache } from 'lru-cache'
-import type { PeerId } from '../ports/transport.ts'
-import type { Context } from '../topology/context.ts'
+import type { PeerId } from '../base/ports/transport.ts'
+import type { Context } from '../cluster/topology/context.ts'
 
 /** The warning comes when this many seconds of the last minute had a timeout. A lost member counts as dead sooner. */
 const SECONDS_MIN = 10

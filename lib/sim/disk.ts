@@ -5,8 +5,8 @@
  *
  * The processes of a machine share its disk. Each has a folder, and takes the latest one that an ended process has left.
  */
-import { type Disk, FilesTaken } from '../ports/disk.ts'
-import type { Random } from '../ports/runtime.ts'
+import { type Disk, FilesTaken } from '../base/ports/disk.ts'
+import type { Random } from '../base/ports/runtime.ts'
 import type { Process, World } from './world.ts'
 
 interface File {

@@ -17,9 +17,9 @@
 
 import { assert } from '../base/assert.ts'
 import { asBlock } from '../base/memory.ts'
-import type { PubSub } from '../ports/pubsub.ts'
-import { GOSSIP_BYTES_MAX } from '../ports/pubsub.ts'
-import type { Cancel, Random } from '../ports/runtime.ts'
+import type { PubSub } from '../base/ports/pubsub.ts'
+import { GOSSIP_BYTES_MAX } from '../base/ports/pubsub.ts'
+import type { Cancel, Random } from '../base/ports/runtime.ts'
 import {
   type Address,
   DIAL_STEP_MS_MAX,
@@ -31,7 +31,7 @@ import {
   type PeerId,
   STRANGERS,
   type Transport
-} from '../ports/transport.ts'
+} from '../base/ports/transport.ts'
 import type { Process, World } from './world.ts'
 
 const RETRANSMIT_MS = 200

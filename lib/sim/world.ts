@@ -10,8 +10,9 @@
  * The time that code takes is not simulated: a step takes no time, however much it computes. Instead, a process can be
  * made slow.
  */
-import { hash64, saltOf } from '../placement/hash.ts'
-import type { Cancel, Clock, Random } from '../ports/runtime.ts'
+
+import type { Cancel, Clock, Random } from '../base/ports/runtime.ts'
+import { hash64, saltOf } from '../cluster/placement/hash.ts'
 
 const LAST_EVENTS = 200
 const TRACE_SALT = saltOf('trace')

@@ -2,7 +2,7 @@
  * The timer that removes expired records while nobody calls the store. So a store that is only read, or left alone,
  * frees memory too. The timer runs once a second, and every 20 ms while one run is not enough.
  */
-import type { Cancel, Clock } from '../ports/runtime.ts'
+import type { Cancel, Clock } from '../base/ports/runtime.ts'
 import type { Store } from './store.ts'
 import type { MeshClock } from './version.ts'
 

@@ -103,7 +103,7 @@ export interface HashSeed {
  * HalfSipHash-1-3 over the code units of the key. The seed is random, so nobody can choose keys that meet in one
  * bucket.
  *
- * Another hash finds the partition (`placement/hash.ts`). That one is the same at all members, depends on the mesh and
+ * Another hash finds the partition (`cluster/placement/hash.ts`). That one is the same at all members, depends on the mesh and
  * the cache, and has twice the rounds. The code of a round stands in both. One function for both hashes took 8 % longer
  * for this one, and 19 to 27 % longer for the other. This was measured with keys of 12 to 40 units.
  */
@@ -140,7 +140,7 @@ export function hashOf(key: string, { low, high }: HashSeed): number {
  * The same with 64 bits, for millions of keys, of which some share a hash of 32 bits.
  *
  * The exists filters of all members use it, so a release with another hash needs a higher `WIRE_VERSION`. The 64-bit
- * hash in `placement/hash.ts` reads the key twice. With it, a look into a filter took 2.5 times as long.
+ * hash in `cluster/placement/hash.ts` reads the key twice. With it, a look into a filter took 2.5 times as long.
  */
 export function hash64Of(key: string, seed: HashSeed): HashSeed {
   const low = hashOf(key, seed)

@@ -7,7 +7,7 @@
  * Most values have a time of expiry and nothing else. All others have a `Lifetime`, which lies in front of their bytes.
  * So it takes no memory in the rows of plain values. A primary that has not declared the cache obeys it too.
  */
-import { NO_TAGS } from '../codec/tags.ts'
+import { NO_TAGS } from '../base/codec/tags.ts'
 
 /** All times are times of the mesh clock. */
 export interface Lifetime {
@@ -22,7 +22,7 @@ export interface Lifetime {
    * version (rule T1).
    */
   readonly shadowUntilMs: number
-  /** Encoded by `codec/tags.ts`. */
+  /** Encoded by `base/codec/tags.ts`. */
   readonly tags: Uint8Array
 }
 

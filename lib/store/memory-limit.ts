@@ -9,7 +9,7 @@
  * 3. The other own values go when there are no copies left.
  * 4. Own tombstones go last.
  *
- * Own values also go if their backup is full (`partition/full-backups.ts`).
+ * Own values also go if their backup is full (`replication/full-backups.ts`).
  *
  * A record whose role has changed is not evicted by its old order. It moves to its new one, and then the next step decides
  * anew.
@@ -29,8 +29,8 @@
  * Evictions are reported at the end of a call, when the store is consistent. So the listener may use the store then.
  */
 import { assert } from '../base/assert.ts'
-import type { CacheEventBus } from '../observe/cache-events.ts'
-import type { Stats } from '../observe/stats.ts'
+import type { CacheEventBus } from '../base/observe/cache-events.ts'
+import type { Stats } from '../base/observe/stats.ts'
 import { type CacheUsage, LargestCache } from './cache-usage.ts'
 import { entryBytes, hasShadow, type StoredRecord, stubOf } from './record.ts'
 import type { RecordIndex } from './record-index.ts'

@@ -17,9 +17,9 @@
  *
  * Not promised: that a member which was away for longer brings nothing back. Rule P7 deals with that.
  */
-import { prefixWithLength } from '../codec/keys.ts'
-import { decodeTags } from '../codec/tags.ts'
-import type { Stats } from '../observe/stats.ts'
+import { prefixWithLength } from '../base/codec/keys.ts'
+import { decodeTags } from '../base/codec/tags.ts'
+import type { Stats } from '../base/observe/stats.ts'
 
 /** For prefixes, and as many for tags. */
 export const TOMBSTONES_MAX = 32_768

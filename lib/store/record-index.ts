@@ -14,7 +14,7 @@
  * records, so each of them changes its eviction order later: when its turn comes to make room, by the sweep, or before
  * another partition is dropped in its place.
  */
-import type { Random } from '../ports/runtime.ts'
+import type { Random } from '../base/ports/runtime.ts'
 import { CacheUsage, CacheUsages } from './cache-usage.ts'
 import { LinkedRows } from './linked-rows.ts'
 import type { StoredRecord } from './record.ts'

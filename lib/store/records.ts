@@ -15,8 +15,8 @@
  */
 
 import { NO_BYTES } from '../base/bytes.ts'
+import { memoryOf } from '../base/codec/growing-value.ts'
 import { allocateBytes, release, retain } from '../base/memory.ts'
-import { memoryOf } from '../codec/growing-value.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
 import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
 import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'

@@ -25,8 +25,8 @@
  */
 
 import { assert } from '../base/assert.ts'
+import type { Random } from '../base/ports/runtime.ts'
 import { Signal } from '../base/signal.ts'
-import type { Random } from '../ports/runtime.ts'
 import type { CacheUsage } from './cache-usage.ts'
 import { plainLifetime, shadowOf, withShadow } from './lifetime.ts'
 import { Evictor, type EvictorDeps, type NewsReader, type RemovalListener, UNTOLD_MS } from './memory-limit.ts'

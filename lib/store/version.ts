@@ -3,7 +3,7 @@
  *
  * A version is one number, the stamp: milliseconds since 2020 times 4096, plus a counter. So it sorts like a time, and
  * two stamps of one member are never equal. Those of two members can only be equal for one key if a split lets both of
- * them write it in the same 1/4096 ms. Then the next primary keeps one of the two records for all (`partition/state/verdict.ts`).
+ * them write it in the same 1/4096 ms. Then the next primary keeps one of the two records for all (`replication/state/verdict.ts`).
  *
  * The mesh clock of a member is its monotonic clock plus an offset. Every frame carries the sender's clock, and a
  * higher clock raises the receiver's. So the clock is never below a version that this member has made or received. Wall
@@ -12,12 +12,12 @@
  * The highest of several clocks gains each time that another one is the fastest, and newcomers inherit that lead. So a
  * mesh clock that is far ahead of its wall clock runs a little slower.
  *
- * Not promised: real time. The mesh clock follows the fastest clock in the mesh, but only so far. `rpc/clock-vote.ts`
+ * Not promised: real time. The mesh clock follows the fastest clock in the mesh, but only so far. `cluster/rpc/clock-vote.ts`
  * decides what happens beyond that.
  */
 import { assert } from '../base/assert.ts'
+import type { Clock } from '../base/ports/runtime.ts'
 import { Signal } from '../base/signal.ts'
-import type { Clock } from '../ports/runtime.ts'
 
 /** 2020-01-01 by the wall clock. */
 const EPOCH_MS = 1_577_836_800_000

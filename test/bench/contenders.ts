@@ -8,7 +8,7 @@ import { createMesh } from 'cachemesh'
 import { Redis } from 'ioredis'
 import { LRUCache } from 'lru-cache'
 import memjs from 'memjs'
-import { defaultCodec } from '../../lib/codec/values.ts'
+import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { EchoClient } from './echo.ts'
 import { type Copying, cacheOptions, discoveryOf } from './mesh-options.ts'
 

@@ -9,7 +9,6 @@
  * All processes share the cores of this machine with each other and with the callers.
  */
 import { availableParallelism, loadavg } from 'node:os'
-import { commandLine, exitOnSignals, namesOption, numberOption } from '../command-line.ts'
 import { type CopyMember, Crew, keysOf } from '../e2e/copies/crew.ts'
 import { inMs, type Latency, latencyText } from '../e2e/copies/figures.ts'
 import type { Failure } from '../e2e/copies/load.ts'
@@ -23,6 +22,7 @@ import {
   rolled,
   stoodStill
 } from '../e2e/copies/scenarios.ts'
+import { commandLine, exitOnSignals, namesOption, numberOption } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'
 import { median } from './rounds.ts'

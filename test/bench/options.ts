@@ -1,5 +1,5 @@
 /** The options of `npm run bench`. */
-import { commandLine, namesOption, numberOption } from '../command-line.ts'
+import { commandLine, namesOption, numberOption } from '../support/command-line.ts'
 
 const SECTIONS = [
   'get',

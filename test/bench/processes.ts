@@ -9,7 +9,7 @@ import { type AddressInfo, connect, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { exitOnSignals } from '../command-line.ts'
+import { exitOnSignals } from '../support/command-line.ts'
 
 const START_MS_MAX = 30_000
 const POLL_MS = 20

@@ -8,8 +8,9 @@
  * Times in seconds are virtual. Processor time is that of this process, so it includes the simulator. It lacks sockets,
  * and the tables that simulated members share.
  */
-import { commandLine, numberOption } from '../command-line.ts'
+
 import { EVENTS, type EventName, LargeMesh } from '../sim/large-mesh.ts'
+import { commandLine, numberOption } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'
 

@@ -3,7 +3,7 @@
  * of the keys. Keys and times come from fixed seeds, so the result is the same on every machine.
  */
 import { LRUCache } from 'lru-cache'
-import { Stats } from '../../lib/observe/stats.ts'
+import { Stats } from '../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { entryBytes, type StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { Clock } from '../../lib/ports/runtime.ts'
+import type { Clock } from '../../lib/base/ports/runtime.ts'
 import type { Settle } from './settle.ts'
 
 export interface ClockWorld {
@@ -7,7 +7,7 @@ export interface ClockWorld {
   readonly settle: Settle
 }
 
-/** Checks the guarantees for clocks in `lib/ports/runtime.ts`. */
+/** Checks the guarantees for clocks in `lib/base/ports/runtime.ts`. */
 export function clockSuite(name: string, makeWorld: () => ClockWorld): void {
   describe(`clock: ${name}`, () => {
     test('monotonic starts above 0 and never goes back', async () => {

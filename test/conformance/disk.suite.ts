@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { type Disk, FilesTaken, type LeftFrames } from '../../lib/ports/disk.ts'
+import { type Disk, FilesTaken, type LeftFrames } from '../../lib/base/ports/disk.ts'
 import type { Settle } from './settle.ts'
 import { during } from './settle.ts'
 
@@ -16,7 +16,7 @@ export interface DiskWorld {
 const WAIT_MS = 5_000
 const bytesOf = (text: string): Uint8Array => new TextEncoder().encode(text)
 
-/** Checks the guarantees in `lib/ports/disk.ts`. The names of the tests begin with the number of a guarantee. */
+/** Checks the guarantees in `lib/base/ports/disk.ts`. The names of the tests begin with the number of a guarantee. */
 export function diskSuite(name: string, makeWorld: () => Promise<DiskWorld>): void {
   describe(`disk: ${name}`, () => {
     let world: DiskWorld

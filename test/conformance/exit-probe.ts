@@ -1,6 +1,6 @@
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import { noLog } from '../../lib/ports/runtime.ts'
+import { noLog } from '../../lib/base/ports/runtime.ts'
 
 /** `libp2p-transport.test.ts` runs this in another process, which must end soon afterwards. */
 export async function startMeetAndStop(): Promise<void> {

@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest'
 import { FrameReader } from '../../lib/adapters/libp2p/frame-stream.ts'
 import { allocate, release } from '../../lib/base/memory.ts'
-import { AllocationMeter } from '../fuzz/allocation.ts'
+import { AllocationMeter } from '../property/fuzz/allocation.ts'
 
 const header = (bytes: number) => {
   const buffer = Buffer.alloc(4)

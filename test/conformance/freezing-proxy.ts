@@ -1,5 +1,5 @@
 import { connect, type Socket } from 'node:net'
-import type { Address } from '../../lib/ports/transport.ts'
+import type { Address } from '../../lib/base/ports/transport.ts'
 import { listenOnLoopback } from './loopback.ts'
 
 export interface FreezingProxy {

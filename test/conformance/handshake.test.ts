@@ -7,7 +7,7 @@ import { peerIdFromPrivateKey } from '@libp2p/peer-id'
 import { afterEach, describe, expect, test } from 'vitest'
 import { type Admitted, admitDialer, dialMember } from '../../lib/adapters/libp2p/handshake.ts'
 import { type MeshKey, meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import { NoAnswer } from '../../lib/ports/transport.ts'
+import { NoAnswer } from '../../lib/base/ports/transport.ts'
 import { listenOnLoopback } from './loopback.ts'
 import { settleInRealTime as settle } from './settle.ts'
 

@@ -1,7 +1,7 @@
 import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, test } from 'vitest'
 import { announced, announcedHosts, besideFirstPort, plainHost } from '../../lib/adapters/listen-address.ts'
-import { formatAddress, parseAddress, parseListen } from '../../lib/ports/address.ts'
+import { formatAddress, parseAddress, parseListen } from '../../lib/base/ports/address.ts'
 
 const REFUSAL = expect.objectContaining({ code: 'ERR_MESH_LISTEN' })
 

@@ -20,9 +20,9 @@ import { afterEach, beforeEach, expect, onTestFinished, test, vi } from 'vitest'
 import { local, localSource } from '../../lib/adapters/discovery/local.ts'
 import { refreshSecret, secretRefresher, sharedSecret } from '../../lib/adapters/discovery/user-secret.ts'
 import { turn } from '../../lib/adapters/node-runtime.ts'
+import { noLog } from '../../lib/base/ports/runtime.ts'
 import { createMesh } from '../../lib/create.ts'
 import { LocalMember } from '../../lib/member/local-member.ts'
-import { noLog } from '../../lib/ports/runtime.ts'
 
 let dir: string
 const signal = new AbortController().signal

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
-import { GOSSIP_BYTES_MAX, type PubSub } from '../../lib/ports/pubsub.ts'
-import type { Transport } from '../../lib/ports/transport.ts'
+import { GOSSIP_BYTES_MAX, type PubSub } from '../../lib/base/ports/pubsub.ts'
+import type { Transport } from '../../lib/base/ports/transport.ts'
 import { during, type Settle } from './settle.ts'
 
 /** A network in which members can connect and gossip. */
@@ -14,7 +14,7 @@ export interface PubSubWorld {
 const TOPIC = 'cachemesh/conformance'
 const NO_EVENTS = { onUp: () => {}, onDown: () => {}, onFrame: () => {}, onDrain: () => {} }
 
-/** Checks the guarantees in `lib/ports/pubsub.ts`. */
+/** Checks the guarantees in `lib/base/ports/pubsub.ts`. */
 export function pubsubSuite(name: string, makeWorld: () => Promise<PubSubWorld>): void {
   describe(`pubsub: ${name}`, { timeout: 60_000 }, () => {
     let world: PubSubWorld

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 
-/** Checks the guarantees for sources of chance in `lib/ports/runtime.ts`. */
+/** Checks the guarantees for sources of chance in `lib/base/ports/runtime.ts`. */
 export function randomSuite(name: string, makeRandom: () => Random): void {
   describe(`random: ${name}`, () => {
     test('float is uniform in [0, 1)', () => {

@@ -1,7 +1,7 @@
 /** Runs the conformance suites in the simulator. The guarantees are the same, in virtual time. */
 import { turn } from '../../lib/adapters/node-runtime.ts'
-import type { PubSub } from '../../lib/ports/pubsub.ts'
-import type { Transport } from '../../lib/ports/transport.ts'
+import type { PubSub } from '../../lib/base/ports/pubsub.ts'
+import type { Transport } from '../../lib/base/ports/transport.ts'
 import { Network } from '../../lib/sim/network.ts'
 import { Process, seededRandom, World } from '../../lib/sim/world.ts'
 import type { Settle } from './settle.ts'

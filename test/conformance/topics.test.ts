@@ -4,12 +4,12 @@
  */
 import { expect, it } from 'vitest'
 import { nodeClock } from '../../lib/adapters/node-runtime.ts'
-import { defaultCodec } from '../../lib/codec/values.ts'
+import { defaultCodec } from '../../lib/base/codec/values.ts'
+import { ThrottledLog } from '../../lib/base/observe/log.ts'
+import { Stats } from '../../lib/base/observe/stats.ts'
 import { LISTENED_MAX, Topics } from '../../lib/features/topics/topics.ts'
-import { ThrottledLog } from '../../lib/observe/log.ts'
-import { Stats } from '../../lib/observe/stats.ts'
-import { record } from '../member-record.ts'
-import { fakeTopology } from '../unit/fake-context.ts'
+import { fakeTopology } from '../support/fake-context.ts'
+import { record } from '../support/member-record.ts'
 import { adapters, throwingLog } from './libp2p-world.ts'
 import { settleInRealTime as settle } from './settle.ts'
 

@@ -11,7 +11,7 @@ import {
   type PeerId,
   STRANGERS,
   type Transport
-} from '../../lib/ports/transport.ts'
+} from '../../lib/base/ports/transport.ts'
 import { during, type Settle } from './settle.ts'
 
 export interface TransportInit {
@@ -40,7 +40,7 @@ const OTHER_SECRET = 'another secret of at least thirty-two bytes, too'
 const DEFAULTS: TransportInit = { mesh: 'conformance', secrets: [SECRET], listen: true }
 const LANES: readonly Lane[] = ['data', 'bulk']
 
-/** Checks the guarantees in `lib/ports/transport.ts`. The names of the tests begin with the number of a guarantee. */
+/** Checks the guarantees in `lib/base/ports/transport.ts`. The names of the tests begin with the number of a guarantee. */
 export function transportSuite(name: string, makeWorld: () => Promise<TransportWorld>): void {
   describe(`transport: ${name}`, { timeout: 60_000 }, () => {
     let world: TransportWorld

@@ -6,8 +6,8 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type { Mesh } from 'cachemesh'
 import { expect, it, onTestFinished } from 'vitest'
+import { Story } from '../../demo/scenario.ts'
 import { Shop, type Shops } from '../../demo/shops.ts'
-import { Story } from '../../demo/story.ts'
 
 const PIDS = [1, 2, 3]
 

@@ -3,7 +3,7 @@ import { mkdtempSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { run } from '../package/packed.ts'
+import { run } from './package/packed.ts'
 
 const cwd = join(import.meta.dirname, '../../dist/test/e2e')
 const inDeno = (...args: string[]) => run(process.env.DENO as string, ['run', '--allow-all', ...args], { cwd })

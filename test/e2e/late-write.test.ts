@@ -1,9 +1,9 @@
 /**
  * A process is suspended just after it has written a key of its own. The others go on with the key, and then it wakes.
- * `test/scenario/late-writes.test.ts` tells this story in many variants. Here it has real event loops and real sockets.
+ * `test/scenario/replication/late-writes.test.ts` tells this story in many variants. Here it has real event loops and real sockets.
  */
 import { afterEach, beforeEach, expect, it } from 'vitest'
-import { placed } from '../placed.ts'
+import { placed } from '../support/placed.ts'
 import { allReady, type MemberProcess, Processes, until, viewsOf } from './processes.ts'
 
 /** The calls wait for their answer, however busy the machine is. */

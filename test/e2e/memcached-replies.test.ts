@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
 import { memcachedDoor } from '../../lib/integrations/memcached.ts'
-import { Dice } from '../fuzz/dice.ts'
+import { Dice } from '../property/fuzz/dice.ts'
 import { until } from './processes.ts'
 
 const PROGRAM = '/usr/bin/memcached'

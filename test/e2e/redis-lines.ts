@@ -1,5 +1,5 @@
 /** Random commands for the Redis door. Most of them are right, and their few keys meet often. */
-import type { Dice } from '../fuzz/dice.ts'
+import type { Dice } from '../property/fuzz/dice.ts'
 import type { Reply } from './redis-client.ts'
 
 /** The name of a command and its arguments, each with one character for a byte. */

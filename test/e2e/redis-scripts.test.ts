@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it } from 'vitest'
-import { run as runProgram } from '../package/packed.ts'
+import { run as runProgram } from './package/packed.ts'
 import { Processes } from './processes.ts'
 
 const processes = new Processes()

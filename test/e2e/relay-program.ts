@@ -1,8 +1,8 @@
 /** One member dials another one through a third. All have their socket files in the folder of the argument. */
 import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
-import { noLog } from '../../lib/ports/runtime.ts'
-import type { Address, LinkEvents } from '../../lib/ports/transport.ts'
+import { noLog } from '../../lib/base/ports/runtime.ts'
+import type { Address, LinkEvents } from '../../lib/base/ports/transport.ts'
 
 const init = {
   keys: await meshKeys('relayed', []),

@@ -6,8 +6,8 @@
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
-import { buildRelease, lastRelease } from '../releases/last-release.ts'
-import { makeNextRelease } from '../releases/next-release.ts'
+import { buildRelease, lastRelease } from '../conformance/releases/last-release.ts'
+import { makeNextRelease } from '../conformance/releases/next-release.ts'
 import type { Plan } from './member.ts'
 import { allReady, type MemberProcess, PROGRAMS, Processes, until, viewsOf } from './processes.ts'
 
@@ -117,7 +117,7 @@ async function deploy(
     await replaced?.(place + 1)
   }
   await expectAllValues(members[0] as MemberProcess)
-  // This is 0 unless the machine is overloaded. So it is only printed, and `scenario/planned-changes.test.ts` asserts it.
+  // This is 0 unless the machine is overloaded. So it is only printed, and `scenario/rebalancing/planned-changes.test.ts` asserts it.
   console.log(`${processes.loads.length - loadsBefore} calls of the origin during the deploy`)
 }
 

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { decodeKey, encodeKey, type Key } from '../../lib/codec/keys.ts'
+import { decodeKey, encodeKey, type Key } from '../../lib/base/codec/keys.ts'
 
 const anyPart = fc.oneof(
   fc.string({ unit: 'binary' }),

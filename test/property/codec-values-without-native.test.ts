@@ -10,7 +10,7 @@ vi.hoisted(() => {
 })
 
 it('decodes every supported value without the native part of msgpackr', async () => {
-  const { defaultCodec } = await import('../../lib/codec/values.ts')
+  const { defaultCodec } = await import('../../lib/base/codec/values.ts')
   expect((await import('msgpackr')).isNativeAccelerationEnabled).toBe(false)
   const at = { cache: 'c', key: 'sk', allowUndefined: true }
   fc.assert(

@@ -1,7 +1,7 @@
 import { deepStrictEqual } from 'node:assert'
 import fc from 'fast-check'
 import { it } from 'vitest'
-import { defaultCodec } from '../../lib/codec/values.ts'
+import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { value } from './arbitrary-value.ts'
 
 const AT = { cache: 'c', key: 'sk', allowUndefined: true }

@@ -5,8 +5,8 @@
  */
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { encodeTags } from '../../lib/codec/tags.ts'
-import { Stats } from '../../lib/observe/stats.ts'
+import { encodeTags } from '../../lib/base/codec/tags.ts'
+import { Stats } from '../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { expiryWithTags, withShadow } from '../../lib/store/lifetime.ts'
 import { type Evicted, NO_LISTENER } from '../../lib/store/memory-limit.ts'

@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 import { it } from 'vitest'
-import { decodeFailure, encodeFailure, FAILURE_BYTES_MAX } from '../../lib/codec/errors.ts'
+import { decodeFailure, encodeFailure, FAILURE_BYTES_MAX } from '../../lib/base/codec/errors.ts'
 
 const anyValue = fc.anything({
   withBigInt: true,

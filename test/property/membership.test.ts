@@ -1,6 +1,13 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { isPresent, type MemberRecord, NOBODY, recordHashOf, supersedes, type View } from '../../lib/membership/view.ts'
+import {
+  isPresent,
+  type MemberRecord,
+  NOBODY,
+  recordHashOf,
+  supersedes,
+  type View
+} from '../../lib/cluster/membership/view.ts'
 
 const IDS = ['a', 'b', 'c', 'd']
 const anyRecord: fc.Arbitrary<MemberRecord> = fc.record(

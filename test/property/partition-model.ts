@@ -5,7 +5,8 @@
  * A value is the list of the writes in it. So at the end it shows whether a write was lost or made twice.
  */
 
-import { risersIn } from '../../lib/partition/planned-changes.ts'
+import type { LoggedWrite } from '../../lib/cluster/rpc/partition-messages.ts'
+import { risersIn } from '../../lib/replication/planned-changes.ts'
 import {
   EMPTY_LOG,
   type Entry,
@@ -20,15 +21,14 @@ import {
   type OtherRecords,
   type Part,
   type Receipt
-} from '../../lib/partition/state/entries.ts'
-import type { Ranked } from '../../lib/partition/state/followers.ts'
-import { mayBeGone } from '../../lib/partition/state/gone-records.ts'
-import type { Epoch } from '../../lib/partition/state/history.ts'
-import { Partition } from '../../lib/partition/state/partition.ts'
-import { verdictOf } from '../../lib/partition/state/verdict.ts'
-import type { LoggedWrite } from '../../lib/rpc/partition-messages.ts'
+} from '../../lib/replication/state/entries.ts'
+import type { Ranked } from '../../lib/replication/state/followers.ts'
+import type { Epoch } from '../../lib/replication/state/history.ts'
+import { Partition } from '../../lib/replication/state/partition.ts'
+import { mayBeGone } from '../../lib/replication/state/purge-marks.ts'
+import { verdictOf } from '../../lib/replication/state/verdict.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
-import { Dice } from '../fuzz/dice.ts'
+import { Dice } from './fuzz/dice.ts'
 
 export interface Mode {
   readonly members: number

@@ -1,10 +1,10 @@
 /** The state machine of a partition in random histories. Each planted bug must be found. */
 import { describe, expect, it } from 'vitest'
-import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
-import { Followers } from '../../lib/partition/state/followers.ts'
-import { OtherLogs } from '../../lib/partition/state/other-logs.ts'
-import { Partition } from '../../lib/partition/state/partition.ts'
-import { plant } from '../plant.ts'
+import { EMPTY_LOG } from '../../lib/replication/state/entries.ts'
+import { Followers } from '../../lib/replication/state/followers.ts'
+import { OtherLogs } from '../../lib/replication/state/other-logs.ts'
+import { Partition } from '../../lib/replication/state/partition.ts'
+import { plant } from '../support/plant.ts'
 import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
 
 const MODES: Readonly<Record<string, Mode>> = {

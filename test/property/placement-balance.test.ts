@@ -6,8 +6,8 @@
  * fifth more than the mean, and in a few sets a third more.
  */
 import { expect, it } from 'vitest'
-import { hash32, PARTITIONS, saltOf } from '../../lib/placement/hash.ts'
-import { buildTable, type Placed } from '../../lib/placement/partition-table.ts'
+import { hash32, PARTITIONS, saltOf } from '../../lib/cluster/placement/hash.ts'
+import { buildTable, type Placed } from '../../lib/cluster/placement/partition-table.ts'
 
 const SETS = 100
 

@@ -1,9 +1,9 @@
 /** When members join or depart, only the necessary partitions move (PROTOCOL S1). */
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
-import type { Salt } from '../../lib/placement/hash.ts'
-import { PARTITIONS } from '../../lib/placement/hash.ts'
-import { buildTable, type PartitionTable, type Placed } from '../../lib/placement/partition-table.ts'
+import type { Salt } from '../../lib/cluster/placement/hash.ts'
+import { PARTITIONS } from '../../lib/cluster/placement/hash.ts'
+import { buildTable, type PartitionTable, type Placed } from '../../lib/cluster/placement/partition-table.ts'
 import {
   anySalt,
   compareRows,

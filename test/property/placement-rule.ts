@@ -1,8 +1,8 @@
 /** The placement rule in its simplest form, and random members to test it with. */
 import fc from 'fast-check'
-import { hash64, PARTITIONS, type Salt, saltOf } from '../../lib/placement/hash.ts'
-import type { PartitionTable, Placed } from '../../lib/placement/partition-table.ts'
-import { throwDie, weigh } from '../../lib/placement/rendezvous.ts'
+import { hash64, PARTITIONS, type Salt, saltOf } from '../../lib/cluster/placement/hash.ts'
+import type { PartitionTable, Placed } from '../../lib/cluster/placement/partition-table.ts'
+import { throwDie, weigh } from '../../lib/cluster/placement/rendezvous.ts'
 
 /** Only a few ids, so that members return, change and share sites. */
 export const ids = Array.from({ length: 22 }, (_, i) => `member-${i}`)

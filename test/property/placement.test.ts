@@ -1,7 +1,7 @@
 /** The partition table follows the placement rule, and depends only on the members. */
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { buildTable } from '../../lib/placement/partition-table.ts'
+import { buildTable } from '../../lib/cluster/placement/partition-table.ts'
 import { anySalt, compareRows, manyMembers, rowByRule, scoreboard, someMembers } from './placement-rule.ts'
 
 const RUNS = { numRuns: 12 }

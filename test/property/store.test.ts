@@ -4,7 +4,7 @@
  */
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { Stats } from '../../lib/observe/stats.ts'
+import { Stats } from '../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { entryBytes, type StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'

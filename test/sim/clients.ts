@@ -3,7 +3,7 @@
 import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { PartialError } from '../../lib/base/errors.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import { type BulkValue, bulkKey, bulkValue, counterOf, KEYS, stockOf, TAG_OF_ALL, tagOf } from './caches.ts'
 import { type Calls, GAVE_UP } from './calls.ts'

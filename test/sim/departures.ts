@@ -8,9 +8,9 @@
  * keys finds the last write. That holds although the member has a short fault just when it gives its partitions up.
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { keysOf, mesh, times, watch } from '../scenario/story.ts'
+import { keysOf, mesh, times, watch } from '../support/scenario.ts'
 import { Violation } from './checkers/checker.ts'
 import { type History, played, type Run } from './run.ts'
 

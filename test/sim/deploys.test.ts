@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { Evictor } from '../../lib/store/memory-limit.ts'
-import { plant } from '../plant.ts'
+import { plant } from '../support/plant.ts'
 import { runDeploys } from './deploys.ts'
 import { expectFoundIn } from './planted.ts'
 

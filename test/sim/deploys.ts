@@ -12,7 +12,7 @@
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { type CacheName, Violation } from './checkers/checker.ts'

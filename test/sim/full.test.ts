@@ -1,8 +1,8 @@
 /** @module-tag long */
 import { expect, it } from 'vitest'
-import { FullBackups } from '../../lib/partition/full-backups.ts'
-import { plant } from '../plant.ts'
-import { withSeeds } from '../seeds.ts'
+import { FullBackups } from '../../lib/replication/full-backups.ts'
+import { plant } from '../support/plant.ts'
+import { withSeeds } from '../support/seeds.ts'
 import { runFull } from './full.ts'
 import { expectFoundIn } from './planted.ts'
 

@@ -7,10 +7,10 @@
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { mesh, orOurError, times } from '../scenario/story.ts'
+import { mesh, orOurError, times } from '../support/scenario.ts'
 import { Violation } from './checkers/checker.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { allBackupsExist } from './checkers/replica-count.ts'

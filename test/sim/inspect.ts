@@ -4,14 +4,14 @@
  */
 
 import type { Mesh } from '../../lib/api/mesh.ts'
-import { encodeKey } from '../../lib/codec/keys.ts'
-import { partitionOf, saltOf } from '../../lib/placement/hash.ts'
-import { buildTable, type PartitionTable } from '../../lib/placement/partition-table.ts'
-import { cacheSaltOf } from '../../lib/placement/partitioner.ts'
-import { BACKUPS_MAX } from '../../lib/rpc/fields.ts'
+import { encodeKey } from '../../lib/base/codec/keys.ts'
+import { partitionOf, saltOf } from '../../lib/cluster/placement/hash.ts'
+import { buildTable, type PartitionTable } from '../../lib/cluster/placement/partition-table.ts'
+import { cacheSaltOf } from '../../lib/cluster/placement/partitioner.ts'
+import { BACKUPS_MAX } from '../../lib/cluster/rpc/fields.ts'
+import { counterNamespaceOf, namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { counterNamespaceOf, namespaceOf } from '../../lib/topology/cache-definition.ts'
 import type { CacheName, ClientCall, StoredKey, TransferCount } from './checkers/checker.ts'
 
 const MESH_NAME = 'sim'

@@ -1,4 +1,4 @@
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 
 /** The faults and operations that a seed chooses for its run. */
 export interface Knobs {

@@ -1,6 +1,6 @@
 /** Lists that many clients update, in caches with a `store`. `orders` writes through, and `drafts` writes behind. */
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { Calls } from './calls.ts'
 import { nameOf } from './checkers/changes.ts'

@@ -3,13 +3,13 @@
  * judged by the same checkers.
  */
 import { describe, it } from 'vitest'
-import { Reads } from '../../lib/client/reads.ts'
-import { LoadBackoffs } from '../../lib/loading/back-off.ts'
-import { Loads } from '../../lib/loading/loads.ts'
-import { Primary } from '../../lib/primary/primary.ts'
-import { Client } from '../../lib/rpc/client.ts'
-import type { Reply } from '../../lib/rpc/messages.ts'
-import { plant } from '../plant.ts'
+import { Reads } from '../../lib/cache/client/reads.ts'
+import { LoadBackoffs } from '../../lib/cache/loading/back-off.ts'
+import { Loads } from '../../lib/cache/loading/loads.ts'
+import { Primary } from '../../lib/cache/primary/primary.ts'
+import { Client } from '../../lib/cluster/rpc/client.ts'
+import type { Reply } from '../../lib/cluster/rpc/messages.ts'
+import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
 
 /** The origin is so slow that callers give up while it works. */

@@ -19,7 +19,7 @@
 import { execFileSync, fork } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
-import { commandLine, refuse } from '../command-line.ts'
+import { commandLine, refuse } from '../support/command-line.ts'
 import { type DepartureKnobs, runDepartures } from './departures.ts'
 import { type DeployKnobs, runDeploys } from './deploys.ts'
 import { type FullKnobs, runFull } from './full.ts'

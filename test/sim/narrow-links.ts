@@ -2,7 +2,7 @@
  * Again and again, all links carry less than the members want to send (PROTOCOL Q9). So frames come seconds late, and a
  * small one may overtake a large one by as much. Other faults begin and end meanwhile.
  */
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 
 const BYTES_PER_SECOND_MIN = 2_000

@@ -1,8 +1,8 @@
 /** Plants bugs in the near cache. Checkers find each of them by the results of clients. */
 import { describe, it } from 'vitest'
-import { NearCache } from '../../lib/near-cache/near-cache.ts'
-import { NearCaches } from '../../lib/near-cache/near-caches.ts'
-import { plant } from '../plant.ts'
+import { NearCache } from '../../lib/cache/near-cache/near-cache.ts'
+import { NearCaches } from '../../lib/cache/near-cache/near-caches.ts'
+import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
 
 const FOUND = /^(near entries keep up|deletes stay deleted|reads go forward)/

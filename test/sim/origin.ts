@@ -1,4 +1,4 @@
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { OriginCall } from './checkers/checker.ts'
 import type { Knobs } from './knobs.ts'
 

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { Takeovers } from '../../lib/partition/takeovers.ts'
-import { plant } from '../plant.ts'
+import { Takeovers } from '../../lib/replication/takeovers.ts'
+import { plant } from '../support/plant.ts'
 import { runOverlaps } from './overlaps.ts'
 import { expectFoundIn } from './planted.ts'
 

@@ -6,10 +6,10 @@
  * during a start. When a generation has started, it must have all values of the one before.
  */
 import type { Cache } from '../../lib/api/cache.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { mesh, times } from '../scenario/story.ts'
+import { mesh, times } from '../support/scenario.ts'
 import { Violation } from './checkers/checker.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { WRITTEN_MS } from './restarts.ts'

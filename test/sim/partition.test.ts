@@ -2,15 +2,15 @@
  * Plants bugs in the partitions, one by one. The right checker must find each of them within twenty seeds.
  */
 import { describe, it } from 'vitest'
-import { StoreLog } from '../../lib/partition/log.ts'
-import { EMPTY_LOG } from '../../lib/partition/state/entries.ts'
-import { OtherLogs } from '../../lib/partition/state/other-logs.ts'
-import { Partition } from '../../lib/partition/state/partition.ts'
-import { WriteAcks } from '../../lib/partition/write-acks.ts'
+import { StoreLog } from '../../lib/replication/log.ts'
+import { EMPTY_LOG } from '../../lib/replication/state/entries.ts'
+import { OtherLogs } from '../../lib/replication/state/other-logs.ts'
+import { Partition } from '../../lib/replication/state/partition.ts'
+import { WriteAcks } from '../../lib/replication/write-acks.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Store } from '../../lib/store/store.ts'
 import { stampMs } from '../../lib/store/version.ts'
-import { plant } from '../plant.ts'
+import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
 
 describe('the checkers find', { tags: ['long'] }, () => {

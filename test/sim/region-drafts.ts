@@ -4,7 +4,7 @@
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Cluster } from '../../lib/testing.ts'
-import { mesh, orOurError } from '../scenario/story.ts'
+import { mesh, orOurError } from '../support/scenario.ts'
 
 export class RegionDrafts {
   readonly #t: Cluster

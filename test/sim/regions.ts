@@ -8,9 +8,9 @@
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { orOurError } from '../scenario/story.ts'
+import { orOurError } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { RegionCarts } from './region-carts.ts'
 import { RegionDrafts } from './region-drafts.ts'

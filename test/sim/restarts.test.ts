@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
 import { DiskFollower } from '../../lib/features/persist/disk-follower.ts'
-import { GoneRecords } from '../../lib/partition/state/gone-records.ts'
-import { plant } from '../plant.ts'
-import { withSeeds } from '../seeds.ts'
+import { GoneRecords } from '../../lib/replication/state/purge-marks.ts'
+import { plant } from '../support/plant.ts'
+import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
 import { runRestarts } from './restarts.ts'
 

@@ -15,7 +15,7 @@
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'

@@ -6,9 +6,9 @@
  */
 import type { Member } from '../../lib/api/member.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
+import { MemberTable } from '../../lib/cluster/membership/member-table.ts'
 import type { LocalMember } from '../../lib/member/local-member.ts'
-import { MemberTable } from '../../lib/membership/member-table.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
 import type { Store } from '../../lib/store/store.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
 import { bulkKeys, declareCaches, KEYS, meshOptions, READ_CACHES } from './caches.ts'

@@ -4,15 +4,15 @@
  */
 import { describe, it } from 'vitest'
 import { MeshError } from '../../lib/base/errors.ts'
-import { SessionVersions } from '../../lib/client/read-request.ts'
-import { Reads } from '../../lib/client/reads.ts'
-import { Partitions } from '../../lib/partition/partitions.ts'
-import { BackupReads } from '../../lib/primary/backup-reads.ts'
-import { DerivedValues } from '../../lib/primary/derived-values.ts'
-import { WriteHandler } from '../../lib/primary/write-handler.ts'
+import { SessionVersions } from '../../lib/cache/client/read-request.ts'
+import { Reads } from '../../lib/cache/client/reads.ts'
+import { BackupReads } from '../../lib/cache/primary/backup-reads.ts'
+import { DerivedValues } from '../../lib/cache/primary/derived-values.ts'
+import { WriteHandler } from '../../lib/cache/primary/write-handler.ts'
+import { Topology } from '../../lib/cluster/topology/topology.ts'
+import { Partitions } from '../../lib/replication/partitions.ts'
 import { Store } from '../../lib/store/store.ts'
-import { Topology } from '../../lib/topology/topology.ts'
-import { plant } from '../plant.ts'
+import { plant } from '../support/plant.ts'
 import { expectFound } from './planted.ts'
 
 const SHOP = { shop: true, copies: true }

@@ -8,7 +8,7 @@
 import type { Cache, LoadingCache } from '../../lib/api/cache.ts'
 import type { Counter } from '../../lib/api/counter.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { Calls } from './calls.ts'
 import type { ShopCache, ShopValue } from './checkers/checker.ts'

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { OwnLog } from '../../lib/partition/state/own-log.ts'
-import { plant } from '../plant.ts'
+import { OwnLog } from '../../lib/replication/state/own-log.ts'
+import { plant } from '../support/plant.ts'
 import { expectFoundIn } from './planted.ts'
 import { runShutdowns } from './shutdowns.ts'
 

@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
-import { Inquiries } from '../../lib/partition/inquiries.ts'
-import { Followers } from '../../lib/partition/state/followers.ts'
-import { plant } from '../plant.ts'
-import { withSeeds } from '../seeds.ts'
+import { Inquiries } from '../../lib/replication/inquiries.ts'
+import { Followers } from '../../lib/replication/state/followers.ts'
+import { plant } from '../support/plant.ts'
+import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
 import { runSplits } from './splits.ts'
 

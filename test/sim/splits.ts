@@ -6,10 +6,10 @@
  * since then. `#judge` has the two limits of that promise.
  */
 import type { Cache } from '../../lib/api/cache.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { keysOfOnePartition } from '../placed.ts'
-import { mesh, orOurError } from '../scenario/story.ts'
+import { keysOfOnePartition } from '../support/placed.ts'
+import { mesh, orOurError } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'
 

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
-import { RecentLosses } from '../../lib/topology/recent-losses.ts'
-import { plant } from '../plant.ts'
-import { withSeeds } from '../seeds.ts'
+import { RecentLosses } from '../../lib/cluster/topology/recent-losses.ts'
+import { plant } from '../support/plant.ts'
+import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
 import { runStalls } from './stalls.ts'
 

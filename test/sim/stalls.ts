@@ -5,9 +5,9 @@
  * An item that was confirmed before the split is in its list afterwards (PROTOCOL Q8). Items from the split may be lost.
  */
 import type { Cache } from '../../lib/api/cache.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import { type Cluster, cluster } from '../../lib/testing.ts'
-import { mesh, orOurError, times } from '../scenario/story.ts'
+import { mesh, orOurError, times } from '../support/scenario.ts'
 import { expectHealthyEnd } from './checkers/healthy-end.ts'
 import { type History, played, type Run } from './run.ts'
 import { GRACE_ENDS_MS, Starvation } from './starvation.ts'

@@ -2,7 +2,7 @@
  * One, some or all members wait for the processor again and again, so that they give their peers a grace (PROTOCOL M4).
  * Other faults begin and end meanwhile.
  */
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 
 /** A grace begins after two waits of 2 s, and lasts while waits of 300 ms follow. */

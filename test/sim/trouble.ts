@@ -3,7 +3,7 @@
  * that checkers know which records may be lost.
  */
 import type { Mesh } from '../../lib/api/mesh.ts'
-import type { Random } from '../../lib/ports/runtime.ts'
+import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'
 import type { ClientCall } from './checkers/checker.ts'
 import { primaryOfKey } from './inspect.ts'

@@ -22,9 +22,9 @@ import { isIP } from 'node:net'
 import { setTimeout } from 'node:timers/promises'
 import { unlessAborted } from '../../base/async.ts'
 import { refuse } from '../../base/errors.ts'
-import { formatAddress } from '../../ports/address.ts'
-import { type DiscoverySource, remakeable } from '../../ports/discovery.ts'
-import type { Address } from '../../ports/transport.ts'
+import { formatAddress } from '../../base/ports/address.ts'
+import { type DiscoverySource, remakeable } from '../../base/ports/discovery.ts'
+import type { Address } from '../../base/ports/transport.ts'
 import { checkOptionNames } from './option-names.ts'
 
 const ADDRESSES_MAX = 256

@@ -7,7 +7,7 @@ import { lstat, readdir } from 'node:fs/promises'
 import { hostname, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import type { Address } from '../../ports/transport.ts'
+import type { Address } from '../../base/ports/transport.ts'
 import { makeFolder } from '../make-folder.ts'
 
 /** Group and others. */

@@ -10,7 +10,7 @@ import { constants } from 'node:fs'
 import { type FileHandle, link, open, unlink, utimes, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { MeshError } from '../../base/errors.ts'
-import type { Logger } from '../../ports/runtime.ts'
+import type { Logger } from '../../base/ports/runtime.ts'
 import { makePrivateDirectory, userDirectory, WRITABLE_BY_GROUP } from './private-directory.ts'
 import { oneAtATime, repeat } from './repeated-work.ts'
 

@@ -12,7 +12,7 @@ import { fsync } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
 import { promisify } from 'node:util'
 import { crc32 } from 'node:zlib'
-import { DamagedFile } from '../../ports/disk.ts'
+import { DamagedFile } from '../../base/ports/disk.ts'
 
 const NAME = 'CMESH'
 const FORMAT = 3

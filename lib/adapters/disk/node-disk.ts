@@ -18,7 +18,7 @@ import { lstat, open, readdir, readFile, rename, rm, stat, statfs, utimes, write
 import { hostname, uptime } from 'node:os'
 import { basename, dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../ports/disk.ts'
+import { DamagedFile, type Disk, FilesTaken, type LeftFrames } from '../../base/ports/disk.ts'
 import { isRunning, pidNamespace } from '../environment.ts'
 import { makeFolder } from '../make-folder.ts'
 import { FrameFile, framesOf, isFrameFile, syncHandle } from './frame-file.ts'

@@ -32,7 +32,7 @@ import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { PeerId, PrivateKey } from '@libp2p/interface'
 import { peerIdFromPublicKey } from '@libp2p/peer-id'
 import { NO_BYTES } from '../../base/bytes.ts'
-import { DIAL_STEP_MS_MAX, NoAnswer, STRANGERS } from '../../ports/transport.ts'
+import { DIAL_STEP_MS_MAX, NoAnswer, STRANGERS } from '../../base/ports/transport.ts'
 import { isFinalIdentity, isIdentityOf, type MeshKey, withMoreToTry } from '../mesh-keys.ts'
 
 /** A connection whose other end has proved the key of the mesh, and then its own. */

@@ -23,7 +23,6 @@ import { once } from 'node:events'
 import { clearTimeout, setTimeout } from 'node:timers'
 import type { Connection } from '@libp2p/interface'
 import { unlessAborted } from '../../base/async.ts'
-import { interned } from '../../base/strings.ts'
 import {
   type Address,
   FRAME_BYTES_MAX,
@@ -31,7 +30,8 @@ import {
   type LinkEvents,
   NoAnswer,
   type PeerId
-} from '../../ports/transport.ts'
+} from '../../base/ports/transport.ts'
+import { interned } from '../../base/strings.ts'
 import { FrameStream, type FrameStreamEvents } from './frame-stream.ts'
 import { STEP_MS_MAX } from './handshake.ts'
 import { lanesOf } from './muxer.ts'

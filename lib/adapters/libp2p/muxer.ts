@@ -40,7 +40,7 @@ import { AbstractStream, type AbstractStreamInit, AbstractStreamMuxer, type Send
 import type { Uint8ArrayList } from 'uint8arraylist'
 import { NO_BYTES } from '../../base/bytes.ts'
 import { retain } from '../../base/memory.ts'
-import type { Lane } from '../../ports/transport.ts'
+import type { Lane } from '../../base/ports/transport.ts'
 import { PieceQueue } from './piece-queue.ts'
 import { pieceMemory, Wire } from './wire.ts'
 

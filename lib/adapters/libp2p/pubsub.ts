@@ -14,9 +14,9 @@ import { randomBytes } from 'node:crypto'
 import { clearInterval, setInterval } from 'node:timers'
 import { type GossipSub, multicodec } from '@libp2p/gossipsub'
 import type { Connection } from '@libp2p/interface'
-import { GOSSIP_BYTES_MAX, type PubSub } from '../../ports/pubsub.ts'
-import type { Cancel, Logger } from '../../ports/runtime.ts'
-import type { PeerId } from '../../ports/transport.ts'
+import { GOSSIP_BYTES_MAX, type PubSub } from '../../base/ports/pubsub.ts'
+import type { Cancel, Logger } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import { GOSSIP_ID_BYTES, type MeshNode } from './node.ts'
 
 const CHECK_EVERY_MS = 2_000

@@ -23,11 +23,9 @@ import { setMaxListeners } from 'node:events'
 import type { Connection, Stream } from '@libp2p/interface'
 import { assert } from '../../base/assert.ts'
 import { MeshError } from '../../base/errors.ts'
-import { interned } from '../../base/strings.ts'
-import { errorText } from '../../base/thrown.ts'
-import { parseListen } from '../../ports/address.ts'
-import type { PubSub } from '../../ports/pubsub.ts'
-import type { Logger } from '../../ports/runtime.ts'
+import { parseListen } from '../../base/ports/address.ts'
+import type { PubSub } from '../../base/ports/pubsub.ts'
+import type { Logger } from '../../base/ports/runtime.ts'
 import {
   type Address,
   FRAME_BYTES_MAX,
@@ -37,7 +35,9 @@ import {
   NobodyListens,
   type PeerId,
   type Transport
-} from '../../ports/transport.ts'
+} from '../../base/ports/transport.ts'
+import { interned } from '../../base/strings.ts'
+import { errorText } from '../../base/thrown.ts'
 import { announced, announcedHosts, resolveHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
 import { Libp2pLinks } from './links.ts'

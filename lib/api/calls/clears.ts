@@ -1,13 +1,14 @@
 /** The calls that drop values in all members: `clear` and `invalidateTag`. */
+
+import { decodeTags, encodeTags } from '../../base/codec/tags.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { Broadcast } from '../../client/broadcast.ts'
-import type { LongCalls } from '../../client/long-calls.ts'
-import { decodeTags, encodeTags } from '../../codec/tags.ts'
-import type { NearCaches } from '../../near-cache/near-caches.ts'
-import { traced } from '../../ports/tracing.ts'
+import { traced } from '../../base/ports/tracing.ts'
+import type { Broadcast } from '../../cache/client/broadcast.ts'
+import type { LongCalls } from '../../cache/client/long-calls.ts'
+import type { NearCaches } from '../../cache/near-cache/near-caches.ts'
+import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
-import { type CacheDefinition, mayBeStale } from '../../topology/cache-definition.ts'
-import type { Context } from '../../topology/context.ts'
 import { type ClearOptions, type DeleteOptions, prefixOf, runCall } from '../call-options.ts'
 
 interface ClearDeps extends Pick<Context, 'tracing' | 'timeoutMs'> {

@@ -1,5 +1,5 @@
-/** The calls that list a cache: `keys`, `entries` and `size`. They get their keys in pages (`client/broadcast.ts`). */
-import { decodeKey, type Key } from '../../codec/keys.ts'
+/** The calls that list a cache: `keys`, `entries` and `size`. They get their keys in pages (`cache/client/broadcast.ts`). */
+import { decodeKey, type Key } from '../../base/codec/keys.ts'
 
 export type Pages = AsyncIterable<readonly string[]>
 

@@ -1,8 +1,8 @@
 /** The parts that calls with many keys share: writes in batches, and one error for all keys that have failed. */
 import { PartialError } from '../../base/errors.ts'
-import type { CacheDefinition } from '../../topology/cache-definition.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 
-/** A batch takes a quarter of a window at most (`client/write-windows.ts`), so that other callers find room too. */
+/** A batch takes a quarter of a window at most (`cache/client/write-windows.ts`), so that other callers find room too. */
 const BATCH_MAX = 4_096
 const BATCH_BYTES_MAX = 4 * 1024 ** 2
 /** Calls of `store` that one `setMany` or `deleteMany` makes at the same time. A write-behind may make them too. */

@@ -12,11 +12,11 @@
  * again. After 32 tries the call fails, because a key with so many writers needs another design.
  */
 import { awaited, orAborted, pause, unlessAborted, within } from '../../base/async.ts'
+import type { Key } from '../../base/codec/keys.ts'
 import { MeshError } from '../../base/errors.ts'
-import type { WaitLimits } from '../../client/reads.ts'
-import type { Key } from '../../codec/keys.ts'
-import type { Clock, Random } from '../../ports/runtime.ts'
-import type { Version } from '../../topology/cache-definition.ts'
+import type { Clock, Random } from '../../base/ports/runtime.ts'
+import type { WaitLimits } from '../../cache/client/reads.ts'
+import type { Version } from '../../cluster/topology/cache-definition.ts'
 import type { CallOptions } from '../call-options.ts'
 
 const TRIES_MAX = 32

@@ -4,10 +4,10 @@
  */
 
 import { orAborted, pause, unlessAborted } from '../../base/async.ts'
+import type { Key } from '../../base/codec/keys.ts'
 import { isMeshError, MeshError, refuse } from '../../base/errors.ts'
-import type { Key } from '../../codec/keys.ts'
-import type { Runtime } from '../../rpc/runtime.ts'
-import type { Topology } from '../../topology/topology.ts'
+import type { Runtime } from '../../cluster/rpc/runtime.ts'
+import type { Topology } from '../../cluster/topology/topology.ts'
 import { checkIterable } from '../call-options.ts'
 
 /** Keys that are checked or loaded at the same time. */

@@ -5,13 +5,13 @@
  *                                                                         └─ behind: `write-behind.ts` ────┘
  */
 import { errorText } from '../../base/thrown.ts'
+import { cacheNameOf } from '../../cluster/topology/cache-definition.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
 import { sendsValues } from '../../store/region-mode.ts'
 import { stampMs, stampOf } from '../../store/version.ts'
-import { cacheNameOf } from '../../topology/cache-definition.ts'
 import { FencingTokens } from './fencing-tokens.ts'
 import { MovedWrites, type OpenWrite } from './moved-writes.ts'
 import { OriginChanges } from './origin-changes.ts'

@@ -27,10 +27,10 @@
  */
 import { LRUCache } from 'lru-cache'
 import { BusyMap } from '../../base/busy-map.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
-import type { Context } from '../../topology/context.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { type MovedWrites, type OpenWrite, rowName } from './moved-writes.ts'
 
 /** Open tokens of all keys. */

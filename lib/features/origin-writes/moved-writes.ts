@@ -12,12 +12,12 @@
  * stall and a crash need no rule of their own.
  */
 import { recordName } from '../../base/bytes.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
 import { Waiters } from '../../base/waiters.ts'
-import { withoutVersion } from '../../placement/partitioner.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
-import type { Context } from '../../topology/context.ts'
+import { withoutVersion } from '../../cluster/placement/partitioner.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 
 const TICK_MS = 1_000
 /** Ticks are counted, and not the time. So a member that has stalled first reads its messages. */

@@ -20,18 +20,18 @@
  * if the previous primary cannot be heard. Its call may end after that of the new one.
  */
 import { orAborted } from '../../base/async.ts'
+import { decodeKey } from '../../base/codec/keys.ts'
 import { MeshError } from '../../base/errors.ts'
 import { getOrMake } from '../../base/get-or-make.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import { traced } from '../../base/ports/tracing.ts'
 import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
 import { Waiters } from '../../base/waiters.ts'
-import { decodeKey } from '../../codec/keys.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import { traced } from '../../ports/tracing.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { BehindTerms, CacheDefinition, StoreFunction } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { versionText } from '../../store/version.ts'
-import type { BehindTerms, CacheDefinition, StoreFunction } from '../../topology/cache-definition.ts'
-import type { Context } from '../../topology/context.ts'
 import type { MovedWrites, OpenWrite } from './moved-writes.ts'
 
 const RETRY_MS_MIN = 100

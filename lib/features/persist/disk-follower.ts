@@ -14,16 +14,16 @@
  * Then the files do not have the whole log, and say so.
  */
 
-import type { Partitions } from '../../partition/partitions.ts'
-import type { LogState } from '../../partition/state/entries.ts'
-import { bytesOfEntry } from '../../partition/state/entries.ts'
-import type { WriteLog } from '../../partition/write-log.ts'
-import { PARTITIONS } from '../../placement/hash.ts'
-import { namesBytes } from '../../rpc/frame.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import { namesBytes } from '../../cluster/rpc/frame.ts'
+import type { Topology } from '../../cluster/topology/topology.ts'
+import type { WriteLog } from '../../replication/dedup-table.ts'
+import type { Partitions } from '../../replication/partitions.ts'
+import type { LogState } from '../../replication/state/entries.ts'
+import { bytesOfEntry } from '../../replication/state/entries.ts'
 import { IN_PLACE } from '../../store/record.ts'
 import { NO_END, pageBytesMax, type RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import type { Topology } from '../../topology/topology.ts'
 import type { DiskChanges, DiskPart } from './frame.ts'
 
 /** The event loop is busy for a millisecond or two with so much. */

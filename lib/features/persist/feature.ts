@@ -1,6 +1,7 @@
 /** The disk: a member writes its records to files, and brings them back after a restart (`persistence.ts`). */
+
+import type { Disk } from '../../base/ports/disk.ts'
 import type { MakeFeature } from '../../member/build-member.ts'
-import type { Disk } from '../../ports/disk.ts'
 import { Persistence } from './persistence.ts'
 
 export function persistOn(disk: Disk): MakeFeature {

@@ -7,9 +7,20 @@
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
  */
 import { ByteWriter } from '../../base/bytes.ts'
-import { bytes, count, type Fields, flag, listOf, name, object, optional, peerText, real } from '../../rpc/fields.ts'
-import { readStored, writeStored } from '../../rpc/frame.ts'
-import { entry, logState, tombstone } from '../../rpc/partition-messages.ts'
+import {
+  bytes,
+  count,
+  type Fields,
+  flag,
+  listOf,
+  name,
+  object,
+  optional,
+  peerText,
+  real
+} from '../../cluster/rpc/fields.ts'
+import { readStored, writeStored } from '../../cluster/rpc/frame.ts'
+import { entry, logState, tombstone } from '../../cluster/rpc/partition-messages.ts'
 
 const LIST_MAX = 65_536
 const BOOKMARK_BYTES_MAX = 32 * 1024 * 1024

@@ -5,14 +5,15 @@
  *   a declaration ─▶ this member ─▶ each new peer, while this member has records of the cache
  *   the files ───────────┘
  */
+
+import type { PeerId } from '../../base/ports/transport.ts'
 import { Signal } from '../../base/signal.ts'
-import { NAMESPACES_MAX } from '../../placement/partitioner.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import { DECLARED_MAX } from '../../rpc/messages.ts'
+import { NAMESPACES_MAX } from '../../cluster/placement/partitioner.ts'
+import { DECLARED_MAX } from '../../cluster/rpc/messages.ts'
+import { isCounter } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import type { Store } from '../../store/store.ts'
-import { isCounter } from '../../topology/cache-definition.ts'
-import type { Context } from '../../topology/context.ts'
 
 export interface PersistedCachesDeps extends Pick<Context, 'versions' | 'links' | 'outbox'> {
   readonly store: Pick<Store, 'usageOf'>

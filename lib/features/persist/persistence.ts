@@ -5,22 +5,22 @@
  *         └─ nobody serves ─▶ read the files ─▶ wait for the others ─▶ all take their partitions together
  *
  * A member that comes back is like one that stood still since its last frame. Its logs have their histories and their
- * positions. So a new primary learns what each of them is worth, as after a split (`partition/state/partition.ts`).
+ * positions. So a new primary learns what each of them is worth, as after a split (`replication/state/partition.ts`).
  *
  * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
  * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
  */
 import { waitUntil } from '../../base/async.ts'
 import { Malformed } from '../../base/bytes.ts'
-import { DamagedFile, type Disk, type LeftFrames } from '../../ports/disk.ts'
-import type { Context } from '../../topology/context.ts'
-import { placementHashOf } from '../../topology/partition-map.ts'
-import { countWithKeys } from '../../topology/recent-losses.ts'
+import { DamagedFile, type Disk, type LeftFrames } from '../../base/ports/disk.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { placementHashOf } from '../../cluster/topology/partition-map.ts'
+import { countWithKeys } from '../../cluster/topology/recent-losses.ts'
 import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
+import { SpareFiles, TOGETHER_MS_MAX } from './orphaned-files.ts'
 import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
-import { SpareFiles, TOGETHER_MS_MAX } from './spare-files.ts'
 import { DiskWriter } from './writer.ts'
 
 /** Files of another container may belong to a running process. One that writes nothing for so long has ended. */

@@ -5,10 +5,10 @@
  * tombstone had replaced stays gone, even if the tombstone is over by now.
  */
 import { pause } from '../../base/async.ts'
+import { DamagedFile } from '../../base/ports/disk.ts'
 import type { Modules } from '../../member/build-member.ts'
-import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../partition/state/entries.ts'
-import { goneOf, joined } from '../../partition/state/gone-records.ts'
-import { DamagedFile } from '../../ports/disk.ts'
+import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../replication/state/entries.ts'
+import { goneOf, joined } from '../../replication/state/purge-marks.ts'
 import { entryBytes } from '../../store/record.ts'
 import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'

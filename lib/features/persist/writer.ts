@@ -10,14 +10,14 @@
  */
 
 import { pause } from '../../base/async.ts'
+import { type Disk, FilesTaken } from '../../base/ports/disk.ts'
 import { errorText } from '../../base/thrown.ts'
-import { type Disk, FilesTaken } from '../../ports/disk.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { countWithKeys } from '../../cluster/topology/recent-losses.ts'
 import type { Store } from '../../store/store.ts'
-import type { Context } from '../../topology/context.ts'
-import { countWithKeys } from '../../topology/recent-losses.ts'
 import type { DiskFollower } from './disk-follower.ts'
 import { type DiskChanges, type DiskFrame, writeDiskFrame } from './frame.ts'
-import type { SpareFiles } from './spare-files.ts'
+import type { SpareFiles } from './orphaned-files.ts'
 
 const MB = 1024 * 1024
 /** Keys that change more often are written once in this time. */

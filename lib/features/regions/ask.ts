@@ -1,15 +1,15 @@
 /** Reads a value in another region, at both ends. It comes with the time that it has left, because clocks may differ. */
-import { NO_TAGS } from '../../codec/tags.ts'
-import type { LoadResult } from '../../loading/run-loader.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { Primary } from '../../primary/primary.ts'
-import { CallFailed } from '../../rpc/client.ts'
-import type { MessageOf, Reply } from '../../rpc/messages.ts'
-import type { Respond } from '../../rpc/server.ts'
+import { NO_TAGS } from '../../base/codec/tags.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { LoadResult } from '../../cache/loading/run-loader.ts'
+import type { Primary } from '../../cache/primary/primary.ts'
+import { CallFailed } from '../../cluster/rpc/client.ts'
+import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
+import type { Respond } from '../../cluster/rpc/server.ts'
+import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { sendsValues } from '../../store/region-mode.ts'
-import { keepTermsOf } from '../../topology/cache-definition.ts'
-import type { Context } from '../../topology/context.ts'
 
 /** The way there and back. After that, this region loads by itself. */
 const ANSWER_MS_MAX = 500

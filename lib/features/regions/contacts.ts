@@ -8,12 +8,12 @@
  */
 
 import { within } from '../../base/async.ts'
+import type { DiscoverySource } from '../../base/ports/discovery.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import { type Address, NobodyListens, type PeerId, type Transport } from '../../base/ports/transport.ts'
 import { errorText } from '../../base/thrown.ts'
-import { expandEach, findInTime } from '../../discovery/sources.ts'
-import type { DiscoverySource } from '../../ports/discovery.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import { type Address, NobodyListens, type PeerId, type Transport } from '../../ports/transport.ts'
-import type { Context } from '../../topology/context.ts'
+import { expandEach, findInTime } from '../../cluster/discovery/sources.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 
 const TICK_MS = 2_000
 /** A contact sends a frame at least every two seconds. */

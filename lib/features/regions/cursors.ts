@@ -4,14 +4,15 @@
  * The primary of a partition moves its cursor, and announces it to the other members. So the next primary goes on from
  * there. A position names its epoch, so it counts for any other log only up to the fork.
  */
-import type { Partitions } from '../../partition/partitions.ts'
-import { forkOf, type History, isBefore, isSameEpoch, lastEpoch, NO_EPOCH } from '../../partition/state/history.ts'
-import { PARTITIONS } from '../../placement/hash.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
+
+import type { PeerId } from '../../base/ports/transport.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Partitions } from '../../replication/partitions.ts'
+import { forkOf, type History, isBefore, isSameEpoch, lastEpoch, NO_EPOCH } from '../../replication/state/history.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { NO_END } from '../../store/scan.ts'
-import type { Context } from '../../topology/context.ts'
 
 /** With more or longer names in one partition, all caches count as forgotten there. */
 const FORGOTTEN_UNITS_MAX = 4_096

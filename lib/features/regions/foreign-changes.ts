@@ -4,11 +4,13 @@
  * Most caches only drop their value, and the next read loads it. With `regions: 'copy'`, the value comes with the change.
  * Then the later version wins, or what `merge` makes of both, as after a split.
  */
-import { encodeTags, isTag } from '../../codec/tags.ts'
-import { SAME_END_MS } from '../../partition/log.ts'
-import type { Partitions } from '../../partition/partitions.ts'
-import type { Primary } from '../../primary/primary.ts'
-import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../rpc/messages.ts'
+import { encodeTags, isTag } from '../../base/codec/tags.ts'
+import type { Primary } from '../../cache/primary/primary.ts'
+import { CACHE_ONLY, type Change, type MessageOf, OUTRIGHT } from '../../cluster/rpc/messages.ts'
+import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { SAME_END_MS } from '../../replication/log.ts'
+import type { Partitions } from '../../replication/partitions.ts'
 import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
 import type { RangeTombstone } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
@@ -16,8 +18,6 @@ import { sendsValues, takesValues } from '../../store/region-mode.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampOf } from '../../store/version.ts'
-import { keepTermsOf } from '../../topology/cache-definition.ts'
-import type { Context } from '../../topology/context.ts'
 import type { RegionFollower } from './region-follower.ts'
 
 /** Replicas of a database lag behind by less. */

@@ -4,16 +4,16 @@
  * with it, and never sent again. A clear is answered when all data members have it.
  */
 
-import { printOf } from '../../partition/log.ts'
-import type { Partitions } from '../../partition/partitions.ts'
-import { PARTITIONS } from '../../placement/hash.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { printOf } from '../../replication/log.ts'
+import type { Partitions } from '../../replication/partitions.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
-import type { Context } from '../../topology/context.ts'
 import { type AnswerDeps, mustLoadAlone, readFor } from './ask.ts'
 import type { ForeignChanges } from './foreign-changes.ts'
 import { modeOf } from './region-follower.ts'
@@ -45,7 +45,7 @@ export class Gateway {
       const isSpread =
         tombstones.length === 0 || (topology.dataMembers().length > 0 && partitions.spreadTombstones(BACKUP_MS_MAX))
       const mayPassOn = links.regionOf(peer) !== undefined
-      // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`rpc/links.ts`).
+      // After `overloaded`, the other region sends the message again. It would not hear `notPrimary` (`cluster/rpc/links.ts`).
       void Promise.all([this.#take(region, parts, mayPassOn), isSpread]).then(([held, isTold]) =>
         respond(isTold ? { type: 'regionChanged', held } : { type: 'overloaded' })
       )

@@ -10,12 +10,12 @@
  * starts alone.
  */
 import { waitUntil } from '../../base/async.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { MessageOf } from '../../rpc/messages.ts'
-import type { Context } from '../../topology/context.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import type { Contacts } from './contacts.ts'
-import type { RegionFlush } from './flush.ts'
 import type { RegionFollower } from './region-follower.ts'
+import type { RegionFlush } from './region-waits.ts'
 
 /** The other region answers by then, even if it has not told everything. */
 const TELL_MS_MAX = 2_000

@@ -12,12 +12,12 @@
  * Work counts in bytes and not in time. So commands wait only in a burst, however slow the machine is.
  */
 import { recordName } from '../../base/bytes.ts'
-import type { PeerId } from '../../ports/transport.ts'
-import type { ChangeQueue } from '../../primary/changes.ts'
-import { changeBytes } from '../../rpc/frame.ts'
-import type { Change, ChangeOf, SignedChange } from '../../rpc/messages.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { ChangeQueue } from '../../cache/primary/changes.ts'
+import { changeBytes } from '../../cluster/rpc/frame.ts'
+import type { Change, ChangeOf, SignedChange } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
-import type { Context } from '../../topology/context.ts'
 import { traitOf } from './commands.ts'
 
 /** Decoding a sorted set of this size takes about 20 ms. */

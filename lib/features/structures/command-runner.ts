@@ -1,9 +1,9 @@
 /** Runs a command at the primary of its key: it reads the record, runs the pure function, and writes the result. */
-import { type Changes, type Made, only } from '../../primary/changes.ts'
-import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../rpc/messages.ts'
+import { type Changes, type Made, only } from '../../cache/primary/changes.ts'
+import type { Change, ChangeOf, ChangeResult, MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 import { type Expiry, expiryFrom, expiryWithTags, expiryWithTtl, freshUntil } from '../../store/lifetime.ts'
 import type { StoredRecord } from '../../store/record.ts'
-import type { Context } from '../../topology/context.ts'
 import { type CommandQueue, SMALL_BYTES_MAX } from './command-queue.ts'
 import { traitOf } from './commands.ts'
 import { LiveValues } from './live-values.ts'

@@ -8,7 +8,7 @@
  */
 import { runCall } from '../../api/call-options.ts'
 import type { FeatureCalls } from '../../api/feature-calls.ts'
-import { defaultCodec } from '../../codec/values.ts'
+import { defaultCodec } from '../../base/codec/values.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { CommandQueue } from './command-queue.ts'

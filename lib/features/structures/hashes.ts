@@ -1,5 +1,5 @@
 /** Commands on a hash, which is a Map from field to value. */
-import type { Edit } from '../../codec/edits.ts'
+import type { Edit } from '../../base/codec/edits.ts'
 import { exactSum, sumOf } from './decimals.ts'
 import { bytesOf, type Command, type CommandReply, integerOf, Refusal, replyLimit, textOf } from './outcome.ts'
 import { bytesOfName, copied, edited, nameOf, partsOf } from './parts.ts'

@@ -1,6 +1,6 @@
 /** The pieces of a command: the value before it, its arguments, and its outcome. */
-import type { Edit } from '../../codec/edits.ts'
-import type { Random } from '../../ports/runtime.ts'
+import type { Edit } from '../../base/codec/edits.ts'
+import type { Random } from '../../base/ports/runtime.ts'
 
 export interface Held {
   readonly value: unknown

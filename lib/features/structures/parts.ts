@@ -9,8 +9,8 @@
  * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are texts,
  * so that Node finds them. A command returns edits, and never changes the value itself.
  */
-import { type Edit, edit } from '../../codec/edits.ts'
-import type { Random } from '../../ports/runtime.ts'
+import { type Edit, edit } from '../../base/codec/edits.ts'
+import type { Random } from '../../base/ports/runtime.ts'
 import {
   bytesOf,
   type Command,

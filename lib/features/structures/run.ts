@@ -6,10 +6,10 @@
  * So a small change of a large hash neither decodes nor encodes all of it.
  */
 import { NO_BYTES } from '../../base/bytes.ts'
+import type { Edit } from '../../base/codec/edits.ts'
+import { grownBy, memoryOf, withRoom } from '../../base/codec/growing-value.ts'
+import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../base/codec/values.ts'
 import { isMeshError } from '../../base/errors.ts'
-import type { Edit } from '../../codec/edits.ts'
-import { grownBy, memoryOf, withRoom } from '../../codec/growing-value.ts'
-import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../codec/values.ts'
 import { outcomeOf } from './commands.ts'
 import {
   type Change,

@@ -1,5 +1,5 @@
 /** Commands on a sorted set, which is a Map from member to score. */
-import type { Edit } from '../../codec/edits.ts'
+import type { Edit } from '../../base/codec/edits.ts'
 import {
   type Command,
   type CommandArguments,

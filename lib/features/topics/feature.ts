@@ -3,11 +3,11 @@ import { memberOf } from '../../api/member.ts'
 import type { Topic } from '../../api/topic.ts'
 import { checkText } from '../../api/validate.ts'
 import { awaited, waitUntil } from '../../base/async.ts'
+import { defaultCodec } from '../../base/codec/values.ts'
 import { MeshError, refuse } from '../../base/errors.ts'
-import { defaultCodec } from '../../codec/values.ts'
+import { TOPIC_MESSAGE_BYTES_MAX } from '../../cluster/rpc/gossip-messages.ts'
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
-import { TOPIC_MESSAGE_BYTES_MAX } from '../../rpc/gossip-messages.ts'
 import { Topics } from './topics.ts'
 
 /** A start waits this long for peers that have not told their subscriptions. */

@@ -17,14 +17,14 @@
  */
 
 import { LRUCache } from 'lru-cache'
+import { defaultCodec } from '../../base/codec/values.ts'
 import { MeshError } from '../../base/errors.ts'
-import { defaultCodec } from '../../codec/values.ts'
-import type { MemberRecord } from '../../membership/view.ts'
-import { guarded, tellEach } from '../../observe/events.ts'
-import type { Cancel } from '../../ports/runtime.ts'
-import { Gossip, type GossipDeps } from '../../rpc/gossip.ts'
-import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../rpc/gossip-messages.ts'
-import type { Context } from '../../topology/context.ts'
+import { guarded, tellEach } from '../../base/observe/events.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { MemberRecord } from '../../cluster/membership/view.ts'
+import { Gossip, type GossipDeps } from '../../cluster/rpc/gossip.ts'
+import { type Published, TOPIC_MESSAGES_MAX, topicGossip } from '../../cluster/rpc/gossip-messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
 
 /** The pause after each round of batches: at least 3 ms, and 1 ms for each 8 KiB. It bounds the traffic to each listener. */
 const PAUSE_MS = 3

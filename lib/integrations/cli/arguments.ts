@@ -3,7 +3,7 @@
  * is reported at once.
  */
 import type { Duration, Key } from '../../index.ts'
-import { msOf } from '../amounts.ts'
+import { msOf } from '../shared/amounts.ts'
 import { WrongUsage } from './call.ts'
 
 const MS_PER_HOUR = 3_600_000

@@ -1,14 +1,14 @@
 /** The table of all commands. The help and the checks of the command line are made from it. */
 import type { Call } from './call.ts'
 import { demo } from './demo.ts'
-import { memcached, redis } from './doors.ts'
 import { clear, deleteValue, get, keys, set, tag } from './entries.ts'
 import { explain } from './explain.ts'
 import { join } from './join.ts'
 import { hot, members } from './members.ts'
 import type { OptionName } from './options.ts'
-import { page } from './page.ts'
 import { postgres } from './postgres.ts'
+import { memcached, redis } from './servers.ts'
+import { page } from './token.ts'
 import { top } from './top.ts'
 
 export interface Command {

@@ -7,7 +7,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { createMesh, isMeshError, type Logger, local, type Mesh, type MeshOptions, seeds } from '../../index.ts'
-import { timeText } from '../amounts.ts'
+import { timeText } from '../shared/amounts.ts'
 import { type Call, Refused, WrongUsage } from './call.ts'
 
 type Source = ReturnType<typeof local>

@@ -1,6 +1,6 @@
 /** `explain`: why a key is as it is, in plain sentences. The primary of the key knows the answer. */
-import { timeText } from '../amounts.ts'
-import { storyOf } from '../key-story.ts'
+import { timeText } from '../shared/amounts.ts'
+import { storyOf } from '../shared/key-report.ts'
 import { parseKey } from './arguments.ts'
 import { type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'

@@ -1,6 +1,6 @@
 /** `members` and `hot`: who is in the mesh, and which keys are read most. */
 import type { HotKey, Member, MemberStats } from '../../index.ts'
-import { short, sizeText, timeText } from '../amounts.ts'
+import { short, sizeText, timeText } from '../shared/amounts.ts'
 import { type Call, type Line, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
 import { type Column, keyText, table } from './format.ts'

@@ -1,6 +1,6 @@
 /** `top`: a live table of members and caches. */
 import type { Health, Mesh } from '../../index.ts'
-import { short, sizeText } from '../amounts.ts'
+import { short, sizeText } from '../shared/amounts.ts'
 import { type Answer, type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
 import { type Column, percentText, table } from './format.ts'

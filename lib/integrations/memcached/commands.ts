@@ -5,12 +5,12 @@
  * other is an object with its flags.
  */
 import { type Entry, isMeshError, type Version } from '../../index.ts'
-import { hashOf } from '../door/key-order.ts'
-import type { Use } from '../door/pipeline.ts'
-import { inPieces } from '../door/turns.ts'
 import { bytesOf, isStructure, keyOf, valuesOf } from '../redis/keys.ts'
 import { refusalOf } from '../redis/replies.ts'
 import type { Database, StoredKey } from '../redis/session.ts'
+import { hashOf } from '../server/key-order.ts'
+import type { Use } from '../server/pipeline.ts'
+import { inPieces } from '../server/turns.ts'
 
 interface Item {
   readonly flags: number

@@ -1,8 +1,9 @@
 /** The talk with one client in the text protocol of Memcached: a line, and a value behind it if the line is a write. */
-import type { Conversation, Output } from '../door/connection.ts'
-import { Input } from '../door/input.ts'
-import type { Use } from '../door/pipeline.ts'
+
 import type { Database } from '../redis/session.ts'
+import type { Conversation, Output } from '../server/connection.ts'
+import { Input } from '../server/input.ts'
+import type { Use } from '../server/pipeline.ts'
 import { COMMANDS, type Line, refused, TOO_LARGE, useOf, WRONG_FORMAT, withoutOldValue } from './commands.ts'
 
 const NOTHING = Buffer.alloc(0)

@@ -2,7 +2,7 @@
  * The output of `next build`: its id, and the pages in it. Next reads these pages only in its own handler, so each other
  * handler must bring them. This file uses the class of that handler, because the files have no documented form.
  *
- * The class is internal to Next. If a version has moved it, a warning says so, and `test/next` fails.
+ * The class is internal to Next. If a version has moved it, a warning says so, and `test/e2e/next` fails.
  */
 import { readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'

@@ -3,7 +3,7 @@
  * for each request.
  */
 import type { LoadContext } from '../../index.ts'
-import { shortKey } from '../short-key.ts'
+import { shortKey } from '../shared/short-key.ts'
 import {
   Build,
   type BuildContext,

@@ -12,8 +12,8 @@
  */
 import { LRUCache } from 'lru-cache'
 import type { Cache, LoadingCache, Mesh } from '../../index.ts'
-import { shortKey } from '../short-key.ts'
-import { unlessWritten } from '../unless-written.ts'
+import { shortKey } from '../shared/short-key.ts'
+import { unlessWritten } from '../shared/unless-written.ts'
 import { nowMs } from './times.ts'
 
 /** Times in milliseconds since 1970. Zero means never. */

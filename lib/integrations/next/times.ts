@@ -1,6 +1,6 @@
 /** The times of Next: moments by its own clock, and durations in seconds. */
 import type { Duration } from '../../index.ts'
-import { exactTtl } from '../exact-ttl.ts'
+import { exactTtl } from '../shared/exact-ttl.ts'
 
 /** Next uses this clock for the age of its entries. `Date.now()` may differ from it after the system time was set. */
 export function nowMs(): number {

@@ -2,7 +2,7 @@
  * The handler for `use cache`, as cacheHandlers of Next wants it. The result of a function or component that one
  * process has rendered is there for all of them.
  */
-import { shortKey } from '../short-key.ts'
+import { shortKey } from '../shared/short-key.ts'
 import { type Joined, type NextMesh, replace, within } from './next-mesh.ts'
 import type { Durations, KnownRevalidations } from './revalidations.ts'
 import { ttlOf } from './times.ts'

@@ -3,9 +3,9 @@
  * its keys. So two limiters can count the same address.
  */
 import type { Count, Counter, Duration, Mesh } from '../../index.ts'
-import { checkMesh } from '../check-mesh.ts'
-import { exactTtl } from '../exact-ttl.ts'
-import { shortKey } from '../short-key.ts'
+import { checkMesh } from '../shared/check-mesh.ts'
+import { exactTtl } from '../shared/exact-ttl.ts'
+import { shortKey } from '../shared/short-key.ts'
 
 export class Hits {
   readonly #counter: Counter<string[]>

@@ -6,7 +6,7 @@
  * next group waits for all of it, so that `LPUSH queue job` follows `HSET job`.
  */
 
-import { runAll } from '../door/pipeline.ts'
+import { runAll } from '../server/pipeline.ts'
 import { keyOf } from './keys.ts'
 import {
   bytesIn,

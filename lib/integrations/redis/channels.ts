@@ -5,7 +5,7 @@
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import type { Topic } from '../../index.ts'
-import { Turns } from '../door/turns.ts'
+import { Turns } from '../server/turns.ts'
 import { checkName, matcherOf } from './glob.ts'
 import { memoryOf, Push, Refusal, type Reply, Written } from './replies.ts'
 import { type Answer, type Request, type Session, wordOf } from './session.ts'

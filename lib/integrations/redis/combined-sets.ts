@@ -3,7 +3,7 @@
  * with `STORE` in their name then write the result to one more key, in one step.
  */
 import type { RunCommand } from '../../index.ts'
-import { Turns } from '../door/turns.ts'
+import { Turns } from '../server/turns.ts'
 import { keyOf, VALUES_BYTES_MAX } from './keys.ts'
 import { Pairs, Refusal, type Reply, Score } from './replies.ts'
 import {

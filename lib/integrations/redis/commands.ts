@@ -2,8 +2,8 @@
  * The table of all commands. The checks of arguments, the replies of `COMMAND`, the order of a pipeline and the page of
  * supported commands are made from it.
  */
-import { hashOf } from '../door/key-order.ts'
-import type { Use } from '../door/pipeline.ts'
+import { hashOf } from '../server/key-order.ts'
+import type { Use } from '../server/pipeline.ts'
 import { begin, discard, finish, unwatch, watch } from './batches.ts'
 import { describeChannels, publish, subscribe, unsubscribe } from './channels.ts'
 import { authenticate, client, echo, hello, info, ping, quit, select, time, wait } from './clients.ts'

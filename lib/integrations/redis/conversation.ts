@@ -1,9 +1,9 @@
 /** The talk with one client in the protocol of Redis: its bytes become requests, and replies become bytes. */
 import type { Socket } from 'node:net'
-import type { Backlog } from '../door/backlog.ts'
-import { Connection, type Conversation, type Output, PIECE_BYTES } from '../door/connection.ts'
-import type { Client } from '../door/listen.ts'
-import type { Use } from '../door/pipeline.ts'
+import type { Backlog } from '../server/backlog.ts'
+import { Connection, type Conversation, type Output, PIECE_BYTES } from '../server/connection.ts'
+import type { Client } from '../server/listen.ts'
+import type { Use } from '../server/pipeline.ts'
 import { isRead } from './commands.ts'
 import { ClientSession } from './execute.ts'
 import { limited, memoryOf, type Reply, refusalOf, wireOf } from './replies.ts'

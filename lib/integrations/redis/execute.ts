@@ -1,5 +1,5 @@
 /** Runs the commands of one client, and turns errors into replies. */
-import { VALUE_BYTE_WEIGHT } from '../door/backlog.ts'
+import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
 import { bytesOfRequest, COMMANDS, type Command, commandNameOf, useOf } from './commands.ts'
 import { Refusal, type Reply, refusalOf, SEVERAL_KEYS, Status } from './replies.ts'
 import { OBJECT_BYTES } from './requests.ts'

@@ -1,7 +1,7 @@
 /** Commands about keys, whatever their values are. */
 
-import { runAll } from '../door/pipeline.ts'
-import { chosenFrom, inPieces, Turns } from '../door/turns.ts'
+import { runAll } from '../server/pipeline.ts'
+import { chosenFrom, inPieces, Turns } from '../server/turns.ts'
 import { matcherOf } from './glob.ts'
 import { keyOf, nameOf } from './keys.ts'
 import { bytesIn, OK, Refusal, type Reply, refusalOf } from './replies.ts'

@@ -6,7 +6,7 @@
  * In this order, no two clients get the same thing. It is lost if this process crashes or is cut off between the steps.
  */
 import { type Entry, isMeshError, type Version } from '../../index.ts'
-import { unlessWritten } from '../unless-written.ts'
+import { unlessWritten } from '../shared/unless-written.ts'
 import { keyOf } from './keys.ts'
 import { OK, Refusal, type Reply } from './replies.ts'
 import { type Database, type Request, type Session, type StoredKey, SYNTAX_ERROR, wordOf } from './session.ts'

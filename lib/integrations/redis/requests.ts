@@ -4,8 +4,8 @@
  *   *2\r\n$3\r\nGET\r\n$4\r\nlamp\r\n   a list of arguments, as all libraries send it
  *   GET lamp\r\n                        a line, as a person types it
  */
-import { VALUE_BYTE_WEIGHT } from '../door/backlog.ts'
-import { Input } from '../door/input.ts'
+import { VALUE_BYTE_WEIGHT } from '../server/backlog.ts'
+import { Input } from '../server/input.ts'
 import { Refusal } from './replies.ts'
 
 export interface RequestLimits {

@@ -1,6 +1,6 @@
 /** One client, as commands see it, and the arguments of a command. */
 import type { Cache, Version } from '../../index.ts'
-import type { Use } from '../door/pipeline.ts'
+import type { Use } from '../server/pipeline.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
 

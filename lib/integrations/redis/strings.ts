@@ -1,6 +1,6 @@
 /** Commands that read and write values. */
 import type { CommandName } from '../../index.ts'
-import { inPieces } from '../door/turns.ts'
+import { inPieces } from '../server/turns.ts'
 import { bytesOf, isStructure, keyOf, valuesOf } from './keys.ts'
 import { OK, Pairs, Refusal, type Reply, Score, Status } from './replies.ts'
 import { type Answer, integerOf, type Request, type Session, wordOf } from './session.ts'

@@ -1,6 +1,6 @@
 /** Commands on hashes, sets, sorted sets and lists that `apply` does not make. */
 import type { CommandName } from '../../index.ts'
-import { chosenFrom } from '../door/turns.ts'
+import { chosenFrom } from '../server/turns.ts'
 import { keyOf } from './keys.ts'
 import { cursorOf, scanOptionsOf } from './keyspace.ts'
 import { NO_LIST, plain, Refusal, type Reply } from './replies.ts'

@@ -4,7 +4,7 @@
  * times.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { placed } from '../../placed.ts'
+import { placed } from '../../support/placed.ts'
 import type { CopyMember, Crew, OriginCall } from './crew.ts'
 import { failuresOf, type Latency, latencyOf, type Rate, rateOf } from './figures.ts'
 import { type Calls, type Failure, machineMs } from './load.ts'

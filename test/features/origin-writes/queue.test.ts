@@ -1,14 +1,14 @@
 /** The queue of write-behind, as far as `write-behind.test.ts` cannot see it. */
 import { beforeEach, expect, it, vi } from 'vitest'
 import { cacheDefinition, type WriteBehindOptions } from '../../../lib/api/cache-options.ts'
+import { ThrottledLog } from '../../../lib/base/observe/log.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
+import { noLog } from '../../../lib/base/ports/runtime.ts'
+import { noTracing } from '../../../lib/base/ports/tracing.ts'
+import { CacheCatalog } from '../../../lib/cluster/topology/cache-definition.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
-import { ThrottledLog } from '../../../lib/observe/log.ts'
-import { Stats } from '../../../lib/observe/stats.ts'
-import { noLog } from '../../../lib/ports/runtime.ts'
-import { noTracing } from '../../../lib/ports/tracing.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
-import { CacheCatalog } from '../../../lib/topology/cache-definition.ts'
-import { ManualClock } from '../../unit/rpc/manual-clock.ts'
+import { ManualClock } from '../../unit/cluster/rpc/manual-clock.ts'
 
 let clock: ManualClock
 let behind: WriteBehind

@@ -2,13 +2,13 @@ import { describe, expect, it, vi } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions, WriteBehindOptions } from '../../../lib/api/cache-options.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
+import { WriteHandler } from '../../../lib/cache/primary/write-handler.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import { WriteBehind } from '../../../lib/features/origin-writes/write-behind.ts'
-import { WriteHandler } from '../../../lib/primary/write-handler.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
-import { asyncContext } from '../../async-context.ts'
-import { keysHeldBy } from '../../scenario/copied.ts'
-import { Rows } from '../../scenario/rows.ts'
+import { asyncContext } from '../../support/async-context.ts'
+import { keysHeldBy } from '../../support/copied.ts'
+import { Rows } from '../../support/rows.ts'
 import {
   errorOf,
   formed,
@@ -20,8 +20,8 @@ import {
   products,
   times,
   watch
-} from '../../scenario/story.ts'
-import { withSeeds } from '../../seeds.ts'
+} from '../../support/scenario.ts'
+import { withSeeds } from '../../support/seeds.ts'
 
 interface StartOptions
   extends Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists' | 'writeBehind'>> {

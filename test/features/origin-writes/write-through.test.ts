@@ -3,13 +3,13 @@ import type { Cache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { MeshError } from '../../../lib/base/errors.ts'
-import { Reads } from '../../../lib/client/reads.ts'
-import { WriteClient } from '../../../lib/client/write.ts'
+import { Reads } from '../../../lib/cache/client/reads.ts'
+import { WriteClient } from '../../../lib/cache/client/write.ts'
 import { FencingTokens } from '../../../lib/features/origin-writes/fencing-tokens.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { asyncContext } from '../../async-context.ts'
-import { loseLinksTo } from '../../scenario/copied.ts'
-import { Rows } from '../../scenario/rows.ts'
+import { asyncContext } from '../../support/async-context.ts'
+import { loseLinksTo } from '../../support/copied.ts'
+import { Rows } from '../../support/rows.ts'
 import {
   errorOf,
   formed,
@@ -22,8 +22,8 @@ import {
   times,
   watch,
   withProducts
-} from '../../scenario/story.ts'
-import { withSeeds } from '../../seeds.ts'
+} from '../../support/scenario.ts'
+import { withSeeds } from '../../support/seeds.ts'
 
 async function startMesh(
   seed: number,

@@ -1,10 +1,10 @@
 /** Files with a stream of invalidations, or with more values than the store has room for. */
 import { expect, it, vi } from 'vitest'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { Signal } from '../../../lib/base/signal.ts'
 import type { DiskFrame } from '../../../lib/features/persist/frame.ts'
 import { Replay, type ReplayDeps } from '../../../lib/features/persist/replay.ts'
-import { Stats } from '../../../lib/observe/stats.ts'
-import { WriteLog } from '../../../lib/partition/write-log.ts'
+import { WriteLog } from '../../../lib/replication/dedup-table.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { Store } from '../../../lib/store/store.ts'
 

@@ -1,9 +1,9 @@
 /** The files count as a copy only while no other member would go on without them (`safeToStop` with `persist`). */
 import { expect, it } from 'vitest'
-import { encodeKey } from '../../../lib/codec/keys.ts'
+import { encodeKey } from '../../../lib/base/codec/keys.ts'
+import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { namespaceOf } from '../../../lib/topology/cache-definition.ts'
-import { mesh, products, times, withProducts } from '../../scenario/story.ts'
+import { mesh, products, times, withProducts } from '../../support/scenario.ts'
 
 const KEYS = times(400, i => `key ${i}`)
 

@@ -3,9 +3,9 @@ import { expect, it, vi } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Duration } from '../../../lib/base/units.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { keysOfOnePartition } from '../../placed.ts'
-import { rankedMembers } from '../../scenario/copied.ts'
-import { formed, mesh, products, withProducts } from '../../scenario/story.ts'
+import { rankedMembers } from '../../support/copied.ts'
+import { keysOfOnePartition } from '../../support/placed.ts'
+import { formed, mesh, products, withProducts } from '../../support/scenario.ts'
 
 const [KEY, NEIGHBOUR] = keysOfOnePartition('sim', 'products', 2) as [string, string]
 const [PAGE] = keysOfOnePartition('sim', 'pages', 1) as [string]

@@ -1,7 +1,7 @@
 /** How a member finds a contact in another region, and keeps it. */
 import { expect, it } from 'vitest'
-import type { Discovery } from '../../../lib/ports/discovery.ts'
-import { formed, newcomer, products, times } from '../../scenario/story.ts'
+import type { Discovery } from '../../../lib/base/ports/discovery.ts'
+import { formed, newcomer, products, times } from '../../support/scenario.ts'
 
 /** The first process of eu looks for the other region with these sources, and makes a change. */
 async function started(us: readonly Discovery[]) {

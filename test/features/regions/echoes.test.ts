@@ -1,7 +1,7 @@
 /** An invalidation that is told again must remove the values from before it, and none that were written after it. */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
-import { formed, products, times } from '../../scenario/story.ts'
+import { formed, products, times } from '../../support/scenario.ts'
 
 it('later values stay although near caches spread the tombstones by gossip', async () => {
   const t = await formed(6, {

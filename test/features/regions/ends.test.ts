@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { formed, keyOf, mesh, products } from '../../scenario/story.ts'
+import { formed, keyOf, mesh, products } from '../../support/scenario.ts'
 
 async function twoRegions(options: Partial<CacheOptions<unknown, string>>, persist?: string): Promise<Cluster> {
   const t = await formed(2, {

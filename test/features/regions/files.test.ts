@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
-import { formed, mesh, times } from '../../scenario/story.ts'
+import { formed, mesh, times } from '../../support/scenario.ts'
 
 const EU = [0, 1]
 const US = [2, 3]

@@ -1,6 +1,6 @@
 /** The successor of the last member of a region starts when that member has given up its partitions already. */
 import { expect, it } from 'vitest'
-import { keyOf, keysOf, mesh, products, watch, withProducts } from '../../scenario/story.ts'
+import { keyOf, keysOf, mesh, products, watch, withProducts } from '../../support/scenario.ts'
 
 it.each([
   { name: 'the other region is down', down: [1, 2], clockAheadMs: 0 },

@@ -2,14 +2,14 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
-import type { Exists } from '../../../lib/api/exists.ts'
+import type { Exists } from '../../../lib/api/key-filter.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
+import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import { RegionFollower } from '../../../lib/features/regions/region-follower.ts'
-import { FollowerStream } from '../../../lib/partition/follower-stream.ts'
+import { FollowerStream } from '../../../lib/replication/follower-stream.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
-import { namespaceOf } from '../../../lib/topology/cache-definition.ts'
-import { keysOfOnePartition } from '../../placed.ts'
-import { formed, keyOf, mesh, primaryOfKey, products, times, watch } from '../../scenario/story.ts'
+import { keysOfOnePartition } from '../../support/placed.ts'
+import { formed, keyOf, mesh, primaryOfKey, products, times, watch } from '../../support/scenario.ts'
 
 const EU = [0, 1, 2]
 const US = [3, 4, 5]

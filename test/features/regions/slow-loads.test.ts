@@ -1,7 +1,7 @@
 /** A load reads its row when it begins, and may end long after the replica of the database has caught up. */
 import { expect, it } from 'vitest'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
-import { products, times } from '../../scenario/story.ts'
+import { products, times } from '../../support/scenario.ts'
 
 it('a slow load keeps an old row of a replica for 10 s only, after a clear in another region', async () => {
   let row = 'old'

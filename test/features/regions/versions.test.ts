@@ -1,6 +1,6 @@
 /** Regions during a deploy: two versions of a cache are in use (PROTOCOL T8). */
 import { describe, expect, it } from 'vitest'
-import { formed, keyOf, mesh, products } from '../../scenario/story.ts'
+import { formed, keyOf, mesh, products } from '../../support/scenario.ts'
 
 /** Members 0 and 1 are in eu, and 2 and 3 in us. */
 const withVersions = (versions: readonly number[], options: object) =>

@@ -3,8 +3,8 @@ import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { CommandName } from '../../../lib/api/commands.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { keysHeldBy } from '../../scenario/copied.ts'
-import { errorOf, formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../scenario/story.ts'
+import { keysHeldBy } from '../../support/copied.ts'
+import { errorOf, formed, keyOf, keysOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const stock = (t: Cluster, index: number): Cache<unknown> => products(t, index)
 

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { defaultCodec } from '../../../lib/codec/values.ts'
+import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { run } from '../../../lib/features/structures/run.ts'
 
 const NOW = 1_000_000

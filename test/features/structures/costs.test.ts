@@ -1,9 +1,9 @@
 /** A small command on a large value does little work. The tests count it, because times depend on the machine. */
 import { afterEach, expect, it, vi } from 'vitest'
-import { defaultCodec } from '../../../lib/codec/values.ts'
+import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { step } from '../../../lib/features/structures/run.ts'
-import { keyOf, products, times, withProducts } from '../../scenario/story.ts'
-import { bytesSentBy } from '../../scenario/traffic.ts'
+import { keyOf, products, times, withProducts } from '../../support/scenario.ts'
+import { bytesSentBy } from '../../support/traffic.ts'
 
 const SIZE = 1_000
 const TERMS = { now: 0, bytesMax: 1e6, random: { integer: () => 0 } }

@@ -1,7 +1,7 @@
 /** A command, a transaction or a write that deletes a value keeps the promises of `delete`. */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
-import { formed, keyOf, mesh, products, withProducts } from '../../scenario/story.ts'
+import { formed, keyOf, mesh, products, withProducts } from '../../support/scenario.ts'
 
 const WAYS: Record<string, (cache: Cache<unknown>, key: string) => Promise<unknown>> = {
   apply: (cache, key) => cache.apply(key, 'GETDEL'),

@@ -1,8 +1,8 @@
 /** Many commands on large values of another member (PROTOCOL Q10). */
 import { afterEach, expect, it, vi } from 'vitest'
 import { CommandRunner } from '../../../lib/features/structures/command-runner.ts'
-import { WriteLog } from '../../../lib/partition/write-log.ts'
-import { keysOf, products, times, watch, withProducts } from '../../scenario/story.ts'
+import { WriteLog } from '../../../lib/replication/dedup-table.ts'
+import { keysOf, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const LARGE = Buffer.alloc(600_000, 'x')
 

@@ -1,10 +1,10 @@
 /** A value that goes from command to command is the same as one that is decoded for each. */
 import { expect, it } from 'vitest'
-import { defaultCodec } from '../../../lib/codec/values.ts'
+import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { COMMAND_NAMES } from '../../../lib/features/structures/commands.ts'
 import { LiveValues } from '../../../lib/features/structures/live-values.ts'
 import { type LiveValue, run, step } from '../../../lib/features/structures/run.ts'
-import { Dice } from '../../fuzz/dice.ts'
+import { Dice } from '../../property/fuzz/dice.ts'
 
 const NAMES = ['a', 'b', 'c', 'd', 'e', '\0', 'é']
 const COMMANDS: Readonly<Record<string, (dice: Dice) => readonly string[]>> = {

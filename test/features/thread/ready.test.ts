@@ -1,12 +1,12 @@
 /** `ready` and `leave` of an application with `thread: true`. The first member of a cluster plays its thread. */
 import { expect, it, vi } from 'vitest'
 import { MeshError } from '../../../lib/base/errors.ts'
+import type { DiscoverySource } from '../../../lib/base/ports/discovery.ts'
+import type { Thread } from '../../../lib/base/ports/thread.ts'
 import type { ThreadAnswers, ThreadedMember } from '../../../lib/features/thread/threaded-member.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
-import type { DiscoverySource } from '../../../lib/ports/discovery.ts'
-import type { Thread } from '../../../lib/ports/thread.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { errorOf, formed, mesh, newcomer, times, watch } from '../../scenario/story.ts'
+import { errorOf, formed, mesh, newcomer, times, watch } from '../../support/scenario.ts'
 
 const THREAD_ADDRESS = 'member-0:7700'
 

@@ -7,7 +7,7 @@ import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Cluster, MemberOptions } from '../../../lib/testing.ts'
-import { formed, keyOf, keysOf, mesh, times } from '../../scenario/story.ts'
+import { formed, keyOf, keysOf, mesh, times } from '../../support/scenario.ts'
 
 const PROCESSES = 3
 /** The members of process 0. Each process has two, in this order. */

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
+import { TOPIC_MESSAGES_MAX } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { Outgoing, TOGETHER_BYTES_MAX, WAITING_BYTES_MAX, WAITING_MAX } from '../../../lib/features/topics/topics.ts'
-import { TOPIC_MESSAGES_MAX } from '../../../lib/rpc/gossip-messages.ts'
 
 let outgoing: Outgoing
 

@@ -5,15 +5,15 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Member } from '../../../lib/api/member.ts'
 import { ByteWriter } from '../../../lib/base/bytes.ts'
-import { defaultCodec } from '../../../lib/codec/values.ts'
+import { defaultCodec } from '../../../lib/base/codec/values.ts'
+import { WIRE_VERSION_MIN } from '../../../lib/cluster/rpc/frame.ts'
+import { TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { LISTENED_MAX, WAITING_MAX } from '../../../lib/features/topics/topics.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
-import { WIRE_VERSION_MIN } from '../../../lib/rpc/frame.ts'
-import { TOPIC_MESSAGE_BYTES_MAX, topicGossip } from '../../../lib/rpc/gossip-messages.ts'
 import { Process } from '../../../lib/sim/world.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { asyncContext } from '../../async-context.ts'
-import { formed, mesh, times } from '../../scenario/story.ts'
+import { asyncContext } from '../../support/async-context.ts'
+import { formed, mesh, times } from '../../support/scenario.ts'
 
 interface Price {
   readonly sku: string

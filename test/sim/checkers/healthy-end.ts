@@ -4,7 +4,7 @@
  */
 import { isMeshError } from '../../../lib/base/errors.ts'
 import type { Cluster } from '../../../lib/testing.ts'
-import { keysOf, mesh } from '../../scenario/story.ts'
+import { keysOf, mesh } from '../../support/scenario.ts'
 import { Violation } from './checker.ts'
 
 const LAG_MS_MAX = 3_000

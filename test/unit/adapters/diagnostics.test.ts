@@ -1,9 +1,9 @@
 import { tracingChannel } from 'node:diagnostics_channel'
 import { afterEach, describe, expect, it, onTestFinished } from 'vitest'
 import { nodeTracing } from '../../../lib/adapters/diagnostics.ts'
-import type { TraceContext, Within } from '../../../lib/ports/tracing.ts'
-import { asyncContext } from '../../async-context.ts'
-import { keyOf, products, withProducts } from '../../scenario/story.ts'
+import type { TraceContext, Within } from '../../../lib/base/ports/tracing.ts'
+import { asyncContext } from '../../support/async-context.ts'
+import { keyOf, products, withProducts } from '../../support/scenario.ts'
 
 const EVENTS = ['start', 'end', 'asyncStart', 'asyncEnd', 'error'] as const
 const channel = tracingChannel('cachemesh.get')

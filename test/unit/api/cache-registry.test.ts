@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { CacheRegistry } from '../../../lib/api/cache-registry.ts'
-import { ShortTtls } from '../../../lib/observe/short-ttls.ts'
-import { noLog } from '../../../lib/ports/runtime.ts'
-import { CacheCatalog, type CacheDefinition, type Entry } from '../../../lib/topology/cache-definition.ts'
+import { ShortTtls } from '../../../lib/base/observe/short-ttls.ts'
+import { noLog } from '../../../lib/base/ports/runtime.ts'
+import { CacheCatalog, type CacheDefinition, type Entry } from '../../../lib/cluster/topology/cache-definition.ts'
 
 type Merge = NonNullable<CacheDefinition['merge']>
 

@@ -2,10 +2,10 @@ import { describe, expect, it } from 'vitest'
 import { local } from '../../../lib/adapters/discovery/local.ts'
 import { bareDefinition, cacheDefinition, counterDefinition } from '../../../lib/api/cache-options.ts'
 import { MESH_OPTIONS, meshSettings, optionsInBuild, type Surroundings } from '../../../lib/api/mesh-options.ts'
-import { seeds } from '../../../lib/discovery/sources.ts'
-import { isLoopback } from '../../../lib/ports/address.ts'
-import { ACKS_ALL } from '../../../lib/rpc/fields.ts'
-import { refusalOf } from '../refusal.ts'
+import { isLoopback } from '../../../lib/base/ports/address.ts'
+import { seeds } from '../../../lib/cluster/discovery/sources.ts'
+import { ACKS_ALL } from '../../../lib/cluster/rpc/fields.ts'
+import { refusalOf } from '../../support/refusal.ts'
 
 const AROUND: Surroundings = {
   host: 'machine',

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { byteCount, durationMs, ttlMs } from '../../../lib/base/units.ts'
-import { refusalOf } from '../refusal.ts'
+import { refusalOf } from '../../support/refusal.ts'
 
 describe('durations', () => {
   it.each([

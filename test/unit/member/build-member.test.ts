@@ -1,8 +1,8 @@
 import { expect, it } from 'vitest'
 import { turn } from '../../../lib/adapters/node-runtime.ts'
+import { noTracing } from '../../../lib/base/ports/tracing.ts'
+import type { Request } from '../../../lib/cluster/rpc/messages.ts'
 import type { LocalMember } from '../../../lib/member/local-member.ts'
-import { noTracing } from '../../../lib/ports/tracing.ts'
-import type { Request } from '../../../lib/rpc/messages.ts'
 import { Cluster } from '../../../lib/sim/cluster.ts'
 
 const REQUESTS = {

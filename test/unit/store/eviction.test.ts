@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'

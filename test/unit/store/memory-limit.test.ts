@@ -1,5 +1,5 @@
 import { describe, expect, it, vi } from 'vitest'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withShadow } from '../../../lib/store/lifetime.ts'
 import { type Evicted, NO_LISTENER, type RemovalListener } from '../../../lib/store/memory-limit.ts'

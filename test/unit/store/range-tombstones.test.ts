@@ -1,5 +1,5 @@
 import { beforeEach, describe, expect, it, vi } from 'vitest'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { RangeTombstones } from '../../../lib/store/range-tombstones.ts'

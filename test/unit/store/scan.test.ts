@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import type { PositionedRecord } from '../../../lib/store/scan.ts'

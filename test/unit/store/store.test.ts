@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { Copies } from '../../../lib/base/memory.ts'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { withShadow } from '../../../lib/store/lifetime.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'

@@ -1,6 +1,6 @@
 import { beforeEach, describe, expect, it } from 'vitest'
-import { encodeTags } from '../../../lib/codec/tags.ts'
-import { Stats } from '../../../lib/observe/stats.ts'
+import { encodeTags } from '../../../lib/base/codec/tags.ts'
+import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { expiryWithTags, type LifetimeTerms } from '../../../lib/store/lifetime.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'

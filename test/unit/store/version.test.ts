@@ -1,7 +1,7 @@
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { CLOCK_LEAD_MS_MAX, MeshClock, parseVersion, versionText } from '../../../lib/store/version.ts'
-import { ManualClock } from '../rpc/manual-clock.ts'
+import { ManualClock } from '../cluster/rpc/manual-clock.ts'
 
 function clocks() {
   const clock = new ManualClock()

@@ -1,5 +1,5 @@
 /** The buttons of the application. Their lines appear among the events, for all viewers. */
-import { byId, element } from './words.js'
+import { byId, element } from './format.js'
 
 const buttons = new Map()
 

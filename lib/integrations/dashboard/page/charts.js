@@ -11,7 +11,7 @@ import {
   tickText,
   timeText,
   tinyText
-} from './words.js'
+} from './format.js'
 
 const SECONDS_MAX = 300
 const SECONDS_MIN = 60

@@ -5,7 +5,7 @@
  * Samples tell how many answers came from other members, but not from which. So a dot begins at any other member, chosen
  * by the shares of the keys. Over many dots that is right.
  */
-import { colour, prefersDark, prefersStill } from './words.js'
+import { colour, prefersDark, prefersStill } from './format.js'
 
 export const MOVING_SOURCES = ['near', 'local', 'primary', 'backup', 'stale', 'load']
 const DOTS_PER_SECOND = 80

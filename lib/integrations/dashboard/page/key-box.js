@@ -1,5 +1,5 @@
 /** The box “Where is this key?”. The server explains the key in sentences, and this file shows them. */
-import { byId, element, keyText, timeText } from './words.js'
+import { byId, element, keyText, timeText } from './format.js'
 
 const form = byId('key-form')
 const [cacheChoice, keyInput, story] = [byId('key-cache'), byId('key-key'), byId('key-story')]

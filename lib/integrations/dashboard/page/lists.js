@@ -1,6 +1,6 @@
 /** The parts of the page that are words and numbers: sources, members, events, hot keys. */
 import { isHeard, sortOut } from './crowd.js'
-import { bytesText, byId, countText, element, keyText, rateText, setText, shareText, timeText } from './words.js'
+import { bytesText, byId, countText, element, keyText, rateText, setText, shareText, timeText } from './format.js'
 
 const EVENTS_MAX = 60
 

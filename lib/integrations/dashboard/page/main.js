@@ -5,7 +5,7 @@ import { Dots } from './dots.js'
 import { ask, showCaches, showExample } from './key-box.js'
 import { addEvent, MemberList, showHotKeys, showLags, showNumbers } from './lists.js'
 import { Ring } from './ring.js'
-import { byId, countText, prefersStill, setText } from './words.js'
+import { byId, countText, prefersStill, setText } from './format.js'
 
 const RETRY_MS = 2_000
 

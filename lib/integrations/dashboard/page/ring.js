@@ -6,7 +6,7 @@
  * a moment. In a large mesh, the members of a host stand together, and the ring names the hosts.
  */
 import { byHost, NAMED_MAX, readsOf } from './crowd.js'
-import { countText, prefersStill, shortText } from './words.js'
+import { countText, prefersStill, shortText } from './format.js'
 
 const TURN = 2 * Math.PI
 const TURN_MS = 700

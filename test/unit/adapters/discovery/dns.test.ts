@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { type DnsSystem, dns, dnsSource, type NameServers } from '../../../../lib/adapters/discovery/dns.ts'
-import type { DiscoverySource } from '../../../../lib/ports/discovery.ts'
+import type { DiscoverySource } from '../../../../lib/base/ports/discovery.ts'
 import { adapters } from '../../../conformance/libp2p-world.ts'
-import { refusalOf } from '../../refusal.ts'
+import { refusalOf } from '../../../support/refusal.ts'
 
 const signal = new AbortController().signal
 const find = (source: DiscoverySource) => source.find({ signal })

@@ -1,0 +1,319 @@
+/**
+ * The buttons of the live page. Each does something to the shop that a cache must survive, and tells what came of it.
+ * All numbers are measured.
+ */
+import { spawn } from 'node:child_process'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { type Cache, type Member, type Mesh, MeshError } from 'cachemesh'
+import type { Action } from 'cachemesh/dashboard'
+import { type Product, type ProductPage, rareProduct } from './catalogue.ts'
+import type { Visitors } from './load.ts'
+import { countCalls, counted } from './metrics.ts'
+import { cutOff } from './network.ts'
+import { Client, hasPostgres } from './postgres.ts'
+import { SHOPS_MAX, type Shop, type Shops } from './shops.ts'
+
+const READERS = 1_000
+const WRITES = 30
+const FREEZE_MS = 3_000
+const WAIT_MS_MAX = 60_000
+const POLL_MS = 20
+const CLOCKS_APART_MS = 500
+const WITHOUT_POSTGRES =
+  'This needs PostgreSQL, which is in the package PGlite. Run npm install cachemesh @electric-sql/pglite, and then npx cachemesh demo.'
+
+type Report = Parameters<Action>[0]
+
+interface Turn {
+  readonly label: string
+  readonly ended: Promise<unknown>
+}
+
+export class Story {
+  readonly actions = this.#inTurns({
+    '1,000 readers want one missing key': report => this.#wantMissingKey(report),
+    'Kill a process': report => this.#whole(2, () => this.#kill(report)),
+    'Freeze one': report => this.#whole(2, () => this.#freeze(report)),
+    'Add one': () => this.#whole(0, () => this.#add()),
+    'Restart all': report => this.#whole(1, () => this.#restartAll(report)),
+    'Split the network': report => this.#whole(2, () => this.#split(report)),
+    'Heal it': report => this.#heal(report),
+    'Write here, read there': report => this.#writeHereReadThere(report),
+    'Change a price in the database': report => this.#changeInDatabase(report)
+  })
+  readonly #mesh: Mesh
+  readonly #products: Cache<Product | null>
+  readonly #shops: Shops
+  readonly #visitors: Visitors
+  readonly #databaseUrl: string
+  /** The processes on the other side of the split network. */
+  #farSide: readonly Shop[] = []
+  /** The button that was pressed last, until it has ended. */
+  #last: Turn | undefined
+
+  constructor(mesh: Mesh, shops: Shops, visitors: Visitors, databaseUrl: string) {
+    this.#mesh = mesh
+    this.#products = mesh.cache('products')
+    this.#shops = shops
+    this.#visitors = visitors
+    this.#databaseUrl = databaseUrl
+  }
+
+  async #wantMissingKey(report: Report): Promise<string> {
+    const { running } = this.#shops
+    const id = rareProduct()
+    await this.#products.delete(id)
+    const callsBefore = await countCalls(this.#databaseUrl, id)
+    report(`No process has product ${id}. Now 1,000 readers want it at once, in ${running.length} processes.`)
+    const beganMs = performance.now()
+    const served = await Promise.all(
+      running.map((shop, i) => {
+        // The shares of all processes add up to 1,000.
+        const readers = Math.floor((READERS + i) / running.length)
+        return shop.request<number>(`/products/${id}?readers=${readers}`)
+      })
+    )
+    const all = served.reduce((sum, readers) => sum + readers, 0)
+    const calls = (await countCalls(this.#databaseUrl, id)) - callsBefore
+    return `${counted(all, 'reader')}, ${counted(calls, 'database call')}, ${secondsSince(beganMs)}.${reasonFor(calls)}`
+  }
+
+  async #kill(report: Report): Promise<string> {
+    const [victim] = this.#shops.shuffled() as [Shop]
+    const visits = this.#visitors.watch()
+    victim.process.kill('SIGKILL')
+    report(`Process ${victim.pid} was killed, without a chance to say goodbye.`)
+    const noticedAfter = await until('the others notice it', () => this.#memberOf(victim) === undefined)
+    report(`The others noticed it after ${noticedAfter}. They have copies of its values, and share its keys.`)
+    const copiedAfter = await until('each value has a copy again', async () => {
+      const members = await this.#mesh.statsOfAll()
+      return members.every(({ stats }) => stats.partitionsWithoutBackup === 0)
+    })
+    return `Each value had a copy again ${copiedAfter} later. Meanwhile: ${visits()}.`
+  }
+
+  async #freeze(report: Report): Promise<string> {
+    const [frozen] = this.#shops.shuffled() as [Shop]
+    const visits = this.#visitors.watch()
+    // The shell wakes the process when its own input ends. So the process also wakes up if the demo crashes.
+    const shell = spawn('sh', ['-c', `kill -STOP ${frozen.pid}; read _; kill -CONT ${frozen.pid}`], {
+      stdio: ['pipe', 'ignore', 'ignore']
+    })
+    try {
+      report(`Process ${frozen.pid} is frozen. Its connections stay open, but nobody answers there.`)
+      const suspectedAfter = await until('the others suspect it', () => this.#memberOf(frozen)?.status !== 'alive')
+      report(`The others suspected it after ${suspectedAfter}, and read its keys from their backups.`)
+      await sleep(FREEZE_MS)
+    } finally {
+      shell.stdin.end()
+    }
+    const backAfter = await until('it is a member again', () => this.#memberOf(frozen)?.status === 'alive')
+    return `It woke up, and was a full member again ${backAfter} later. Meanwhile: ${visits()}.`
+  }
+
+  async #add(): Promise<string> {
+    if (this.#shops.running.length >= SHOPS_MAX) return `There are ${SHOPS_MAX} processes already. Kill one first.`
+    const visits = this.#visitors.watch()
+    const beganMs = performance.now()
+    const { pid } = await this.#shops.add()
+    const openAfter = secondsSince(beganMs)
+    let values = 0
+    await until('it tells its numbers', async () => {
+      const id = this.#mesh.members.find(member => member.pid === pid)?.id
+      const stats = (await this.#mesh.statsOfAll()).find(({ member }) => member === id)?.stats
+      values = stats?.records ?? 0
+      return stats !== undefined
+    })
+    return `Process ${pid} was open after ${openAfter}, with ${counted(values, 'value')} from the others and not from the database. Meanwhile: ${visits()}.`
+  }
+
+  /** The visitors wait outside, so all calls of the database meanwhile are for values that are not back. */
+  async #restartAll(report: Report): Promise<string> {
+    const shops = [...this.#shops.running]
+    this.#shops.isClosed = true
+    try {
+      const values = await this.#products.size()
+      const beganMs = performance.now()
+      for (const shop of shops) shop.process.kill('SIGKILL')
+      report(`All processes were killed at once. Their ${counted(values, 'value')} are only on the disk.`)
+      const callsBefore = await countCalls(this.#databaseUrl)
+      await Promise.all(shops.map(() => this.#shops.add()))
+      const openAfter = secondsSince(beganMs)
+      const calls = (await countCalls(this.#databaseUrl)) - callsBefore
+      const back = counted(await this.#products.size(), 'value')
+      return `The shop was open again after ${openAfter}, with ${back} from the disk. That took ${counted(calls, 'database call')}.${reasonFor(calls)}`
+    } finally {
+      this.#shops.isClosed = false
+    }
+  }
+
+  async #split(report: Report): Promise<string> {
+    const visits = this.#visitors.watch()
+    const { running } = this.#shops
+    const far = running.slice(Math.ceil(running.length / 2))
+    const isFar = ({ pid }: Member): boolean => far.some(shop => shop.pid === pid)
+    const farPorts = this.#mesh.members.filter(isFar).map(portOf)
+    const nearPorts = this.#mesh.members.filter(member => !isFar(member)).map(portOf)
+    this.#farSide = far
+    for (const shop of running) shop.process.send(far.includes(shop) ? nearPorts : farPorts)
+    cutOff(farPorts)
+    report(`${counted(far.length, 'process', 'processes')} of ${running.length} cannot reach the others any more.`)
+    const after = await until('this side goes on alone', () => !this.#mesh.members.some(isFar))
+    return `After ${after}, each side went on alone. This page shows one side. Meanwhile: ${visits()}.`
+  }
+
+  /** Before it heals the network, it changes a price. The far side hears of that only afterwards, or from PostgreSQL. */
+  async #heal(report: Report): Promise<string> {
+    const { running } = this.#shops
+    const near = running.find(shop => !this.#farSide.includes(shop))
+    if (this.#farSide.length === 0 || near === undefined) return 'The network is whole. Split it first.'
+    const path = `/products/${rareProduct()}`
+    // The network heals in any case, also if a busy process does not answer.
+    const newCents = await this.#changePriceHere(near, path, report).catch((error: Error) => {
+      report(`No price was changed before: ${error.message}`)
+      return undefined
+    })
+    cutOff([])
+    for (const shop of running) shop.process.send([])
+    this.#farSide = []
+    const healedAfter = await until('all are one mesh', () =>
+      running.every(shop => this.#memberOf(shop)?.status === 'alive')
+    )
+    const healed = `The network is whole, and ${healedAfter} later all processes were one mesh again.`
+    if (newCents === undefined) return healed
+    report(healed)
+    const agreedAfter = await this.#untilAllShow(newCents, path)
+    return `All ${running.length} processes showed the new price after ${agreedAfter} more.`
+  }
+
+  /** Returns the new price. */
+  async #changePriceHere(near: Shop, path: string, report: Report): Promise<number> {
+    const newCents = Math.max(...(await this.#pricesCents(path))) + 1
+    // The other side has just loaded the old price. The later one wins, but the clocks of both sides are not quite equal.
+    await sleep(CLOCKS_APART_MS)
+    await near.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
+    const old = (await this.#pricesCents(path)).filter(cents => cents !== newCents).length
+    report(
+      `A price was changed on this side. ${counted(old, 'process', 'processes')} on the other side still had the old one.`
+    )
+    return newCents
+  }
+
+  /** The price of a product in each process. */
+  #pricesCents(path: string): Promise<number[]> {
+    return Promise.all(this.#shops.running.map(shop => priceCents(shop, path)))
+  }
+
+  /** Popular products are left out: for some milliseconds, processes may answer from their near caches. */
+  async #writeHereReadThere(report: Report): Promise<string> {
+    if (this.#shops.running.length < 2) return 'This needs two processes. Add one first.'
+    report(`A price is changed in one process and read in another right after that, ${WRITES} times.`)
+    let old = 0
+    for (let i = 0; i < WRITES; i++) {
+      const [here, there] = this.#shops.shuffled() as [Shop, Shop]
+      const path = `/products/${rareProduct()}`
+      const newCents = (await priceCents(there, path)) + 1
+      await here.persist(`${path}?priceCents=${newCents}`, { method: 'PUT' })
+      if ((await priceCents(there, path)) !== newCents) old++
+    }
+    const reason = this.#farSide.length === 0 ? '' : ' The network is split, so one side does not hear of the other.'
+    return `${WRITES} writes, ${old} old reads.${reason}`
+  }
+
+  /** No process of the shop takes part in the change. If the network is split, both sides hear of it all the same. */
+  async #changeInDatabase(report: Report): Promise<string> {
+    if (!(await hasPostgres(this.#databaseUrl))) return WITHOUT_POSTGRES
+    const id = rareProduct()
+    const path = `/products/${id}`
+    const newCents = Math.max(...(await this.#pricesCents(path))) + 1
+    const sql = `UPDATE products SET price_cents = ${newCents} WHERE id = '${id}'`
+    report(`PostgreSQL runs this, and nobody tells the shop: ${sql}`)
+    const beganMs = performance.now()
+    await new Client(this.#databaseUrl).query(sql)
+    await this.#untilAllShow(newCents, path)
+    return `All ${this.#shops.running.length} processes answered with the new price after ${secondsSince(beganMs)}.`
+  }
+
+  #untilAllShow(newCents: number, path: string): Promise<string> {
+    return until('all show the new price', async () =>
+      (await this.#pricesCents(path)).every(cents => cents === newCents)
+    )
+  }
+
+  /** Runs an action that needs a whole network and so many processes. */
+  async #whole(shopsMin: number, action: () => Promise<string>): Promise<string> {
+    if (this.#farSide.length > 0) return 'The network is split. Heal it first.'
+    if (this.#shops.running.length < shopsMin) return 'Only one process is left. Add one first.'
+    return action()
+  }
+
+  #inTurns(actions: Readonly<Record<string, Action>>): Readonly<Record<string, Action>> {
+    return Object.fromEntries(Object.entries(actions).map(([label, act]) => [label, this.#inTurn(label, act)]))
+  }
+
+  /** One button works at a time, and the next one waits. Otherwise, one could kill the process that another asks. */
+  #inTurn(label: string, act: Action): Action {
+    return report => {
+      const before = this.#last
+      const work = async (): Promise<string> => {
+        if (before !== undefined) {
+          report(`“${label}” waits until “${before.label}” has ended.`)
+          await before.ended
+          report(`“${label}” begins.`)
+        }
+        return act(report)
+      }
+      const result = work()
+      // The page shows the error of `result`. The next button only waits for the end.
+      const turn = { label, ended: result.catch(() => {}) }
+      this.#last = turn
+      void turn.ended.then(() => {
+        if (this.#last === turn) this.#last = undefined
+      })
+      return result
+    }
+  }
+
+  #memberOf(shop: Shop): Member | undefined {
+    return this.#mesh.members.find(({ pid }) => pid === shop.pid)
+  }
+}
+
+async function priceCents(shop: Shop, path: string): Promise<number> {
+  return (await shop.persist<ProductPage>(path)).product.priceCents
+}
+
+function reasonFor(calls: number): string {
+  return calls <= 1 ? '' : ' A process that gets no answer from the others for 100 ms asks by itself.'
+}
+
+function portOf({ addresses: [address = ''] }: Member): number {
+  return Number(address.slice(address.lastIndexOf(':') + 1))
+}
+
+/** Waits until something is true. A check that fails is made again. Returns how long that took. */
+async function until(what: string, isTrue: () => boolean | Promise<boolean>): Promise<string> {
+  const beganMs = performance.now()
+  let why = 'Is this machine busy?'
+  const check = async (): Promise<boolean> => {
+    try {
+      return await isTrue()
+    } catch (error) {
+      why = `The last reason: ${(error as Error).message}`
+      return false
+    }
+  }
+  while (!(await check())) {
+    if (performance.now() - beganMs > WAIT_MS_MAX) {
+      const message = `${WAIT_MS_MAX / 1_000} s were not enough until ${what}. Try again later. ${why}`
+      throw new MeshError('ERR_MESH_TIMEOUT', message)
+    }
+    await sleep(POLL_MS)
+  }
+  return secondsSince(beganMs)
+}
+
+function secondsSince(beganMs: number): string {
+  const seconds = (performance.now() - beganMs) / 1_000
+  return `${seconds.toFixed(seconds < 1 ? 2 : 1)} s`
+}

@@ -1,0 +1,180 @@
+/**
+ * The reads of one cache, from a key to its decoded value. A read looks for a near entry, then into the store of this
+ * member, and then asks the mesh.
+ *
+ * Each caller gets its own copy of a value, even in the process that loaded it. So a caller that changes its copy does
+ * not affect others. Only frozen values are shared.
+ *
+ * If a value cannot be decoded, a call with a loader loads it in this process instead.
+ */
+
+import { encodeKey, type Key } from '../../base/codec/keys.ts'
+import { decodeTags } from '../../base/codec/tags.ts'
+import { type TraceContext, traced } from '../../base/ports/tracing.ts'
+import { byteCount } from '../../base/units.ts'
+import { type ReadMany, ValueRoom, valueIn } from '../../cache/client/read-many.ts'
+import type { Answer, ReadOptions, ReadRequest, Stored } from '../../cache/client/read-request.ts'
+import { CacheReads, decodeAnswer, type From, type Reads, type WaitLimits } from '../../cache/client/reads.ts'
+import type { NearEntry } from '../../cache/near-cache/near-cache.ts'
+import type { NearCaches } from '../../cache/near-cache/near-caches.ts'
+import type { CacheDefinition, Entry, Version } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { versionText } from '../../store/version.ts'
+import { encodeKeys, type GetManyOptions, type GetOptions } from '../call-options.ts'
+import { readOptionsOf, readRequestOf, waitLimitsOf } from '../requests.ts'
+import { allOrPartial } from './many-keys.ts'
+
+export interface CacheReaderDeps extends Pick<Context, 'clock' | 'meshClock' | 'tracing'> {
+  readonly reads: Reads
+  readonly readMany: ReadMany
+  readonly near: NearCaches
+}
+
+type Found = Answer | NearEntry | undefined
+type Decode<T> = (definition: CacheDefinition, key: Key, answer: Found) => T
+
+/** A call that reads many keys. */
+interface ManyCall {
+  readonly name: 'getMany' | 'getOrSetMany' | 'hasMany' | 'entries'
+  readonly keys: readonly Key[]
+  readonly readOptions: ReadOptions
+  readonly options: GetManyOptions | undefined
+}
+
+export class CacheReader {
+  readonly #deps: CacheReaderDeps
+  readonly #reads: CacheReads
+
+  constructor(deps: CacheReaderDeps) {
+    this.#deps = deps
+    this.#reads = new CacheReads(deps.near, deps.reads)
+  }
+
+  /**
+   * Without `readOptions`, a missing key is loaded as `get` does it. This is no async function, because its frame would take half
+   * the time of a near read. So it may throw.
+   */
+  value(
+    definition: CacheDefinition,
+    key: Key,
+    options: GetOptions | undefined,
+    readOptions?: ReadOptions
+  ): Promise<unknown> {
+    if (this.#deps.tracing.get.isHeard)
+      return this.#ask(
+        readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options)),
+        options,
+        decodeAnswer
+      )
+    options?.signal?.throwIfAborted()
+    const entry = this.#reads.nearEntry(definition, key, options?.from)
+    if (entry?.isShared === true) return Promise.resolve(entry.value)
+    let here: Stored | NearEntry | undefined = entry
+    if (here === undefined) {
+      const encodedKey = encodeKey(key, definition.name)
+      here = this.#reads.readHere(definition, key, encodedKey)
+      if (here === undefined) {
+        const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options), encodedKey)
+        return this.#ask(request, options, decodeAnswer)
+      }
+    }
+    try {
+      return Promise.resolve(decodeAnswer(definition, key, here))
+    } catch (error) {
+      const request = readRequestOf(definition, key, readOptions ?? readOptionsOf(definition, options))
+      const loaded = this.#deps.reads.loadInstead(error, request, waitLimitsOf(options, this.#deps.clock))
+      return loaded.then(answer => decodeAnswer(definition, key, answer))
+    }
+  }
+
+  entry(definition: CacheDefinition, key: Key, options: GetOptions | undefined): Promise<Entry<unknown> | undefined> {
+    return this.#ask(readRequestOf(definition, key, readOptionsOf(definition, options)), options, this.entryOf)
+  }
+
+  /** The value, if it is in this process. */
+  peek(definition: CacheDefinition, key: Key): unknown {
+    const entry = this.#reads.nearEntry(definition, key, undefined)
+    return decodeAnswer(
+      definition,
+      key,
+      entry ?? this.#reads.readHere(definition, key, encodeKey(key, definition.name))
+    )
+  }
+
+  async many(definition: CacheDefinition, { name, keys: given, readOptions, options }: ManyCall): Promise<unknown[]> {
+    const encodedKeys = encodeKeys(given, name, definition.name)
+    // The caller may change its array while it waits.
+    const keys = given.slice()
+    const { mode, freshness, loader, needsBytes } = readOptions
+    const maxBytes = options?.maxBytes
+    const room = new ValueRoom(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
+    const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)
+    // The values of `entries` and `hasMany` would push out the popular ones.
+    const keepsNear = name === 'getMany' || name === 'getOrSetMany'
+    const [from, cacheReads] = [options?.from, this.#reads]
+    const request = {
+      definition,
+      keys,
+      encodedKeys,
+      mode,
+      freshness,
+      loader,
+      needsBytes,
+      from,
+      cacheReads,
+      keepsNear,
+      room,
+      signal,
+      timeoutMs,
+      beganMs
+    }
+    const context = () => ({ cache: definition.name, keys: keys.length })
+    return traced(this.#deps.tracing.getMany, context, async () => {
+      const found = await this.#deps.readMany.read(request)
+      return allOrPartial(found, definition.name, name === 'hasMany' ? one => valueIn(one) === true : valueIn)
+    })
+  }
+
+  /** The answer as it comes, without decoding. */
+  read(request: ReadRequest, limits: WaitLimits, from?: From): Promise<Found> {
+    return this.#deps.tracing.get.isHeard
+      ? this.#tracedRead(request, limits, from)
+      : this.#reads.read(request, limits, from)
+  }
+
+  readonly entryOf: Decode<Entry<unknown> | undefined> = (definition, key, answer) => {
+    if (answer === undefined || answer.negative) return undefined
+    // They lie in the memory that `decodeAnswer` releases.
+    const tags = decodeTags(answer.tags)
+    return {
+      value: decodeAnswer(definition, key, answer),
+      version: versionText(answer) as Version,
+      expiresAt: Math.round(this.#deps.meshClock.wallOf(answer.expiresAtMs)),
+      stale: answer.stale,
+      tags,
+      from: answer.from
+    }
+  }
+
+  async #ask<T>(request: ReadRequest, options: GetOptions | undefined, decode: Decode<T>): Promise<T> {
+    const { definition, key } = request
+    const limits = waitLimitsOf(options, this.#deps.clock)
+    const answer = await this.read(request, limits, options?.from)
+    try {
+      return decode(definition, key, answer)
+    } catch (error) {
+      return decode(definition, key, await this.#deps.reads.loadInstead(error, request, limits))
+    }
+  }
+
+  #tracedRead(request: ReadRequest, limits: WaitLimits, from: From): Promise<Found> {
+    const context: TraceContext = { cache: request.definition.name, key: String(request.key) }
+    return this.#deps.tracing.get.trace(context, async () => {
+      const answer = await this.#reads.read(request, limits, from)
+      context.source = answer === undefined ? 'miss' : answer.stale ? 'stale' : answer.from
+      context.hit = answer !== undefined && answer.from !== 'load'
+      context.member = answer?.primary
+      return answer
+    })
+  }
+}

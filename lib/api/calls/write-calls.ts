@@ -1,0 +1,194 @@
+/**
+ * The writes of one cache, from a key and its value to the reply of the primary. A cache with a `store` writes the origin
+ * too (`sendWrite`).
+ */
+import { awaited } from '../../base/async.ts'
+import { decodeKey, type Key } from '../../base/codec/keys.ts'
+import { isLarge, release } from '../../base/memory.ts'
+import { traced } from '../../base/ports/tracing.ts'
+import type { LongCalls } from '../../cache/client/long-calls.ts'
+import type { WriteClient } from '../../cache/client/write.ts'
+import { changeBytes } from '../../cluster/rpc/frame.ts'
+import type { ChangeOf } from '../../cluster/rpc/messages.ts'
+import type { CacheDefinition, Version } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { versionText } from '../../store/version.ts'
+import {
+  type CallOptions,
+  type DeleteOptions,
+  encodeKeys,
+  type InvalidateOptions,
+  runCall,
+  type SetOptions,
+  withRemainingTtl
+} from '../call-options.ts'
+import { type FeatureCalls, sendWrite } from '../feature-calls.ts'
+import { compareOf, delayedWrite, invalidationOf, removeOf, writeOf } from '../requests.ts'
+import { allOrPartial, fulfilled, inBatches } from './many-keys.ts'
+
+type Write = ChangeOf<'write'>
+type Written = { readonly stamp: number }
+
+export interface CacheWriterDeps extends Pick<Context, 'clock' | 'tracing' | 'timeoutMs' | 'topology'> {
+  readonly writeClient: WriteClient
+  readonly calls: FeatureCalls
+  readonly longCalls: LongCalls
+}
+
+/** A key with its new value. */
+export interface NewValue {
+  readonly key: Key
+  readonly value: unknown
+  readonly options: SetOptions | undefined
+}
+
+export class CacheWriter {
+  readonly #name: string
+  readonly #deps: CacheWriterDeps
+
+  constructor(name: string, deps: CacheWriterDeps) {
+    this.#name = name
+    this.#deps = deps
+  }
+
+  /** This is no async function, because that would make each call slower. So it may throw. */
+  set(definition: CacheDefinition, key: Key, value: unknown, options: SetOptions | undefined): Promise<Version> {
+    const write = writeOf(definition, key, value, withRemainingTtl(options, this.#deps.clock))
+    const isTraced = this.#deps.tracing.set.isHeard
+    return isTraced ? this.#tracedSet(definition, key, write, options) : this.#set(definition, write, options)
+  }
+
+  setMany(
+    definition: CacheDefinition,
+    newValues: readonly NewValue[],
+    options: CallOptions | undefined
+  ): Promise<void> {
+    const { clock, longCalls } = this.#deps
+    // All entries are encoded before the first write. So one bad entry fails the whole call, and nothing is written.
+    const writes = newValues.map(({ key, value, options: setOptions }) => ({
+      write: writeOf(definition, key, value, withRemainingTtl(setOptions, clock)),
+      setOptions
+    }))
+    // Two calls of `store` for one key would race, so only its last entry is written.
+    const lastOf = new Map<string, (typeof writes)[number]>()
+    for (const each of writes) lastOf.set(each.write.key, each)
+    return this.#tracedMany('set', lastOf.size, async () => {
+      const begin = ({ write, setOptions }: (typeof writes)[number]): Written | Promise<Written> => {
+        this.#checkGoing(options)
+        return this.#write(definition, delayedWrite(definition, write, setOptions, clock), setOptions)
+      }
+      const work = inBatches(definition, [...lastOf.values()], begin, ({ write }) => changeBytes({ change: write }))
+      const settled = await longCalls.track(awaited(work))
+      options?.signal?.throwIfAborted()
+      if (settled.every(({ status }) => status === 'fulfilled')) {
+        for (const { write } of writes) if (isLarge(write.bytes)) release(write.bytes)
+        return
+      }
+      // The error has the positions of the given entries.
+      const outcomeOf = new Map([...lastOf.keys()].map((key, place) => [key, settled[place]]))
+      const outcomes = writes.map(({ write }) => outcomeOf.get(write.key) as (typeof settled)[number])
+      allOrPartial(outcomes, this.#name, fulfilled, versionText)
+    })
+  }
+
+  async compareAndSet(
+    definition: CacheDefinition,
+    expected: Version | null,
+    { key, value, options }: NewValue
+  ): Promise<Version | false> {
+    const compare = compareOf(definition, key, expected, value, withRemainingTtl(options, this.#deps.clock))
+    const reply = await this.#traced('set', key, () => awaited(sendWrite(this.#deps, definition, compare, options)))
+    if (reply.done) definition.counters.writes++
+    return reply.done && (versionText(reply) as Version)
+  }
+
+  delete(definition: CacheDefinition, key: Key, options: DeleteOptions | undefined): Promise<boolean> {
+    return this.#traced('delete', key, () => this.#delete(definition, key, options))
+  }
+
+  deleteMany(
+    definition: CacheDefinition,
+    keys: readonly Key[],
+    options: DeleteOptions | undefined
+  ): Promise<boolean[]> {
+    // The caller may change its array before the later batches begin.
+    const encodedKeys = encodeKeys(keys, 'deleteMany', this.#name)
+    const remove = (key: string): Promise<boolean> => {
+      this.#checkGoing(options)
+      return this.#delete(definition, decodeKey(key), options)
+    }
+    return this.#tracedMany('delete', encodedKeys.length, async () => {
+      const settled = await this.#deps.longCalls.track(inBatches(definition, encodedKeys, remove, key => key.length))
+      options?.signal?.throwIfAborted()
+      return allOrPartial(settled, this.#name, fulfilled)
+    })
+  }
+
+  /** The origin has the change already, so `store` is not called. */
+  invalidate(definition: CacheDefinition, key: Key, options: InvalidateOptions | undefined): Promise<boolean> {
+    const remove = invalidationOf(definition, key, options)
+    return this.#traced('delete', key, () => this.#remove(definition, remove, options, false))
+  }
+
+  #tracedSet(definition: CacheDefinition, key: Key, write: Write, options: SetOptions | undefined): Promise<Version> {
+    return this.#traced('set', key, () => this.#set(definition, write, options))
+  }
+
+  #set(definition: CacheDefinition, write: Write, options: SetOptions | undefined): Promise<Version> {
+    const written = this.#write(definition, write, options)
+    const end = isLarge(write.bytes) ? releasing(write.bytes) : versionText
+    const version = 'stamp' in written ? Promise.resolve(end(written)) : awaited(written).then(end)
+    return version as Promise<Version>
+  }
+
+  /** The result is no promise if this member could make the write alone. The caller marks its wait as `awaited`. */
+  #write(definition: CacheDefinition, write: Write, options: SetOptions | undefined): Written | Promise<Written> {
+    const mayBeNow = options?.signal === undefined && definition.store === undefined
+    const made = mayBeNow ? this.#deps.writeClient.now(definition, write) : undefined
+    definition.counters.writes++
+    return made ?? sendWrite(this.#deps, definition, write, options)
+  }
+
+  /** A soft delete does not call `store`, because the origin is asked for the new value after it. */
+  #delete(definition: CacheDefinition, key: Key, options: DeleteOptions | undefined): Promise<boolean> {
+    const remove = removeOf(definition, key, options)
+    return this.#remove(definition, remove, options, !remove.soft)
+  }
+
+  async #remove(
+    definition: CacheDefinition,
+    remove: ChangeOf<'remove'>,
+    options: CallOptions | undefined,
+    isForOrigin: boolean
+  ): Promise<boolean> {
+    definition.counters.deletes++
+    const { timeoutMs, writeClient } = this.#deps
+    const reply = isForOrigin
+      ? awaited(sendWrite(this.#deps, definition, remove, options))
+      : runCall(timeoutMs, options, ms => writeClient.run(definition, remove, ms))
+    return (await reply).existed
+  }
+
+  /** A later key of a call is refused for the same reasons as a new call. */
+  #checkGoing(options: CallOptions | undefined): void {
+    options?.signal?.throwIfAborted()
+    this.#deps.topology.checkServing()
+  }
+
+  #traced<T>(call: 'set' | 'delete', key: Key, work: () => Promise<T>): Promise<T> {
+    const context = () => ({ cache: this.#name, key: String(key) })
+    return traced(this.#deps.tracing[call], context, work)
+  }
+
+  #tracedMany<T>(call: 'set' | 'delete', keys: number, work: () => Promise<T>): Promise<T> {
+    return traced(this.#deps.tracing[call], () => ({ cache: this.#name, keys }), work)
+  }
+}
+
+/** Ends the `set` of a large value. The store and the queue of write-behind have copies by then. */
+function releasing(bytes: Uint8Array): (written: Written) => string {
+  return written => {
+    release(bytes)
+    return versionText(written)
+  }
+}

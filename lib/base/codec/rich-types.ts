@@ -1,0 +1,297 @@
+/**
+ * Dates, Maps, Sets, bigints, bytes and the like, as plain values for MessagePack.
+ *
+ * The extensions of MessagePack do not serve here. Its library has one table of them per process, and any package may
+ * change it. An application that registers its own Date there would change the values that the cache returns. The
+ * library also has gaps: a Map beside plain objects, -0, and a leading byte order mark.
+ *
+ * So `toPlain` turns a rich value into null, booleans, numbers, text, Buffers, arrays and objects, and `fromPlain` turns
+ * it back. In a plain value each array begins with a code for the type of the rest. So nothing needs escaping, and
+ * nothing is ambiguous.
+ *
+ * Every object of `fromPlain` is new memory. Typed arrays are sent in the byte order of the machine. It is the same on
+ * all platforms of Node except s390x.
+ */
+
+import { codeUnitAt } from '../strings.ts'
+
+const VIEW_NAMES = [
+  'Uint8Array',
+  'Int8Array',
+  'Uint8ClampedArray',
+  'Int16Array',
+  'Uint16Array',
+  'Int32Array',
+  'Uint32Array',
+  'Float32Array',
+  'Float64Array',
+  'BigInt64Array',
+  'BigUint64Array'
+] as const
+
+type BytesKind = (typeof VIEW_NAMES)[number] | 'Buffer' | 'ArrayBuffer' | 'DataView'
+export type RichKind = 'Object' | 'Array' | 'Map' | 'Set' | 'Date' | BytesKind | 'other'
+
+/** The first item of each array in a plain value. Members send these numbers to each other: append, never change. */
+const CODE = { array: 0, map: 1, set: 2, date: 3, bigint: 4, text: 5, negativeZero: 6, entries: 7, bytes: 8 } as const
+
+/** The types of byte containers. Members send the position in this list: append, never change. */
+const BYTES_KINDS: readonly BytesKind[] = ['Buffer', 'ArrayBuffer', 'DataView', ...VIEW_NAMES]
+
+const BYTE_ORDER_MARK = 0xfeff
+
+/** Takes a value that `inspect` has accepted. */
+export function toPlain(value: unknown): unknown {
+  switch (typeof value) {
+    case 'string':
+      // Decoders drop a byte order mark at the beginning of a text. Behind any other character it is safe.
+      return startsWithMark(value) ? [CODE.text, `=${value}`] : value
+    case 'number':
+      return Object.is(value, -0) ? [CODE.negativeZero] : value
+    case 'bigint':
+      return [CODE.bigint, value.toString(16)]
+    case 'object':
+      return value === null ? null : objectToPlain(value)
+    default:
+      return value
+  }
+}
+
+function objectToPlain(value: object): unknown {
+  const kind = kindOf(value)
+  switch (kind) {
+    case 'Object':
+      return recordToPlain(value as Record<string, unknown>)
+    case 'Array':
+      return itemsToPlain(CODE.array, value as readonly unknown[])
+    case 'Map':
+      return entriesToPlain(CODE.map, value as ReadonlyMap<unknown, unknown>)
+    case 'Set':
+      return itemsToPlain(CODE.set, value as ReadonlySet<unknown>)
+    case 'Date':
+      return [CODE.date, Date.prototype.getTime.call(value)]
+    case 'Buffer':
+      return value
+    case 'other':
+      throw new TypeError('expected a value that was inspected')
+    default:
+      return [CODE.bytes, BYTES_KINDS.indexOf(kind), bytesOf(value as ArrayBufferView | ArrayBuffer)]
+  }
+}
+
+function recordToPlain(record: Record<string, unknown>): unknown {
+  const plain: Record<string, unknown> = {}
+  for (const key of Object.keys(record)) {
+    if (startsWithMark(key)) return entriesToPlain(CODE.entries, Object.entries(record))
+    plain[key] = toPlain(record[key])
+  }
+  return plain
+}
+
+function itemsToPlain(code: number, items: Iterable<unknown>): unknown[] {
+  const plain: unknown[] = [code]
+  for (const item of items) plain.push(toPlain(item))
+  return plain
+}
+
+function entriesToPlain(code: number, entries: Iterable<readonly [unknown, unknown]>): unknown[] {
+  const plain: unknown[] = [code]
+  for (const [key, value] of entries) plain.push(toPlain(key), toPlain(value))
+  return plain
+}
+
+/**
+ * Returns a value of nothing but null, booleans, numbers, text, arrays and objects, and throws for any other. The
+ * decoder of MessagePack also makes types that no writer may store, such as RegExp, if the bytes say so.
+ */
+export function checkPlain(plain: unknown): unknown {
+  if (isObject(plain)) checkParts(plain)
+  return plain
+}
+
+/** `Object.values` would make a list of the parts, and take three times as long. */
+function checkParts(plain: object): void {
+  if (Array.isArray(plain)) {
+    for (const part of plain) if (isObject(part)) checkParts(part)
+    return
+  }
+  checkRecord(plain)
+  for (const key in plain) {
+    const part = (plain as Record<string, unknown>)[key]
+    if (isObject(part)) checkParts(part)
+  }
+}
+
+function isObject(value: unknown): value is object {
+  return typeof value === 'object' && value !== null
+}
+
+function checkRecord(plain: object): void {
+  if (kindOf(plain) !== 'Object') throw new TypeError('expected an object')
+}
+
+/** The inverse of `toPlain`. It throws for anything that `toPlain` would not have made. */
+export function fromPlain(plain: unknown): unknown {
+  // The decoder returns all bytes as a Buffer with memory of its own.
+  if (typeof plain !== 'object' || plain === null || plain instanceof Buffer) return plain
+  return Array.isArray(plain) ? fromCoded(plain) : recordFromPlain(plain as Record<string, unknown>)
+}
+
+function fromCoded(plain: readonly unknown[]): unknown {
+  switch (plain[0]) {
+    case CODE.array:
+      return itemsFrom(plain)
+    case CODE.map:
+      return mapFrom(plain)
+    case CODE.set:
+      return new Set(itemsFrom(plain))
+    case CODE.date:
+      return new Date(numberAt(plain, 1))
+    case CODE.bigint:
+      return bigintFrom(textAt(plain, 1))
+    case CODE.text:
+      return unmarked(textAt(plain, 1))
+    case CODE.negativeZero:
+      return -0
+    case CODE.entries:
+      return recordFromEntries(mapFrom(plain))
+    case CODE.bytes:
+      return containerFrom(BYTES_KINDS[numberAt(plain, 1)], plain[2])
+    default:
+      throw new TypeError('unknown code')
+  }
+}
+
+function recordFromPlain(record: Record<string, unknown>): Record<string, unknown> {
+  checkRecord(record)
+  for (const key of Object.keys(record)) record[key] = fromPlain(record[key])
+  return record
+}
+
+function itemsFrom(plain: readonly unknown[]): unknown[] {
+  const items = new Array<unknown>(plain.length - 1)
+  for (let i = 1; i < plain.length; i++) items[i - 1] = fromPlain(plain[i])
+  return items
+}
+
+function mapFrom(plain: readonly unknown[]): Map<unknown, unknown> {
+  const map = new Map<unknown, unknown>()
+  for (let i = 1; i < plain.length; i += 2) map.set(fromPlain(plain[i]), fromPlain(plain[i + 1]))
+  return map
+}
+
+function recordFromEntries(entries: Map<unknown, unknown>): Record<string, unknown> {
+  for (const key of entries.keys())
+    if (typeof key !== 'string' || key === '__proto__') throw new TypeError('expected the key of an object')
+  return Object.fromEntries(entries as Map<string, unknown>)
+}
+
+function bigintFrom(hex: string): bigint {
+  return hex.startsWith('-') ? -BigInt(`0x${hex.slice(1)}`) : BigInt(`0x${hex}`)
+}
+
+function containerFrom(kind: BytesKind | undefined, bytes: unknown): unknown {
+  if (!(bytes instanceof Uint8Array)) throw new TypeError('expected bytes')
+  // The decoder has made a copy. The check is for a copy that lies in a larger buffer.
+  const memory =
+    bytes.buffer.byteLength === bytes.byteLength ? (bytes.buffer as ArrayBuffer) : new Uint8Array(bytes).buffer
+  switch (kind) {
+    case undefined:
+      throw new TypeError('unknown kind of bytes')
+    case 'Buffer':
+      return Buffer.from(memory)
+    case 'ArrayBuffer':
+      return memory
+    case 'DataView':
+      return new DataView(memory)
+    default:
+      return new globalThis[kind](memory)
+  }
+}
+
+/** The bytes of a container, not copied. The encoder writes only a Buffer as plain bytes. */
+function bytesOf(value: ArrayBufferView | ArrayBuffer): Buffer {
+  return ArrayBuffer.isView(value)
+    ? Buffer.from(value.buffer, value.byteOffset, value.byteLength)
+    : Buffer.from(value, 0, value.byteLength)
+}
+
+export function startsWithMark(text: string): boolean {
+  return text.length > 0 && codeUnitAt(text, 0) === BYTE_ORDER_MARK
+}
+
+function numberAt(plain: readonly unknown[], index: number): number {
+  const value = plain[index]
+  if (typeof value !== 'number') throw new TypeError('expected a number')
+  return value
+}
+
+/** Another first character could be half of a pair, and the rest would be no text. */
+function unmarked(text: string): string {
+  if (text.startsWith('=')) return text.slice(1)
+  throw new TypeError("expected a text behind '='")
+}
+
+function textAt(plain: readonly unknown[], index: number): string {
+  const value = plain[index]
+  if (typeof value !== 'string') throw new TypeError('expected text')
+  return value
+}
+
+const NAMED_KINDS: ReadonlySet<string> = new Set(['Map', 'Set', 'Date', 'ArrayBuffer'])
+
+/** Returns the true type of a typed array, even if its prototype says something else. */
+const nameOfView = Object.getOwnPropertyDescriptor(
+  Object.getPrototypeOf(Uint8Array.prototype) as object,
+  Symbol.toStringTag
+)?.get as (this: unknown) => RichKind | undefined
+
+/**
+ * The type of an object: one that can be encoded, or `other`. It means exactly this built-in type, from any realm.
+ *
+ * `instanceof` cannot tell that. It fails for a Map of another realm: a `vm` context, as some test runners give each
+ * file. It succeeds for a subclass, whose methods would be lost.
+ */
+export function kindOf(value: object): RichKind {
+  const prototype = Object.getPrototypeOf(value) as object | null
+  if (prototype === Object.prototype || prototype === null) return 'Object'
+  if (Array.isArray(value)) return prototype === Array.prototype || isBuiltIn(prototype, 'Array') ? 'Array' : 'other'
+  if (ArrayBuffer.isView(value)) return kindOfView(value, prototype)
+  if (isObjectPrototype(prototype)) return 'Object'
+  // The fake timers of test runners replace Date by a subclass. The decoder then makes this subclass too.
+  if (prototype === Date.prototype) return 'Date'
+  const tag = Object.prototype.toString.call(value).slice(8, -1)
+  return NAMED_KINDS.has(tag) && isBuiltIn(prototype, tag) ? (tag as RichKind) : 'other'
+}
+
+/** The name of an unsupported value in an error message. */
+export function nameOf(value: object): string {
+  const prototype = Object.getPrototypeOf(value) as object | null
+  const name = prototype === null ? '' : constructorName(prototype)
+  if (name === '' || name === 'Object') return 'an object with a prototype of its own'
+  // An Order and an Upload, but a User and a URL.
+  return `${/^([AEIO]|Up|Un[^i])/i.test(name) ? 'an' : 'a'} ${name.slice(0, 60)}`
+}
+
+function kindOfView(value: ArrayBufferView, prototype: object): RichKind {
+  if (prototype === Buffer.prototype) return 'Buffer'
+  const name = nameOfView.call(value) ?? 'DataView'
+  return constructorName(prototype) === name && (name === 'DataView' || Object.hasOwn(prototype, 'BYTES_PER_ELEMENT'))
+    ? name
+    : 'other'
+}
+
+/** True for the prototype of a built-in class itself, not of a class that extends it. */
+function isBuiltIn(prototype: object, name: string): boolean {
+  return constructorName(prototype) === name && isObjectPrototype(Object.getPrototypeOf(prototype) as object | null)
+}
+
+/** True for the Object.prototype of any realm. */
+function isObjectPrototype(prototype: object | null): boolean {
+  return prototype !== null && Object.getPrototypeOf(prototype) === null && Object.hasOwn(prototype, 'isPrototypeOf')
+}
+
+function constructorName(prototype: object): string {
+  const type = (prototype as { constructor?: unknown }).constructor
+  return typeof type === 'function' && typeof type.name === 'string' ? type.name : ''
+}

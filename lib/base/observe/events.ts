@@ -1,0 +1,57 @@
+/**
+ * Delivers the events of a member to the application. There is no `error` event. If a listener throws, the error is
+ * logged and the other listeners go on. So a listener can neither end the process nor block the mesh.
+ */
+import { isPromise } from '../async.ts'
+import { errorText } from '../thrown.ts'
+import type { ThrottledLog } from './log.ts'
+
+/** The log is throttled, because a broken listener throws for each event, even for the warning about itself. */
+type Log = Pick<ThrottledLog, 'warn'>
+
+export class Emitter<Map extends object> {
+  readonly #log: Log
+  readonly #listeners = new globalThis.Map<keyof Map, Set<(event: never) => void>>()
+
+  constructor(log: Log) {
+    this.#log = log
+  }
+
+  on<E extends keyof Map>(event: E, listener: (event: Map[E]) => void): () => void {
+    const listeners = this.#listeners.get(event) ?? new Set()
+    // A new function each time makes the same listener, given twice, two listeners.
+    const call = guarded(this.#log, `the event '${String(event)}'`, listener)
+    this.#listeners.set(event, listeners.add(call))
+    return () => listeners.delete(call)
+  }
+
+  /** An event that nobody listens to need not be made. */
+  isHeard(event: keyof Map): boolean {
+    return (this.#listeners.get(event)?.size ?? 0) > 0
+  }
+
+  emit<E extends keyof Map>(event: E, value: Map[E]): void {
+    const listeners = this.#listeners.get(event)
+    if (listeners !== undefined) tellEach(listeners, listener => listener(value as never))
+  }
+}
+
+/** A listener that is added meanwhile waits for the next event. Otherwise one that adds itself again would run for ever. */
+export function tellEach<Listener>(listeners: ReadonlySet<Listener>, tell: (listener: Listener) => void): void {
+  for (const listener of [...listeners]) if (listeners.has(listener)) tell(listener)
+}
+
+/** Calls a listener of the application, and logs its error. */
+export function guarded<T>(log: Log, event: string, listener: (value: T) => unknown): (value: T) => void {
+  const report = (err: unknown): void =>
+    log.warn({ err, type: event, code: 'CACHEMESH_LISTENER' }, `a listener for ${event} threw: ${errorText(err)}`)
+  return value => {
+    try {
+      const result = listener(value)
+      // The listener may be async. A rejection that nobody handles would end the process.
+      if (isPromise(result)) result.catch(report)
+    } catch (error) {
+      report(error)
+    }
+  }
+}

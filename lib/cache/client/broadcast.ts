@@ -1,0 +1,293 @@
+/**
+ * Operations that ask many members: `clear`, `invalidateTag` (PROTOCOL T4) and `keys`.
+ *
+ *   clear ─▶ ask all data members for their clocks ─▶ make a stamp above all of them: older records are deleted
+ *         ─▶ send it to each until it has confirmed or departed ─▶ has a member joined? ask it too ─▶ done
+ *   keys  ─▶ ask the primaries of the first unseen partitions for a page each ─▶ … until all partitions are seen
+ *
+ * The first round is needed because the stamp must lie above all earlier writes, whatever clock they have. Each member
+ * keeps the stamp as a tombstone and passes it on. Otherwise a replica that missed the clear would bring records back.
+ *
+ * All data members are asked, because views may differ on who is primary of a key. Each one deletes its records and
+ * closes its running loads in one turn. So no load that began before brings a deleted value back. The reply has the
+ * hash of the member's view. If the views differ, a member may have joined that must be asked too.
+ *
+ * A soft clear leaves no tombstone that could follow a key to its next primary. So all members must confirm it in one view.
+ *
+ * Not promised for `clear`:
+ * - that it reaches the other side of a split before the split has healed
+ * - that a member which has just joined gives no old answer before it is asked
+ *
+ * `keys` is weakly consistent: each partition is listed as it was when its page was made. A key that exists the whole
+ * time is listed once, also while members join and leave. A key that comes or goes meanwhile may be listed or not.
+ */
+import { unlessAborted, within } from '../../base/async.ts'
+import { MeshError, PartialError } from '../../base/errors.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MemberRecord } from '../../cluster/membership/view.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Store } from '../../store/store.ts'
+import { tombstonesOf } from '../primary/clears.ts'
+import { KEYS_PER_PAGE } from '../primary/key-pages.ts'
+import { type AskDeps, askMember } from './ask-member.ts'
+import { listOf, type Names, noDataMember, overloaded, unexpected } from './call-errors.ts'
+
+/** So many members list their keys at once. A caller that stops early has asked no more than these for nothing. */
+const PAGES_AT_ONCE_MAX = 16
+/** For all listings of this member. A page takes some milliseconds, so hundreds at once would stall every member. */
+const ROUNDS_AT_ONCE_MAX = 4
+/** The rounds that run or wait. Each listing keeps a set of all its unseen partitions. */
+const OPEN_ROUNDS_MAX = 1_024
+
+export interface BroadcastDeps extends AskDeps, Pick<Context, 'meshClock'> {
+  readonly store: Pick<Store, 'addRangeTombstone'>
+}
+
+type Definition = Pick<CacheDefinition, 'name' | 'namespace'>
+/** Keys with a prefix, or records with one of some tags. `soft`: they become stale, and no tombstone is left. */
+export type ClearTarget = Pick<MessageOf<'clear'>, 'kind' | 'texts' | 'soft'>
+type DataMember = Pick<MemberRecord, 'id' | 'instanceId'>
+
+export class Broadcast {
+  readonly #deps: BroadcastDeps
+  /** The ends of the latest rounds. A new round waits for the first of them. */
+  readonly #roundEnds = Array.from({ length: ROUNDS_AT_ONCE_MAX }, () => Promise.resolve(true))
+  #openRounds = 0
+
+  constructor(deps: BroadcastDeps) {
+    this.#deps = deps
+  }
+
+  /** The definition may stand for all caches, if tags are cleared. */
+  async clear(definition: Definition, target: ClearTarget, timeoutMs: number): Promise<void> {
+    const { clock, topology } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    const leftMs = (): number => endMs - clock.monotonic()
+    await this.#untilServed(definition, leftMs)
+    /** The view hash of each process when it confirmed. */
+    const confirmed = new Map<string, number | undefined>()
+    const isDone = (member: DataMember): boolean =>
+      target.soft ? confirmed.get(processOf(member)) === topology.viewHash() : confirmed.has(processOf(member))
+    for (;;) {
+      // The view hash must not lag behind the list of members.
+      topology.applyView()
+      if (topology.dataMembers().length === 0) throw allDeparted(definition, target)
+      const asked = topology.dataMembers().filter(member => !isDone(member))
+      if (asked.length === 0) return
+      const clocks = await Promise.allSettled(
+        asked.map(member => this.#clearAt(member, definition, target, 0, leftMs() / 2))
+      )
+      const stamp = this.#deps.meshClock.stamp()
+      // This member may be primary of nothing and still hold records.
+      if (!target.soft)
+        for (const tombstone of tombstonesOf({ ...target, namespace: definition.namespace, stamp }, this.#deps))
+          this.#deps.store.addRangeTombstone(tombstone)
+      const results = await Promise.allSettled(
+        asked.map(member => this.#clearAt(member, definition, target, stamp, leftMs()))
+      )
+      const failures = asked.flatMap((member, i) => {
+        const result = results[i] as PromiseSettledResult<number | undefined>
+        // A member that has missed the first round may have old values above the stamp. So it is asked again.
+        const isWhole = result.status === 'fulfilled' && clocks[i]?.status === 'fulfilled'
+        if (isWhole) confirmed.set(processOf(member), result.value)
+        else confirmed.delete(processOf(member))
+        return result.status === 'rejected' ? [{ id: member.id, error: result.reason as Error }] : []
+      })
+      if (failures.length === 0) continue
+      const ids = topology.dataMembers().flatMap(member => (confirmed.has(processOf(member)) ? [member.id] : []))
+      throw notConfirmed(topology, definition, target, ids, failures)
+    }
+  }
+
+  /** Without a data member, nobody would keep the clear. The values may still be on disks, or behind a split. */
+  async #untilServed(definition: Definition, leftMs: () => number): Promise<void> {
+    const { topology } = this.#deps
+    while (topology.dataMembers().length === 0) {
+      topology.checkOpen()
+      if (leftMs() <= 0) throw noDataMember(definition)
+      await topology.nextChange(leftMs())
+    }
+  }
+
+  /** Returns the view hash of the reply, or undefined if the member has departed. */
+  async #clearAt(
+    member: DataMember,
+    definition: Definition,
+    target: ClearTarget,
+    stamp: number,
+    timeoutMs: number
+  ): Promise<number | undefined> {
+    const { topology } = this.#deps
+    const isHere = (): boolean => topology.dataMembers().some(other => processOf(other) === processOf(member))
+    const answer = await askMember(this.#deps, {
+      ...{ cache: definition, timeoutMs },
+      target: () => (isHere() ? member.id : null),
+      requestTo: () => ({ type: 'clear', namespace: definition.namespace, ...target, stamp })
+    })
+    if (answer === null) return undefined
+    if (answer.reply.type !== 'cleared') throw unexpected(definition, answer.reply)
+    if (answer.reply.viewHash !== topology.viewHash()) await topology.syncViewWith(member.id)
+    return answer.reply.viewHash
+  }
+
+  /** Yields pages of encoded keys. Each page has `timeoutMs`. */
+  async *pages(
+    definition: Definition,
+    prefix: string,
+    timeoutMs: number,
+    signal: AbortSignal | undefined
+  ): AsyncGenerator<readonly string[], void, void> {
+    for (const unseen = partitionsFrom(0); unseen.size > 0; ) {
+      this.#deps.topology.checkServing()
+      yield await unlessAborted(signal, () => this.#round(unseen, definition, prefix, timeoutMs))
+    }
+  }
+
+  /**
+   * Lists whole partitions, from `first` on, until about one page of keys is found. The next call begins with `next`, at
+   * any member. At the end, `next` is 0.
+   */
+  async scan(
+    definition: Definition,
+    first: number,
+    timeoutMs: number
+  ): Promise<{ readonly keys: readonly string[]; readonly next: number }> {
+    const unseen = partitionsFrom(first)
+    const found: { readonly key: string; readonly partition: number }[] = []
+    const listed = () => {
+      const [next = PARTITIONS] = unseen
+      return found.filter(({ partition }) => partition < next)
+    }
+    const endMs = this.#deps.clock.monotonic() + timeoutMs
+    while (unseen.size > 0 && listed().length < KEYS_PER_PAGE) {
+      const keys = await this.#round(unseen, definition, '', endMs - this.#deps.clock.monotonic())
+      const { topology } = this.#deps
+      for (const key of keys) found.push({ key, partition: topology.partitionOf(definition.namespace, key) })
+    }
+    const [next = 0] = unseen
+    return { keys: listed().map(({ key }) => key), next }
+  }
+
+  /** The wait for other rounds is a part of `timeoutMs`. */
+  #round(unseen: Set<number>, definition: Definition, prefix: string, timeoutMs: number): Promise<readonly string[]> {
+    const { clock, topology } = this.#deps
+    if (this.#openRounds >= OPEN_ROUNDS_MAX) return Promise.reject(overloaded(definition, topology.self))
+    this.#openRounds++
+    const endMs = clock.monotonic() + timeoutMs
+    const before = this.#roundEnds.shift() as Promise<boolean>
+    const round = within(clock, timeoutMs, before).then(isFree => {
+      const leftMs = endMs - clock.monotonic()
+      if (!isFree || leftMs <= 0) throw waitedTooLong(definition)
+      return this.#nextPages(unseen, definition, prefix, leftMs)
+    })
+    // This member answers its own requests at once. Without a pause, all waiting rounds would run in one turn.
+    const nextTurn = () => new Promise<boolean>(resolve => clock.defer(() => resolve(true)))
+    this.#roundEnds.push(Promise.allSettled([before, round]).then(nextTurn))
+    return round.finally(() => this.#openRounds--)
+  }
+
+  /** Asks the primaries of the first unseen partitions for a page each. The partitions of these pages leave `unseen`. */
+  async #nextPages(
+    unseen: Set<number>,
+    definition: Definition,
+    prefix: string,
+    timeoutMs: number
+  ): Promise<readonly string[]> {
+    const firsts = new Map<PeerId | undefined, number>()
+    for (const partition of unseen) {
+      const primary = this.#deps.topology.primaryOf(partition)
+      if (!firsts.has(primary)) firsts.set(primary, partition)
+      if (firsts.size === PAGES_AT_ONCE_MAX) break
+    }
+    const pages = [...firsts.values()].map(first => this.#page(unseen, first, definition, prefix, timeoutMs))
+    return (await Promise.all(pages)).flat()
+  }
+
+  /** The keys of the primary of the partition `first`, from there on. */
+  async #page(
+    unseen: Set<number>,
+    first: number,
+    definition: Definition,
+    prefix: string,
+    timeoutMs: number
+  ): Promise<readonly string[]> {
+    const { topology } = this.#deps
+    const { namespace } = definition
+    let partitions: readonly number[] = []
+    const requestTo = (primary: PeerId): MessageOf<'keys'> => {
+      // The partitions that the page covers. Both members agree on them, because the page needs equal views.
+      partitions = [...unseen].filter(partition => partition >= first && topology.primaryOf(partition) === primary)
+      return { type: 'keys', namespace, prefix, viewHash: topology.viewHash(), partition: first }
+    }
+    const target = (): PeerId | undefined => topology.primaryOf(first)
+    const { reply } = await askMember(this.#deps, { cache: definition, target, timeoutMs, requestTo })
+    if (reply.type !== 'page') throw unexpected(definition, reply)
+    // A previous primary may have listed a partition already.
+    const newKeys = reply.keys.filter(key => unseen.has(topology.partitionOf(namespace, key)))
+    for (const partition of partitions) if (partition < reply.partition) unseen.delete(partition)
+    return newKeys
+  }
+}
+
+function partitionsFrom(first: number): Set<number> {
+  return new Set(Array.from({ length: Math.max(0, PARTITIONS - first) }, (_, i) => first + i))
+}
+
+/** Identifies a process. A restarted member is another one. */
+function processOf({ id, instanceId }: DataMember): string {
+  return `${id} ${instanceId}`
+}
+
+function notConfirmed(
+  names: Names,
+  { name }: Definition,
+  target: ClearTarget,
+  confirmed: readonly PeerId[],
+  failures: readonly { readonly id: PeerId; readonly error: Error }[]
+): PartialError {
+  const silent = failures.map(({ id }) => id)
+  const total = confirmed.length + failures.length
+  const errors = failures.map(({ id, error }, i): [number, Error] => [i, memberError(names, error, name, id)])
+  return new PartialError(
+    `${failures.length} of ${total} members have not confirmed that ${clearedText(target, name)}: ${listOf(names, silent)}. They may still serve old values. Try again.`,
+    confirmed,
+    new Map(errors),
+    { ...(name !== '' && { cache: name }), retryable: true }
+  )
+}
+
+function waitedTooLong({ name }: Definition): MeshError {
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `The listing of keys has waited too long for earlier pages or listings (cache '${name}'). Raise timeout, run fewer listings at once, or look for a member that does not answer.`,
+    { cache: name }
+  )
+}
+
+function allDeparted({ name }: Definition, target: ClearTarget): MeshError {
+  return new MeshError(
+    'ERR_MESH_UNAVAILABLE',
+    `All members with keys have departed, so it is unknown whether ${clearedText(target, name)}. Try again when one is back.`,
+    { ...(name !== '' && { cache: name }), outcome: 'unknown' }
+  )
+}
+
+function clearedText({ kind, texts }: ClearTarget, cache: string): string {
+  if (kind === 'prefix') return `cache '${cache}' is cleared`
+  const tags = `tag${texts.length > 1 ? 's' : ''} '${texts.join("', '")}'`
+  return `${tags} ${cache === '' ? 'of all caches' : `of cache '${cache}'`} ${texts.length > 1 ? 'are' : 'is'} invalidated`
+}
+
+function memberError(names: Names, error: Error, cache: string, member: PeerId): MeshError {
+  const text = `Member ${names.nameOf(member)} has not confirmed: ${error.message}`
+  const { code = 'ERR_MESH_UNAVAILABLE' } = error as Partial<MeshError>
+  return new MeshError(code, text, {
+    ...(cache !== '' && { cache }),
+    member,
+    cause: error,
+    outcome: code === 'ERR_MESH_TIMEOUT' ? 'unknown' : undefined
+  })
+}

@@ -1,0 +1,121 @@
+/**
+ * Changes on their way to the primaries of their keys. Those that begin in one turn for one primary share a request,
+ * because a request costs both sides more than a change in it.
+ *
+ *   change ─▶ open request of its primary ─(end of the turn, or full)─▶ sent ─▶ replies, in one part or several
+ *
+ * Each change keeps its own write id and gets its own answer. So a change in a list is like one alone.
+ */
+import type { PeerId } from '../../base/ports/transport.ts'
+import { CHANGES_MAX } from '../../cluster/rpc/change-messages.ts'
+import type { CallFailed } from '../../cluster/rpc/client.ts'
+import { changeBytes } from '../../cluster/rpc/frame.ts'
+import type { ChangeAnswer, MessageOf, SignedChange } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Claim, WriteWindows } from './write-windows.ts'
+
+/** Such a request still shares the data lane (`cluster/rpc/outbox.ts`). Smaller ones would make both sides wake up more often. */
+const REQUEST_BYTES_MAX = 52 * 1024
+/** Deadlines so close together count as one. */
+const SAME_DEADLINE_MS = 5
+
+export type ChangeEnd = ChangeAnswer | MessageOf<'internalError'> | CallFailed
+type OnEnd = (result: ChangeEnd) => void
+
+export type ChangeRequestsDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' | 'tracing'>
+
+export interface SendTerms {
+  /** The monotonic time at which the caller gives up. */
+  readonly endMs: number
+  /** Undefined if the write needs no room in a window. */
+  readonly claim: Claim | undefined
+}
+
+interface OpenRequest {
+  readonly peer: PeerId
+  readonly endMs: number
+  readonly changes: SignedChange[]
+  readonly claims: Claim[]
+  /** By the place of the change. Undefined once it has its answer. */
+  readonly onEnds: (OnEnd | undefined)[]
+  /** Changes without an answer. */
+  left: number
+  bytes: number
+}
+
+export class ChangeRequests {
+  readonly #deps: ChangeRequestsDeps
+  readonly #windows: WriteWindows
+  /** The requests of this turn. */
+  readonly #open = new Map<PeerId, OpenRequest>()
+
+  constructor(deps: ChangeRequestsDeps, windows: WriteWindows) {
+    this.#deps = deps
+    this.#windows = windows
+    // A read must not pass a write that has begun, even if nobody has awaited the write.
+    deps.client.requesting.on(peer => {
+      const open = this.#open.get(peer)
+      if (open !== undefined) this.#send(open)
+    })
+  }
+
+  /** `onEnd` is called once. */
+  send(peer: PeerId, change: SignedChange, { endMs, claim }: SendTerms, onEnd: OnEnd): void {
+    const bytes = changeBytes(change)
+    const request = this.#requestFor(peer, bytes, endMs)
+    request.changes.push(change)
+    request.onEnds.push(onEnd)
+    if (claim !== undefined) request.claims.push(claim)
+    request.left++
+    request.bytes += bytes
+    const isFull = request.bytes >= REQUEST_BYTES_MAX || request.changes.length === CHANGES_MAX
+    // A request has one trace. Only write-behind needs it at the primary, for its call of `store`.
+    if (isFull || (isBehind(change) && this.#deps.tracing.call.isHeard)) this.#send(request)
+  }
+
+  #requestFor(peer: PeerId, bytes: number, endMs: number): OpenRequest {
+    const open = this.#open.get(peer)
+    const hasRoom = open !== undefined && open.bytes + bytes <= REQUEST_BYTES_MAX
+    if (hasRoom && Math.abs(endMs - open.endMs) <= SAME_DEADLINE_MS) return open
+    if (open !== undefined) this.#send(open)
+    const request: OpenRequest = { peer, endMs, changes: [], claims: [], onEnds: [], left: 0, bytes: 0 }
+    this.#open.set(peer, request)
+    // By then, all callers have begun that the replies of the last turn have woken.
+    void Promise.resolve().then(() => this.#send(request))
+    return request
+  }
+
+  #send(request: OpenRequest): void {
+    const { clock, client, timeoutMs: attemptMs } = this.#deps
+    const { peer, endMs, changes } = request
+    if (this.#open.get(peer) !== request) return
+    this.#open.delete(peer)
+    const leftMs = Math.max(1, endMs - clock.monotonic())
+    const timeoutMs = Math.min(attemptMs, leftMs)
+    const onPart = ({ replies }: MessageOf<'changed'>): boolean => {
+      for (const { place, reply } of replies) this.#end(request, place, reply)
+      return request.left === 0
+    }
+    const onWaiting = (): void => {
+      for (const claim of request.claims) this.#windows.arrived(claim)
+    }
+    // A member that says `waiting` has received the changes. It gets all the time that is left.
+    const terms = { timeoutMs, loadMs: leftMs - timeoutMs, latestMs: endMs, untilMs: endMs, onPart, onWaiting }
+    client.begin(peer, { type: 'change', changes }, terms, result => {
+      for (let place = 0; place < changes.length; place++) this.#end(request, place, result as ChangeEnd)
+    })
+  }
+
+  #end(request: OpenRequest, place: number, result: ChangeEnd): void {
+    const { onEnds } = request
+    const onEnd = onEnds[place]
+    if (onEnd === undefined) return
+    onEnds[place] = undefined
+    request.left--
+    onEnd(result)
+  }
+}
+
+function isBehind({ change }: SignedChange): boolean {
+  return 'origin' in change && change.origin === 'behind'
+}

@@ -1,0 +1,157 @@
+/**
+ * A load in this process, for a read that the mesh does not answer (PROTOCOL Q4). A read with a loader never fails
+ * because of the mesh, and never waits long for it.
+ *
+ *   100 ms without an answer ─▶ does a healthy member load the value or answer earlier reads, or does the partition move?
+ *                                 ├─ yes ─▶ wait as long again, then check again
+ *                                 └─ no  ─▶ load here; the first value is the answer, from here or from the mesh
+ *   the mesh has failed the read ─▶ load here; if that fails too, the caller gets the error of the loader
+ *
+ * One load serves all callers of this process, and its result serves later ones for two seconds. The origin gate counts
+ * it like any other load. The mesh does not store the result, because only the primary knows of later writes.
+ *
+ * The 100 ms are for a quick mesh. A member that stalls again and again gets more, and so do all others while this
+ * process is slow or new (`cluster/rpc/client.ts`). Otherwise an overloaded mesh, or a deploy, would send every read to the
+ * origin.
+ */
+
+import { ANSWERS_WITHIN_MS } from '../../cluster/rpc/client.ts'
+import { type Deadlines, Wait } from '../../cluster/rpc/deadlines.ts'
+import { mayBeStale } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Primary } from '../primary/primary.ts'
+import { isNoAnswer } from './call-errors.ts'
+import type { Answer, FailedLoad, OpenRead, SessionVersions } from './read-request.ts'
+
+/**
+ * The wait has so many parts, and a process ends at most one of them in each turn of its event loop. So a slow process
+ * waits longer, and a blocked one does not blame others for its own delay.
+ */
+const WAIT_PARTS = 4
+
+interface LocalLoadDeps extends Pick<Context, 'client' | 'topology'> {
+  readonly primary: Pick<Primary, 'loads'>
+  readonly sessionVersions: SessionVersions
+  readonly localLoads: Deadlines<LocalLoad>
+}
+
+/** Its deadline is the time that the mesh has to answer. */
+export class LocalLoad extends Wait {
+  readonly #read: OpenRead
+  readonly #deps: LocalLoadDeps
+  readonly #load: () => void
+  #hasBegun = false
+  /** So many parts of that time are left, each of this length. */
+  #partsLeft = 0
+  #partMs = 0
+  #withdraw: (() => void) | undefined
+  /** The load has failed, but the mesh may still answer. */
+  #failure: FailedLoad | undefined
+  hasMeshFailed = false
+
+  private constructor(read: OpenRead, deps: LocalLoadDeps) {
+    super()
+    this.#read = read
+    this.#deps = deps
+    this.#partMs = this.#meshMs() / WAIT_PARTS
+    this.#load = read.inCallersContext<void>(() => this.#loadHere())
+  }
+
+  /** The mesh is asked now. Undefined if no loader may replace its answer. `warm` needs a result that is stored. */
+  static for(read: OpenRead, deps: LocalLoadDeps): LocalLoad | undefined {
+    const { isExact, loader, freshness } = read.request
+    if (isExact === true || loader === undefined || freshness === 'warm') return undefined
+    const localLoad = new LocalLoad(read, deps)
+    localLoad.#wait()
+    return localLoad
+  }
+
+  /** The read is answered, or nobody waits for it any more. */
+  readEnded(): void {
+    this.#deps.localLoads.clear(this)
+    this.#withdraw?.()
+  }
+
+  /** The mesh has failed the read. True if this load decides what the callers get. */
+  beginAfter(error: unknown): boolean {
+    if (!isNoAnswer(error)) return false
+    this.hasMeshFailed = true
+    if (this.#failure === undefined) this.#begin()
+    else this.#read.answered(this.#failure)
+    return true
+  }
+
+  /** The result of a recent load of this key. */
+  recentResult(): Answer | FailedLoad | undefined {
+    const { request } = this.#read
+    if (request.freshness === 'refresh') return undefined
+    const { primary, sessionVersions, topology } = this.#deps
+    const seenStamp = sessionVersions.seenStamp(this.#read)
+    const reply = primary.loads.localResult(request.definition.namespace, request.encodedKey, seenStamp)
+    return reply && this.#read.answerIn(reply, topology.self)
+  }
+
+  partOver(): void {
+    // If the member that loads the value is lost later, others have nearly the whole time.
+    if (this.#read.isProgressing() || this.#deps.topology.movingMs(this.#read.partition) > 0) return this.#wait()
+    // A slow peer gets more time. A read checks that only without progress, because thousands may wait for a slow origin.
+    if (this.#partsLeft === WAIT_PARTS) this.#partMs = Math.max(this.#partMs, this.#meshMs() / WAIT_PARTS)
+    if (--this.#partsLeft > 0) this.#deps.localLoads.set(this, this.#nextPartMs())
+    else this.#begin()
+  }
+
+  /** A slow backup gets its own time, but only until it answers. If it has no value, the silent primary gets no more. */
+  #nextPartMs(): number {
+    const peer = this.#read.awaitedPeer
+    return Math.max(this.#partMs, peer === undefined ? 0 : this.#deps.client.answersWithinMs(peer) / WAIT_PARTS)
+  }
+
+  /** The mesh has its whole time to answer, from now on. */
+  #wait(): void {
+    this.#partsLeft = WAIT_PARTS
+    this.#deps.localLoads.set(this, this.#partMs)
+  }
+
+  #meshMs(): number {
+    const { topology, client } = this.#deps
+    // If the primary has no link, a backup has to answer. If this member is the primary, it may have to ask another one.
+    const peer = topology
+      .replicasOf(this.#read.partition)
+      .find(peer => peer !== topology.self && topology.isReachable(peer))
+    return peer === undefined ? ANSWERS_WITHIN_MS : client.answersWithinMs(peer)
+  }
+
+  #begin(): void {
+    if (this.#hasBegun) return
+    this.#hasBegun = true
+    this.#deps.localLoads.clear(this)
+    const { awaitedPeer } = this.#read
+    if (awaitedPeer !== undefined) this.#deps.client.waitedInVain.emit(awaitedPeer)
+    this.#load()
+  }
+
+  #loadHere(): void {
+    const { request, isOver } = this.#read
+    const { definition, encodedKey: key, loader, freshness } = request
+    if (isOver || loader === undefined) return
+    const { primary, sessionVersions, topology } = this.#deps
+    const seenStamp = sessionVersions.seenStamp(this.#read)
+    const localRequest = { definition, key, loader, freshness, seenStamp }
+    this.#withdraw = primary.loads.loadLocally(topology.self, localRequest, reply =>
+      this.#loaded(this.#read.answerIn(reply, topology.self))
+    )
+  }
+
+  #loaded(answer: Answer | FailedLoad | undefined): void {
+    const hasFailed = answer !== undefined && 'failed' in answer
+    if (hasFailed && !this.hasMeshFailed) {
+      this.#failure = answer
+      const { definition, freshness } = this.#read.request
+      if (freshness === 'usual' && mayBeStale(definition)) void this.#read.answerIfStale()
+    } else {
+      this.#read.answered(answer)
+      // Otherwise the primary would load the value for nobody.
+      this.#read.withdraw()
+    }
+  }
+}

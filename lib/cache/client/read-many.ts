@@ -1,0 +1,381 @@
+/**
+ * Reads many keys with one request to each primary, all at the same time.
+ *
+ * These requests return stored values only. A key gets a single read if it has to be loaded, has moved, or has a large
+ * value. The same holds if its primary cannot be reached. So all promises of a single read hold for many keys too, and
+ * each load is shared with other callers. An overloaded member is asked for the remaining keys after a pause. It gets
+ * no single reads, because a thousand of them would not help it. A call with a loader turns to them when its time is
+ * over (PROTOCOL Q4).
+ *
+ * If a primary is silent, its keys get single reads too, which ask the backups and load in time.
+ */
+import { pause, unlessAborted } from '../../base/async.ts'
+import type { Key } from '../../base/codec/keys.ts'
+import { Undecodable } from '../../base/codec/values.ts'
+import { MeshError } from '../../base/errors.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { CallFailed, type Slowness } from '../../cluster/rpc/client.ts'
+import { KEYS_MAX, type MessageOf, type Reply } from '../../cluster/rpc/messages.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { NearEntry } from '../near-cache/near-cache.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { Primary } from '../primary/primary.ts'
+import { type Names, notInTime, OVERLOADED_PAUSE_MS, overloaded, unexpected } from './call-errors.ts'
+import { LoadShares } from './load-shares.ts'
+import type { LongCalls } from './long-calls.ts'
+import { TIMEOUT_FACTOR } from './read.ts'
+import type { ReadOptions, ReadRequest, SessionVersions, Stored } from './read-request.ts'
+import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type WaitLimits } from './reads.ts'
+
+/** Single reads under way at the same time. A member accepts many more, so there is room for other callers. */
+const SINGLE_READS_MAX = 4_096
+/** The same for large values, if the caller has limited the bytes of all values. */
+const LARGE_READS_MAX = 4
+/** An item of a few bytes may become an object of some hundred. */
+const ITEM_BYTES = 32
+
+export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topology' | 'timeoutMs'> {
+  readonly primary: Pick<Primary, 'isAbsent'>
+  readonly reads: Pick<Reads, 'read' | 'readHere' | 'loadInstead'>
+  readonly near: Pick<NearCaches, 'answered'>
+  readonly sessionVersions: SessionVersions
+  readonly longCalls: LongCalls
+}
+
+/** The bytes that all values of a call may have together. A value without room is dropped, and the call fails. */
+export class ValueRoom {
+  readonly #bytesMax: number
+  #bytes = 0
+
+  constructor(bytesMax = Number.POSITIVE_INFINITY) {
+    this.#bytesMax = bytesMax
+  }
+
+  get largeReadsMax(): number {
+    return this.#bytesMax === Number.POSITIVE_INFINITY ? SINGLE_READS_MAX : LARGE_READS_MAX
+  }
+
+  take(bytes: Uint8Array): boolean {
+    this.#bytes += bytes.length
+    return !this.isOver
+  }
+
+  takeItemsOf(value: unknown): void {
+    if (this.#bytesMax === Number.POSITIVE_INFINITY) return
+    if (Array.isArray(value)) this.#bytes += value.length * ITEM_BYTES
+    else if (value instanceof Map || value instanceof Set) this.#bytes += value.size * ITEM_BYTES
+  }
+
+  get isOver(): boolean {
+    return this.#bytes > this.#bytesMax
+  }
+
+  check(cache: string): void {
+    if (!this.isOver) return
+    throw new MeshError(
+      'ERR_MESH_VALUE_TOO_LARGE',
+      `The values of one getMany of cache '${cache}' have more than ${this.#bytesMax} bytes together, if each item of a list, set or map counts ${ITEM_BYTES} more. Ask for fewer keys, or raise maxBytes.`,
+      { cache }
+    )
+  }
+}
+
+/** The result for one key. Undefined if it has no value. */
+export type KeyResult = { readonly value: unknown } | { readonly error: unknown } | undefined
+
+/** Throws the error of the key. */
+export function valueIn(found: KeyResult): unknown {
+  if (found !== undefined && 'error' in found) throw found.error
+  return found?.value
+}
+
+/** `absent`: the primary has no value. `alone` and `large`: the key needs a single read. */
+type KeyState = KeyResult | 'absent' | 'alone' | 'large'
+
+/** With `needsBytes: false`, the value of a key is whether it has one. */
+export interface ManyRequest extends ReadOptions, WaitLimits {
+  readonly definition: CacheDefinition
+  readonly keys: readonly Key[]
+  readonly encodedKeys: readonly string[]
+  readonly from: From
+  readonly cacheReads: CacheReads
+  /** False if the call only uses near entries, and makes none. */
+  readonly keepsNear: boolean
+  readonly room: ValueRoom
+}
+
+/** The index of a key in its call, and its partition. So the key is hashed only once. */
+interface PlacedKey {
+  readonly index: number
+  readonly partition: number
+}
+
+/** The keys of a call that one request asks for. */
+interface Asked {
+  readonly primary: PeerId
+  readonly keys: readonly PlacedKey[]
+  readonly beganMs: number
+  /** The number of keys that have their answer. */
+  answered: number
+}
+
+export class ReadMany {
+  readonly #deps: ReadManyDeps
+  /** By the namespace of a declared cache. */
+  readonly #loadShares = new Map<string, LoadShares>()
+
+  constructor(deps: ReadManyDeps) {
+    this.#deps = deps
+  }
+
+  /** Returns the results in the order of the keys. It rejects with the reason of the signal, or if there is no room. */
+  read(request: ManyRequest): Promise<KeyResult[]> {
+    const shares = this.#sharesOf(request)
+    const read = () => this.#read(request, shares)
+    return this.#deps.longCalls.track(shares === undefined ? read() : shares.duringCall(read))
+  }
+
+  /** Undefined if the call loads no keys one by one. */
+  #sharesOf({ loader, definition }: ManyRequest): LoadShares | undefined {
+    if (loader === undefined || loader.loadMany !== undefined) return undefined
+    if (!this.#loadShares.has(definition.namespace)) this.#loadShares.set(definition.namespace, new LoadShares())
+    return this.#loadShares.get(definition.namespace)
+  }
+
+  async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
+    const { clock } = this.#deps
+    const { definition, encodedKeys, room, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
+    const found = new Array<KeyState>(encodedKeys.length).fill('alone')
+    const askUntilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
+    await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
+    const hasRoom = (index: number, running: number): boolean =>
+      running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
+      (shares?.hasRoom(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
+    const readAlone = async (index: number): Promise<void> => {
+      room.check(definition.name)
+      shares?.count(encodedKeys[index] as string, 1)
+      try {
+        found[index] = await this.#readAlone(request, index, undecodableIn(found[index]))
+      } finally {
+        shares?.count(encodedKeys[index] as string, -1)
+      }
+    }
+    const loads = request.loader !== undefined
+    const inState = (wanted: KeyState) => indexesOf(found, state => state === wanted)
+    // Stale and large values must not wait for loads.
+    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasRoom, readAlone)
+    if (loads) await readEach(indexesOf(found, undecodableIn), hasRoom, readAlone)
+    signal?.throwIfAborted()
+    room.check(definition.name)
+    return found.map(state => {
+      if (typeof state !== 'string') return state
+      definition.counters.reads.miss++
+      return undefined
+    })
+  }
+
+  async #readAlone(request: ManyRequest, index: number, undecodable: Undecodable | undefined): Promise<KeyState> {
+    const { from, timeoutMs, beganMs } = request
+    const reads = request.keepsNear ? request.cacheReads : this.#deps.reads
+    const single = singleRead(request, index)
+    if (timeoutMs !== undefined && this.#deps.clock.monotonic() >= beganMs + timeoutMs)
+      return { error: timedOut(single, timeoutMs) }
+    const read = undecodable
+      ? this.#deps.reads.loadInstead(undecodable, single, request)
+      : reads.read(single, request, from)
+    const result = await read.catch((error: unknown) => ({ error }))
+    return result === undefined || 'error' in result ? result : taken(request, index, result)
+  }
+
+  /** Notes the values that are in this process, and asks the primaries of the other keys for theirs. */
+  #askPrimaries(request: ManyRequest, found: KeyState[], untilMs: number): Promise<void>[] {
+    const { definition, keys, encodedKeys, cacheReads } = request
+    const { topology } = this.#deps
+    const byPrimary = new Map<PeerId | undefined, PlacedKey[]>()
+    for (let index = 0; index < encodedKeys.length; index++) {
+      const near = cacheReads.nearEntry(definition, keys[index] as Key, request.from)
+      if (near !== undefined) {
+        found[index] = taken(request, index, near)
+        continue
+      }
+      const partition = topology.partitionOf(definition.namespace, encodedKeys[index] as string)
+      const primary = topology.primaryOf(partition)
+      const placed = byPrimary.get(primary)
+      if (placed === undefined) byPrimary.set(primary, [{ index, partition }])
+      else placed.push({ index, partition })
+    }
+    const calls: Promise<void>[] = []
+    for (const [primary, placed] of byPrimary) {
+      if (primary === undefined) continue
+      if (!(needsPrimary(request) ? topology.isReachable(primary) : topology.isHealthy(primary))) continue
+      if (primary === topology.self) for (const { index } of placed) found[index] = this.#readHere(request, index)
+      else
+        for (let from = 0; from < placed.length; from += KEYS_MAX)
+          calls.push(this.#ask(primary, placed.slice(from, from + KEYS_MAX), request, found, untilMs))
+    }
+    return calls
+  }
+
+  #readHere(request: ManyRequest, index: number): KeyState {
+    const { definition, keys, encodedKeys, cacheReads } = request
+    const encodedKey = encodedKeys[index] as string
+    const found = request.keepsNear
+      ? cacheReads.readHere(definition, keys[index] as Key, encodedKey)
+      : this.#deps.reads.readHere(definition, encodedKey)
+    if (found !== undefined) return taken(request, index, found)
+    return this.#deps.primary.isAbsent(definition.namespace, encodedKey) ? 'absent' : 'alone'
+  }
+
+  #ask(
+    primary: PeerId,
+    placed: readonly PlacedKey[],
+    request: ManyRequest,
+    found: KeyState[],
+    untilMs: number
+  ): Promise<void> {
+    const { client, clock } = this.#deps
+    const isPrimaryNeeded = needsPrimary(request)
+    const asked = { primary, keys: placed, beganMs: clock.monotonic(), answered: 0 }
+    // No other member has the values, so this request gets the time of all attempts of a single read.
+    const leftMs = untilMs - asked.beganMs
+    const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
+    const { definition, encodedKeys, room, needsBytes = true } = request
+    const { namespace, counters } = definition
+    const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
+    const keys = placed.map(({ index }) => encodedKeys[index] as string)
+    const nearReads = request.keepsNear ? request.cacheReads.takeReads(definition, keys) : []
+    const askForRest = () => this.#ask(primary, placed.slice(asked.answered), request, found, untilMs)
+    return new Promise(resolve => {
+      const onSlow = (why: Slowness): void => {
+        if (why === 'slow' || isPrimaryNeeded) return
+        client.cancel(call)
+        resolve()
+      }
+      const terms = { timeoutMs, untilMs, onPart: takePart, onSlow }
+      const call = client.begin(primary, { type: 'readMany', namespace, keys, nearReads, needsBytes }, terms, reply => {
+        if (request.signal?.aborted === true) return resolve()
+        // The next request needs time for its answer too.
+        const hasTime = untilMs - clock.monotonic() > 2 * OVERLOADED_PAUSE_MS
+        if (reply.type === 'overloaded' && hasTime) return resolve(pause(clock, OVERLOADED_PAUSE_MS).then(askForRest))
+        if (reply.type === 'found') {
+          takePart(reply)
+          // Keys without an answer get single reads if the time is over.
+          const hasRest = asked.answered > 0 && asked.answered < placed.length
+          if (hasRest && hasTime && !room.isOver) return resolve(askForRest())
+        } else if (request.loader === undefined) {
+          const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
+          const failed = error === undefined ? [] : placed.slice(asked.answered)
+          for (const { index } of failed) found[index] = { error }
+          counters.reads.failed += failed.length
+        }
+        resolve()
+      })
+    })
+  }
+
+  #takePart(part: MessageOf<'found'>, asked: Asked, request: ManyRequest, found: KeyState[]): void {
+    const { sessionVersions, near } = this.#deps
+    const { namespace, backups, counters } = request.definition
+    for (let place = 0, begin = 0, nearPlace = 0; place < part.states.length; place++) {
+      const key = asked.keys[asked.answered++]
+      if (key === undefined) return
+      const { index, partition } = key
+      const state = part.states[place]
+      if (state === 'absent' || state === 'large') found[index] = state
+      if (state !== 'value' && state !== 'negative') continue
+      const bytes = part.bytes.subarray(begin, part.ends[place] ?? begin)
+      begin += bytes.length
+      const negative = state === 'negative'
+      const stamp = part.stamps[place] ?? 0
+      const encodedKey = request.encodedKeys[index] as string
+      counters.reads.primary++
+      sessionVersions.seen(partition, backups, stamp)
+      const terms = part.near.at(nearPlace)
+      if (terms?.place === place && request.keepsNear) {
+        nearPlace++
+        const { expiresAtMs, tags, isHot } = terms
+        const value = { bytes, negative, stamp, expiresAtMs, tags, stale: false, primary: asked.primary }
+        near.answered({ namespace, encodedKey, key: request.keys[index] as Key }, value, asked.beganMs, isHot)
+      }
+      found[index] = taken(request, index, { bytes, negative })
+    }
+  }
+}
+
+function singleRead(request: ManyRequest, index: number): ReadRequest {
+  const { definition, keys, encodedKeys, mode, freshness, loader, needsBytes } = request
+  const [key, encodedKey] = [keys[index] as Key, encodedKeys[index] as string]
+  return { definition, key, encodedKey, mode, freshness, loader, needsBytes }
+}
+
+/** False if a backup may have the values, or this process may load them. */
+function needsPrimary({ definition, loader }: ManyRequest): boolean {
+  return definition.backups === 0 && loader === undefined
+}
+
+/**
+ * Decodes a value at once, because its bytes lie in a frame or in the store. A value without room is dropped. The call
+ * fails later, when its requests have ended.
+ */
+function taken(
+  { definition, keys, needsBytes, room }: ManyRequest,
+  index: number,
+  stored: Stored | NearEntry
+): KeyState {
+  if (needsBytes === false) return { value: !stored.negative }
+  if (!room.take(stored.bytes)) return 'absent'
+  try {
+    const value = decodeAnswer(definition, keys[index] as Key, stored)
+    room.takeItemsOf(value)
+    return { value }
+  } catch (error) {
+    return { error }
+  }
+}
+
+function indexesOf(states: readonly KeyState[], isWanted: (state: KeyState) => unknown): number[] {
+  const indexes: number[] = []
+  for (let index = 0; index < states.length; index++) if (isWanted(states[index])) indexes.push(index)
+  return indexes
+}
+
+function undecodableIn(state: KeyState): Undecodable | undefined {
+  const error = typeof state === 'object' && 'error' in state ? state.error : undefined
+  return error instanceof Undecodable ? error : undefined
+}
+
+/** Undefined if the keys may get single reads. An overloaded member must not get one request for each key instead. */
+function errorOf(
+  names: Names,
+  definition: CacheDefinition,
+  end: Reply | CallFailed,
+  primary: PeerId,
+  isPrimaryNeeded: boolean
+): MeshError | undefined {
+  if (!(end instanceof CallFailed)) return unexpected(definition, end)
+  if (end.type === 'overloaded') return overloaded(definition, primary)
+  return end.type === 'timeout' && isPrimaryNeeded ? notInTime(names, definition, primary) : undefined
+}
+
+/** Reads the keys in their order. At least one read is always under way. */
+function readEach(
+  indexes: readonly number[],
+  hasRoom: (index: number, running: number) => boolean,
+  read: (index: number) => Promise<void>
+): Promise<void> {
+  return new Promise<void>((resolve, reject) => {
+    let [next, running] = [0, 0]
+    const beginNext = (): void => {
+      while (next < indexes.length && (running === 0 || hasRoom(indexes[next] as number, running))) {
+        running++
+        read(indexes[next++] as number).then(() => {
+          running--
+          beginNext()
+        }, reject)
+      }
+      if (running === 0) resolve()
+    }
+    beginNext()
+  })
+}

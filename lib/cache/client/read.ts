@@ -1,0 +1,568 @@
+/**
+ * One read under way: who waits for it, which member is asked, and what happens if that goes wrong (PROTOCOL Q2).
+ *
+ *   next ─┬─ the primary is healthy ─▶ ask it ─┬─ a value · absent · loaded                  ─▶ answer
+ *         │                             ▲      ├─ lease: load here, and tell the primary     ─▶ answer
+ *         │                             │      ├─ slow: a backup is asked too, and is faster ─▶ answer
+ *         │                             │      ├─ not the primary: make both views equal     ─▶ next
+ *         │                             │      ├─ overloaded: wait a moment                  ─▶ next
+ *         │                             │      ├─ no link: wait for one, or for a new view   ─▶ next
+ *         │                             │      └─ link lost, or no answer in time            ─▶ next
+ *         │                    no value │
+ *         └─ it is not ─▶ ask the backups ─ a value                                          ─▶ answer
+ *
+ * After 2.5 times `timeout`, there is no next step, and the read fails as unavailable. This time begins again after a
+ * wait for a load.
+ *
+ * Meanwhile, a read with a loader waits about 100 ms for the mesh, and then loads here (`local-load.ts`).
+ *
+ * No member forwards a request, so no two members wait for each other. Writes are sent by `write.ts`, because they wait
+ * longer and must not be made twice.
+ */
+
+import { inThisContext, pause } from '../../base/async.ts'
+import { decodeKey } from '../../base/codec/keys.ts'
+import { NO_TAGS } from '../../base/codec/tags.ts'
+import type { MeshError } from '../../base/errors.ts'
+import { retain } from '../../base/memory.ts'
+import type { ReadSource } from '../../base/observe/cache-counters.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { CallFailed, type OpenCall, type Slowness } from '../../cluster/rpc/client.ts'
+import type { Deadlines } from '../../cluster/rpc/deadlines.ts'
+import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
+import { type CacheDefinition, mayBeStale } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { asksFirst } from '../../store/region-mode.ts'
+import type { LeasedLoads, LeasedResult } from '../loading/leased-loads.ts'
+import { type Loader, loadErrorOf } from '../loading/run-loader.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
+import type { Primary } from '../primary/primary.ts'
+import {
+  isNoAnswer,
+  noPrimary,
+  notInTime,
+  OVERLOADED_PAUSE_MS,
+  overloaded,
+  unavailable,
+  unexpected
+} from './call-errors.ts'
+import { type Backups, Failover, type HedgeBudget } from './failover.ts'
+import type { Handout } from './handout.ts'
+import { LocalLoad } from './local-load.ts'
+import {
+  type Answer,
+  answerOf,
+  type FailedLoad,
+  isRetained,
+  mayAskBackups,
+  type OpenRead,
+  type ReadRequest,
+  requestOf,
+  type SessionVersions,
+  STORED,
+  storedAnswer
+} from './read-request.ts'
+
+/** After this many times `timeout`, a read makes no further attempt. A write has the same limit. */
+export const TIMEOUT_FACTOR = 2.5
+/** A caller joins a read only if this many times `timeout` are left until its deadline. */
+const JOINED_FACTOR_MIN = 2
+/** A read waits no longer than this for two views to become equal. */
+const VIEW_SYNC_MS_MAX = 20
+/** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
+const CHANGE_WAIT_MS_MAX = 500
+/** Calls that stay open after `softTimeout`. While the origin hangs, more of them would leave no room for other calls. */
+const STAYING_MAX = 1_024
+
+export interface ReadDeps
+  extends Pick<
+    Context,
+    'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'throttledLog' | 'timeoutMs' | 'tracing'
+  > {
+  readonly primary: Primary
+  readonly leasedLoads: LeasedLoads
+  readonly backups: Backups
+  readonly sessionVersions: SessionVersions
+  readonly budget: HedgeBudget
+  readonly near: Pick<NearCaches, 'answered'>
+  readonly handout: Handout
+  readonly localLoads: Deadlines<LocalLoad>
+  /** Reads that `softTimeout` has answered, and whose calls stay open for a lease. */
+  readonly staying: Set<Read>
+}
+
+/** A caller that waits for a read. Each one keeps its own deadline and signal. */
+export interface Caller {
+  readonly resolve: (answer: Answer | undefined) => void
+  readonly reject: (error: unknown) => void
+  /** Cancels the deadline and the signal of this caller. */
+  clearLimits: (() => void) | undefined
+  isWaiting: boolean
+}
+
+export class Read implements OpenRead {
+  readonly request: ReadRequest
+  readonly partition: number
+  readonly callers: Caller[] = []
+  waitingCallers = 0
+  /** The result of a load under a lease. A caller whose time is over gets it, even if the primary lacks it yet. */
+  loaded: Answer | FailedLoad | undefined
+  isOver = false
+  readonly #deps: ReadDeps
+  readonly #onOver: (read: Read) => void
+
+  #beganMs = 0
+  #untilMs = 0
+  /** How often the member that was asked has said that it is not the primary. */
+  #misroutes = 0
+  /** A primary that has answered nothing for `timeout`. */
+  #timedOutAt: PeerId | undefined
+  /** A primary that has had no room for the read. */
+  #overloadedAt: PeerId | undefined
+  /** The way through the backups. Undefined until the first of them is needed. */
+  #failover: Failover | undefined
+  /** The load that this process may run if the mesh does not answer (PROTOCOL Q4). */
+  #localLoad: LocalLoad | undefined
+  #cancelSoftTimeout: Cancel | undefined
+  /** This member loads the value, or waits for the load as the primary. */
+  #isLoadingHere = false
+  #hasAsked = false
+  /** The latest call. Undefined if this member itself is asked. */
+  #call: OpenCall | undefined
+  /** Ends the wait at this member, or the hedge of the call. */
+  #onWithdraw: Cancel | undefined
+
+  constructor(request: ReadRequest, partition: number, deps: ReadDeps, onOver: (read: Read) => void) {
+    this.request = request
+    this.partition = partition
+    this.#deps = deps
+    this.#onOver = onOver
+  }
+
+  begin(): void {
+    const { definition, mode } = this.request
+    this.#beganMs = this.#deps.clock.monotonic()
+    this.#untilMs = this.#beganMs + this.#deps.timeoutMs * TIMEOUT_FACTOR
+    if (definition.backups > 0) this.#deps.budget.earn()
+    if (mode !== 'stored') {
+      this.#localLoad = LocalLoad.for(this, this.#deps)
+      if (definition.softTimeoutMs < Number.POSITIVE_INFINITY) this.#limitLoad()
+    }
+    if (this.request.isLocal === true) this.#meshFailed(unavailable(definition))
+    else this.#next()
+  }
+
+  /**
+   * Once the request is sent, later callers need one of their own (PROTOCOL Q5). A request to this member itself is sent at
+   * once. An old read takes no callers either, because they would share its deadline.
+   */
+  get takesCallers(): boolean {
+    return !(this.#call?.departure.sent ?? this.#hasAsked) && this.#leftMs >= this.#deps.timeoutMs * JOINED_FACTOR_MIN
+  }
+
+  get attemptMs(): number {
+    return Math.min(this.#deps.timeoutMs, this.#leftMs)
+  }
+
+  get awaitedPeer(): PeerId | undefined {
+    return this.#call?.isUnanswered === true ? this.#call.peer : undefined
+  }
+
+  isProgressing(): boolean {
+    if (this.#isLoadingHere) return true
+    const call = this.#call
+    if (call === undefined || !this.#deps.topology.isHealthy(call.peer)) return false
+    return call.waits > 0 || call.peer === this.#overloadedAt || call.hasMovedUp()
+  }
+
+  askedAt(call: OpenCall | undefined, onWithdraw?: Cancel): void {
+    this.#hasAsked = true
+    this.#call = call
+    this.#onWithdraw = onWithdraw
+    if (this.isOver) this.withdraw()
+  }
+
+  callEnded(): void {
+    if (this.#call !== undefined && this.#call.waits > 0) this.#waitedForLoad()
+  }
+
+  withdraw(): void {
+    const call = this.#call
+    this.#onWithdraw?.()
+    if (call !== undefined) this.#deps.client.cancel(call)
+  }
+
+  inCallersContext<T>(work: (value: T) => void): (value: T) => void {
+    const { mode } = this.request
+    return mode === 'lease' || (mode === 'load' && this.#deps.tracing.load.isHeard) ? inThisContext(work) : work
+  }
+
+  // ── the next step ──
+
+  /** Each way through the diagram ends the read, or comes back to here. */
+  #next(): void {
+    if (this.isOver) return
+    if (this.#misroutes > 1 || this.#isPrimaryUnhealthy()) this.#askBackups()
+    else this.#askPrimary()
+  }
+
+  #nextAfter(ended: Promise<unknown>): void {
+    ended.then(() => this.#next()).catch((error: unknown) => this.#meshFailed(error))
+  }
+
+  /** A loader replaces the answer of the mesh. Without one, an older value is better than an error. */
+  #meshFailed(error: unknown): void {
+    if (this.#localLoad?.beginAfter(error) === true) return
+    const mayBeOld = isNoAnswer(error) && mayAskBackups(this.request) && this.request.isExact !== true
+    const here = mayBeOld ? this.#deps.backups.storedHere(this) : undefined
+    if (here === undefined) this.#failed(error)
+    else this.answered(here)
+  }
+
+  get #leftMs(): number {
+    return Math.max(0, this.#untilMs - this.#deps.clock.monotonic())
+  }
+
+  #noPrimary(): MeshError {
+    return noPrimary(this.#deps.topology, this.request.definition)
+  }
+
+  // ── without the primary ──
+
+  /** Undefined if only the primary may answer. */
+  #wayThroughBackups(): Failover | undefined {
+    if (mayAskBackups(this.request)) this.#failover ??= new Failover(this, this.#deps)
+    return this.#failover
+  }
+
+  #askBackups(): void {
+    const asked = this.#wayThroughBackups()?.read(() => this.#isPrimaryCutOff()) ?? Promise.resolve(undefined)
+    asked
+      .then(answer => {
+        const found = answer ?? this.#localLoad?.recentResult()
+        if (found !== undefined) this.answered(found)
+        else if (this.#isWaitPointless()) this.#meshFailed(unavailable(this.request.definition))
+        else this.#askPrimary()
+      })
+      .catch((error: unknown) => this.#meshFailed(error))
+  }
+
+  #isPrimaryUnhealthy(): boolean {
+    const { topology } = this.#deps
+    const primary = topology.primaryOf(this.partition)
+    if (primary === undefined || primary === topology.self) return false
+    return this.request.isExact === true ? topology.isCutOff(primary) : !topology.isHealthy(primary)
+  }
+
+  /**
+   * For a read without a loader, a primary also counts as cut off after one timeout. Otherwise the loss of two primaries
+   * in a row would fail the read.
+   */
+  #isPrimaryCutOff(): boolean {
+    const { topology } = this.#deps
+    const primary = topology.primaryOf(this.partition)
+    if (primary === undefined || primary === topology.self) return false
+    const mayBeOld = this.request.mode === 'stored' && this.request.isExact !== true
+    return topology.isCutOff(primary) || (mayBeOld && primary === this.#timedOutAt)
+  }
+
+  /**
+   * No backup has a value, and the primary that would load it cannot be reached. So the read fails, and this process
+   * loads. A read with the caller's own loader waits on, because a new primary would let only one process load. So does
+   * one that may not load here.
+   */
+  #isWaitPointless(): boolean {
+    if (this.#failover?.isAbsentEverywhere !== true || this.request.mode !== 'load') return false
+    if (this.#localLoad === undefined) return false
+    const primary = this.#deps.topology.primaryOf(this.partition)
+    return primary !== undefined && !this.#deps.topology.isReachable(primary)
+  }
+
+  // ── asking the primary ──
+
+  #askPrimary(): void {
+    if (this.isOver) return
+    if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
+    const { topology } = this.#deps
+    if (topology.state === 'left') return this.#meshFailed(topology.leftError())
+    // Looked up again, because another member may have become primary while backups were asked.
+    const primary = topology.primaryOf(this.partition)
+    if (primary === undefined || !topology.isReachable(primary))
+      return this.#nextAfter(topology.nextChange(Math.min(this.#leftMs, CHANGE_WAIT_MS_MAX)))
+    const onReply = this.inCallersContext((reply: Reply | CallFailed) => this.#replied(primary, reply))
+    if (primary === topology.self) this.#askSelf(onReply)
+    else this.#askPeer(primary, onReply)
+  }
+
+  #askSelf(onReply: (reply: Reply) => void): void {
+    const { primary, topology } = this.#deps
+    const cancel = primary.read(topology.self, requestOf(this.request), reply => {
+      if (this.#isLoadingHere) this.#waitedForLoad()
+      this.#isLoadingHere = reply.type === 'waiting'
+      if (!this.#isLoadingHere) onReply(reply)
+    })
+    this.askedAt(undefined, cancel)
+  }
+
+  #askPeer(primary: PeerId, onReply: (reply: Reply | CallFailed) => void): void {
+    const { request } = this
+    const { client, backups } = this.#deps
+    let cancelHedge: Cancel | undefined
+    const hedge = (why: Slowness): void => {
+      if (cancelHedge !== undefined || this.isOver) return
+      cancelHedge = backups.hedge(this, primary, why, answer => {
+        client.cancel(call)
+        this.answered(answer)
+      })
+    }
+    // Backups that were asked already have no value.
+    const mayHedge = mayAskBackups(request) && request.isExact !== true && this.#failover?.hasBegun !== true
+    const loadMs = request.definition.loadTimeoutMs * 2
+    const terms = { timeoutMs: this.attemptMs, loadMs, untilMs: this.#untilMs, onSlow: mayHedge ? hedge : notHedged }
+    const call = client.begin(primary, requestOf(request), terms, reply => {
+      cancelHedge?.()
+      this.callEnded()
+      onReply(reply)
+    })
+    this.askedAt(call, () => cancelHedge?.())
+  }
+
+  /** If a slow load used up the time of the mesh, each reader would call the origin after the loss of the primary. */
+  #waitedForLoad(): void {
+    const { clock, timeoutMs } = this.#deps
+    const { mode, definition } = this.request
+    const nowMs = clock.monotonic()
+    const hasTime = nowMs - this.#beganMs < definition.loadTimeoutMs * 2
+    if (mode !== 'stored' && hasTime) this.#untilMs = nowMs + timeoutMs * TIMEOUT_FACTOR
+  }
+
+  #replied(primary: PeerId, reply: Reply | CallFailed): void {
+    try {
+      if (reply.type === 'overloaded') this.#waitForRoom(primary)
+      else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
+      else if (reply.type === 'notPrimary') this.#misrouted(primary)
+      else if (reply.type === 'lease') this.#loadUnderLease(primary, reply)
+      else this.answered(this.answerIn(reply, primary))
+    } catch (error) {
+      this.#meshFailed(error)
+    }
+  }
+
+  #callFailed(primary: PeerId, failure: CallFailed): void {
+    const { topology } = this.#deps
+    const isTimeout = failure.type === 'timeout'
+    if (isTimeout) this.#timedOutAt = primary
+    if (this.#leftMs > 0) this.#next()
+    else this.#meshFailed(isTimeout ? notInTime(topology, this.request.definition, primary) : this.#noPrimary())
+  }
+
+  /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
+  #waitForRoom(primary: PeerId): void {
+    this.#overloadedAt = primary
+    if (this.#leftMs > OVERLOADED_PAUSE_MS) this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
+    else this.#meshFailed(overloaded(this.request.definition, primary))
+  }
+
+  /**
+   * Makes the two views equal. If that did not help, the peer may need a moment to learn of a death. It is a backup by its
+   * own view, so it is asked as one.
+   */
+  #misrouted(primary: PeerId): void {
+    if (this.#leftMs === 0) return this.#meshFailed(this.#noPrimary())
+    const { topology } = this.#deps
+    this.#misroutes++
+    if (primary === topology.self) return this.#nextAfter(topology.nextChange(VIEW_SYNC_MS_MAX))
+    this.#wayThroughBackups()?.treatAsBackup(primary)
+    // No pause before the first round of backups. Otherwise the 100 ms pass, and the read calls the origin.
+    if (this.#misroutes === 2) return this.#next()
+    const changed = topology.nextChange(VIEW_SYNC_MS_MAX)
+    this.#nextAfter(this.#misroutes === 1 ? Promise.race([topology.syncViewWith(primary), changed]) : changed)
+  }
+
+  // ── replies ──
+
+  answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined {
+    switch (reply.type) {
+      case 'hit':
+        return this.#storedIn(reply, primary)
+      case 'absent':
+        return undefined
+      case 'loaded':
+        if (reply.expiresAtMs > this.#deps.meshClock.now()) this.#noteSeen(reply.stamp)
+        return answerOf(reply, reply)
+      default:
+        throw unexpected(this.request.definition, reply)
+    }
+  }
+
+  #noteSeen(stamp: number): void {
+    this.#deps.sessionVersions.seen(this.partition, this.request.definition.backups, stamp)
+  }
+
+  /** The callers get the stored value. With a lease, this member also loads a new one for later readers. */
+  #storedIn(hit: MessageOf<'hit'>, primary: PeerId): Answer {
+    this.#noteSeen(hit.stamp)
+    const answer = storedAnswer(hit, primary === this.#deps.topology.self ? 'local' : 'primary', primary)
+    const { definition, encodedKey, key, nearReads = 0 } = this.request
+    const { isHot = false, lease } = hit.details ?? {}
+    if (isHot || nearReads > 0)
+      this.#deps.near.answered({ namespace: definition.namespace, encodedKey, key }, answer, this.#beganMs, isHot)
+    if (lease !== undefined) {
+      // The loader may ask for this value at any time.
+      retain(answer.bytes)
+      const previous = answer.negative ? undefined : answer
+      void this.#beginLeased(primary, { ...lease, previous }, 'refresh')
+    }
+    return answer
+  }
+
+  #beginLeased(
+    primary: PeerId,
+    { lease, instanceId, reason, previous }: Omit<MessageOf<'lease'>, 'type'>,
+    urgency: 'user' | 'refresh'
+  ): Promise<LeasedResult> {
+    const { definition, encodedKey, freshness, loader = noLoader(definition) } = this.request
+    const run = { definition, loader, encodedKey, key: decodeKey(encodedKey), reason, previous, urgency }
+    return this.#deps.leasedLoads.begin(
+      { primary, lease, instanceId },
+      run,
+      freshness === 'refresh' || freshness === 'warm'
+    )
+  }
+
+  /** Loads the value here for the primary, even if the callers have a stale one already. */
+  #loadUnderLease(primary: PeerId, lease: MessageOf<'lease'>): void {
+    this.#isLoadingHere = true
+    const done = this.#beginLeased(primary, lease, lease.reason === 'warm' ? 'refresh' : 'user')
+    this.askedAt(undefined, () => this.#deps.leasedLoads.demote(lease))
+    done
+      .then(async ({ result, arrival }) => {
+        const expiresAtMs = this.#deps.meshClock.now() + Math.max(0, result.ttlMs)
+        const tags = result.keep?.tags ?? NO_TAGS
+        this.loaded = answerOf(result, { stamp: lease.lease, negative: result.negative, expiresAtMs, tags })
+        if (arrival !== undefined) await arrival
+        this.answered(this.loaded)
+      })
+      .catch((error: unknown) => this.#meshFailed(error))
+  }
+
+  /** After `softTimeout`, the callers get the stale value. The load goes on. */
+  #limitLoad(): void {
+    const { clock, stats } = this.#deps
+    const onLate = (): void => void this.answerIfStale(() => stats.softTimeoutsTotal++)
+    if (this.request.freshness === 'usual')
+      this.#cancelSoftTimeout = clock.after(this.request.definition.softTimeoutMs, onLate)
+  }
+
+  async answerIfStale(onFound?: () => void): Promise<void> {
+    const found = await this.#storedNow()
+    if (found?.stale !== true || this.isOver) return
+    onFound?.()
+    this.answered(found)
+    this.#stayForLease()
+  }
+
+  /** A primary grants its lease late if it is slow, or if it asks other regions first (PROTOCOL F5). */
+  #stayForLease(): void {
+    const { clock, staying } = this.#deps
+    const mayBeLate = this.#call?.waits === 0 || asksFirst(this.request.definition.regions)
+    if (!mayBeLate || staying.size >= STAYING_MAX) return this.withdraw()
+    staying.add(this)
+    clock.after(this.attemptMs, () => {
+      staying.delete(this)
+      this.withdraw()
+    })
+  }
+
+  /** The value that is stored now, even a stale one. This is a read of its own, because the primary may be lost. */
+  #storedNow(): Promise<Answer | undefined> {
+    const where = this.#isMeshStillDown() ? ({ isLocal: true } as const) : undefined
+    const read = new Read({ ...this.request, ...STORED, ...where }, this.partition, this.#deps, () => {})
+    return new Promise(resolve => {
+      // Without a stored value, the callers get the result of the load, even if it is a failure.
+      read.callers.push({ resolve, reject: () => resolve(undefined), clearLimits: undefined, isWaiting: true })
+      read.begin()
+    })
+  }
+
+  /** The mesh may have recovered during the local load. After a stall, this member does not know yet, so it asks again. */
+  #isMeshStillDown(): boolean {
+    const { topology } = this.#deps
+    if (this.#localLoad?.hasMeshFailed !== true || !topology.isCertain()) return false
+    const primary = topology.primaryOf(this.partition)
+    return primary === undefined || !topology.isHealthy(primary)
+  }
+
+  // ── the end ──
+
+  answered(answer: Answer | FailedLoad | undefined): void {
+    if (answer !== undefined && 'failed' in answer) return void this.#loadFailed(answer)
+    this.#count(sourceOf(answer))
+    // `Links` has counted the first caller.
+    if (answer !== undefined && isRetained(answer)) for (let i = 1; i < this.waitingCallers; i++) retain(answer.bytes)
+    this.#end(caller => this.#deps.handout.give(answer, caller))
+  }
+
+  /** The member that has loaded may lack the stale value: it holds a lease, or the key has moved meanwhile. */
+  async #loadFailed({ failed }: FailedLoad): Promise<void> {
+    const { definition, key, freshness } = this.request
+    this.#localLoad?.readEnded()
+    const stale = !this.isOver && freshness === 'usual' && mayBeStale(definition) ? await this.#storedNow() : undefined
+    if (stale !== undefined) return this.answered(stale)
+    this.#count('failed')
+    this.#end(caller => fail(caller, loadErrorOf(failed, definition, key)))
+  }
+
+  #failed(error: unknown): void {
+    this.#count('failed')
+    this.#end(caller => fail(caller, error))
+  }
+
+  /** The last caller has given up. The request is withdrawn, so nobody may join it any more. */
+  abandon(): void {
+    this.#end(() => {})
+    this.withdraw()
+  }
+
+  /** The reads that `warm` makes do not count. */
+  #count(source: ReadSource): void {
+    const { definition, freshness } = this.request
+    if (!this.isOver && freshness !== 'warm') definition.counters.reads[source] += this.waitingCallers
+  }
+
+  #end(tell: (caller: Caller) => void): void {
+    if (this.isOver) return
+    this.isOver = true
+    this.#cancelSoftTimeout?.()
+    this.#localLoad?.readEnded()
+    this.#onOver(this)
+    for (const caller of this.callers) {
+      if (!caller.isWaiting) continue
+      caller.isWaiting = false
+      try {
+        tell(caller)
+      } catch (error) {
+        // The caller may have no deadline, so nothing else would end its wait.
+        fail(caller, error)
+      }
+    }
+  }
+}
+
+export function fail(caller: Caller, error: unknown): void {
+  caller.clearLimits?.()
+  caller.reject(error)
+}
+
+function sourceOf(answer: Answer | undefined): ReadSource {
+  if (answer === undefined) return 'miss'
+  return answer.stale ? 'stale' : answer.from
+}
+
+/** No backup is asked. But only a call with `onSlow` shows whether the peer is silent. */
+function notHedged(): void {}
+
+function noLoader(definition: CacheDefinition): Loader {
+  return { load: () => Promise.reject(unavailable(definition)), loadMany: undefined }
+}

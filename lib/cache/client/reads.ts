@@ -1,0 +1,260 @@
+/**
+ * Callers of this process that read the same key at the same time share one request.
+ *
+ * A caller may join a read only until its request has left this process (PROTOCOL Q5):
+ *
+ *   1. get A leaves ─ the primary answers v1 ─ a set of v2 is acknowledged ─ get B begins ─ v1 arrives.
+ *      If B had joined A, B would return a value that was overwritten before B began.
+ *
+ * So B sends a request of its own. If a load still runs at the primary, B joins it there. All requests of one turn
+ * leave together. So a thousand gets of one key in one turn are one request.
+ */
+
+import { callerBegan, callersEnded, whenAborted } from '../../base/async.ts'
+import { encodeKey, type Key } from '../../base/codec/keys.ts'
+import { freeze, Undecodable } from '../../base/codec/values.ts'
+import { MeshError } from '../../base/errors.ts'
+import { release } from '../../base/memory.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import { Deadlines } from '../../cluster/rpc/deadlines.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import { warnUndecodable } from '../loading/run-loader.ts'
+import type { NearCache, NearEntry } from '../near-cache/near-cache.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
+import { Handout } from './handout.ts'
+import { type Caller, fail, Read, type ReadDeps } from './read.ts'
+import { type Answer, isRetained, type ReadRequest, type Stored } from './read-request.ts'
+
+/** Callers of this process that may wait for an answer. Beyond that, new ones are refused. */
+const CALLERS_MAX = 262_144
+
+export interface CallLimits {
+  readonly signal: AbortSignal | undefined
+  /** The limit of this call, a load included. Undefined if the caller gave none. */
+  readonly timeoutMs: number | undefined
+}
+
+export interface WaitLimits extends CallLimits {
+  /** The monotonic time from which `timeoutMs` counts. So all reads of a call share it. */
+  readonly beganMs: number
+}
+
+/** The reads of this process. */
+export class Reads {
+  readonly #deps: ReadDeps
+  /**
+   * The latest read in each partition, which others may join. A map would leave old tables behind, because each read is
+   * added and removed. These tables keep reads alive until the next full garbage collection.
+   */
+  readonly #latest = new Array<Read | undefined>(PARTITIONS).fill(undefined)
+  readonly #onOver = (read: Read): void => this.#readEnded(read)
+  #callers = 0
+
+  constructor(deps: Omit<ReadDeps, 'handout' | 'localLoads' | 'staying'>) {
+    const localLoads: ReadDeps['localLoads'] = new Deadlines(deps.clock, load => load.partOver())
+    this.#deps = { ...deps, handout: new Handout(deps.clock), localLoads, staying: new Set() }
+  }
+
+  get isHandingOut(): boolean {
+    return this.#deps.handout.waitingCallers > 0
+  }
+
+  /** The value of a key that this member is primary of. Decode it within this turn, because its bytes are no copy. */
+  readHere({ namespace, counters }: CacheDefinition, encodedKey: string): StoredRecord | undefined {
+    const { primary, topology, sessionVersions } = this.#deps
+    const { self } = topology
+    if (topology.primaryOfKey(namespace, encodedKey) !== self || !topology.isReachable(self)) return undefined
+    const found = primary.plainValue(namespace, encodedKey)
+    if (found === undefined) return undefined
+    counters.reads.local++
+    sessionVersions.seen(found.partition, found.backups, found.stamp)
+    return found
+  }
+
+  read(request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
+    if (limits.signal?.aborted === true) return Promise.reject(limits.signal.reason)
+    if (this.#callers + this.#deps.handout.waitingCallers >= CALLERS_MAX)
+      return Promise.reject(this.#overloaded(request))
+    return new Promise((resolve, reject) => {
+      const caller: Caller = { resolve, reject, clearLimits: undefined, isWaiting: true }
+      const read = this.#joinOrBegin(request, caller)
+      if (!read.isOver) this.#limitWait(read, caller, limits)
+    })
+  }
+
+  /**
+   * Loads a key in this process, because its value could not be decoded. Without a loader the error stays. The result is
+   * not stored: two releases with different codecs would replace each other's value at each read (PROTOCOL Q4).
+   */
+  loadInstead(error: unknown, request: ReadRequest, limits: WaitLimits): Promise<Answer | undefined> {
+    if (!(error instanceof Undecodable) || request.loader === undefined) return Promise.reject(error)
+    warnUndecodable(this.#deps.throttledLog, error)
+    return this.read({ ...request, freshness: 'fresh', isLocal: true }, limits)
+  }
+
+  #joinOrBegin(request: ReadRequest, caller: Caller): Read {
+    const partition = this.#deps.topology.partitionOf(request.definition.namespace, request.encodedKey)
+    const latest = this.#latest[partition]
+    const isJoined = latest !== undefined && mayJoin(latest, request)
+    const read = isJoined ? latest : new Read(request, partition, this.#deps, this.#onOver)
+    this.#callers++
+    callerBegan()
+    read.callers.push(caller)
+    read.waitingCallers++
+    if (!isJoined) {
+      // Noted first, because a read from the store of this member ends within the next call.
+      this.#latest[partition] = read
+      read.begin()
+    }
+    return read
+  }
+
+  #readEnded(read: Read): void {
+    this.#callers -= read.waitingCallers
+    callersEnded(read.waitingCallers)
+    if (this.#latest[read.partition] === read) this.#latest[read.partition] = undefined
+  }
+
+  /** Sets the caller's own deadline and signal, if it has any. */
+  #limitWait(read: Read, caller: Caller, { signal, timeoutMs, beganMs }: WaitLimits): void {
+    if (signal === undefined && timeoutMs === undefined) return
+    const giveUp = (reason: unknown): void => this.#callerGaveUp(read, caller, reason)
+    const onLate = (): void =>
+      read.isOver || read.loaded === undefined
+        ? giveUp(timedOut(read.request, timeoutMs as number, read.isOver))
+        : read.answered(read.loaded)
+    const { clock } = this.#deps
+    const cancelTimer =
+      timeoutMs === undefined ? undefined : clock.after(Math.max(0, timeoutMs - (clock.monotonic() - beganMs)), onLate)
+    const unlisten = signal === undefined ? undefined : whenAborted(signal, () => giveUp(signal.reason))
+    const clearLimits = (): void => {
+      cancelTimer?.()
+      unlisten?.()
+    }
+    // V8 makes a function in the old generation if it is assigned to a property directly.
+    caller.clearLimits = clearLimits
+  }
+
+  #callerGaveUp(read: Read, caller: Caller, reason: unknown): void {
+    fail(caller, reason)
+    // The read has ended, and the caller has waited for its turn (`handout.ts`).
+    if (!caller.isWaiting) return
+    caller.isWaiting = false
+    this.#callers--
+    callersEnded(1)
+    if (--read.waitingCallers === 0) read.abandon()
+  }
+
+  #overloaded(request: ReadRequest): MeshError {
+    this.#deps.stats.requestsOverloadedTotal++
+    return new MeshError(
+      'ERR_MESH_OVERLOADED',
+      `${CALLERS_MAX} calls of this process wait for an answer already. Nothing was done; slow down and try again.`,
+      { cache: request.definition.name }
+    )
+  }
+}
+
+function mayJoin(
+  read: Read,
+  { definition, encodedKey, mode, freshness, isLocal, isExact, needsBytes }: ReadRequest
+): boolean {
+  const { request } = read
+  // Local loads are shared by rules of their own (`cache/loading/loads.ts`).
+  if (isLocal === true || request.isLocal === true) return false
+  // An exact read waits for a slow primary, and any other one must not.
+  if (isExact !== request.isExact) return false
+  if (request.needsBytes === false && needsBytes !== false) return false
+  const isSame = request.encodedKey === encodedKey && request.mode === mode && request.freshness === freshness
+  return isSame && request.definition.namespace === definition.namespace && read.takesCallers
+}
+
+/** Counts a read that ends at the timeout of its caller, and returns its error. */
+export function timedOut(request: ReadRequest, timeoutMs: number, isCounted = false): MeshError {
+  if (!isCounted && request.freshness !== 'warm') request.definition.counters.reads.failed++
+  const load = request.loader === undefined ? '' : ' A load goes on while others wait for it.'
+  return new MeshError(
+    'ERR_MESH_TIMEOUT',
+    `No answer within the ${timeoutMs} ms that this call allowed (cache '${request.definition.name}').${load} Raise timeout to wait longer.`,
+    { cache: request.definition.name }
+  )
+}
+
+export type From = 'near' | 'primary' | undefined
+
+/**
+ * The reads of one cache: from its near cache, or else by a shared request. The near cache is looked up once for each
+ * definition. A lookup by name costs as much as the rest of a near read.
+ */
+export class CacheReads {
+  readonly #nearCaches: NearCaches
+  readonly #reads: Reads
+  #definition: CacheDefinition | undefined
+  #near: NearCache | undefined
+
+  constructor(nearCaches: NearCaches, reads: Reads) {
+    this.#nearCaches = nearCaches
+    this.#reads = reads
+  }
+
+  /** The near entry of a key, if `from` allows one. */
+  nearEntry(definition: CacheDefinition, key: Key, from: From): NearEntry | undefined {
+    if (definition !== this.#definition) this.#setDefinition(definition)
+    const near = this.#near
+    if (near === undefined) return undefined
+    // Nearly all reads take this line. It is so short that the compiler inlines it.
+    if (from === undefined && typeof key === 'string') return near.entryOfText(key)
+    if (near.size === 0) return undefined
+    const encodedKey = encodeKey(key, definition.name)
+    if (from !== 'primary') return near.entryOf(encodedKey)
+    // The entry may be older than the answer.
+    near.drop(encodedKey)
+    return undefined
+  }
+
+  /** Like `Reads.readHere`. With the option `near`, callers share the frozen values of this member's keys too. */
+  readHere(definition: CacheDefinition, key: Key, encodedKey: string): Stored | NearEntry | undefined {
+    const record = this.#reads.readHere(definition, encodedKey)
+    if (record === undefined || !definition.isFrozen || definition.near?.isForHot !== false) return record
+    return this.#nearCaches.of(definition.namespace)?.entryFor(key, record) ?? record
+  }
+
+  read(request: ReadRequest, limits: WaitLimits, from: From): Promise<Answer | NearEntry | undefined> {
+    const { definition, encodedKey, freshness } = request
+    if (definition !== this.#definition) this.#setDefinition(definition)
+    const near = freshness === 'warm' ? undefined : this.#near
+    if (near === undefined || limits.signal?.aborted === true) return this.#reads.read(request, limits)
+    const entry = from !== 'primary' && freshness !== 'refresh' ? near.entryOf(encodedKey) : undefined
+    if (entry !== undefined) return Promise.resolve(entry)
+    const nearReads = near.takeReads(encodedKey)
+    return this.#reads.read(nearReads === 0 ? request : { ...request, nearReads }, limits)
+  }
+
+  /** `NearCache.takeReads` for each key of a request. Empty if all are 0. */
+  takeReads(definition: CacheDefinition, encodedKeys: readonly string[]): readonly number[] {
+    if (definition !== this.#definition) this.#setDefinition(definition)
+    const near = this.#near
+    return near === undefined || (near.isForHot && near.bytes === 0) ? [] : encodedKeys.map(key => near.takeReads(key))
+  }
+
+  #setDefinition(definition: CacheDefinition): void {
+    this.#definition = definition
+    this.#near = definition.near === undefined ? undefined : this.#nearCaches.of(definition.namespace)
+  }
+}
+
+/**
+ * Decodes an answer for one caller, who must not use its bytes or tags after that. Callers share a value only if it is
+ * frozen and comes from a near entry.
+ */
+export function decodeAnswer(definition: CacheDefinition, key: Key, answer: Stored | NearEntry | undefined): unknown {
+  if (answer === undefined) return undefined
+  if ('isShared' in answer && answer.isShared) return answer.value
+  const value = definition.codec.decode(answer.bytes, { cache: definition.name, key: String(key) })
+  if (isRetained(answer)) release(answer.bytes)
+  if (!definition.isFrozen) return value
+  const isFullyFrozen = freeze(value)
+  if ('isShared' in answer && isFullyFrozen) answer.owner.share(answer, value)
+  return value
+}

@@ -1,0 +1,344 @@
+/**
+ * Decides what happens with the result of a load, and answers reads that begin no load.
+ *
+ * A value is stored only if the key has not changed since the load began. The waiters get it in any case, because their
+ * reads are older than the change (PROTOCOL F1). If a tag of the value was invalidated, waiters that came after the
+ * begin of the load read again (PROTOCOL F3).
+ *
+ * A failure goes to each waiter once, and begins a pause for the key (PROTOCOL F6). A waiter that accepts a stale value
+ * gets that instead.
+ */
+
+import { NO_BYTES, recordName } from '../../base/bytes.ts'
+import { decodeFailure } from '../../base/codec/errors.ts'
+import { hasOneOf, NO_TAGS } from '../../base/codec/tags.ts'
+import { cutText } from '../../base/cut-text.ts'
+import type { CacheEventBus } from '../../base/observe/cache-events.ts'
+import type { KeyHistory } from '../../base/observe/key-history.ts'
+import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { expiryFrom, freshUntil } from '../../store/lifetime.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Store } from '../../store/store.ts'
+import { stampMs } from '../../store/version.ts'
+import type { LoadBackoff, LoadBackoffs } from './back-off.ts'
+import type { LoadRules } from './load-rules.ts'
+import { type LoadResult, refused } from './run-loader.ts'
+import type { PendingLoad, SingleFlight, Waiter } from './single-flight.ts'
+
+const UNKNOWN_BACK_OFF_MS = 100
+/** Results of loads without a primary that may store them. They serve later callers, and this member as primary. */
+const LOCAL_RESULTS_MAX = 1_000
+const LOCAL_RESULT_MS = 2_000
+const LOCAL_RESULT_BYTES_MAX = 64 * 1024
+
+export interface LoadResultsDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'stats' | 'cacheEvents' | 'topology' | 'versions'> {
+  readonly singleFlight: SingleFlight
+  readonly loadBackoffs: LoadBackoffs
+  readonly keyHistory: KeyHistory
+  readonly store: Pick<Store, 'value' | 'stampOf' | 'tombstoneOver' | 'excess'>
+  readonly partitions: { isCaughtUp(partition: number): boolean; isSyncing(partition: number): boolean }
+  /** Stores a loaded value. False if the store refuses it. */
+  readonly keep: (record: StoredRecord) => boolean
+  readonly loadRules: LoadRules
+}
+
+type RefusedRead = Pick<MessageOf<'read'>, 'namespace' | 'key' | 'freshness'>
+
+interface LocalResult {
+  readonly result: LoadResult
+  readonly stamp: number
+  /** The end of the load, by the monotonic clock. */
+  readonly atMs: number
+}
+
+export class LoadResults {
+  readonly #deps: LoadResultsDeps
+  /** The oldest comes first. */
+  readonly #localResults = new Map<string, LocalResult>()
+
+  readonly #readAgain: (load: PendingLoad, waiter: Waiter) => void
+
+  constructor(deps: LoadResultsDeps, readAgain: (load: PendingLoad, waiter: Waiter) => void) {
+    this.#deps = deps
+    this.#readAgain = readAgain
+  }
+
+  /** True if the last load of the key has just failed. Then the read is answered here. */
+  answerInPause(request: RefusedRead, respond: (reply: Reply) => void): boolean {
+    const { loadBackoffs, stats, keyHistory } = this.#deps
+    const { namespace, key } = request
+    const backOff = loadBackoffs.of(namespace, key)
+    if (backOff === undefined) return false
+    stats.loadsBackedOffTotal++
+    keyHistory.note(namespace, key, `not loaded: its last load failed, ${Math.ceil(backOff.leftMs)} ms left`)
+    respond(this.withoutLoad(request, refused('ERR_MESH_BACKOFF', backOffText(backOff))))
+    return true
+  }
+
+  /** The reply to a read that gets no load: a stale value if it accepts one, or else the refusal. */
+  withoutLoad({ namespace, key, freshness }: RefusedRead, refusal: LoadResult): Reply {
+    const stale = freshness === 'usual' ? this.#stored(namespace, key) : undefined
+    return stale === undefined ? this.#loadedReply(refusal, this.#deps.meshClock.passingStamp()) : this.#stale(stale)
+  }
+
+  /** The value here that a read may get, stale or not. */
+  #stored(namespace: string, key: string): StoredRecord | undefined {
+    return this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
+  }
+
+  /** Stores the result if the load is still open, and answers the waiters. */
+  finish(load: PendingLoad, result: LoadResult): boolean {
+    const { stats, singleFlight, keyHistory } = this.#deps
+    const wasOpen = load.isOpen
+    singleFlight.end(load)
+    this.#updateBackoff(load, wasOpen, result)
+    const hasNoPrimary = wasOpen && (load.isLocal || !this.#mayStore(load))
+    keyHistory.note(load.namespace, load.key, this.#historyOf(load, wasOpen, hasNoPrimary, result))
+    const isInvalidated = this.#isInvalidated(load, result)
+    let stored: StoredRecord | undefined
+    if (isInvalidated) this.#sendBackLateWaiters(load)
+    else if (this.#isStorable(load, result)) {
+      if (hasNoPrimary) this.#rememberLocalResult(load, result)
+      else if (wasOpen) stored = this.#store(load, result)
+      else if (!load.isLocal) stats.loadsFencedTotal++
+    }
+    this.#answer(load, result, stored)
+    return stored !== undefined
+  }
+
+  /**
+   * Before it has caught up, this member may still get newer records. So it stores nothing. While it is syncing, a key that
+   * a read has missed may still arrive from another member. The loaded value must not replace it (PROTOCOL F4).
+   */
+  #mayStore({ partition, reason }: PendingLoad): boolean {
+    const { partitions } = this.#deps
+    return reason === 'miss' ? !partitions.isSyncing(partition) : partitions.isCaughtUp(partition)
+  }
+
+  #isInvalidated({ namespace, key, stamp, staleTags }: PendingLoad, { code, keep }: LoadResult): boolean {
+    if (code !== 'value') return false
+    const tombstone = this.#deps.store.tombstoneOver({ namespace, key, lifetime: keep }, stamp)
+    return tombstone !== undefined || hasOneOf(keep?.tags, staleTags)
+  }
+
+  /** A result without a TTL still ends the old value: one that is too large, or a missing row with a `negativeTtl` of 0. */
+  #isStorable({ namespace, key }: PendingLoad, { code, ttlMs }: LoadResult): boolean {
+    return code === 'value' && (ttlMs > 0 || (ttlMs === 0 && this.#stored(namespace, key) !== undefined))
+  }
+
+  /** Undefined if the store refuses the record. */
+  #store(load: PendingLoad, result: LoadResult): StoredRecord | undefined {
+    const { store, meshClock, loadRules } = this.#deps
+    const { namespace, key, partition, stamp } = load
+    const { bytes, negative, backups, keep, isForeign } = result
+    const ttlMsMax = isForeign ? result.ttlMs : loadRules.ttlMsMax({ namespace, key, lifetime: keep }, stampMs(stamp))
+    // An early refresh of a doubtful row might get the old one again, and would keep it for the whole TTL.
+    const terms = keep !== undefined && ttlMsMax < result.ttlMs ? { ...keep, ahead: 0 } : keep
+    const { expiresAtMs, lifetime } = expiryFrom(meshClock.now(), Math.min(result.ttlMs, ttlMsMax), terms)
+    // The fields have the same order as in `Changes.put`. Each further shape of a record makes the store slower.
+    const record = {
+      namespace,
+      key,
+      partition,
+      stamp,
+      kind: 'value' as const,
+      bytes,
+      expiresAtMs,
+      negative,
+      isNews: false,
+      regions: this.#deps.versions.regionsOf(namespace) ?? 'none',
+      backups,
+      lifetime
+    }
+    if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
+      // An empty record that is over at once ends the old value at the backups too.
+      const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }
+      if (this.#stored(namespace, key) !== undefined) this.#deps.keep({ ...record, ...ended })
+      return undefined
+    }
+    if (!this.#deps.keep(record)) return undefined
+    emitFill(this.#deps.cacheEvents, load, result)
+    return record
+  }
+
+  /** They may have come after the invalidation. Those from before the load get its value, so none waits for ever. */
+  #sendBackLateWaiters(load: PendingLoad): void {
+    for (const waiter of load.waiters) if (waiter.sinceMs > stampMs(load.stamp)) this.#readAgain(load, waiter)
+  }
+
+  #rememberLocalResult({ namespace, key, stamp }: PendingLoad, result: LoadResult): void {
+    const name = recordName(namespace, key)
+    // A result that is used again gets no more time.
+    if (result.bytes.length > LOCAL_RESULT_BYTES_MAX || this.#localResults.get(name)?.stamp === stamp) return
+    const nowMs = this.#deps.clock.monotonic()
+    for (const [oldest, { atMs }] of this.#localResults) {
+      if (nowMs - atMs < LOCAL_RESULT_MS && this.#localResults.size < LOCAL_RESULTS_MAX) break
+      this.#localResults.delete(oldest)
+    }
+    this.#localResults.set(name, { result, stamp, atMs: nowMs })
+  }
+
+  /**
+   * Callers may share a load without the primary for so long, and its result. The time counts from the beginning of the
+   * load, because this member may not hear of changes since then. A later version that the caller has seen, or that is
+   * here, ends it at once.
+   */
+  isShared(namespace: string, key: string, stamp: number, seenStamp: number): boolean {
+    const { meshClock, store } = this.#deps
+    const isLatest = stamp >= Math.max(seenStamp, store.stampOf(namespace, key))
+    return isLatest && meshClock.now() - stampMs(stamp) < LOCAL_RESULT_MS
+  }
+
+  /** The result of a load without the primary, if it is not older than `seenStamp`. */
+  localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
+    const known = this.#localResultOf(namespace, key)
+    if (known === undefined || !this.isShared(namespace, key, known.stamp, seenStamp)) return undefined
+    return this.#loadedReply(known.result, known.stamp)
+  }
+
+  /**
+   * This member is primary now, and uses such a result of its own (PROTOCOL F4). It stores the result once, and only if
+   * it has no newer record.
+   */
+  finishWithLocalResult(load: PendingLoad): boolean {
+    const { singleFlight, keyHistory, store } = this.#deps
+    const { namespace, key } = load
+    const known = load.isOpen && load.reason === 'miss' ? this.#localResultOf(namespace, key) : undefined
+    if (known === undefined) return false
+    if (this.#mayStore(load)) this.forgetLocalResult(namespace, key)
+    if (store.stampOf(namespace, key) >= known.stamp) return false
+    keyHistory.note(namespace, key, 'got the value that was loaded here before this member was primary')
+    // Its version is as old as the load. A delete that this member has not received yet is newer, and wins.
+    singleFlight.lease(load, known.stamp, undefined)
+    this.finish(load, known.result)
+    return true
+  }
+
+  /** The result has the rest of its TTL. Undefined if it is too old, or if a clear or an invalidated tag covers it. */
+  #localResultOf(namespace: string, key: string): LocalResult | undefined {
+    const { clock, meshClock, store } = this.#deps
+    const known = this.#localResults.size === 0 ? undefined : this.#localResults.get(recordName(namespace, key))
+    if (known === undefined || !meshClock.knows(known.stamp)) return undefined
+    if (store.tombstoneOver({ namespace, key, lifetime: known.result.keep }, known.stamp) !== undefined)
+      return undefined
+    const ageMs = clock.monotonic() - known.atMs
+    const ttlMs = known.result.ttlMs - ageMs
+    return ageMs < LOCAL_RESULT_MS && ttlMs > 0 ? { ...known, result: { ...known.result, ttlMs } } : undefined
+  }
+
+  /** The key was changed, so the result is outdated. */
+  forgetLocalResult(namespace: string, key: string): void {
+    if (this.#localResults.size > 0) this.#localResults.delete(recordName(namespace, key))
+  }
+
+  forgetLocalResults(): void {
+    this.#localResults.clear()
+  }
+
+  #historyOf({ holder }: PendingLoad, wasOpen: boolean, hasNoPrimary: boolean, result: LoadResult): string {
+    const { code, failure, ttlMs, negative } = result
+    const by = holder === undefined ? 'here' : `by ${holder}`
+    if (code === 'ERR_MESH_LOAD') return `load ${by} failed: ${decodeFailure(failure).message}`
+    if (code !== 'value') return `load ${by} failed with ${code}: ${failure}`
+    const outcome = negative ? 'nothing was found' : 'loaded'
+    if (ttlMs <= 0) return `${outcome} ${by}, not kept`
+    if (hasNoPrimary) return `${outcome} ${by}, not kept: no primary could store it yet`
+    if (wasOpen) return `${outcome} ${by}, kept for ${Math.round(ttlMs)} ms`
+    return `${outcome} ${by}, not kept: the key was changed or has moved meanwhile`
+  }
+
+  /** A failure begins a pause. A load that the gate refused is no failure. */
+  #updateBackoff(
+    { namespace, key, isLocal }: PendingLoad,
+    wasOpen: boolean,
+    { code, bytes, failure }: LoadResult
+  ): void {
+    if (!wasOpen && !isLocal) return
+    const { loadBackoffs, versions } = this.#deps
+    if (code === 'value') return loadBackoffs.forget(namespace, key)
+    if (code === 'ERR_MESH_BACKOFF') return loadBackoffs.refused(namespace, key)
+    if (code === 'ERR_MESH_OVERLOADED') return
+    loadBackoffs.failed(
+      namespace,
+      key,
+      { code, bytes, failure },
+      versions.declared(namespace)?.errorBackoffMs ?? UNKNOWN_BACK_OFF_MS
+    )
+  }
+
+  #answer(load: PendingLoad, result: LoadResult, stored: StoredRecord | undefined): void {
+    const stale = result.code === 'value' ? undefined : this.#stored(load.namespace, load.key)
+    const reply = this.#loadedReply(result, load.stamp, stored)
+    for (const { freshness, respond } of load.waiters)
+      respond(stale !== undefined && freshness === 'usual' ? this.#stale(stale) : reply)
+  }
+
+  #stale(record: StoredRecord): MessageOf<'hit'> {
+    return storedReply(record, freshUntil(record) <= this.#deps.meshClock.now())
+  }
+
+  /** A result that is not stored has expired already, and no record has its version. */
+  #loadedReply(result: LoadResult, stamp: number, stored?: StoredRecord | undefined): MessageOf<'loaded'> {
+    const { code, bytes, failure, negative, keep } = result
+    const expiresAtMs = stored === undefined ? this.#deps.meshClock.now() : freshUntil(stored)
+    return { type: 'loaded', code, bytes, failure, negative, stamp, expiresAtMs, tags: keep?.tags ?? NO_TAGS }
+  }
+
+  previous(namespace: string, key: string): MessageOf<'lease'>['previous'] {
+    const record = this.#stored(namespace, key)
+    if (record === undefined || record.negative) return undefined
+    const expiresAtMs = freshUntil(record)
+    const stale = expiresAtMs <= this.#deps.meshClock.now()
+    return { stamp: record.stamp, expiresAtMs, stale, bytes: record.bytes, tags: record.lifetime?.tags ?? NO_TAGS }
+  }
+}
+
+/** Emits the `fill` event for a value that was loaded in this process. A missing value causes none. */
+export function emitFill(
+  cacheEvents: CacheEventBus,
+  { namespace, key }: { readonly namespace: string; readonly key: string },
+  { negative, loadMs }: LoadResult
+): void {
+  if (cacheEvents.isHeard.fill && loadMs !== undefined && !negative)
+    cacheEvents.tell('fill', namespace, { key, ms: loadMs })
+}
+
+/** The reply for a stored value. With a lease, the reader loads a new one. */
+export function storedReply(
+  record: StoredRecord,
+  stale: boolean,
+  isHot = false,
+  lease?: MessageOf<'lease'> | undefined
+): MessageOf<'hit'> {
+  const { stamp, negative, bytes, lifetime } = record
+  const tags = lifetime?.tags ?? NO_TAGS
+  const isPlain = !stale && !isHot && lease === undefined && tags.length === 0
+  const details = isPlain ? undefined : { stale, tags, isHot, lease }
+  return { type: 'hit', stamp, expiresAtMs: freshUntil(record), negative, bytes, details }
+}
+
+/** Whether a read gets this value: a fresh one, or a stale one while its window is open. */
+export function isGoodEnough(
+  { lifetime }: StoredRecord,
+  { mode, freshness }: Pick<MessageOf<'read'>, 'mode' | 'freshness'>,
+  nowMs: number
+): boolean {
+  if (lifetime === undefined || lifetime.freshUntilMs > nowMs) return true
+  return freshness === 'usual' && (mode === 'stored' || lifetime.revalidateUntilMs > nowMs)
+}
+
+export function backOffText({ failures, leftMs, last }: LoadBackoff): string {
+  const loads = failures === 1 ? 'The last load of this key' : `The last ${failures} loads of this key`
+  const reason = last.code === 'ERR_MESH_LOAD' ? decodeFailure(last.failure).message : last.failure
+  const why = cutText(reason.replaceAll('\n', ' '), 500)
+  const message = `${loads} failed (${why}), so no member loads it for ${Math.ceil(leftMs)} ms. Try again then. With staleIfError, callers get the old value meanwhile.`
+  // `loadErrorOf` makes the second line the `cause` again.
+  return last.code === 'ERR_MESH_LOAD' ? `${message}\n${last.failure}` : message
+}
+
+/** Leaves the value out, because `warm` needs only the outcome. */
+export function withoutValue(respond: (reply: Reply) => void): (reply: Reply) => void {
+  return reply => respond(reply.type === 'loaded' ? { ...reply, bytes: NO_BYTES } : reply)
+}

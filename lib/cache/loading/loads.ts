@@ -1,0 +1,367 @@
+/**
+ * Loads missing and stale values for their primary. It decides who runs the loader, and who waits for the result.
+ *
+ *   a read finds nothing ─▶ it joins the load of the key, or begins one ─▶ who runs the loader?
+ *        │                                                                   ├─ this member, if it has a loader
+ *        │                                                                   └─ the first caller, under a lease
+ *        └─ the last load has just failed ─▶ a stale value or an error, and no load
+ *   a read finds a stale value ─▶ it gets that value, and a load runs in the background
+ *
+ * A load that runs here goes on while a caller waits for it. Refreshes and leased loads go on without callers (PROTOCOL
+ * F5).
+ *
+ * `load-results.ts` stores the result and answers the waiters.
+ */
+
+import { decodeKey } from '../../base/codec/keys.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { Signal } from '../../base/signal.ts'
+import type { LoadReason, MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Respond } from '../../cluster/rpc/server.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { LoadResults, type LoadResultsDeps, withoutValue } from './load-results.ts'
+import type { Origin } from './origin.ts'
+import { type Loader, refused } from './run-loader.ts'
+import { doNothing, type PendingLoad, type Waiter } from './single-flight.ts'
+
+/** A holder that does not return its lease loses it this long after its load must be over. */
+const LATE_MS_MAX = 3_000
+
+export type LoadRequest = Omit<MessageOf<'read'>, 'nearReads' | 'needsBytes'>
+/** The reason for a load, by the freshness that the read asks for. */
+const REASONS = { usual: 'miss', fresh: 'miss', refresh: 'stale', warm: 'warm' } as const
+
+/** Asks for a load without the primary. The caller brings the loader. */
+interface LocalLoadRequest {
+  readonly definition: CacheDefinition
+  readonly key: string
+  readonly loader: Loader
+  readonly freshness: LoadRequest['freshness']
+  /** The highest stamp that the caller has seen in the partition. Older results do not count. */
+  readonly seenStamp: number
+}
+
+export interface LoadsDeps
+  extends LoadResultsDeps,
+    Pick<Context, 'self' | 'instanceId' | 'server' | 'links' | 'outbox' | 'catalog'> {
+  readonly origin: Origin
+}
+
+export class Loads {
+  /** Says whether callers wait at the primary for the load that this member runs under this lease. */
+  readonly leaseAwaited = new Signal<MessageOf<'leaseAwaited'>>()
+  readonly #deps: LoadsDeps
+  readonly #results: LoadResults
+  /** Begins a new read of a key. */
+  readonly #read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined
+
+  constructor(deps: LoadsDeps, read: (peer: PeerId, request: LoadRequest, respond: Respond) => Cancel | undefined) {
+    this.#deps = deps
+    this.#results = new LoadResults(deps, (load, waiter) => this.#readAgain(load, waiter))
+    this.#read = read
+    // The result is accepted even if the key has moved, because callers may still wait here for it.
+    deps.server.answer('finishLoad', (peer, request) => this.leasedLoadDone(peer, request))
+    deps.links.listen(['releaseLease'], (peer, notice) => this.leaseReleased(peer, notice))
+    deps.links.listen(['leaseAwaited'], (_, notice) => this.leaseAwaited.emit(notice))
+  }
+
+  /** Waits for the load of a key, and begins one if none runs. The returned function ends the wait. */
+  join(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    const { singleFlight, clock, meshClock, topology } = this.#deps
+    const { namespace, key, mode, freshness } = request
+    const running = singleFlight.openLoad(namespace, key)
+    if (running === undefined) {
+      // An invalid key throws here, before anything has changed.
+      decodeKey(key)
+      if (this.#results.answerInPause(request, respond)) return undefined
+    }
+    const load =
+      running ??
+      singleFlight.begin(namespace, key, topology.partitionOf(namespace, key), REASONS[freshness], clock.monotonic())
+    const waiter = this.#wait(load, {
+      peer,
+      mode: mode === 'lease' ? 'lease' : 'load',
+      freshness,
+      sinceMs: meshClock.now(),
+      respond: freshness === 'warm' ? withoutValue(respond) : respond
+    })
+    if (running === undefined) this.#findWorker(load)
+    else if (freshness !== 'warm') load.setAwaited(true)
+    if (load.waiters.has(waiter)) waiter.respond({ type: 'waiting' })
+    // The waiter may have joined another load since, and then it has another `withdraw`.
+    return () => waiter.withdraw()
+  }
+
+  /**
+   * Begins a refresh, while the reader gets the old value. The loader runs here, or at the reader under the returned
+   * lease. Nothing happens if a load runs already, or if the last one has just failed.
+   */
+  inBackground(
+    peer: PeerId,
+    { namespace, key, mode }: LoadRequest,
+    reason: LoadReason
+  ): MessageOf<'lease'> | undefined {
+    const { singleFlight, loadBackoffs, catalog, clock, topology } = this.#deps
+    if (singleFlight.openLoad(namespace, key) !== undefined || loadBackoffs.of(namespace, key) !== undefined)
+      return undefined
+    if (mode === 'stored') return undefined
+    const definition = catalog.definition(namespace)
+    const load = singleFlight.begin(namespace, key, topology.partitionOf(namespace, key), reason, clock.monotonic())
+    load.background = true
+    if (mode === 'lease' || definition?.load === undefined) return this.#grant(load, peer)
+    this.#loadHere(load, definition)
+    return undefined
+  }
+
+  /**
+   * Loads a key for callers that cannot reach its primary (PROTOCOL Q2, Q4). They share one load, and the result is not
+   * stored.
+   */
+  loadLocally(peer: PeerId, request: LocalLoadRequest, respond: Respond): Cancel | undefined {
+    const { singleFlight, clock, stats, meshClock } = this.#deps
+    const { definition, key, loader, seenStamp } = request
+    // A copy here may be older than `seenStamp`. So it never replaces a failure, and the reader asks again (PROTOCOL F6).
+    const freshness = request.freshness === 'refresh' ? 'refresh' : 'fresh'
+    const { namespace } = definition
+    const localResult = this.localResult(namespace, key, seenStamp)
+    if (localResult !== undefined && freshness !== 'refresh') {
+      respond(localResult)
+      return undefined
+    }
+    const latest = singleFlight.localLoad(namespace, key)
+    const isShared = latest && this.#results.isShared(namespace, key, latest.stamp, seenStamp)
+    const running = isShared ? latest : undefined
+    if (running === undefined && this.#results.answerInPause({ namespace, key, freshness }, respond)) return undefined
+    const load = running ?? singleFlight.beginLocal(namespace, key, REASONS[freshness], clock.monotonic())
+    const waiter = this.#wait(load, { peer, mode: 'load', freshness, sinceMs: 0, respond })
+    if (running === undefined) {
+      stats.loadsUnstoredTotal++
+      singleFlight.lease(load, meshClock.passingStamp(), undefined)
+      this.#runLoader(load, definition, loader)
+    }
+    return () => waiter.withdraw()
+  }
+
+  /** The result of such a load that began in the last 2 s, unless the caller has seen a newer version. */
+  localResult(namespace: string, key: string, seenStamp: number): MessageOf<'loaded'> | undefined {
+    return this.#results.localResult(namespace, key, seenStamp)
+  }
+
+  /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (PROTOCOL F8). */
+  limitWaitForStore(request: LoadRequest, onLate: Respond): Cancel {
+    const { versions, clock } = this.#deps
+    const waitMs = versions.loadTimeoutMs(request.namespace)
+    return clock.after(waitMs, () => {
+      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_STORE.`
+      onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
+    })
+  }
+
+  #wait(load: PendingLoad, { peer, mode, freshness, sinceMs, respond }: Omit<Waiter, 'withdraw'>): Waiter {
+    const waiter: Waiter = { peer, mode, freshness, sinceMs, respond, withdraw: () => this.#removeWaiter(load, waiter) }
+    load.waiters.add(waiter)
+    return waiter
+  }
+
+  /** The holder of a lease returns the result of its load. */
+  leasedLoadDone(peer: PeerId, result: MessageOf<'finishLoad'>): MessageOf<'loadFinished'> {
+    const load = this.#leasedBy(peer, result)
+    const stored = load !== undefined && load.key === result.key && this.#results.finish(load, result)
+    return { type: 'loadFinished', stored }
+  }
+
+  /** The holder gives its lease back. */
+  leaseReleased(peer: PeerId, notice: MessageOf<'releaseLease'>): void {
+    const load = this.#leasedBy(peer, notice)
+    if (load !== undefined) this.#leaseEnded(load)
+  }
+
+  #leasedBy(
+    peer: PeerId,
+    { lease, instanceId }: Pick<MessageOf<'releaseLease'>, 'lease' | 'instanceId'>
+  ): PendingLoad | undefined {
+    const load = instanceId === this.#deps.instanceId ? this.#deps.singleFlight.byLease(lease) : undefined
+    return load?.holder === peer ? load : undefined
+  }
+
+  /** The loads of the peer get other workers. */
+  linkDown(peer: PeerId): void {
+    for (const load of this.#deps.singleFlight.heldBy(peer)) this.#leaseEnded(load)
+  }
+
+  /** The key has changed in another way than by its load. */
+  changed(namespace: string, key: string): void {
+    const { singleFlight, loadBackoffs } = this.#deps
+    singleFlight.fence(namespace, key)
+    loadBackoffs.forget(namespace, key)
+    this.#results.forgetLocalResult(namespace, key)
+  }
+
+  /** A soft clear leaves no tombstone, so nothing else would keep older results from being stored as fresh values. */
+  softCleared(hasKey: (load: PendingLoad) => boolean, tags: readonly string[] | undefined): void {
+    const { singleFlight } = this.#deps
+    if (tags === undefined) singleFlight.fenceMatching(hasKey)
+    else singleFlight.noteStaleTags(hasKey, tags)
+    this.#results.forgetLocalResults()
+  }
+
+  /** Finds a worker for the load: a source outside of the mesh, this member, or the oldest waiter. */
+  #findWorker(load: PendingLoad): void {
+    const definition = this.#deps.catalog.definition(load.namespace)
+    // A load without the primary has not waited for queued writes, so it may have the old row (PROTOCOL F4).
+    const mayUseLocal = definition?.writeBehind === undefined
+    if (mayUseLocal && (this.#results.finishWithLocalResult(load) || this.#joinLocal(load))) return
+    if (this.#askOutside(load)) return
+    const [waiter] = load.waiters
+    if ((waiter?.mode ?? load.lastMode) === 'load' && definition?.load !== undefined) this.#loadHere(load, definition)
+    else if (waiter === undefined) this.#deps.singleFlight.end(load)
+    else this.#leaseTo(load, waiter)
+  }
+
+  /** A source outside of the mesh may have the value, or a newer row than the origin (PROTOCOL R6). */
+  #askOutside(load: PendingLoad): boolean {
+    const { loadRules, singleFlight, meshClock, topology } = this.#deps
+    if (!load.isOpen || load.hasAskedOutside || load.reason === 'stale') return false
+    load.hasAskedOutside = true
+    let isOver = false
+    const cancel = loadRules.askOutside(load, result => {
+      isOver = true
+      load.stop = doNothing
+      if (result !== undefined) this.#results.finish(load, result)
+      else if (!topology.isPrimaryOf(load.partition)) this.#readAllAgain(load)
+      // Also after a change of the key. Otherwise a key that changes all the time would never be loaded.
+      else this.#findWorker(load)
+    })
+    if (cancel === undefined || isOver) return cancel !== undefined
+    singleFlight.lease(load, meshClock.stamp(), undefined)
+    load.stop = cancel
+    this.#note(load, 'asked another region')
+    return true
+  }
+
+  /**
+   * Waits for a load that this member began before it was primary, for callers that could not reach one. After that,
+   * `finishWithLocalResult` finds its result (PROTOCOL F4).
+   */
+  #joinLocal(load: PendingLoad): boolean {
+    const { singleFlight, meshClock, self } = this.#deps
+    const localLoad = load.isOpen ? singleFlight.localLoad(load.namespace, load.key) : undefined
+    if (localLoad === undefined) return false
+    this.#note(load, 'joined a load that began here before this member was primary')
+    singleFlight.lease(load, meshClock.stamp(), undefined)
+    const respond = (): void => this.#findNextWorker(load)
+    load.stop = this.#wait(localLoad, { peer: self, mode: 'load', freshness: 'fresh', sinceMs: 0, respond }).withdraw
+    return true
+  }
+
+  #loadHere(load: PendingLoad, definition: CacheDefinition): void {
+    this.#deps.singleFlight.lease(load, this.#deps.meshClock.stamp(), undefined)
+    this.#runLoader(load, definition, definition)
+  }
+
+  #runLoader(load: PendingLoad, definition: CacheDefinition, loader: Loader): void {
+    const { namespace, key: encodedKey, reason, waiters } = load
+    this.#note(load, `load begun here, ${reason}`)
+    const running = this.#deps.origin.begin({
+      definition,
+      loader,
+      encodedKey,
+      key: decodeKey(encodedKey),
+      reason,
+      previous: this.#results.previous(namespace, encodedKey),
+      urgency: waiters.size > 0 && reason !== 'warm' ? 'user' : 'refresh'
+    })
+    load.stop = running.abort
+    load.setAwaited = running.setAwaited
+    load.unawaitedMs = running.unawaitedMs
+    void running.done.then(result => {
+      // The load was aborted meanwhile.
+      if (load.stop !== running.abort) return
+      load.stop = doNothing
+      this.#results.finish(load, result)
+    })
+  }
+
+  #leaseTo(load: PendingLoad, waiter: Waiter): void {
+    load.waiters.delete(waiter)
+    waiter.respond(this.#grant(load, waiter.peer))
+    if ([...load.waiters].some(({ freshness }) => freshness !== 'warm')) load.setAwaited(true)
+  }
+
+  /** The lease ends with its load, with the link of its holder, or when the load must be over (PROTOCOL F2). */
+  #grant(load: PendingLoad, holder: PeerId): MessageOf<'lease'> {
+    const { singleFlight, meshClock, clock, versions, instanceId } = this.#deps
+    const { reason, namespace, key } = load
+    singleFlight.lease(load, meshClock.stamp(), holder)
+    this.#note(load, `leased to ${holder}, ${reason}`)
+    const loadMs = versions.loadWaitMs(namespace, holder)
+    load.stop = clock.after(loadMs + LATE_MS_MAX, () => this.#leaseEnded(load))
+    let callers = 0
+    load.setAwaited = isAwaited => {
+      callers = isAwaited ? callers + 1 : 0
+      this.#tellAwaited(holder, load.stamp, callers)
+    }
+    return { type: 'lease', lease: load.stamp, instanceId, reason, previous: this.#results.previous(namespace, key) }
+  }
+
+  /** The first notice may overtake a lease that comes with a large value. So callers 2, 4, 8 and so on cause one too. */
+  #tellAwaited(holder: PeerId, lease: number, callers: number): void {
+    if (callers > 0 && !Number.isInteger(Math.log2(callers))) return
+    const { self, instanceId, outbox } = this.#deps
+    const notice = { type: 'leaseAwaited', lease, instanceId, isAwaited: callers > 0 } as const
+    if (holder === self) this.leaseAwaited.emit(notice)
+    else outbox.post(holder, 0, notice)
+  }
+
+  #leaseEnded(load: PendingLoad): void {
+    load.stop()
+    this.#deps.stats.leasesLostTotal++
+    this.#note(load, `lease of ${load.holder} ended without a result`)
+    this.#findNextWorker(load)
+  }
+
+  /** If the key was changed or has moved, the waiters may find a stored value. */
+  #findNextWorker(load: PendingLoad): void {
+    load.stop = doNothing
+    if (!load.isOpen) return this.#readAllAgain(load)
+    this.#findWorker(load)
+    // A new load has begun, so the calls of the waiters get more time.
+    for (const waiter of load.waiters) waiter.respond({ type: 'waiting' })
+  }
+
+  #readAllAgain(load: PendingLoad): void {
+    this.#deps.singleFlight.end(load)
+    for (const waiter of load.waiters) this.#readAgain(load, waiter)
+  }
+
+  #readAgain({ waiters, namespace, key, partition }: PendingLoad, waiter: Waiter): void {
+    waiters.delete(waiter)
+    const { mode, freshness, respond, peer } = waiter
+    if (!this.#deps.topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
+    else waiter.withdraw = this.#read(peer, { type: 'read', namespace, key, mode, freshness }, respond) ?? doNothing
+  }
+
+  /** With its last waiter, a load that runs here ends too, unless it is still of use (PROTOCOL F5). */
+  #removeWaiter(load: PendingLoad, waiter: Waiter): void {
+    const { singleFlight, stats, clock } = this.#deps
+    load.waiters.delete(waiter)
+    if (load.waiters.size > 0 || singleFlight.byLease(load.stamp) !== load) return
+    const goesOn = load.background || load.holder !== undefined
+    if (!goesOn) load.lastMode = waiter.mode
+    // The callers may have taken the stale value after `softTimeout`.
+    if (this.#results.previous(load.namespace, load.key)?.stale === true) return
+    if (goesOn) return load.setAwaited(false)
+    const unawaitedMs = load.unawaitedMs?.() ?? 0
+    if (unawaitedMs > 0) return void clock.after(unawaitedMs, () => this.#removeWaiter(load, waiter))
+    stats.loadsAbortedTotal++
+    this.#note(load, 'load aborted: no caller waited any more')
+    singleFlight.end(load)
+    load.stop = doNothing
+  }
+
+  #note({ namespace, key }: PendingLoad, event: string): void {
+    this.#deps.keyHistory.note(namespace, key, event)
+  }
+}

@@ -1,0 +1,352 @@
+/**
+ * Starts every loader that this member runs: as primary, under a lease, or without the primary. Each call first waits at
+ * the gate, which limits the calls of the origin.
+ *
+ * With `loadMany`, keys that are missing at about the same time share a call. Only the call is shared. Each key has its
+ * own load, with its own waiters, result and TTL. So a `get` of one of these keys joins its load.
+ *
+ * Such a call takes keys for 2 ms, because the keys of one `getMany` arrive over several turns. A single missing key
+ * waits that long too.
+ */
+
+import { assert } from '../../base/assert.ts'
+import { disregard, inThisContext } from '../../base/async.ts'
+import { decodeKey, encodeKey, type Key } from '../../base/codec/keys.ts'
+import { got, MeshError } from '../../base/errors.ts'
+import type { LoadResultName } from '../../base/observe/cache-counters.ts'
+import type { CacheEventBus } from '../../base/observe/cache-events.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import { directly, type TraceContext, type Within } from '../../base/ports/tracing.ts'
+import type { CacheDefinition, LoadContext, LoadMany } from '../../cluster/topology/cache-definition.ts'
+import type { GatedCall, GateRefusal, OriginCall, OriginGates, Urgency } from '../origin-limit/gate.ts'
+import {
+  ABORTED,
+  type Chosen,
+  callInTime,
+  chosenOf,
+  failed,
+  type LoadDeps,
+  type LoadResult,
+  type LoadRun,
+  loadErrorOf,
+  loaded,
+  NESTED_LOADS,
+  previousEntry,
+  refused
+} from './run-loader.ts'
+
+const WINDOW_MS = 2
+/** Keys in one call. Further keys go into the next one. */
+const KEYS_MAX = 1_000
+
+export interface OriginRun extends LoadRun {
+  readonly urgency: Urgency
+}
+
+/** A load that waits at the gate or runs. */
+export interface Running {
+  /** Never rejects. */
+  readonly done: Promise<LoadResult>
+  /** No caller waits for the load any more. */
+  abort(): void
+  /** Whether callers that have joined the load wait for it. Then it goes ahead of refreshes. */
+  setAwaited(isAwaited: boolean): void
+  /** The callers that began the load wait no more. Unless others do, it goes on as a refresh. */
+  demote(): void
+  /** How much longer the load may go on without callers (PROTOCOL F5). */
+  unawaitedMs(): number
+}
+
+interface OriginDeps extends LoadDeps {
+  readonly gates: Pick<OriginGates, 'call'>
+  readonly cacheEvents: CacheEventBus
+}
+
+export class Origin {
+  readonly #deps: OriginDeps
+  /** Calls of `loadMany` that still take keys. */
+  readonly #openCalls: LoaderCall[] = []
+
+  constructor(deps: OriginDeps) {
+    this.#deps = deps
+  }
+
+  begin(run: OriginRun): Running {
+    const call = this.#openCalls.find(open => open.accepts(run)) ?? this.#open(run)
+    const load = call.add(run)
+    // A process that stood still reads many requests at once, and then finds that their callers have gone.
+    if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
+    else if (call.isFull) this.#close(call)
+    void load.done.then(result => this.#ended(run, result))
+    return {
+      done: load.done,
+      setAwaited: isAwaited => call.setAwaited(load, isAwaited),
+      demote: () => call.demote(load),
+      abort: () => call.abort(load),
+      unawaitedMs: () => call.unawaitedMs()
+    }
+  }
+
+  #open(run: OriginRun): LoaderCall {
+    const call = new LoaderCall(this.#deps, run)
+    if (run.loader.loadMany === undefined) return call
+    this.#openCalls.push(call)
+    call.disarm = this.#deps.clock.after(WINDOW_MS, () => this.#close(call))
+    return call
+  }
+
+  #close(call: LoaderCall): void {
+    call.disarm()
+    this.#openCalls.splice(this.#openCalls.indexOf(call), 1)
+    call.start()
+  }
+
+  /** A failure is also told here, because callers may get old values and see no error. */
+  #ended({ definition, key, encodedKey, reason }: OriginRun, result: LoadResult): void {
+    const { cacheEvents, throttledLog } = this.#deps
+    const { name: cache, namespace, counters } = definition
+    const name = nameOf(result)
+    counters.loadEnded(reason, name, result.loadMs)
+    if (name !== 'failed' && name !== 'timeout') return
+    const error = loadErrorOf(result, definition, key)
+    cacheEvents.tell('loadError', namespace, { key: encodedKey, error })
+    throttledLog.warn({ err: error, type: `loads of ${cache}`, code: 'CACHEMESH_LOADS_FAILED' }, error.message)
+  }
+}
+
+function nameOf({ code, negative, isAborted }: LoadResult): LoadResultName {
+  if (isAborted) return 'aborted'
+  if (code === 'value') return negative ? 'absent' : 'value'
+  if (code === 'ERR_MESH_LOAD_TIMEOUT') return 'timeout'
+  return code === 'ERR_MESH_OVERLOADED' || code === 'ERR_MESH_BACKOFF' ? 'refused' : 'failed'
+}
+
+/** One key of a call. */
+class KeyLoad {
+  readonly run: OriginRun
+  readonly done: Promise<LoadResult>
+  settle: (result: LoadResult) => void = () => {}
+  chosen: Chosen = {}
+  isWanted = true
+  hasFirstCallers: boolean
+  hasJoinedCallers = false
+
+  constructor(run: OriginRun) {
+    this.run = run
+    this.hasFirstCallers = run.urgency === 'user'
+    this.done = new Promise(resolve => {
+      this.settle = resolve
+    })
+  }
+}
+
+/**
+ * `signal` and `previous` are made only if the loader reads them. They are properties of the context itself, so that a
+ * spread keeps them. All contexts share these getters. V8 makes those of an object literal in the old generation, where they
+ * would keep their whole load in memory.
+ */
+const SIGNAL = lazy(({ aborter }) => aborter.signal)
+const PREVIOUS = lazy(({ deps, run }) => previousEntry(deps, run))
+const SOURCE = Symbol('source')
+
+interface ContextSource {
+  readonly deps: LoadDeps
+  readonly run: LoadRun
+  readonly aborter: AbortController
+}
+
+function lazy(make: (source: ContextSource) => unknown): PropertyDescriptor {
+  return {
+    enumerable: true,
+    configurable: true,
+    get(this: { readonly [SOURCE]: ContextSource }) {
+      return make(this[SOURCE])
+    }
+  }
+}
+
+/** One call of a loader, for one key or for many. */
+class LoaderCall {
+  readonly #deps: OriginDeps
+  readonly #definition: CacheDefinition
+  readonly #loadMany: LoadMany | undefined
+  readonly #aborter = new AbortController()
+  #queuedMs = 0
+  #beganMs: number | undefined
+  #loads: KeyLoad[] = []
+  #call: GatedCall | undefined
+  disarm: Cancel = () => {}
+
+  constructor(deps: OriginDeps, { definition, loader }: OriginRun) {
+    this.#deps = deps
+    this.#definition = definition
+    this.#loadMany = loader.loadMany
+  }
+
+  get isFull(): boolean {
+    return this.#loads.length === KEYS_MAX
+  }
+
+  accepts({ definition, loader }: OriginRun): boolean {
+    return this.#loadMany === loader.loadMany && this.#definition === definition
+  }
+
+  add(run: OriginRun): KeyLoad {
+    const load = new KeyLoad(run)
+    this.#loads.push(load)
+    return load
+  }
+
+  setAwaited(load: KeyLoad, isAwaited: boolean): void {
+    load.hasJoinedCallers = isAwaited
+    this.#call?.setUrgency(this.#urgency)
+  }
+
+  demote(load: KeyLoad): void {
+    load.hasFirstCallers = false
+    this.#call?.setUrgency(this.#urgency)
+  }
+
+  get #urgency(): Urgency {
+    return this.#loads.some(load => load.hasFirstCallers || load.hasJoinedCallers) ? 'user' : 'refresh'
+  }
+
+  /**
+   * A circuit breaker needs the result of each call. And behind a long queue, each call begins just before its callers give
+   * up. If these calls were aborted, the cache would stay cold. So a call may run for as long as it has waited.
+   */
+  unawaitedMs(): number {
+    if (this.#beganMs === undefined) return 0
+    if (this.#definition.breakerFailures > 0) return this.#definition.loadTimeoutMs
+    const [waitedMs, ranMs] = [this.#beganMs - this.#queuedMs, this.#deps.clock.monotonic() - this.#beganMs]
+    return Math.max(0, Math.floor(waitedMs - ranMs))
+  }
+
+  /** The call is aborted when no caller waits for any of its keys. */
+  abort(load: KeyLoad): void {
+    if (!load.isWanted) return
+    load.isWanted = false
+    load.settle(ABORTED)
+    if (this.#loads.every(other => !other.isWanted)) this.#call?.abort()
+  }
+
+  start(): void {
+    this.#loads = this.#loads.filter(({ isWanted }) => isWanted)
+    if (this.#loads.length === 0) return
+    const refuse = (why: GateRefusal, retryAfterMs: number): void =>
+      this.#settle(() => refusedByGate(this.#definition, why, retryAfterMs))
+    this.#queuedMs = this.#deps.clock.monotonic()
+    this.#call = this.#deps.gates.call(this.#definition, this.#urgency, { begin: () => this.#begin(), refuse })
+  }
+
+  #begin(): OriginCall {
+    const { clock, stats, tracing } = this.#deps
+    const { length } = this.#loads
+    stats.loadsTotal++
+    const beganMs = clock.monotonic()
+    this.#beganMs = beganMs
+    const call = (within: Within) =>
+      callInTime(this.#deps, this.#definition, this.#aborter, async () => this.#callLoader(within))
+    const over = (tracing.load.isHeard ? tracing.load.trace(this.#traced(), call) : call(directly))
+      .then(results => {
+        if (Array.isArray(results) || results instanceof Map) results.forEach(disregard)
+        // Without one result for each key, it is unclear which result belongs to which key.
+        if (!Array.isArray(results) || results.length !== length) return this.#fail(wrongResults(results, length))
+        const loadMs = clock.monotonic() - beganMs
+        this.#settle(({ run, chosen }, index) => {
+          const value: unknown = results[index]
+          return value instanceof Error ? failed(value) : loaded(this.#deps, run, value, chosen, loadMs)
+        })
+        // A few bad rows do not show that the origin fails. A hole in the results is a missing row.
+        return this.#loads.every((_, index) => results[index] instanceof Error) ? 'failed' : 'ok'
+      })
+      .catch((thrown: unknown) => this.#fail(thrown))
+    // The listeners of the signal may call the cache. So they run when the load has ended, and no read can join it.
+    const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
+    return { over, abort }
+  }
+
+  #traced(): TraceContext {
+    const { name: cache } = this.#definition
+    const [{ run }] = this.#loads as [KeyLoad]
+    if (this.#loadMany !== undefined) return { cache, keys: this.#loads.length }
+    return { cache, key: String(run.key), reason: run.reason }
+  }
+
+  async #callLoader(within: Within): Promise<readonly unknown[]> {
+    const { name: cache } = this.#definition
+    const keys = this.#loads.map(({ run }) => decodeKey(run.encodedKey))
+    if (this.#loadMany === undefined) {
+      const [only] = this.#loads as [KeyLoad]
+      const { load } = only.run.loader
+      assert(load !== undefined, 'a loader without loadMany has load')
+      return [await load(keys[0] as Key, this.#contextOf(only), within)]
+    }
+    const contexts = new Map(this.#loads.map(load => [load.run.encodedKey, this.#contextOf(load)]))
+    const contextOf = (key: Key): LoadContext => {
+      const context = contexts.get(encodeKey(key, cache))
+      if (context !== undefined) return context
+      throw new MeshError(
+        'ERR_MESH_KEY',
+        `The loadMany of cache '${cache}' called its context with a key that it was not given. Use only the keys of its first argument.`,
+        { cache }
+      )
+    }
+    const context = {
+      signal: this.#aborter.signal,
+      reason: (key: Key) => contextOf(key).reason,
+      previous: (key: Key) => contextOf(key).previous,
+      store: (key: Key, choice: Parameters<LoadContext['store']>[0]) => contextOf(key).store(choice)
+    }
+    // A loader that sorted this list would give each key the row of another one.
+    return this.#loadMany(Object.freeze(keys), context, within)
+  }
+
+  #contextOf(load: KeyLoad): LoadContext {
+    const { run } = load
+    const store: LoadContext['store'] = choice => {
+      load.chosen = chosenOf(run.definition, choice, load.chosen)
+    }
+    const context = { reason: run.reason, store }
+    const source: ContextSource = { deps: this.#deps, run, aborter: this.#aborter }
+    Object.defineProperty(context, SOURCE, { value: source })
+    Object.defineProperty(context, 'signal', SIGNAL)
+    Object.defineProperty(context, 'previous', PREVIOUS)
+    return context as LoadContext
+  }
+
+  #fail(thrown: unknown): 'failed' {
+    this.#settle(() => failed(thrown))
+    return 'failed'
+  }
+
+  #settle(resultOf: (load: KeyLoad, index: number) => LoadResult): void {
+    for (const [index, load] of this.#loads.entries()) if (load.isWanted) load.settle(resultOf(load, index))
+  }
+}
+
+function refusedByGate({ name, loadTimeoutMs }: CacheDefinition, why: GateRefusal, retryAfterMs: number): LoadResult {
+  switch (why) {
+    case 'open':
+      return refused(
+        'ERR_MESH_BACKOFF',
+        `The origin of cache '${name}' keeps failing, so no member calls it now. Try again in ${Math.ceil(retryAfterMs)} ms. With staleIfError, callers get the old value meanwhile.`
+      )
+    case 'full':
+      return refused(
+        'ERR_MESH_OVERLOADED',
+        `Too many loads of cache '${name}' wait for the origin, so this one was not started. Slow down, or raise loadConcurrency if the origin can take more calls.`
+      )
+    case 'late':
+      return refused(
+        'ERR_MESH_OVERLOADED',
+        `A load of cache '${name}' waited ${loadTimeoutMs} ms for the origin and was not started. Slow down, or raise loadConcurrency if the origin can take more calls. ${NESTED_LOADS}`
+      )
+  }
+}
+
+function wrongResults(results: unknown, count: number): Error {
+  return new Error(
+    `expected loadMany to return an array of ${count} results, in the order of the keys, got ${got(results)}. Return an Error for a key that failed.`
+  )
+}

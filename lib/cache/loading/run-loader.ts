@@ -1,0 +1,243 @@
+/**
+ * One run of a loader, from the call to bytes that can be stored and sent.
+ *
+ * A failure becomes a result too, and never an exception. Many callers wait for it, most of them in other processes,
+ * and all must get the same. So values and errors are encoded even for this process. Otherwise `instanceof` would work
+ * only for keys that are loaded where the caller is.
+ */
+import { NO_BYTES } from '../../base/bytes.ts'
+import { decodeFailure, encodeFailure } from '../../base/codec/errors.ts'
+import type { Key } from '../../base/codec/keys.ts'
+import { decodeTags } from '../../base/codec/tags.ts'
+import { Undecodable, VALUE_BYTES_MAX } from '../../base/codec/values.ts'
+import { cutText } from '../../base/cut-text.ts'
+import { got, isMeshError, LoadError, MeshError } from '../../base/errors.ts'
+import type { ThrottledLog } from '../../base/observe/log.ts'
+import { ttlMs } from '../../base/units.ts'
+import type { LoadOutcome, LoadReason, PreviousValue } from '../../cluster/rpc/messages.ts'
+import type { Runtime } from '../../cluster/rpc/runtime.ts'
+import {
+  type CacheDefinition,
+  type Entry,
+  keepTermsOf,
+  type StoreChoice,
+  tagsOf,
+  type Version
+} from '../../cluster/topology/cache-definition.ts'
+import type { LifetimeTerms } from '../../store/lifetime.ts'
+import { versionText } from '../../store/version.ts'
+
+/**
+ * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still ends the old
+ * value.
+ */
+export interface LoadResult extends LoadOutcome {
+  readonly ttlMs: number
+  readonly negative: boolean
+  readonly keep: LifetimeTerms | undefined
+  /** The number of backups that the record has. */
+  readonly backups: number
+  /** The duration of the loader, if it ran in this process. */
+  readonly loadMs?: number
+  readonly isAborted?: true
+  /** It comes from `askOutside`, and not from the origin. */
+  readonly isForeign?: true
+}
+
+export type LoadDeps = Pick<Runtime, 'clock' | 'meshClock' | 'random' | 'stats' | 'throttledLog' | 'tracing'>
+
+/** How a key is loaded, and how its value is stored. The definition of a cache with `load` is one too. */
+export interface Loader {
+  /** Undefined only with `loadMany`. */
+  readonly load: CacheDefinition['load']
+  /** It replaces `load`, and loads the key together with others that are missing at the same time. */
+  readonly loadMany: CacheDefinition['loadMany']
+  /** The TTL that the caller chose. It is asked when the load ends, because the value may have a fixed end. */
+  readonly ownTtlMs?: (() => number) | undefined
+  /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
+  readonly tags?: readonly string[] | undefined
+}
+
+export interface LoadRun {
+  readonly definition: CacheDefinition
+  readonly loader: Loader
+  readonly encodedKey: string
+  /** A loader gets a key of its own instead, because it may change its array. */
+  readonly key: Key
+  readonly reason: LoadReason
+  readonly previous: PreviousValue | undefined
+}
+
+class LateLoad extends Error {}
+
+/** The longest part of a key in a message. `error.key` has the whole key. */
+const KEY_UNITS_MAX = 100
+
+/** The result of a load that was aborted. No caller reads it. */
+export const ABORTED: LoadResult = {
+  ...refused('ERR_MESH_LOAD_TIMEOUT', 'nobody waits for this load any more'),
+  isAborted: true
+}
+
+/** Loaders that wait for loads of their own cache may hold all permits. The gate cannot tell that from a slow origin. */
+export const NESTED_LOADS =
+  'If the loader reads other keys of its own cache, loads may wait for each other: put these keys into a second cache.'
+
+/** The options that the loader passed to `store()`. The cache decides about missing ones. */
+export interface Chosen {
+  readonly ttlMs?: number | undefined
+  readonly tags?: readonly string[] | undefined
+}
+
+/** A loader may call `store()` again. That changes only the options which it names. */
+export function chosenOf(definition: CacheDefinition, choice: StoreChoice, before: Chosen): Chosen {
+  if (choice === false) return { ...before, ttlMs: -1 }
+  if (!isChoice(choice)) {
+    throw new MeshError(
+      'ERR_MESH_OPTION',
+      `Expected store() in the loader of cache '${definition.name}' to get false, or an object with ttl and tags only, got ${got(choice)}. Write store({ ttl: '5s' }).`,
+      { cache: definition.name }
+    )
+  }
+  const what = `the ttl given to store() in the loader of cache '${definition.name}'`
+  return { ttlMs: choice.ttl === undefined ? before.ttlMs : ttlMs(choice.ttl, what), tags: choice.tags ?? before.tags }
+}
+
+function isChoice(given: unknown): boolean {
+  return (
+    typeof given === 'object' && given !== null && Object.keys(given).every(name => name === 'ttl' || name === 'tags')
+  )
+}
+
+/** A value that cannot be decoded counts as missing, so the log is the only sign of it. */
+export function warnUndecodable(throttledLog: ThrottledLog, error: Undecodable): void {
+  throttledLog.warn(
+    { err: error, type: `values of ${error.cache}`, code: 'CACHEMESH_UNDECODABLE' },
+    `this process calls the loader instead of using a stored value, until that is deleted or ends: ${error.message}`
+  )
+}
+
+export function previousEntry(
+  { meshClock, throttledLog }: LoadDeps,
+  { definition, key, previous }: LoadRun
+): Entry<unknown> | undefined {
+  if (previous === undefined) return undefined
+  let value: unknown
+  try {
+    value = definition.codec.decode(previous.bytes, { cache: definition.name, key: String(key) })
+  } catch (error) {
+    if (!(error instanceof Undecodable)) throw error
+    warnUndecodable(throttledLog, error)
+    return undefined
+  }
+  return {
+    value,
+    version: versionText(previous) as Version,
+    expiresAt: Math.round(meshClock.wallOf(previous.expiresAtMs)),
+    stale: previous.stale,
+    tags: decodeTags(previous.tags),
+    from: 'primary'
+  }
+}
+
+export function callInTime(
+  deps: LoadDeps,
+  definition: CacheDefinition,
+  aborter: AbortController,
+  call: () => Promise<unknown>
+): Promise<unknown> {
+  return new Promise((resolve, reject) => {
+    const disarm = deps.clock.after(definition.loadTimeoutMs, () => {
+      const late = new LateLoad(
+        `The loader of cache '${definition.name}' did not settle within ${definition.loadTimeoutMs} ms and was aborted. Raise loadTimeout, or make the loader honour its signal. ${NESTED_LOADS}`
+      )
+      aborter.abort(late)
+      reject(late)
+    })
+    call().then(resolve, reject).finally(disarm)
+  })
+}
+
+/** The result for the value that a loader has returned. */
+export function loaded(deps: LoadDeps, run: LoadRun, value: unknown, chosen: Chosen, loadMs: number): LoadResult {
+  const { definition, loader } = run
+  const negative = value === null || value === undefined
+  try {
+    const bytes = definition.codec.encode(value, { cache: definition.name, key: String(run.key), allowUndefined: true })
+    // Callers in this process have the same limit, so the place of the loader does not matter.
+    if (bytes.length > VALUE_BYTES_MAX) {
+      return refused(
+        'ERR_MESH_VALUE_TOO_LARGE',
+        `The loader of cache '${definition.name}' returned a value of ${bytes.length} bytes. Other members can get at most ${VALUE_BYTES_MAX}. Load a smaller value.`
+      )
+    }
+    const askedMs = chosen.ttlMs ?? loader.ownTtlMs?.()
+    const { negativeTtlMs } = definition
+    const keepMs = negative ? Math.min(askedMs ?? negativeTtlMs, negativeTtlMs) : (askedMs ?? definition.ttlMs)
+    // The function `tags` of the cache expects a value. A negative result is never answered stale.
+    const tags = tagsOf(definition, run.key, value, chosen.tags ?? loader.tags ?? (negative ? [] : undefined))
+    return {
+      code: 'value',
+      bytes,
+      failure: '',
+      negative,
+      ttlMs: fits(deps, definition, bytes) ? jittered(deps, definition, keepMs) : Math.min(0, keepMs),
+      keep: keepTermsOf(negative ? undefined : definition, tags),
+      backups: definition.backups,
+      loadMs
+    }
+  } catch (error) {
+    if (isMeshError(error, 'ERR_MESH_VALUE')) return refused('ERR_MESH_VALUE', error.message)
+    if (isMeshError(error, 'ERR_MESH_VALUE_TOO_LARGE')) return refused('ERR_MESH_VALUE_TOO_LARGE', error.message)
+    // The tags are invalid, or `tagsOf` has thrown. That counts as a failure of the loader.
+    return failed(error)
+  }
+}
+
+/** False for a value above `maxValueBytes`. Its callers get it, because the limit is only for the cache. */
+function fits(deps: LoadDeps, definition: CacheDefinition, bytes: Uint8Array): boolean {
+  if (bytes.length <= definition.valueBytesMax) return true
+  deps.stats.valuesTooLargeTotal++
+  // Each read loads such a value again.
+  deps.throttledLog.warn(
+    { err: 'too large', type: `values of ${definition.name}`, code: 'CACHEMESH_VALUE_TOO_LARGE' },
+    `a loaded value of cache '${definition.name}' has ${bytes.length} bytes, more than maxValueBytes (${definition.valueBytesMax}): its callers get it, and it is not stored`
+  )
+  return false
+}
+
+/** Shortens the TTL by chance, so that values that were loaded together do not expire together. */
+function jittered(deps: LoadDeps, definition: CacheDefinition, keepMs: number): number {
+  return keepMs === Number.POSITIVE_INFINITY ? keepMs : keepMs * (1 - definition.jitter * deps.random.float())
+}
+
+/** The result for anything that the loader threw, even a `MeshError` from another cache. */
+export function failed(error: unknown): LoadResult {
+  if (error instanceof LateLoad) return refused('ERR_MESH_LOAD_TIMEOUT', error.message)
+  return refused('ERR_MESH_LOAD', encodeFailure(error))
+}
+
+export function refused(code: LoadOutcome['code'], failure: string): LoadResult {
+  return { code, failure, bytes: NO_BYTES, negative: false, ttlMs: 0, keep: undefined, backups: 0 }
+}
+
+/**
+ * The error that a caller gets for a failed load. Each caller gets a new one, so that none shares a stack or a field.
+ */
+export function loadErrorOf(outcome: LoadOutcome, definition: CacheDefinition, key: Key): MeshError {
+  const detail = { cache: definition.name, key: String(key) }
+  switch (outcome.code) {
+    case 'ERR_MESH_LOAD': {
+      const cause = decodeFailure(outcome.failure)
+      const about = `cache '${definition.name}' failed for key '${cutText(detail.key, KEY_UNITS_MAX)}'`
+      return new LoadError(`The loader of ${about}: ${cause.message}`, cause, detail)
+    }
+    case 'ERR_MESH_BACKOFF': {
+      const [message = '', encoded] = outcome.failure.split('\n', 2)
+      const cause = encoded === undefined ? undefined : decodeFailure(encoded)
+      return new MeshError(outcome.code, message, { ...detail, cause })
+    }
+    default:
+      return new MeshError(outcome.code as Exclude<LoadOutcome['code'], 'value'>, outcome.failure, detail)
+  }
+}

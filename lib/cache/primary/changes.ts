@@ -1,0 +1,356 @@
+/**
+ * Makes changes to the keys that this member is primary of. Each one takes a single turn, so nothing else happens to the
+ * record between read and write. The result has the reply and the record that was written. `Primary` tells others of it.
+ */
+import { NO_BYTES } from '../../base/bytes.ts'
+import { decodeCount, encodeCount, isExact } from '../../base/codec/numbers.ts'
+import { NO_TAGS } from '../../base/codec/tags.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { BACKUPS_MAX } from '../../cluster/rpc/fields.ts'
+import type {
+  Change,
+  ChangeAnswer,
+  ChangeOf,
+  ChangeResult,
+  MessageOf,
+  SignedChange
+} from '../../cluster/rpc/messages.ts'
+import { keepTermsOf } from '../../cluster/topology/cache-definition.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Partitions } from '../../replication/partitions.ts'
+import {
+  ELAPSED_MS,
+  type Expiry,
+  expiryFrom,
+  expiryWithTags,
+  expiryWithTtl,
+  freshUntil,
+  type LifetimeTerms,
+  softened,
+  withShadow
+} from '../../store/lifetime.ts'
+import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../../store/record.ts'
+import { sendsValues } from '../../store/region-mode.ts'
+import type { Store } from '../../store/store.ts'
+import type { Loads } from '../loading/loads.ts'
+import { RowVersions } from './row-versions.ts'
+
+/** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
+const TOUCH_SLACK_SHARE = 0.001
+const TOUCH_SLACK_MS_MAX = 1_000
+/** The shadows of a split take this part of the room for tombstones. The rest is for copies, deletes and new values. */
+const SHADOW_SHARE_MAX = 1 / 4
+/** A value whose TTL is `tombstoneTtl` needs no shadow, although the clock has moved since its expiry was set. */
+const SHADOW_MS_MIN = 100
+
+/** A key, and the number of its backups if the request names one. */
+export interface Target {
+  readonly namespace: string
+  readonly key: string
+  readonly backups?: number
+}
+
+/** How the record of a change is marked. */
+export interface Mark {
+  /** The tombstone of a delete keeps this text. */
+  readonly note?: string
+  readonly isNews: boolean
+  /** The mode of the record if no member has declared the cache. Without one, no region hears of it. */
+  readonly regions?: StoredRecord['regions'] | undefined
+  readonly negative?: boolean
+  /** Undefined for a new one. */
+  readonly stamp?: number | undefined
+}
+
+export const OWN_CHANGE: Mark = { isNews: true }
+
+export interface Made<Reply = ChangeResult> {
+  readonly reply: Reply
+  /** Undefined if nothing was written. */
+  readonly record: StoredRecord | undefined
+}
+
+/**
+ * An extension point: the part of a feature in the changes of keys (`member/feature.ts`). A feature writes records with
+ * the public methods of `Changes`.
+ */
+export interface ChangeRules {
+  /** Makes a change that the core does not know, or one that is for the origin too. Undefined if it is not its own. */
+  make?(change: Change): Made | undefined
+  /** Refuses a change that needs the old value, if that value may still be on its way. */
+  refusal?(namespace: string): ChangeAnswer | undefined
+  /** A change that was made, maybe by another member, has come again. A refusal takes the place of its reply. */
+  repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
+  /** The key is being deleted, or made stale. */
+  removing?(request: ChangeOf<'remove'>): void
+  /** The change can never write, so it may run again. The write log does not keep its reply. */
+  isRepeatable?(change: Change, reply: ChangeResult): boolean
+  readonly queue?: ChangeQueue
+}
+
+/** Puts changes of other members off until a later turn. */
+export interface ChangeQueue {
+  mustWait(peer: PeerId, change: Change): boolean
+  /** False if there is no room. */
+  add(peer: PeerId, signed: SignedChange, make: () => void): boolean
+}
+
+export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'catalog' | 'versions' | 'cacheEvents'> {
+  readonly tombstoneTtlMs: number
+  readonly store: Store
+  readonly loads: Pick<Loads, 'changed'>
+  readonly partitions: Pick<Partitions, 'changed'>
+  readonly changeRules: readonly ChangeRules[]
+}
+
+export class Changes {
+  readonly rowVersions: RowVersions
+  readonly #deps: ChangesDeps
+  /** The tombstones that the shadows of this split will leave. */
+  #shadowBytes = 0
+
+  constructor(deps: ChangesDeps) {
+    this.#deps = deps
+    this.rowVersions = new RowVersions(deps)
+  }
+
+  make(change: Change, mark: Mark): Made {
+    if ('origin' in change && change.origin !== 'none') return this.#makeByFeature(change)
+    switch (change.type) {
+      case 'write':
+        return this.write(change, mark)
+      case 'remove':
+        return this.remove(change, mark)
+      case 'compareAndSet':
+        return this.compareAndSet(change)
+      case 'touch':
+        return this.#touch(change)
+      case 'add':
+        return this.#add(change)
+      default:
+        return this.#makeByFeature(change)
+    }
+  }
+
+  #makeByFeature(change: Change): Made {
+    for (const rules of this.#deps.changeRules) {
+      const made = rules.make?.(change)
+      if (made !== undefined) return made
+    }
+    throw new Error(`This member was built without the feature for this ${change.type}.`)
+  }
+
+  write(request: ChangeOf<'write'>, mark = OWN_CHANGE): Made<MessageOf<'written' | 'tooLarge'>> {
+    const { namespace, key, bytes, ttlMs, keep } = request
+    const expiry = this.#expiryIn(ttlMs, keep)
+    const excess = this.excess(namespace, key, bytes, expiry)
+    if (excess !== undefined) return only(excess)
+    const record = isEndedWrite(request) ? this.delete(request, mark) : this.put(request, 'value', bytes, expiry, mark)
+    return { reply: { type: 'written', stamp: record.stamp }, record }
+  }
+
+  /** Deletes the key, even if it has no value here. A running load may be about to bring one. */
+  remove(request: ChangeOf<'remove'>, mark = OWN_CHANGE): Made<MessageOf<'removed'>> {
+    const stamp = this.rowVersions.stampOf(request)
+    if (stamp !== undefined) return only({ type: 'removed', existed: false, stamp })
+    const made = this.#remove(request, mark)
+    this.rowVersions.remember(request, made.reply.stamp)
+    return made
+  }
+
+  #remove(request: ChangeOf<'remove'>, mark: Mark): Made<MessageOf<'removed'>> {
+    const found = this.valueAt(request)
+    for (const rules of this.#deps.changeRules) rules.removing?.(request)
+    // A new version of an old value would win over the one that others wrote during a stall (PROTOCOL Q8).
+    if (request.soft && found !== undefined && !this.#deps.topology.losses.mayBeReplaced(found))
+      return this.#soften(request, found, mark)
+    const record = this.delete(request, mark)
+    return { reply: { type: 'removed', existed: found !== undefined, stamp: record.stamp }, record }
+  }
+
+  /** Makes the value stale. The new version tells near caches, running loads and comparisons of it (PROTOCOL T6). */
+  #soften(request: ChangeOf<'remove'>, found: StoredRecord, mark: Mark): Made<MessageOf<'removed'>> {
+    const nowMs = this.#deps.meshClock.now()
+    const existed = freshUntil(found) > nowMs
+    const expiry = softened(found, nowMs, this.#deps.versions.declared(request.namespace))
+    const record =
+      expiry === undefined ? this.delete(request, mark) : this.put(request, 'value', found.bytes, expiry, mark)
+    return { reply: { type: 'removed', existed, stamp: record.stamp }, record }
+  }
+
+  compareAndSet(request: ChangeOf<'compareAndSet'>): Made<MessageOf<'compared' | 'tooLarge'>> {
+    const { namespace, key, bytes, ttlMs, keepTtl, keep } = request
+    const found = this.valueAt(request)
+    if ((found?.stamp ?? 0) !== request.expectedStamp) return only({ type: 'compared', done: false, stamp: 0 })
+    const expiry = keepTtl && found !== undefined ? expiryWithTags(found, keep) : this.#expiryIn(ttlMs, keep)
+    const excess = this.excess(namespace, key, bytes, expiry)
+    if (excess !== undefined) return only(excess)
+    const record = isEndedWrite(request) ? this.delete(request) : this.put(request, 'value', bytes, expiry)
+    return { reply: { type: 'compared', done: true, stamp: record.stamp }, record }
+  }
+
+  /**
+   * The value is the same, so its version stays. But of two records with one version, the later expiry wins. So an
+   * earlier expiry needs a new version (PROTOCOL C3). A shadow needs none, because it comes from older versions.
+   */
+  #touch(request: ChangeOf<'touch'>): Made {
+    const { store, versions } = this.#deps
+    const touched = this.#touched(request)
+    if (touched === undefined) return only({ type: 'touched', existed: false })
+    const { found, expiry } = touched
+    const reply = { type: 'touched', existed: true } as const
+    const regions = versions.regionsOf(request.namespace) ?? found.regions
+    // The value is the same, so only regions with a copy of it must hear of the new expiry.
+    const isCopied = sendsValues(regions)
+    if (expiry.expiresAtMs < found.expiresAtMs)
+      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews: isCopied, regions }) }
+    const isNews = isCopied || store.isUntold(request.namespace, request.key)
+    // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
+    const backups = Math.max(found.backups, request.backups)
+    const record = store.shadowed({ ...found, ...expiry, isNews, regions, backups }, found)
+    return { reply, record: store.put(record) ? record : undefined }
+  }
+
+  /** True if this `touch` would give the value a new version. */
+  shortens(request: ChangeOf<'touch'>): boolean {
+    const touched = this.#touched(request)
+    return touched !== undefined && touched.expiry.expiresAtMs < touched.found.expiresAtMs
+  }
+
+  /** The fresh value, and its expiry after this `touch`. */
+  #touched(request: ChangeOf<'touch'>): { readonly found: StoredRecord; readonly expiry: Expiry } | undefined {
+    const { meshClock, versions } = this.#deps
+    const found = this.valueAt(request)
+    // A stale value may come from a soft delete, and must not become fresh again.
+    if (found === undefined || freshUntil(found) <= meshClock.now()) return undefined
+    const ofCache = keepTermsOf(versions.declared(request.namespace), NO_TAGS)
+    const asked = expiryWithTtl(found, meshClock.now(), request.ttlMs, ofCache)
+    const cutMs = found.expiresAtMs - asked.expiresAtMs
+    const isSlight = cutMs > 0 && cutMs <= Math.min(request.ttlMs * TOUCH_SLACK_SHARE, TOUCH_SLACK_MS_MAX)
+    return { found, expiry: isSlight ? expiryWithTags(found) : asked }
+  }
+
+  /** The TTL begins with the first `add`, so that the window of a rate limiter ends. */
+  #add(request: ChangeOf<'add'>): Made {
+    const { namespace, key, by, ttlMs } = request
+    const found = this.valueAt(request)
+    const before = found === undefined ? 0 : decodeCount(found.bytes)
+    const expiry = found === undefined ? this.#expiryIn(ttlMs) : expiryWithTags(found)
+    const { expiresAtMs } = expiry
+    if (!isExact(before + by)) return only({ type: 'added', done: false, value: before, expiresAtMs, stamp: 0 })
+    const bytes = encodeCount(before + by)
+    const excess = this.excess(namespace, key, bytes, expiry)
+    if (excess !== undefined) return only(excess)
+    const record = this.put(request, 'value', bytes, expiry)
+    return { reply: { type: 'added', done: true, value: before + by, expiresAtMs, stamp: record.stamp }, record }
+  }
+
+  /** The value of a key, unless it is only known to be missing. */
+  valueAt({ namespace, key }: Target): StoredRecord | undefined {
+    const found = this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
+    return found?.negative === true ? undefined : found
+  }
+
+  #expiryIn(ttlMs: number, keep?: LifetimeTerms | undefined): Expiry {
+    return expiryFrom(this.#deps.meshClock.now(), ttlMs, keep)
+  }
+
+  /** This is checked first, so a refused change has no effect. */
+  excess(namespace: string, key: string, bytes: Uint8Array, { lifetime }: Expiry): MessageOf<'tooLarge'> | undefined {
+    const excess = this.#deps.store.excess(namespace, { key, bytes, lifetime })
+    return excess && { type: 'tooLarge', ...excess }
+  }
+
+  /** Writes a tombstone. */
+  delete(target: Target, mark = OWN_CHANGE): StoredRecord {
+    const { cacheEvents, tombstoneTtlMs } = this.#deps
+    if (cacheEvents.isHeard.invalidate) cacheEvents.tell('invalidate', target.namespace, { key: target.key })
+    const bytes = mark.note === undefined ? NO_BYTES : new TextEncoder().encode(mark.note)
+    return this.put(target, 'tombstone', bytes, this.#expiryIn(tombstoneTtlMs), mark)
+  }
+
+  /** Writes a record with a new version, and closes the load of its key. */
+  put(
+    { namespace, key, backups }: Target,
+    kind: StoredRecord['kind'],
+    bytes: Uint8Array,
+    expiry: Expiry,
+    { isNews, regions = 'none', negative = false, stamp }: Mark = OWN_CHANGE
+  ): StoredRecord {
+    const { catalog, meshClock, topology, versions, loads, store } = this.#deps
+    loads.changed(namespace, key)
+    if (!isNews) this.setAside(namespace, key)
+    const { expiresAtMs, lifetime } = this.#shadowedInSplit(namespace, key, expiry)
+    const record = store.shadowed({
+      namespace,
+      key,
+      partition: topology.partitionOf(namespace, key),
+      stamp: stamp ?? meshClock.stamp(),
+      kind,
+      bytes,
+      expiresAtMs,
+      negative,
+      isNews,
+      regions: versions.regionsOf(namespace) ?? regions,
+      backups: backups ?? catalog.definition(namespace)?.backups ?? BACKUPS_MAX,
+      lifetime
+    })
+    store.put(record)
+    return record
+  }
+
+  /**
+   * The other side of a split may have an older value that this side has never seen (PROTOCOL T1). The tombstones must
+   * cause no eviction, because each one would cost that side its earlier writes (P7).
+   */
+  #shadowedInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
+    const { topology, meshClock, store, tombstoneTtlMs } = this.#deps
+    if (!topology.losses.isAnyCutOff()) {
+      this.#shadowBytes = 0
+      return expiry
+    }
+    const untilMs = meshClock.now() + tombstoneTtlMs
+    if (expiry.expiresAtMs + SHADOW_MS_MIN > untilMs) return expiry
+    // A key that has a shadow leaves a tombstone anyway.
+    if (store.shadowOver(namespace, key, expiry.expiresAtMs) === 0) {
+      if (this.#shadowBytes >= store.tombstoneRoom(namespace) * SHADOW_SHARE_MAX) return expiry
+      this.#shadowBytes += entryBytes({ key, bytes: NO_BYTES })
+    }
+    return withShadow(expiry, untilMs)
+  }
+
+  /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */
+  setAside(namespace: string, key: string): void {
+    const { store } = this.#deps
+    const change = store.isUntold(namespace, key) ? store.record(namespace, key) : undefined
+    if (change !== undefined) this.keepAside(change)
+  }
+
+  keepAside(change: StoredRecord): void {
+    const { store, meshClock, partitions, tombstoneTtlMs } = this.#deps
+    const record = { ...tombstoneFor(change, meshClock.now() + tombstoneTtlMs), key: ASIDE + change.key }
+    // `put` would refuse it under a range tombstone.
+    store.follow({ position: store.lastPosition(record.partition) + 1, record }, meshClock.now())
+    partitions.changed(record)
+  }
+}
+
+/**
+ * A value that has ended already deletes the one before it (PROTOCOL T1). A transaction deletes in this way. A comparison
+ * that expects no value has nothing to delete.
+ */
+export function isEndedWrite(change: Change): boolean {
+  const mayReplace = change.type === 'write' || (change.type === 'compareAndSet' && change.expectedStamp !== 0)
+  return mayReplace && change.ttlMs === ELAPSED_MS && change.origin === 'none'
+}
+
+/** A command or a write has deleted the value. Only the primary knows that of a command. */
+export function isDeleteInEffect(change: Change, reply: ChangeAnswer): boolean {
+  if (reply.type === 'applied') return reply.effect === 'deleted'
+  return isEndedWrite(change) && (reply.type !== 'compared' || reply.done)
+}
+
+/** A reply without a record. */
+export function only<Reply>(reply: Reply): Made<Reply> {
+  return { reply, record: undefined }
+}

@@ -1,0 +1,273 @@
+/**
+ * Reads and changes of the keys that this member is primary of. It decides about each one in a single turn, for local
+ * and remote callers alike.
+ */
+import { NO_BYTES } from '../../base/bytes.ts'
+import { decodeKey } from '../../base/codec/keys.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import {
+  CACHE_ONLY,
+  type Change,
+  type ChangeOf,
+  type ChangeResult,
+  OUTRIGHT,
+  type Reply
+} from '../../cluster/rpc/messages.ts'
+import type { Respond } from '../../cluster/rpc/server.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Partitions } from '../../replication/partitions.ts'
+import { freshUntil, isPlainlyFresh } from '../../store/lifetime.ts'
+import type { StoredRecord } from '../../store/record.ts'
+import type { Store } from '../../store/store.ts'
+import { isGoodEnough, storedReply } from '../loading/load-results.ts'
+import { type LoadRequest, Loads, type LoadsDeps } from '../loading/loads.ts'
+import type { NearCaches } from '../near-cache/near-caches.ts'
+import { type ChangeRules, Changes, type Mark, OWN_CHANGE } from './changes.ts'
+import { DerivedValues } from './derived-values.ts'
+
+/** A read of a missing key waits this long for the records of other members, or while its partition moves. */
+const READ_WAIT_MS_MAX = 500
+
+/** A change that tells that the row of the key is another one now. */
+type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
+
+type Removal = Pick<ChangeOf<'remove'>, 'namespace' | 'key' | 'soft' | 'row' | 'backups'>
+
+export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'tombstoneTtlMs'> {
+  readonly store: Store
+  readonly changeRules: readonly ChangeRules[]
+  readonly partitions: Pick<
+    Partitions,
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeFromSpareFiles'
+  >
+  readonly near: Pick<NearCaches, 'changed'>
+}
+
+export class Primary {
+  readonly #deps: PrimaryDeps
+  readonly loads: Loads
+  readonly changes: Changes
+  readonly derived = new DerivedValues()
+
+  constructor(deps: PrimaryDeps) {
+    this.#deps = deps
+    const keep = (record: StoredRecord): boolean => this.#keepLoaded(record)
+    this.loads = new Loads({ ...deps, keep }, (peer, request, respond) => this.read(peer, request, respond))
+    this.changes = new Changes({ ...deps, loads: this.loads })
+  }
+
+  #keepLoaded(record: StoredRecord): boolean {
+    const { store } = this.#deps
+    this.changes.setAside(record.namespace, record.key)
+    const shadowed = store.shadowed(record)
+    const isKept = store.put(shadowed)
+    if (isKept) this.#announce(shadowed)
+    return isKept
+  }
+
+  #announce(record: StoredRecord): void {
+    this.#deps.near.changed(record)
+    this.#deps.partitions.changed(record)
+  }
+
+  /** Other members may have a newer record than this one. */
+  #mayBeOld(record: StoredRecord): boolean {
+    const { partitions, topology } = this.#deps
+    const { losses } = topology
+    // Every read comes here, so the usual case takes one comparison.
+    const isFromBefore = record.stamp < losses.wokeStamp
+    return (isFromBefore && losses.mayBeReplaced(record)) || partitions.mayBeOld(record)
+  }
+
+  /** The value that a read may get, stale or not. */
+  stored(namespace: string, key: string): StoredRecord | undefined {
+    return this.#deps.store.value(namespace, key, this.#deps.meshClock.now())
+  }
+
+  /** A value that a read can get without any other work. Its bytes are valid until the next call of the store. */
+  plainValue(namespace: string, key: string): StoredRecord | undefined {
+    const found = this.#deps.store.valueInPlace(namespace, key, this.#deps.meshClock.now())
+    return found !== undefined && this.#isPlain(found) && !this.#mayBeOld(found) ? found : undefined
+  }
+
+  /** The value is fresh, and it is too early for a refresh. */
+  #isPlain({ lifetime }: StoredRecord): boolean {
+    return lifetime === undefined || isPlainlyFresh(lifetime, this.#deps.meshClock.now())
+  }
+
+  /** True if no member can have a value of the key, not even a stale one. */
+  isAbsent(namespace: string, key: string): boolean {
+    const { store, meshClock, partitions, topology } = this.#deps
+    if (store.valueInPlace(namespace, key, meshClock.now()) !== undefined) return false
+    return !partitions.isSyncing(topology.partitionOf(namespace, key))
+  }
+
+  /** Answers at once, or when the load of the key ends. The returned function ends the wait. */
+  read(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    return this.#readWhileSyncing(peer, request, respond) ?? this.#readNow(peer, request, respond)
+  }
+
+  #readNow(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    const found = request.freshness === 'refresh' ? undefined : this.stored(request.namespace, request.key)
+    const isUsable = found !== undefined && !this.#deps.partitions.mayBeFromSpareFiles(found)
+    const reply = isUsable ? this.#replyWith(peer, request, found) : undefined
+    if (reply !== undefined) {
+      respond(reply)
+      return undefined
+    }
+    if (request.mode === 'stored' || !this.#mayLoad(request)) {
+      respond({ type: 'absent' })
+      return undefined
+    }
+    return this.#readAfterStore(peer, request, respond) ?? this.loads.join(peer, request, respond)
+  }
+
+  /**
+   * While the partition is syncing, another member may have the value. Its records are fetched first (PROTOCOL P3). If
+   * a record is here, the read waits only until this member has caught up. Then it begins again, and may wait once more.
+   */
+  #readWhileSyncing(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    const { partitions, topology } = this.#deps
+    const { namespace, key } = request
+    const partition = topology.partitionOf(namespace, key)
+    if (!partitions.isSyncing(partition)) return undefined
+    const here = this.stored(namespace, key)
+    if (here !== undefined && !this.#mayBeOld(here)) return undefined
+    // An invalid key throws here, and not later in the callback.
+    decodeKey(key)
+    if (partitions.awaitsOnlyCutOff(partition)) return undefined
+    let withdraw: Cancel | undefined
+    let isOver = false
+    const waitMs = Math.max(READ_WAIT_MS_MAX, topology.movingMs(partition))
+    const until = here === undefined || partitions.isCaughtUp(partition) ? 'complete' : 'caughtUp'
+    const isWaiting = partitions.whenReady(partition, until, waitMs, isReady => {
+      if (isOver) return
+      if (!topology.isPrimaryOf(partition)) respond({ type: 'notPrimary' })
+      else if (isReady && until === 'caughtUp') withdraw = this.read(peer, request, respond)
+      else withdraw = this.#readNow(peer, request, respond)
+    })
+    if (!isWaiting) return undefined
+    // Without this reply, the reader would call the origin when the partition no longer counts as moving (PROTOCOL Q4).
+    // It is not sent earlier, because the reader would then not notice if this member froze.
+    const isMoveEnding = topology.movingMs(partition) <= READ_WAIT_MS_MAX
+    if (here !== undefined && request.mode !== 'stored' && isMoveEnding) respond({ type: 'waiting' })
+    return () => {
+      isOver = true
+      withdraw?.()
+    }
+  }
+
+  /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */
+  #readAfterStore(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+    const { loadRules, topology, versions } = this.#deps
+    const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
+    let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
+      disarm()
+      const isPrimary = topology.primaryOfKey(request.namespace, request.key) === topology.self
+      withdraw = isPrimary ? this.read(peer, request, respond) : undefined
+      if (!isPrimary) respond({ type: 'notPrimary' })
+    })
+    if (withdraw === undefined) return undefined
+    const cancel = (): void => {
+      disarm()
+      withdraw?.()
+    }
+    const disarm = this.loads.limitWaitForStore(request, reply => {
+      cancel()
+      respond(reply)
+    })
+    respond({ type: 'waiting' })
+    return cancel
+  }
+
+  /**
+   * False if the origin does not have the key. The loader of a caller runs all the same, because it may create the
+   * value. A load that runs already can be joined.
+   */
+  #mayLoad({ namespace, key, mode }: LoadRequest): boolean {
+    const { loadRules, singleFlight } = this.#deps
+    if (mode !== 'load') return true
+    return singleFlight.openLoad(namespace, key) !== undefined || loadRules.mayExist(namespace, key)
+  }
+
+  /** The reply for a stored value. Undefined if the read needs a new one. A refresh begins if it is due. */
+  #replyWith(peer: PeerId, request: LoadRequest, found: StoredRecord): Reply | undefined {
+    const { meshClock, topology, loadRules } = this.#deps
+    if (request.mode !== 'stored' && topology.losses.mayBeReplaced(found)) return undefined
+    const nowMs = meshClock.now()
+    if (!isGoodEnough(found, request, nowMs)) return undefined
+    const isStale = freshUntil(found) <= nowMs
+    // The origin does not have the queued write yet, so a load would bring back the old value.
+    const mayRefresh = !this.#isPlain(found) && !loadRules.isStorePending(request.namespace, request.key)
+    const lease = mayRefresh ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
+    // `warm` needs the value only to give it to its loader.
+    const needsBytes = request.freshness !== 'warm' || lease !== undefined
+    return storedReply(needsBytes ? found : { ...found, bytes: NO_BYTES }, isStale, false, lease)
+  }
+
+  /** Makes a change in one turn, and tells others of it. `others`: the versions of the cache that it may reach too. */
+  perform(change: Change, mark = OWN_CHANGE, others = this.#deps.versions.othersOf(change.namespace)): ChangeResult {
+    const { reply, record } = this.changes.make(change, mark)
+    // A write-through is as old as its call of `store`.
+    if (change.type !== 'write' || change.origin === 'through') this.derived.note(record)
+    const isShared = others.length > 0 && this.#changesRow(change, record)
+    const existed = isShared && this.#removeFrom(others, change, { ...mark, stamp: record?.stamp })
+    if (record !== undefined) this.#announce(record)
+    return existed && reply.type === 'removed' ? { ...reply, existed } : reply
+  }
+
+  /** Whether the values of other versions of the cache are old now (PROTOCOL T8). */
+  #changesRow(change: Change, changed: StoredRecord | undefined): change is RowChange {
+    switch (change.type) {
+      case 'remove':
+        return changed !== undefined
+      case 'write':
+      case 'compareAndSet':
+      case 'apply':
+        return (
+          changed !== undefined && (changed.kind === 'tombstone' || this.#deps.versions.isLoadable(change.namespace))
+        )
+      case 'originStored':
+        return true
+      default:
+        return false
+    }
+  }
+
+  /** Deletes the key from other versions of its cache, and ends their loads. Returns whether one of them had a value. */
+  #removeFrom(others: readonly string[], change: RowChange, mark: Mark): boolean {
+    const { versions, store } = this.#deps
+    const { key, soft, row } = { ...OUTRIGHT, ...change }
+    // With a later stamp, the tombstone would count as a delete after the change.
+    const changeStamp = mark.stamp ?? store.stampOf(change.namespace, key)
+    let existed = false
+    for (const namespace of others) {
+      // No member reads this version any more. A tombstone is needed only where it has left a value.
+      const terms = versions.isInUse(namespace) ? versions.declared(namespace) : this.stored(namespace, key)
+      if (terms === undefined) {
+        this.loads.changed(namespace, key)
+        continue
+      }
+      const stamp = changeStamp >= store.stampOf(namespace, key) ? changeStamp : undefined
+      if (this.removeInVersion({ namespace, key, soft, row, backups: terms.backups }, { ...mark, stamp }))
+        existed = true
+    }
+    return existed
+  }
+
+  /** Unlike `perform`, it leaves the other versions of the cache alone. Returns whether there was a value. */
+  removeInVersion(removal: Removal, mark: Mark): boolean {
+    const remove = { type: 'remove', ...removal, backupAcks: 0, ...CACHE_ONLY } as const
+    const { reply, record } = this.changes.remove(remove, mark)
+    if (record !== undefined) this.#announce(record)
+    this.derived.note(record)
+    return reply.existed
+  }
+
+  /** The partitions have other primaries now. They ask for the records that are here. */
+  lose(partitions: ReadonlySet<number>): void {
+    this.#deps.singleFlight.fenceMatching(load => !load.isLocal && partitions.has(load.partition))
+    this.changes.rowVersions.lose(partitions)
+  }
+}

@@ -1,0 +1,215 @@
+/**
+ * The primary and the backups of each partition, as a pure function of the members. Members with the same view have the
+ * same table (PROTOCOL S1).
+ *
+ * A row has the members of one partition by rank. Rank 0 is the primary, the member with the highest score. The next
+ * rank is the highest score in a zone without a replica. The host counts if a member names no zone, or if all are in
+ * one zone. If every zone has a replica, the highest score left is next.
+ *
+ * When the primary departs, the next rank takes over and has the data. The exception is a remaining member of the
+ * primary's zone with a higher score. That member is empty and asks others.
+ *
+ * The choice is greedy, so the first k ranks do not depend on the length of the row. Caches with different numbers of
+ * backups share one table. Members with weight 0 are filtered out and have no partitions. Equal scores go to the
+ * smaller id.
+ *
+ * Rows are indices into the members sorted by id, in one typed array.
+ */
+import { assert } from '../../base/assert.ts'
+import { hash52, hash64, PARTITIONS, type Salt } from './hash.ts'
+import { OPEN, type RankedMembers, Ranking } from './ranking.ts'
+
+/** Among fewer members, one of them is in a third of the rows or more. */
+const MEMBERS_MIN_FOR_CHANGES = 12
+
+export interface Placed {
+  readonly id: string
+  /** Members with the same seat have the same partitions, one after the other. Default the id. */
+  readonly seat?: string | undefined
+  /**
+   * The share of the partitions, in proportion to other members. 0 means no partitions. It is finite and never
+   * negative.
+   */
+  readonly weight: number
+  readonly zone?: string | undefined
+  readonly host: string
+}
+
+export class PartitionTable {
+  /** The length of a row. It is shorter than the number of replicas if there are too few members. */
+  readonly ranks: number
+  /** The ids of the data members, sorted. */
+  readonly ids: readonly string[]
+  /** See `printOf`. */
+  readonly print: number
+  /** All that decides about the rows, by member. */
+  readonly #places: readonly string[]
+  readonly #rows: Uint16Array
+  readonly #indexOf: ReadonlyMap<string, number>
+  readonly #replicaIds = new Array<readonly string[] | undefined>(PARTITIONS)
+  /** The results of `countUpTo`, by member and rank. */
+  readonly #counts = new Map<number, number>()
+
+  /** Use `buildTable` instead. `rows` has `ranks` member indices for each partition. */
+  constructor(members: readonly Placed[], ranks: number, rows: Uint16Array) {
+    assert(rows.length === PARTITIONS * ranks, 'a table has a row for each partition')
+    this.ids = members.map(({ id }) => id)
+    this.ranks = ranks
+    this.print = printOf(members)
+    this.#places = placesOf(members)
+    this.#rows = rows
+    this.#indexOf = new Map(this.ids.map((id, index) => [id, index]))
+  }
+
+  /** True if the member is a data member in this table. */
+  has(id: string): boolean {
+    return this.#indexOf.has(id)
+  }
+
+  /** Gives the next table the rows that stay, unless it is faster to begin anew. */
+  handRowsTo(ranking: Ranking, members: readonly Placed[]): void {
+    if (ranking.ranks !== this.ranks || members.length < MEMBERS_MIN_FOR_CHANGES) return
+    const indexBefore = new Map(this.#places.map((place, index) => [place, index]))
+    const indexNow = new Uint16Array(this.#places.length).fill(OPEN)
+    const changed: number[] = []
+    for (const [index, place] of placesOf(members).entries()) {
+      const was = indexBefore.get(place)
+      if (was === undefined) changed.push(index)
+      else indexNow[was] = index
+    }
+    // Each of them costs a look at all rows.
+    if (changed.length * (this.ranks + 1) <= members.length) ranking.keep(this.#rows, indexNow, changed)
+  }
+
+  /** The id of the primary. Undefined if there is no data member. */
+  primary(partition: number): string | undefined {
+    return this.ranks === 0 ? undefined : this.ids[this.#rows[partition * this.ranks] as number]
+  }
+
+  /** The id of the member with this rank, or undefined. It is faster than `replicas` for many partitions. */
+  replicaAt(partition: number, rank: number): string | undefined {
+    return rank < this.ranks ? this.ids[this.#rows[partition * this.ranks + rank] as number] : undefined
+  }
+
+  /** The ids of all replicas by rank: the primary, then the backups. Do not change the array. */
+  replicas(partition: number): readonly string[] {
+    const known = this.#replicaIds[partition]
+    if (known !== undefined) return known
+    const ids: string[] = []
+    for (let rank = 0; rank < this.ranks; rank++) ids.push(this.replicaAt(partition, rank) as string)
+    this.#replicaIds[partition] = ids
+    return ids
+  }
+
+  /** The partitions whose primary is this member. */
+  partitionsOf(id: string): number[] {
+    const partitions: number[] = []
+    const [index, rows, ranks] = [this.#indexOf.get(id), this.#rows, this.ranks]
+    if (index === undefined) return partitions
+    for (let partition = 0, at = 0; at < rows.length; partition++, at += ranks)
+      if (rows[at] === index) partitions.push(partition)
+    return partitions
+  }
+
+  /** The number of partitions in which the member is the primary, or a backup up to this rank. */
+  countUpTo(id: string, rankMax: number): number {
+    const index = this.#indexOf.get(id)
+    if (index === undefined) return 0
+    const key = index * this.ranks + Math.min(rankMax, this.ranks - 1)
+    const isCounted = (member: number, at: number): boolean => member === index && at % this.ranks <= rankMax
+    const count = this.#counts.get(key) ?? this.#rows.filter(isCounted).length
+    this.#counts.set(key, count)
+    return count
+  }
+
+  /**
+   * Calls `visit` for each partition whose primary differs from the one in the table `before`, in order. Backups are left
+   * out, because the right to decide moves only with the primary.
+   */
+  eachMoved(
+    before: PartitionTable,
+    visit: (partition: number, from: string | undefined, to: string | undefined) => void
+  ): void {
+    const [rows, rowsBefore, ranks, ranksBefore] = [this.#rows, before.#rows, this.ranks, before.ranks]
+    // Indices are compared instead of ids, because ids are texts.
+    const indexNow = Int32Array.from(before.ids, id => this.#indexOf.get(id) ?? -1)
+    for (let partition = 0; partition < PARTITIONS; partition++) {
+      const was = rowsBefore[partition * ranksBefore]
+      const is = rows[partition * ranks]
+      const isSame = was === undefined ? is === undefined : indexNow[was] === is
+      if (!isSame) visit(partition, before.primary(partition), this.primary(partition))
+    }
+  }
+
+  /** 0 for the primary, 1 for the first backup, and so on; -1 for a member that is no replica. */
+  rankOf(id: string, partition: number): number {
+    const index = this.#indexOf.get(id)
+    if (index === undefined) return -1
+    const start = partition * this.ranks
+    for (let rank = 0; rank < this.ranks; rank++) if (this.#rows[start + rank] === index) return rank
+    return -1
+  }
+}
+
+/** Equal prints mean equal tables. A large mesh has many views, and a print costs much less than a look at the table. */
+export function printOf(members: readonly Placed[]): number {
+  let sum = 0
+  for (const member of members) if (member.weight > 0) sum = (sum + printOfMember(member)) % 2 ** 52
+  return sum
+}
+
+const prints = new WeakMap<Placed, number>()
+
+function printOfMember(member: Placed): number {
+  const { id, seat = id, weight, zone, host } = member
+  const known = prints.get(member)
+  if (known !== undefined) return known
+  const print = hash52(JSON.stringify([id, seat, weight, zone, host]))
+  prints.set(member, print)
+  return print
+}
+
+/**
+ * Builds the table of these members. `replicaCount` is the largest number of replicas of any cache. The table `before` has
+ * the same salt. It makes the work shorter, and changes nothing in the result.
+ */
+export function buildTable(
+  members: readonly Placed[],
+  salt: Salt,
+  replicaCount: number,
+  before?: PartitionTable
+): PartitionTable {
+  const placed = dataMembersOf(members)
+  assert(placed.length < OPEN, 'a mesh has fewer than 65,535 data members')
+  const ranking = new Ranking(rankedMembersOf(placed, salt), Math.min(replicaCount, placed.length))
+  before?.handRowsTo(ranking, placed)
+  return new PartitionTable(placed, ranking.ranks, ranking.finish())
+}
+
+function dataMembersOf(members: readonly Placed[]): readonly Placed[] {
+  return members.filter(({ weight }) => weight > 0).sort((a, b) => (a.id < b.id ? -1 : 1))
+}
+
+function placesOf(members: readonly Placed[]): string[] {
+  const sites = siteNamesOf(members)
+  return members.map(({ id, seat = id, weight }, index) => JSON.stringify([id, seat, weight, sites[index]]))
+}
+
+function rankedMembersOf(placed: readonly Placed[], salt: Salt): RankedMembers {
+  const hashes = placed.map(({ id, seat = id }) => hash64(seat, salt))
+  const siteNames = siteNamesOf(placed)
+  const numbers = new Map([...new Set(siteNames)].map((name, number) => [name, number]))
+  return {
+    idLows: Int32Array.from(hashes, ({ low }) => low),
+    idHighs: Int32Array.from(hashes, ({ high }) => high),
+    weights: Float64Array.from(placed, ({ weight }) => weight),
+    sites: Uint16Array.from(siteNames, name => numbers.get(name) as number),
+    siteCount: numbers.size
+  }
+}
+
+/** The zone of each member, or its host if it names no zone. If all are in one zone, only hosts tell them apart. */
+export function siteNamesOf(placed: readonly Placed[]): string[] {
+  const isOneZone = new Set(placed.map(({ zone }) => zone)).size === 1
+  return placed.map(({ zone, host }) => (isOneZone || zone === undefined ? `host ${host}` : `zone ${zone}`))
+}

@@ -1,0 +1,252 @@
+/**
+ * Frames: the messages of one turn as one piece of bytes.
+ *
+ *     frame     magic u8 · wire version u8 · clock of the sender f64 · view hash of the sender f64 · messages
+ *     message   length u32 · kind u8 · call u32 · fields
+ *
+ * Every frame carries the clock and the view hash, so any message helps to keep clocks and views equal. A frame without
+ * messages is a heartbeat. The receiver reads and checks the whole frame before it acts on any part.
+ *
+ * The fields follow the table of layouts in `messages.ts`. Releases differ in their layouts. A link uses the newest wire
+ * version that both ends speak, so old and new members work side by side (PROTOCOL M10).
+ */
+import { ByteReader, ByteWriter, Malformed } from '../../base/bytes.ts'
+import { FRAME_BYTES_MAX } from '../../base/ports/transport.ts'
+import { type Field, object, readWhole } from './fields.ts'
+import {
+  type ChangeAnswer,
+  LAYOUTS,
+  MESSAGE_TYPES,
+  type Message,
+  type MessageOf,
+  type MessageType,
+  type SignedChange
+} from './messages.ts'
+import type { LoggedWrite } from './partition-messages.ts'
+
+const MAGIC = 0xca
+/** The newest wire version of this release, and the oldest one. CONTRIBUTING.md says when they rise. */
+export const WIRE_VERSION = 1
+export const WIRE_VERSION_MIN = 1
+
+const HEADER_BYTES = 18
+const CLOCK_AT = 2
+const HASH_AT = 10
+const MESSAGES_PER_FRAME_MAX = 65_536
+
+const KIND_NUMBERS = new Map(MESSAGE_TYPES.map((type, kind) => [type, kind]))
+
+/** The fields of each message, by the number of its kind. That number stands in front of them. */
+const MESSAGE_FIELDS = MESSAGE_TYPES.map(type => object(LAYOUTS[type], { type })) as unknown as Field<Message>[]
+
+export interface FrameHeader {
+  readonly clockMs: number
+  readonly viewHash: number
+}
+
+export interface Frame extends FrameHeader {
+  readonly messages: readonly FramedMessage[]
+}
+
+/** A message with the number of its call. */
+export interface FramedMessage {
+  readonly call: number
+  readonly message: Message
+}
+
+export class FrameBuilder {
+  readonly version: number
+  readonly #to: ByteWriter
+
+  /** A frame that outgrows this memory is copied to larger memory. */
+  constructor(memory?: Uint8Array, version = WIRE_VERSION) {
+    this.version = version
+    this.#to = new ByteWriter(memory)
+    this.#to.version = version
+    this.#to.u8(MAGIC)
+    this.#to.u8(version)
+    this.#to.f64(0)
+    this.#to.f64(0)
+  }
+
+  get bytes(): number {
+    return this.#to.length
+  }
+
+  /** False if the frame would get too large for a transport. Then it stays as it was. */
+  add(call: number, message: Message): boolean {
+    const lengthAt = this.#to.length
+    const kind = KIND_NUMBERS.get(message.type) as number
+    this.#to.u32(0)
+    this.#to.u8(kind)
+    this.#to.u32(call)
+    ;(MESSAGE_FIELDS[kind] as Field<Message>).write(this.#to, message)
+    this.#to.patchU32(lengthAt, this.#to.length - lengthAt - 4)
+    if (this.#to.length <= FRAME_BYTES_MAX) return true
+    this.#to.cut(lengthAt)
+    return false
+  }
+
+  /** Writes the header last, so that it has the clock of the moment of sending. */
+  finish(header: FrameHeader): Uint8Array {
+    this.#to.patchF64(CLOCK_AT, header.clockMs)
+    this.#to.patchF64(HASH_AT, header.viewHash)
+    return this.#to.finish()
+  }
+}
+
+/** The fields that follow have this version. A frame may have a lower one than this release speaks, because it may be a hello. */
+export function readVersion(from: ByteReader, oldest = 0): void {
+  from.version = from.u8()
+  if (from.version < oldest || from.version > WIRE_VERSION)
+    throw new Malformed(`wire version ${from.version}, this release speaks ${WIRE_VERSION_MIN} to ${WIRE_VERSION}`)
+}
+
+/** Bytes for a file. A later release may read them, so they begin with their version. */
+export function writeStored<T>(field: Field<T>, value: T, to = new ByteWriter()): Uint8Array {
+  to.u8(WIRE_VERSION)
+  field.write(to, value)
+  return to.finish()
+}
+
+/** Throws `Malformed`. */
+export function readStored<T>(field: Field<T>, bytes: Uint8Array): T {
+  const from = new ByteReader(bytes)
+  readVersion(from, WIRE_VERSION_MIN)
+  return readWhole(field, from)
+}
+
+export function readFrame(bytes: Uint8Array): Frame {
+  const from = new ByteReader(bytes)
+  if (from.left < HEADER_BYTES) throw new Malformed(`a frame of ${bytes.length} bytes`)
+  if (from.u8() !== MAGIC) throw new Malformed('not a frame of a cache mesh')
+  readVersion(from)
+  const clockMs = from.f64()
+  const viewHash = from.f64()
+  if (!Number.isFinite(clockMs) || !Number.isFinite(viewHash)) throw new Malformed('header numbers')
+  const messages: FramedMessage[] = []
+  while (from.left > 0) {
+    if (messages.length === MESSAGES_PER_FRAME_MAX) throw new Malformed(`over ${MESSAGES_PER_FRAME_MAX} messages`)
+    messages.push(readFramedMessage(from))
+  }
+  return { clockMs, viewHash, messages }
+}
+
+function readFramedMessage(from: ByteReader): FramedMessage {
+  const frameEnd = from.narrow(from.length(FRAME_BYTES_MAX, 'message'))
+  const kind = from.u8()
+  const fields = MESSAGE_FIELDS[kind]
+  if (fields === undefined) throw new Malformed(`unknown message kind ${kind}`)
+  const call = from.u32()
+  const message = fields.read(from)
+  from.end(MESSAGE_TYPES[kind] as MessageType)
+  from.widen(frameEnd)
+  return { call, message }
+}
+
+/** A record without its value, or a member record with a few addresses. */
+const RECORD_BYTES = 384
+/** The state of a log with a long history. */
+const STATE_BYTES = 256
+/** A change without its key and value, and an answer without a value. */
+const CHANGE_BYTES = 128
+const ANSWER_BYTES = 32
+const WRITE_ID_BYTES = 32
+/** A write that travels with its record, without the reply of a command. */
+export const LOGGED_WRITE_BYTES = WRITE_ID_BYTES + ANSWER_BYTES
+/** A change for another region without its names, its value and its tags. */
+const REGION_CHANGE_BYTES = 40
+/** The name of a record without its texts. */
+const NAME_BYTES = 16
+/** Any other message without a value. */
+const SMALL_BYTES = 256
+
+/** A key in `found`, without its value and its tags. */
+export const FOUND_KEY_BYTES = 30
+/** Each print in a message. */
+export const PRINT_BYTES = 8
+
+/** Estimates the size of a message before it is written, to choose its lane and the first capacity of its frame. */
+export function roughBytes(message: Message): number {
+  switch (message.type) {
+    case 'read':
+    case 'absent':
+    case 'waiting':
+      return SMALL_BYTES
+    case 'change':
+      return message.changes.reduce((bytes, change) => bytes + changeBytes(change), SMALL_BYTES)
+    case 'changed':
+      return message.replies.reduce((bytes, { reply }) => bytes + answerBytes(reply), SMALL_BYTES)
+    case 'readMany':
+      return message.keys.reduce((bytes, key) => bytes + key.length + 4, SMALL_BYTES + 4 * message.nearReads.length)
+    case 'found': {
+      const plainBytes = SMALL_BYTES + message.bytes.length + message.states.length * FOUND_KEY_BYTES
+      return message.near.reduce((bytes, { tags }) => bytes + tags.length, plainBytes)
+    }
+    // A page has all keys of a partition, however many they are. So this counts the most bytes that a text can take.
+    case 'page':
+      return message.keys.reduce((bytes, key) => bytes + 3 * key.length + 4, SMALL_BYTES)
+    case 'reported':
+      return SMALL_BYTES + message.json.length
+    case 'lease':
+      return SMALL_BYTES + (message.previous?.bytes.length ?? 0)
+    case 'regionValue':
+      return SMALL_BYTES + (message.value?.bytes.length ?? 0)
+    case 'regionChanges':
+      return message.parts.reduce((bytes, part) => bytes + regionPartBytes(part), SMALL_BYTES)
+    case 'follow':
+      return message.parts.reduce((bytes, part) => bytes + entryBytes(part) + namesBytes(part.evicted), SMALL_BYTES)
+    case 'fetched':
+      return SMALL_BYTES + entryBytes(message)
+    case 'ask':
+    case 'surplus':
+    case 'roomAgain':
+      return message.partitions.length * 4 + SMALL_BYTES
+    case 'states':
+      return (message.states.length + message.lost.length) * STATE_BYTES + SMALL_BYTES
+    default:
+      if ('bytes' in message) return message.bytes.length + SMALL_BYTES
+      return 'records' in message ? message.records.length * RECORD_BYTES + SMALL_BYTES : SMALL_BYTES
+  }
+}
+
+/** Estimates the size of a change with its key, its value, its tags and its write id. */
+export function changeBytes({ change }: Pick<SignedChange, 'change'>): number {
+  const bytes = CHANGE_BYTES + change.key.length
+  if ('bytes' in change) return bytes + change.bytes.length + (change.keep?.tags.length ?? 0)
+  return 'arguments' in change ? change.arguments.reduce((sum, each) => sum + each.length + 4, bytes) : bytes
+}
+
+export function regionPartBytes({ changes, forgotten, copies }: MessageOf<'regionChanges'>['parts'][number]): number {
+  let bytes = 2 * PRINT_BYTES * copies.length
+  for (const namespace of forgotten) bytes += namespace.length
+  for (const { namespace, key, value } of changes)
+    bytes += REGION_CHANGE_BYTES + namespace.length + key.length + (value ? value.bytes.length + value.tags.length : 0)
+  return bytes
+}
+
+/** The names of records that are gone. A key may be much longer than its value. */
+export function namesBytes(names: readonly { readonly namespace: string; readonly key: string }[]): number {
+  let bytes = 0
+  for (const { namespace, key } of names) bytes += NAME_BYTES + namespace.length + key.length
+  return bytes
+}
+
+export function answerBytes(reply: ChangeAnswer): number {
+  return reply.type === 'applied' ? ANSWER_BYTES + reply.reply.length : ANSWER_BYTES
+}
+
+/** The writes that travel with a record. The reply of a command may be much larger than the record that it leaves. */
+export function writesBytes(writes: readonly LoggedWrite[]): number {
+  let bytes = 0
+  for (const { reply } of writes) bytes += WRITE_ID_BYTES + answerBytes(reply)
+  return bytes
+}
+
+function entryBytes({ entries, prints = [] }: Pick<MessageOf<'fetched'>, 'entries' | 'prints'>): number {
+  const bytes = entries.reduce(
+    (sum, { record, writes }) => sum + record.bytes.length + RECORD_BYTES + writesBytes(writes),
+    RECORD_BYTES
+  )
+  return bytes + prints.length * PRINT_BYTES
+}

@@ -1,0 +1,64 @@
+/**
+ * Gossip of one kind: values of one type, written as bytes and published to all members that subscribe.
+ *
+ * Received bytes are read with the same distrust as a frame. Any process with the secret of the mesh may have sent
+ * them, and no member can tell which. Only the reading is guarded. An error in a listener is a bug of this process. It
+ * is thrown, and not counted as a malformed message.
+ *
+ * Members of several releases get the same bytes. So they have the oldest wire version of the sender, which stands first.
+ */
+
+import { ByteReader, ByteWriter } from '../../base/bytes.ts'
+import type { Cancel } from '../../base/ports/runtime.ts'
+import { type Field, readWhole } from './fields.ts'
+import { readVersion, WIRE_VERSION_MIN } from './frame.ts'
+import type { Runtime } from './runtime.ts'
+
+export interface GossipDeps extends Pick<Runtime, 'mesh' | 'pubsub' | 'stats' | 'throttledLog'> {
+  /** Gossip stays in its region. */
+  readonly region?: string
+}
+
+export class Gossip<T> {
+  readonly #deps: GossipDeps
+  readonly #name: string
+  readonly #field: Field<T>
+  readonly #topic: string
+
+  /** The topic has this name, behind that of the mesh. */
+  constructor(name: string, field: Field<T>, deps: GossipDeps) {
+    this.#deps = deps
+    this.#name = name
+    this.#field = field
+    this.#topic = ['cachemesh', deps.mesh, ...(deps.region ? [deps.region] : []), name].join('/')
+  }
+
+  tell(value: T): void {
+    const to = new ByteWriter()
+    to.version = WIRE_VERSION_MIN
+    to.u8(to.version)
+    this.#field.write(to, value)
+    this.#deps.pubsub.publish(this.#topic, to.finish())
+  }
+
+  listen(onValue: (value: T) => void): Cancel {
+    return this.#deps.pubsub.subscribe(this.#topic, bytes => {
+      const value = this.#read(bytes)
+      if (value !== undefined) onValue(value)
+    })
+  }
+
+  /** Undefined for malformed bytes. */
+  #read(bytes: Uint8Array): T | undefined {
+    try {
+      const from = new ByteReader(bytes)
+      readVersion(from)
+      return readWhole(this.#field, from)
+    } catch (error) {
+      this.#deps.stats.linksRefusedTotal++
+      const complaint = { err: error, type: `gossip of ${this.#name}`, code: 'CACHEMESH_GOSSIP_REFUSED' }
+      this.#deps.throttledLog.warn(complaint, `refused a malformed gossip message about ${this.#name}`)
+      return undefined
+    }
+  }
+}

@@ -1,0 +1,32 @@
+/** The clocks, numbers and logs of one member, and who it is. */
+import type { CacheEventBus } from '../../base/observe/cache-events.ts'
+import type { ThrottledLog } from '../../base/observe/log.ts'
+import type { Stats } from '../../base/observe/stats.ts'
+import type { PubSub } from '../../base/ports/pubsub.ts'
+import type { Clock, Detach, Logger, Random } from '../../base/ports/runtime.ts'
+import type { Tracing } from '../../base/ports/tracing.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MeshClock } from '../../store/version.ts'
+
+export interface Runtime {
+  readonly self: PeerId
+  /** The instance id: a random number that tells this process from an earlier one with the same member id. */
+  readonly instanceId: number
+  /** The name of the mesh. */
+  readonly mesh: string
+  /** Empty if there is only one region. */
+  readonly region: string
+  readonly clock: Clock
+  readonly meshClock: MeshClock
+  readonly random: Random
+  readonly detach: Detach
+  readonly pubsub: PubSub
+  readonly stats: Stats
+  readonly tracing: Tracing
+  readonly log: Logger
+  readonly throttledLog: ThrottledLog
+  readonly cacheEvents: CacheEventBus
+  /** How long another member may take to answer. */
+  readonly timeoutMs: number
+  readonly tombstoneTtlMs: number
+}

@@ -1,0 +1,206 @@
+/**
+ * Turns the view into a partition table: the primary and the backups of each partition.
+ *
+ * Partitions change hands between two messages, and never inside a question. A new view takes effect at the end of its
+ * turn, or before the next request is served. Until then the old table answers all questions. When the new table takes
+ * effect, `changed` tells all other modules at once.
+ *
+ * Several views of one turn make one table. The exception is a departing data member (PROTOCOL S3):
+ *
+ *   1. This member is primary of k. T joins and takes k over. A caller deletes k at T, and T leaves.
+ *   2. Without the table in between, this member would still be primary of k, and answer the deleted value.
+ *
+ * So the view that still has the departing member takes effect first. That is needless if members have only departed since
+ * the last table, because then this member has lost no partition. So the many departures of a deploy share a table.
+ */
+import { getOrMake } from '../../base/get-or-make.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import { Signal } from '../../base/signal.ts'
+import type { Membership } from '../membership/membership.ts'
+import { isPresentIn, type MemberRecord, type View } from '../membership/view.ts'
+import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
+import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
+import { Partitioner } from '../placement/partitioner.ts'
+import type { Runtime } from '../rpc/runtime.ts'
+import { RecentLosses } from './recent-losses.ts'
+
+/** Ranks in the table: the primary and up to three backups. */
+const RANKS = 4
+/** A partition passes from one living member to another within this time, also on a busy machine (PROTOCOL Q4). */
+const MOVE_MS_MAX = 1_500
+
+/** The difference between two partition tables, for this member. */
+export interface PartitionChange {
+  readonly before: PartitionTable
+  readonly after: PartitionTable
+  /** Members that have partitions now or soon, and had none before. A restarted process counts as another member. */
+  readonly joined: readonly PeerId[]
+  /** Members that had partitions, or were about to have some. */
+  readonly departed: readonly PeerId[]
+  /** Partitions that this member was primary of, and is not any more. */
+  readonly lost: readonly number[]
+  /** Partitions that this member has become primary of. */
+  readonly won: readonly number[]
+}
+
+export interface PartitionMapDeps extends Pick<Runtime, 'self' | 'mesh' | 'clock' | 'meshClock'> {
+  readonly membership: Pick<Membership, 'view' | 'peers' | 'deathDelayMs'>
+  readonly minMembers: number
+  readonly tableOf?: typeof buildTable | undefined
+}
+
+export class PartitionMap {
+  readonly changed = new Signal<PartitionChange>()
+  readonly #deps: PartitionMapDeps
+  readonly losses: RecentLosses
+  readonly partitioner: Partitioner
+  table: PartitionTable
+  /** The table that comes next, when all members have the weight that they will have. */
+  next: PartitionTable
+  /** The view that both tables were made from. */
+  view: View
+  /** Equal hashes mean that the same processes have partitions, or will have some. Their weights may differ. */
+  processesHash: number
+  /** See `processesIn`. */
+  #processes: ReadonlyMap<PeerId, number>
+  /** The number of partitions of this member, counted on request. */
+  #owned: number | undefined
+  /** By partition: until when it counts as moving. */
+  readonly #movesUntilMs = new Float64Array(PARTITIONS)
+
+  constructor(deps: PartitionMapDeps) {
+    this.#deps = deps
+    const { membership } = deps
+    this.losses = new RecentLosses({
+      self: deps.self,
+      minMembers: deps.minMembers,
+      isGone: peer => !isPresentIn(membership.view, peer),
+      isSuspect: peer => membership.peers.isSuspect(peer),
+      hasEnded: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasEnded(peer),
+      countMembers: () => this.table.ids.length,
+      sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
+      deathDelayMs: () => membership.deathDelayMs,
+      nowMs: () => deps.meshClock.now()
+    })
+    this.partitioner = new Partitioner(deps.mesh)
+    this.view = deps.membership.view
+    this.#processes = processesIn(this.view)
+    this.processesHash = hashOf(this.#processes)
+    this.table = this.next = this.#build([])
+  }
+
+  /** See `Topology.holders`. */
+  get holders(): readonly PeerId[] {
+    return [...this.#processes.keys()]
+  }
+
+  primaryPartitions(): number {
+    this.#owned ??= this.table.partitionsOf(this.#deps.self).length
+    return this.#owned
+  }
+
+  /** How long the partition may still be on its way from a previous primary that lives. */
+  movingMs(partition: number): number {
+    return Math.max(0, (this.#movesUntilMs[partition] as number) - this.#deps.clock.monotonic())
+  }
+
+  /** Makes the table follow the latest view. */
+  applyView(): void {
+    this.#bringTo(this.#deps.membership.view)
+  }
+
+  /** The new view takes effect later in this turn. If a data member departs, the old view may have to take effect first. */
+  viewChanged(before: View, after: View): void {
+    if (before === this.view || before.hash === after.hash) return
+    if (before.hasDataMemberBeyond(after) && before.hasDataMemberBeyond(this.view)) this.#bringTo(before)
+  }
+
+  #bringTo(view: View): void {
+    const [viewBefore, before, nextBefore] = [this.view, this.table, this.next]
+    this.view = view
+    const after = this.#tableOf(placedIn(view, 'now'), [before, nextBefore])
+    this.next = this.#tableOf(placedIn(view, 'next'), [nextBefore, before, after])
+    const [earlier, later] = [this.#processes, processesIn(view)]
+    this.#processes = later
+    const joined = [...later.keys()].filter(id => earlier.get(id) !== later.get(id))
+    const departed = [...earlier.keys()].filter(id => earlier.get(id) !== later.get(id))
+    this.processesHash = hashOf(later)
+    const hasChanged = view.hash !== viewBefore.hash || this.next !== nextBefore || joined.length + departed.length > 0
+    if (!hasChanged) return
+    const { lost, won } = this.#movesTo(after)
+    this.table = after
+    this.#owned = undefined
+    const hasReturned = joined.some(id => after.has(id) && viewBefore.get(id)?.status === 'dead')
+    if (after !== before) this.losses.tableChanged(before, after, hasReturned)
+    this.changed.emit({ before, after, joined, departed, lost, won })
+  }
+
+  #movesTo(table: PartitionTable): { lost: number[]; won: number[] } {
+    const { self, clock } = this.#deps
+    const [lost, won]: [number[], number[]] = [[], []]
+    const untilMs = clock.monotonic() + MOVE_MS_MAX
+    table.eachMoved(this.table, (partition, from, to) => {
+      this.#movesUntilMs[partition] = from === undefined || this.view.get(from)?.status === 'dead' ? 0 : untilMs
+      if (to === self) won.push(partition)
+      if (from === self) lost.push(partition)
+    })
+    return { lost, won }
+  }
+
+  /** A known table that places the members alike, or else a new one. That takes over rows of the first known one. */
+  #tableOf(placed: readonly Placed[], known: readonly PartitionTable[]): PartitionTable {
+    const print = printOf(placed)
+    return known.find(table => table.print === print) ?? this.#build(placed, known[0])
+  }
+
+  #build(placed: readonly Placed[], before?: PartitionTable): PartitionTable {
+    return (this.#deps.tableOf ?? buildTable)(placed, this.partitioner.salt, RANKS, before)
+  }
+}
+
+/** The data members with the weight that they have now, or with the one that they will have. */
+function placedIn(view: View, when: keyof Places): Placed[] {
+  const members = view
+    .present()
+    .filter(({ status }) => status === 'alive')
+    .map(record => getOrMake(places, record, placesOf)[when])
+  const placed = members.filter(({ weight }) => weight > 0)
+  // Somebody may have copied the files of a member. Then the first one has the seat.
+  const holders = new Map<string, PeerId>()
+  for (const { id, seat } of placed) if (seat !== undefined && id <= (holders.get(seat) ?? id)) holders.set(seat, id)
+  const hasSeat = ({ id, seat }: Placed): boolean => seat === undefined || holders.get(seat) === id
+  return placed.map(member => (hasSeat(member) ? member : { ...member, seat: member.id }))
+}
+
+interface Places {
+  readonly now: Placed
+  readonly next: Placed
+}
+
+/** A view shares nearly all records with the one before. So their places, and the prints of these, are made once. */
+const places = new WeakMap<MemberRecord, Places>()
+
+function placesOf({ id, seat, weight, nextWeight, zone, host }: MemberRecord): Places {
+  const now = { id, seat: seat === '' ? undefined : seat, weight, host, zone: zone === '' ? undefined : zone }
+  return { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
+}
+
+/** The processes that have partitions, will have some, or still hand theirs over: their instance ids by member. */
+function processesIn(view: View): ReadonlyMap<PeerId, number> {
+  const processes = new Map<PeerId, number>()
+  for (const { id, instanceId, status, weight, nextWeight } of view.present())
+    if (weight + nextWeight > 0 || status === 'leaving') processes.set(id, instanceId)
+  return processes
+}
+
+/** Instance ids are random, so the sum of their low bits will do. It is a number even if a peer has sent `Infinity`. */
+function hashOf(processes: ReadonlyMap<PeerId, number>): number {
+  let sum = 0
+  for (const instanceId of processes.values()) sum += instanceId >>> 0
+  return sum
+}
+
+/** A hash of how this release places keys. Members with different hashes cannot form one mesh. */
+export function placementHashOf(mesh: string): number {
+  return hash52('placement', saltOf(mesh))
+}

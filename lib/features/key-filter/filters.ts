@@ -1,0 +1,75 @@
+/**
+ * The exists filters, as the primary of a key asks them before it loads the key. Each partition of a cache has a record
+ * with its filter, in a cache of their own. `key-filter-handle.ts` writes it.
+ *
+ *   exists.add, exists.fill ─▶ update the record of the partition, with all backups ─▶ the primary reads it here
+ *
+ * So a stable mesh never denies a key after its `add`, for the same reason as it never returns an old value. A split
+ * needs more (`quorum.ts`), because each side has its own records.
+ */
+
+import { encodeKey, type Key } from '../../base/codec/keys.ts'
+import { defaultCodec } from '../../base/codec/values.ts'
+import type { View } from '../../cluster/membership/view.ts'
+import { NUMBERED, withoutVersion } from '../../cluster/placement/partitioner.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import type { Modules } from '../../member/build-member.ts'
+import { mayExist, type PartitionFilter } from './bloom-filter.ts'
+import { FilterQuorum } from './quorum.ts'
+
+/** A member needs five turns to notice a split. With later turns, the majority may have gone on by then. */
+const LATE_MS_MAX = 1_000
+
+export interface ExistsFiltersDeps
+  extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'>,
+    Pick<Modules, 'membership' | 'store' | 'partitions' | 'loadRules'> {}
+
+export class ExistsFilters {
+  readonly #deps: ExistsFiltersDeps
+  readonly #quorum: FilterQuorum
+
+  constructor(deps: ExistsFiltersDeps) {
+    this.#deps = deps
+    const { clock, links, outbox, membership } = deps
+    const { peers } = membership
+    this.#quorum = new FilterQuorum(
+      peer => peers.hasEnded(peer),
+      peer => (peers.isSilent(peer) ? peers.lastReceivedAtMs(peer) : Number.POSITIVE_INFINITY)
+    )
+    links.up.on(({ peer }) => {
+      const members = this.#quorum.lost(clock.monotonic())
+      if (members.length > 0) outbox.post(peer, 0, { type: 'lost', members })
+    })
+    links.listen(['lost'], (_, { members }) => this.#quorum.addLost(members, clock.monotonic()))
+  }
+
+  viewChanged(after: View): void {
+    this.#quorum.update(after.dataMembers(), id => after.get(id)?.status, this.#deps.clock.monotonic())
+  }
+
+  /** False while members on the other side of a split may not hear of a change. */
+  isComplete(): boolean {
+    const { clock, topology } = this.#deps
+    return this.#quorum.isComplete(clock.monotonic()) && topology.isCertain() && !topology.isAnySilent()
+  }
+
+  /** False only for a key that does not exist. Only the primary of the key can tell. */
+  mayExist(namespace: string, key: string): boolean {
+    const { store, partitions, topology, clock, meshClock, stats, loadRules, versions, membership } = this.#deps
+    const partition = topology.partitionOf(namespace, key)
+    const found = store.valueInPlace(NUMBERED, encodeKey(filterKeyOf(namespace, partition), ''), meshClock.now())
+    if (found === undefined || mayExist(defaultCodec.decode(found.bytes) as PartitionFilter, key)) return true
+    // The filter outlives its option, but then no member adds the new keys.
+    if (versions.membersThat(namespace, cache => cache.hasFilter).length === 0) return true
+    if (partitions.isSyncing(partition) || partitions.mayBeOld(found)) return true
+    if (!this.#quorum.mayDeny(clock.monotonic()) || !topology.isCertain() || topology.isAnySilent()) return true
+    if (!loadRules.isInformed() || membership.eventLoopDelayMs > LATE_MS_MAX) return true
+    stats.loadsDeniedTotal++
+    return false
+  }
+}
+
+/** All versions of a cache have the same rows, so they share the filter (PROTOCOL T8). */
+export function filterKeyOf(namespace: string, partition: number): Key {
+  return [withoutVersion(namespace), partition]
+}

@@ -1,0 +1,195 @@
+/**
+ * `cache.exists`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
+ *
+ *   fill   mark the records ─▶ read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
+ *   add    add the keys to the filters of their partitions
+ *   clear  delete the filters
+ *
+ * The filters are values of a cache. A change waits for all backups. Behind a split, members may miss it. So it counts
+ * only when the mesh is complete, and is made again until then.
+ */
+
+import type { CacheHandle } from '../../api/cache-handle.ts'
+import { type CallOptions, callTimeoutMs, checkCall, checkIterable, defaultTimeoutMs } from '../../api/call-options.ts'
+import type { Exists } from '../../api/key-filter.ts'
+import { awaited, orAborted, pause, unlessAborted } from '../../base/async.ts'
+import { encodeKey, type Key } from '../../base/codec/keys.ts'
+import { MeshError } from '../../base/errors.ts'
+import { PARTITIONS } from '../../cluster/placement/hash.ts'
+import { withoutVersion } from '../../cluster/placement/partitioner.ts'
+import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
+import type { Modules } from '../../member/build-member.ts'
+import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED, withKeys } from './bloom-filter.ts'
+import { type ExistsFilters, filterKeyOf } from './filters.ts'
+import { GRACE_MS } from './quorum.ts'
+
+/** Undefined leaves the record as it is. */
+type Change = (before: PartitionFilter) => PartitionFilter | undefined
+
+export interface ExistsDeps
+  extends Pick<Modules, 'clock' | 'meshClock' | 'random' | 'log' | 'timeoutMs' | 'topology' | 'longCalls'> {
+  /** The cache with the filters of all caches. */
+  readonly filterCache: Pick<CacheHandle, 'update' | 'clear'>
+  readonly filters: Pick<ExistsFilters, 'isComplete'>
+  readonly definition: () => CacheDefinition
+}
+
+const FILL_TIMEOUT_MS = 30_000
+const LOST_MEMBERS =
+  'some were lost, and may go on behind a split. If their machines are gone, start processes until more are here than were lost'
+/** After this many keys, some milliseconds of work, other work gets a turn. */
+const KEYS_PER_TURN = 4_096
+const CHANGES_AT_ONCE = 256
+/** The pause before a change is made again. */
+const RETRY_MS = 250
+/** With more keys than that, the filter lets clearly more of the others through. */
+const KEYS_FACTOR_MAX = 1.5
+
+export class ExistsHandle implements Exists<Key> {
+  readonly #name: string
+  readonly #deps: ExistsDeps
+
+  constructor(deps: ExistsDeps) {
+    this.#name = deps.definition().name
+    this.#deps = deps
+  }
+
+  async fill(keys: Iterable<Key> | AsyncIterable<Key>, options?: CallOptions): Promise<void> {
+    const definition = this.#beginCall('fill', options)
+    checkIterable(keys, 'exists.fill', this.#name)
+    const timeoutMs = callTimeoutMs(options) ?? FILL_TIMEOUT_MS
+    await orAborted(options?.signal, async () => {
+      const beganMs = this.#deps.meshClock.now()
+      // The keys that are added meanwhile are only in the records. If one is lost, its partition must stay unfilled.
+      const isKept = ({ keptFromMs }: PartitionFilter): boolean => keptFromMs <= beganMs
+      const mark: Change = before => (isKept(before) ? undefined : { ...before, keptFromMs: beganMs })
+      const marks = Array.from({ length: PARTITIONS }, (_, partition) => [partition, mark] as const)
+      const marked = this.#change(definition, marks, timeoutMs)
+      // The keys are asked for at once. A stream without a reader drops its lines, and its error ends the process.
+      const [filters] = await Promise.all([this.#filtersOf(definition, keys, beganMs, marked, options?.signal), marked])
+      const changes = filters.map((filter, partition): [number, Change] => [
+        partition,
+        before => (isKept(before) ? joined(filter, before) : undefined)
+      ])
+      await this.#change(definition, changes, timeoutMs)
+    })
+  }
+
+  async add(keys: string | readonly Key[], options?: CallOptions): Promise<void> {
+    const definition = this.#beginCall('add', options)
+    const atMs = this.#deps.meshClock.now()
+    const byPartition = new Map<number, { key: string; atMs: number }[]>()
+    for (const key of this.#encoded(keys)) {
+      const partition = this.#deps.topology.partitionOf(definition.namespace, key)
+      byPartition.set(partition, [...(byPartition.get(partition) ?? []), { key, atMs }])
+    }
+    const changes = [...byPartition].map(([partition, added]): [number, Change] => [
+      partition,
+      before => withKeys(before, added)
+    ])
+    const timeoutMs = callTimeoutMs(options) ?? this.#defaultTimeoutMs
+    await unlessAborted(options?.signal, () => this.#deps.longCalls.track(this.#change(definition, changes, timeoutMs)))
+  }
+
+  async clear(options?: CallOptions): Promise<void> {
+    const { namespace } = this.#beginCall('clear', options)
+    const timeout = callTimeoutMs(options) ?? this.#defaultTimeoutMs
+    await this.#deps.filterCache.clear({ prefix: [withoutVersion(namespace)], timeout, signal: options?.signal })
+  }
+
+  /** A member that was lost a short time ago must be waited for (PROTOCOL F10). */
+  get #defaultTimeoutMs(): number {
+    return defaultTimeoutMs(this.#deps.timeoutMs) + GRACE_MS
+  }
+
+  /** Makes a change in each of these partitions, until all members must know of it. */
+  async #change(
+    { namespace }: CacheDefinition,
+    changes: readonly (readonly [number, Change])[],
+    timeoutMs: number
+  ): Promise<void> {
+    const { clock, filters, filterCache, topology } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    const change = ([partition, fn]: readonly [number, Change]): Promise<unknown> => {
+      const changed = (before: unknown): unknown => fn((before as PartitionFilter | undefined) ?? UNFILLED)
+      const timeout = Math.max(1, endMs - clock.monotonic())
+      return filterCache.update(filterKeyOf(namespace, partition), changed, { timeout })
+    }
+    do {
+      await this.#whenComplete(endMs - clock.monotonic())
+      try {
+        for (let from = 0; from < changes.length; from += CHANGES_AT_ONCE)
+          await Promise.all(changes.slice(from, from + CHANGES_AT_ONCE).map(change))
+      } catch (error) {
+        topology.checkOpen()
+        throw unconfirmed(this.#name, (error as Error).message.replace(/\.$/, ''), error)
+      }
+    } while (!filters.isComplete())
+  }
+
+  async #whenComplete(timeoutMs: number): Promise<void> {
+    const { clock, filters, topology } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    while (!filters.isComplete()) {
+      topology.checkOpen()
+      if (clock.monotonic() + RETRY_MS > endMs) throw unconfirmed(this.#name, LOST_MEMBERS)
+      await awaited(pause(clock, RETRY_MS))
+    }
+  }
+
+  /** A filter for each partition. The keys after the first one are read when the records are `marked`. */
+  async #filtersOf(
+    { namespace, existsKeys, existsFalsePositives }: CacheDefinition,
+    keys: Iterable<Key> | AsyncIterable<Key>,
+    filledAtMs: number,
+    marked: Promise<void>,
+    signal: AbortSignal | undefined
+  ): Promise<PartitionFilter[]> {
+    const { clock, random, topology } = this.#deps
+    const fill = { salt: random.integer(SALT_LIMIT), filledAtMs }
+    const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(existsKeys, existsFalsePositives, fill))
+    let count = 0
+    for await (const key of keys) {
+      if (count === 0) await marked
+      signal?.throwIfAborted()
+      const encoded = encodeKey(key, this.#name)
+      fillIn(filters[topology.partitionOf(namespace, encoded)] as (typeof filters)[0], encoded)
+      if (++count % KEYS_PER_TURN === 0) await new Promise<void>(resolve => clock.defer(resolve))
+    }
+    signal?.throwIfAborted()
+    if (count > existsKeys * KEYS_FACTOR_MAX) this.#warnOfKeys(count, existsKeys)
+    return filters
+  }
+
+  #warnOfKeys(count: number, planned: number): void {
+    this.#deps.log.warn(
+      { cache: this.#name, code: 'CACHEMESH_FILTER_FULL' },
+      `the exists filter of cache ${this.#name} has ${count} keys instead of ${planned}, so it lets more unknown keys through. Raise exists.keys.`
+    )
+  }
+
+  #beginCall(call: 'fill' | 'add' | 'clear', options: unknown): CacheDefinition {
+    this.#deps.topology.checkServing()
+    checkCall(options, `exists.${call}`, 'cache', this.#name)
+    const definition = this.#deps.definition()
+    // A filter may be left from an earlier declaration.
+    if (definition.existsKeys > 0 || call === 'clear') return definition
+    throw new MeshError(
+      'ERR_MESH_OPTION',
+      `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with exists: { keys: 1_000_000 }, about the number of keys that exist.`,
+      { cache: this.#name }
+    )
+  }
+
+  /** An array is always a list of keys. So a key that is itself an array must be inside a list. */
+  #encoded(keys: string | readonly Key[]): string[] {
+    const list = Array.isArray(keys) ? (keys as readonly Key[]) : [keys as string]
+    return list.map(key => encodeKey(key, this.#name))
+  }
+}
+
+/** A change of a filter can always be made again, whatever its first outcome was. */
+function unconfirmed(cache: string, why: string, cause?: unknown): MeshError {
+  const text = `Not all members know which keys exist in cache '${cache}', so they may deny new ones: ${why}. Try again.`
+  return new MeshError('ERR_MESH_UNAVAILABLE', text, { cache, retryable: true, cause })
+}

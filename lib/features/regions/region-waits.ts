@@ -1,0 +1,103 @@
+/**
+ * `flush({ regions: true })`: waits until the other regions have heard of all changes so far.
+ *
+ * Each member answers for the partitions that it is primary of. This counts only while all members have the same view,
+ * because each partition then has one of them. Otherwise all are asked again.
+ */
+import { pause, waitUntil } from '../../base/async.ts'
+import { BackupsError } from '../../base/errors.ts'
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { MessageOf } from '../../cluster/rpc/messages.ts'
+import type { Context } from '../../cluster/topology/context.ts'
+import { FLUSH_MS_MAX } from '../../replication/backup-waits.ts'
+import type { Partitions } from '../../replication/partitions.ts'
+import type { Store } from '../../store/store.ts'
+import type { RegionFollower } from './region-follower.ts'
+
+const RETRY_MS = 100
+/** The time that an answer has to travel back, before the caller stops waiting. */
+const RETURN_MS_MAX = 200
+
+/** The regions that must have heard of all changes, and since when each one serves. A member without keys names none, for all. */
+type Regions = MessageOf<'regionFlush'>['regions']
+
+export interface RegionFlushDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
+  readonly store: Pick<Store, 'lastPosition'>
+  readonly partitions: Pick<Partitions, 'syncing'>
+  readonly followers: readonly RegionFollower[]
+  /** The names of the other regions. A member without keys has no followers for them. */
+  readonly others: readonly string[]
+}
+
+export class RegionFlush {
+  readonly #deps: RegionFlushDeps
+
+  constructor(deps: RegionFlushDeps) {
+    this.#deps = deps
+    deps.server.handle('regionFlush', (_, request, respond) => {
+      void this.#untold(request).then(missing => respond({ type: 'regionFlushed', missing }))
+      return undefined
+    })
+  }
+
+  /** Rejects if another region has not heard of everything in time. `acked` backups in this region have it. */
+  async run(cache: string, acked: number, timeoutMs: number): Promise<void> {
+    const regions = this.#deps.followers.map(({ region, sinceMs }) => ({ region, sinceMs }))
+    const missing = await this.missing(regions, timeoutMs)
+    if (missing.length > 0) throw notHeard(cache, acked, missing)
+    // Without data members, nobody was asked.
+    const { topology, others } = this.#deps
+    if (topology.dataMembers().length === 0 && others.length > 0) throw notHeard(cache, acked, others)
+  }
+
+  /** Returns those of the regions that have not heard of all changes in time, and members that cannot tell. */
+  async missing(regions: Regions, timeoutMs: number): Promise<readonly string[]> {
+    const { clock, topology } = this.#deps
+    const endMs = clock.monotonic() + timeoutMs
+    for (;;) {
+      const members = topology.dataMembers()
+      const answers = await Promise.all(members.map(({ id }) => this.#ask(id, regions, endMs - clock.monotonic())))
+      const missing = [...new Set(answers.flat())]
+      if (missing.length === 0 || clock.monotonic() + RETRY_MS > endMs) return missing
+      await pause(clock, RETRY_MS)
+    }
+  }
+
+  /** Returns the regions that lack a change, or the member itself if it does not know. */
+  async #ask(member: PeerId, regions: Regions, leftMs: number): Promise<readonly string[]> {
+    const { client, meshClock, topology } = this.#deps
+    const untilMs = meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)
+    const request = { type: 'regionFlush', viewHash: topology.viewHash(), untilMs, regions } as const
+    if (member === topology.self) return this.#untold(request)
+    // A member that cannot answer does not know. It is asked again until the deadline.
+    const reply = await client.ask(member, request, { timeoutMs: leftMs })
+    return reply.type === 'regionFlushed' ? reply.missing : [member]
+  }
+
+  async #untold({ viewHash, untilMs, regions }: MessageOf<'regionFlush'>): Promise<readonly string[]> {
+    const { clock, meshClock, topology, store, partitions } = this.#deps
+    const followers = this.#deps.followers.filter(follower => {
+      const asked = regions.find(({ region }) => region === follower.region)
+      if (asked !== undefined) follower.servesSince(asked.sinceMs)
+      return asked !== undefined || regions.length === 0
+    })
+    const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), FLUSH_MS_MAX)
+    const isMoved = (): boolean => topology.viewHash() !== viewHash
+    await waitUntil(clock, endMs, () => partitions.syncing === 0 || isMoved())
+    const atMs = clock.monotonic()
+    const own = topology.table().partitionsOf(topology.self)
+    const used = own.filter(partition => store.lastPosition(partition) > 0)
+    const positions = new Map(used.map(partition => [partition, store.lastPosition(partition)]))
+    const late = (): RegionFollower[] => followers.filter(follower => !follower.hasHeard(positions, atMs))
+    await waitUntil(clock, endMs, () => isMoved() || late().length === 0)
+    return isMoved() || partitions.syncing > 0 ? [topology.self] : late().map(({ region }) => region)
+  }
+}
+
+function notHeard(cache: string, acked: number, missing: readonly string[]): BackupsError {
+  return new BackupsError(
+    `Expected all regions to have heard of the changes to '${cache}', and these have not confirmed it: ${missing.join(', ')}. The changes stay, and are told as soon as the region can be reached. Flush again, or raise timeout.`,
+    { written: true, acked, wanted: acked, missing },
+    { cache }
+  )
+}

@@ -1,0 +1,195 @@
+/**
+ * Opens the door: a socket file for this user alone, or a port with a password. Other machines also need TLS, because
+ * the protocol sends the password as it is.
+ */
+import { once } from 'node:events'
+import { lstat, unlink } from 'node:fs/promises'
+import { type AddressInfo, connect, createServer, isIPv4, type ListenOptions, type Server, type Socket } from 'node:net'
+import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
+import { type Mesh, MeshError } from '../../index.ts'
+import { Backlog } from './backlog.ts'
+import { Strangers } from './unauthenticated.ts'
+import { warnOfTroubles } from './warnings.ts'
+
+export interface DoorAddress {
+  /** A socket file. Only processes of this user can open it. */
+  readonly path?: string | undefined
+  /** A TCP port instead of `path`. It needs a password. 0 is any free port. */
+  readonly port?: number | undefined
+  /** The address to listen on. Others than loopback need `tls`. Default '127.0.0.1'. */
+  readonly host?: string | undefined
+  /** Clients send it with `AUTH`, or have it in their URL: `redis://:secret@host:port`. */
+  readonly password?: string | undefined
+  /** The certificate and its key, as `tls.createServer` takes them. Only for a `port`. */
+  readonly tls?: TlsOptions | undefined
+  /** True allows other machines without TLS. Everybody on the way can then read the password. Default false. */
+  readonly insecure?: boolean | undefined
+}
+
+/** Group and others get no access to the socket file. */
+const ONLY_OWNER = 0o177
+const PASSWORD_LENGTH_MIN = 16
+const CLIENTS_MAX = 10_000
+/** Clients that have gone while their commands wait. One that gives up and tries again would add them without end. */
+const GONE_MAX = 256
+/** As `maxConnections`. Node 20 takes 0 for no limit. */
+const NO_CLIENTS = -1
+/** After this time without a byte, the system asks the machine of a client. One that is gone would keep its place for ever. */
+const KEEP_ALIVE_MS = 60_000
+/** A door that closes waits this long for its clients. An idle one in a pool does not notice the end. */
+const CLOSE_MS_MAX = 2_000
+
+/** Throws for an address that would be open to others. */
+export function checkAddress({ path, port, host = '127.0.0.1', password, tls, insecure }: DoorAddress): void {
+  if ((path === undefined) === (port === undefined))
+    throw refusal("either path or port. Write { path: './cache.sock' }, or { port: 6379, password }")
+  if (password !== undefined && password.length < PASSWORD_LENGTH_MIN)
+    throw refusal(`a password of at least ${PASSWORD_LENGTH_MIN} characters. Make one with: openssl rand -hex 32`)
+  if (path !== undefined && tls !== undefined)
+    throw refusal('a port for tls. A socket file needs none, because only this user can open it. Leave tls out')
+  // Deno goes on reading from a TLS socket that is paused.
+  if (tls !== undefined && 'deno' in process.versions)
+    throw refusal('no tls in Deno, because any client could fill the memory. Open this door in a process of Node.js')
+  if (port === undefined) return
+  if (password === undefined)
+    throw refusal('a password, because all users of this machine can reach a port. Write { port: 6379, password }')
+  const isLoopback = host === 'localhost' || host === '::1' || (isIPv4(host) && host.startsWith('127.'))
+  if (!isLoopback && tls === undefined && insecure !== true)
+    throw refusal(
+      `tls for the host ${host}, because others on the network can read the password. Or write insecure: true`
+    )
+}
+
+function refusal(expected: string): MeshError {
+  return new MeshError('ERR_MESH_OPTION', `Expected the Redis door to have ${expected}.`)
+}
+
+export interface Door extends AsyncDisposable {
+  /** The path of the socket file, or host and port. */
+  readonly address: string
+  /**
+   * Answers the commands under way, reads no others, and ends all connections within 2 s. Call it before `mesh.leave()`,
+   * so that clients look for another door.
+   */
+  close(): Promise<void>
+}
+
+export interface Client {
+  /**
+   * Reads no more commands, and ends the connection after the last reply. Clients repeat an unanswered command at the
+   * next door, so an `INCR` would count twice.
+   */
+  end(): void
+  /** After the socket has closed: resolves when no command waits to begin. */
+  untilServed(): Promise<void>
+}
+
+/** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
+export async function openDoor(
+  mesh: Pick<Mesh, 'warn'>,
+  address: DoorAddress,
+  onSocket: (socket: Socket, backlog: Backlog, admit: () => void) => Client
+): Promise<Door> {
+  const sockets = new Set<Socket>()
+  const clients = new Set<Client>()
+  const backlog = new Backlog()
+  const strangers = new Strangers()
+  const server = createServerFor(address)
+  let gone = 0
+  const countGone = (change: number): void => {
+    gone += change
+    server.maxConnections = gone < GONE_MAX ? CLIENTS_MAX : NO_CLIENTS
+  }
+  // With TLS, a client is a stranger before it has said a word that the door can read.
+  server.on('connection', socket => {
+    sockets.add(socket)
+    socket.setKeepAlive(true, KEEP_ALIVE_MS)
+    socket.on('close', () => sockets.delete(socket))
+    if (address.password !== undefined) strangers.enter(socket)
+  })
+  server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
+    // A client may end its side before its commands have run.
+    socket.allowHalfOpen = true
+    // Otherwise the second reply to a pipeline waits 40 ms, until the client confirms the first one.
+    socket.setNoDelay()
+    // After an error of TLS, Node leaves the socket open.
+    socket.on('error', () => socket.destroy())
+    const client = onSocket(socket, backlog, () => strangers.admit(socket))
+    clients.add(client)
+    socket.on('close', async () => {
+      clients.delete(client)
+      countGone(1)
+      await client.untilServed()
+      countGone(-1)
+    })
+    // A handshake of TLS may end while the door closes.
+    if (!server.listening) client.end()
+  })
+  await listen(server, address)
+  warnOfTroubles(mesh, server, addressOf(server))
+  const close = async (): Promise<void> => {
+    const closed = new Promise(resolve => server.close(resolve))
+    for (const client of clients) client.end()
+    const timer = setTimeout(() => {
+      for (const socket of sockets) socket.destroy()
+    }, CLOSE_MS_MAX)
+    await closed
+    clearTimeout(timer)
+  }
+  return { address: addressOf(server), close, [Symbol.asyncDispose]: close }
+}
+
+function createServerFor({ tls }: DoorAddress): Server {
+  const server = tls === undefined ? createServer() : createTlsServer(tls)
+  server.maxConnections = CLIENTS_MAX
+  return server
+}
+
+async function listen(server: Server, { path, port, host = '127.0.0.1' }: DoorAddress): Promise<void> {
+  try {
+    await listenAt(server, path === undefined ? { port: port as number, host } : { path })
+  } catch (error) {
+    if (path === undefined || (error as NodeJS.ErrnoException).code !== 'EADDRINUSE' || !(await isAbandoned(path)))
+      throw new MeshError(
+        'ERR_MESH_LISTEN',
+        `The door cannot listen on ${path ?? `${host}:${port}`}: ${(error as Error).message}. Give it another address.`,
+        { cause: error }
+      )
+    // The process that made the file has crashed.
+    await unlink(path)
+    await listenAt(server, { path })
+  }
+}
+
+async function listenAt(server: Server, where: ListenOptions): Promise<void> {
+  // The file has its mode from the start, so that nobody can come in before a later `chmod`.
+  const mask = where.path === undefined ? undefined : process.umask(ONLY_OWNER)
+  try {
+    // Workers of node:cluster would otherwise ask their parent to make the file.
+    server.listen({ ...where, exclusive: true })
+  } finally {
+    if (mask !== undefined) process.umask(mask)
+  }
+  await once(server, 'listening')
+}
+
+/** True for the socket file of a process that has ended. Any other file is left alone. */
+async function isAbandoned(path: string): Promise<boolean> {
+  if (!(await lstat(path)).isSocket()) return false
+  const socket = connect(path)
+  try {
+    await once(socket, 'connect')
+    return false
+  } catch {
+    return true
+  } finally {
+    socket.destroy()
+  }
+}
+
+/** The address as clients write it. */
+function addressOf(server: Server): string {
+  const address = server.address() as AddressInfo | string
+  if (typeof address === 'string') return address
+  return address.family === 'IPv6' ? `[${address.address}]:${address.port}` : `${address.address}:${address.port}`
+}

@@ -1,0 +1,202 @@
+/**
+ * The metrics of a member in the words of Prometheus. `prometheus.ts` gives them to `prom-client`, or writes them as
+ * text.
+ *
+ * The first ones matter most. They say what to do when they move, and the reference shows them first. A number of
+ * `mesh.stats()` keeps its name: `storesLostTotal` is `cachemesh_stores_lost_total`. Times are in seconds, as Prometheus
+ * wants them.
+ */
+import type { CacheStats, Durations, MemberStats, MeshStats } from '../../index.ts'
+import { BUCKETS_MS } from '../../index.ts'
+
+export interface Sample {
+  readonly labels: Readonly<Record<string, string | number>>
+  readonly value: number
+  /** The parts of a histogram have names of their own. */
+  readonly suffix?: '_bucket' | '_sum' | '_count' | undefined
+}
+
+export interface Metric {
+  readonly name: string
+  readonly help: string
+  /** For the metrics that matter most: what its value tells, and what to do then. */
+  readonly todo?: string | undefined
+  readonly type: 'counter' | 'gauge' | 'histogram'
+  samples(member: MemberStats): Sample[]
+}
+
+export const METRICS: readonly Metric[] = [
+  ofMember(
+    'members',
+    'Members that this one knows, itself included.',
+    'Below your number of processes: one is missing, or runs alone. Look for `CACHEMESH_ALONE` in the logs.'
+  ),
+  ofMember(
+    'refusedBy',
+    'Members that refuse this process, because its secret or the name of its mesh differs.',
+    'Above 0: give the process the `secret` and the `name` of the others. It is not ready until then.'
+  ),
+  ofCaches(
+    'loads_failed_total',
+    'Loads that failed or took too long.',
+    'Rises: your loader fails, most often because of the database. `CACHEMESH_LOADS_FAILED` in the logs has the error.',
+    ({ loads }) => sum(Object.values(loads).map(({ failed, timeout }) => failed + timeout))
+  ),
+  ofCaches(
+    'reads_total',
+    'Reads by the source of the answer.',
+    'A large share of `load`: the cache helps little. Check the `ttl`, the evictions, and how often you delete.',
+    ({ reads }) => Object.entries(reads).map(([source, value]) => ({ labels: { source }, value }))
+  ),
+  ofCaches(
+    'loads_total',
+    'Loads that ran in this process, by reason and result.',
+    'Rises faster than the reads: your database gets more calls than it should. The label `reason` says why.',
+    ({ loads }) =>
+      Object.entries(loads).flatMap(([reason, results]) =>
+        Object.entries(results).map(([result, value]) => ({ labels: { reason, result }, value }))
+      )
+  ),
+  ofCaches(
+    'load_duration_seconds',
+    'Time that loaders took to return something.',
+    'Rises: your database is slow. With `staleWhileRevalidate`, callers do not wait for it.',
+    ({ loadDurations }) => histogramOf(loadDurations)
+  ),
+  // A member also evicts counts.
+  ofMember(
+    'evictionsTotal',
+    'Values evicted to make room.',
+    'Rises steadily: memory is full, and values go before their time. Raise `memory`, or the `maxBytes` of the cache that `cachemesh_cache_evictions_total` names.'
+  ),
+  ofMember(
+    'memoryBytes',
+    'Bytes that the stored records take.',
+    'Close to `cachemesh_memory_limit_bytes`: the member is full. That is normal while few values are evicted.'
+  ),
+  ofMember(
+    'partitionsWithoutBackup',
+    'Partitions with too few copies.',
+    'Stays above 0: the next crash could lose values. Start another process, or look for an overloaded one (`CACHEMESH_BUSY`). Copies that find no room do not count here, so watch the evictions too.'
+  ),
+  ofMember(
+    'requestsTimedOutTotal',
+    'Requests to other members without an answer in time.',
+    'Rises steadily: a process hangs or is overloaded, and others wait for it. Look for `CACHEMESH_BUSY` and `CACHEMESH_TIMEOUTS` in the logs.'
+  ),
+  ofMember(
+    'loadsUnstoredTotal',
+    'Loads for reads that the mesh did not answer.',
+    'Rises steadily: processes stop for long, and others ask the database for their keys. Give them more CPU.'
+  ),
+  {
+    name: 'cachemesh_call_duration_seconds',
+    help: 'Time that other members took to answer, without waits for loads.',
+    todo: 'Rises: the event loop of a process is busy, or the network is slow. Compare `cachemesh_event_loop_delay_seconds`.',
+    type: 'histogram',
+    samples: ({ calls }) =>
+      Object.entries(calls).flatMap(([request, durations]) => withLabels(histogramOf(durations), { request }))
+  },
+  ofMember(
+    'eventLoopDelayMs',
+    'How late the event loop of this process has run in the last seconds.',
+    'Above 0.05 again and again: your code blocks the event loop. Move long work to a worker thread, or set `thread: true`.'
+  ),
+  ofMember(
+    'loadsQueued',
+    'Loads that wait, because `loadConcurrency` is reached.',
+    'Stays above 0: the database gets as many calls as you allow. Raise `loadConcurrency` if it can take more.'
+  ),
+  ofMember(
+    'breakersOpen',
+    'Caches whose circuit breaker is open.',
+    'Above 0: the loader has failed so often that nobody calls it for a moment. Repair the database. The rest follows.'
+  ),
+  ofMember(
+    'originLagMs',
+    'Age of the oldest change that a followed database may not have told yet.',
+    'Above 10: values may be older than their rows. `CACHEMESH_POSTGRES_LATE` in the logs says why.'
+  ),
+  ofMember(
+    'regionLagMs',
+    'Age of the oldest change that another region may not have heard of.',
+    'Above 30: that region may answer with old values. `CACHEMESH_REGION_LATE` in the logs names it. Check the path to it.'
+  ),
+  ofMember(
+    'diskLagMs',
+    'Age of the oldest change that the files of `persist` may lack.',
+    'Above 10: a crash of all processes would lose the changes of that time. Check whether the disk is slow or full.'
+  ),
+  ofMember(
+    'storesLostTotal',
+    'Values of `writeBehind` caches that the database never got.',
+    'Above 0: writes are lost. `CACHEMESH_STORES_LOST` in the logs says why.'
+  ),
+
+  ofCaches('writes_total', 'Values written.', undefined, ({ writes }) => writes),
+  ofCaches('deletes_total', 'Values deleted.', undefined, ({ deletes }) => deletes),
+  ofCaches('cache_records', 'Records in this member, backups included.', undefined, ({ records }) => records),
+  ofCaches('cache_bytes', 'Bytes of these records.', undefined, ({ bytes }) => bytes),
+  ofCaches('cache_evictions_total', 'Evicted values of a cache.', undefined, ({ evictions }) => evictions),
+  ofMember('primaryPartitions', 'Partitions of this member, of 4,096.'),
+  ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
+  ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),
+  ofMember('storesPending', 'Written values that wait for the database.'),
+  ofMember('topicMessagesDroppedTotal', 'Published messages that were dropped, because too many waited to be sent.'),
+  ofMember('transferBytesTotal', 'Bytes of records that have moved between members.'),
+  {
+    name: 'cachemesh_safe_to_stop',
+    help: '1 if no value would be lost if this process ended now.',
+    type: 'gauge',
+    samples: ({ health }) => [{ labels: {}, value: health.safeToStop.ok ? 1 : 0 }]
+  }
+]
+
+/** A number of each cache, or its samples. */
+function ofCaches(
+  name: string,
+  help: string,
+  todo: string | undefined,
+  of: (cache: CacheStats) => Sample[] | number
+): Metric {
+  const type = name.endsWith('_total') ? 'counter' : name.endsWith('_seconds') ? 'histogram' : 'gauge'
+  const samplesOf = (cache: CacheStats): Sample[] => {
+    const found = of(cache)
+    return typeof found === 'number' ? [{ labels: {}, value: found }] : found
+  }
+  return {
+    ...{ name: `cachemesh_${name}`, help, todo, type },
+    samples: ({ caches }) => Object.entries(caches).flatMap(([cache, stats]) => withLabels(samplesOf(stats), { cache }))
+  }
+}
+
+/** A number of `mesh.stats()`. */
+function ofMember(stat: keyof MeshStats, help: string, todo?: string): Metric {
+  const name = `cachemesh_${stat.replace(/Ms$/, 'Seconds').replace(/[A-Z]/g, letter => `_${letter.toLowerCase()}`)}`
+  const type = name.endsWith('_total') ? 'counter' : 'gauge'
+  const unit = stat.endsWith('Ms') ? 1_000 : 1
+  return { name, help, todo, type, samples: ({ stats }) => [{ labels: {}, value: stats[stat] / unit }] }
+}
+
+/** A scrape has thousands of samples. With spreads here, all of it takes three times as long. */
+export function withLabels(samples: readonly Sample[], labels: Sample['labels']): Sample[] {
+  return samples.map(({ labels: own, value, suffix }) => ({ labels: Object.assign({}, labels, own), value, suffix }))
+}
+
+/** Prometheus counts a duration in its bucket and in all larger ones. */
+function histogramOf({ buckets, count, sumMs }: Durations): Sample[] {
+  let total = 0
+  const limits = [...BUCKETS_MS.map(ms => ms / 1_000), '+Inf']
+  return [
+    ...limits.map((le, i) => {
+      total += buckets[i] ?? 0
+      return { labels: { le }, value: total, suffix: '_bucket' } as const
+    }),
+    { labels: {}, value: sumMs / 1_000, suffix: '_sum' },
+    { labels: {}, value: count, suffix: '_count' }
+  ]
+}
+
+function sum(counts: readonly number[]): number {
+  return counts.reduce((total, count) => total + count, 0)
+}

@@ -1,0 +1,101 @@
+/**
+ * The last changes of this member, when all data members have resigned (PROTOCOL P6).
+ *
+ * A primary stops sending when it resigns, because the next primary fetches the rest. Here there is none yet. But another
+ * member may outlast this one, and hand its copies to a late successor. So these copies must not stay behind.
+ *
+ *   ask for the states of the logs ─▶ one part for each log that is behind ─▶ this member may end
+ *
+ * The question has an epoch that never begins. It only keeps others from changing a log between its state and its part.
+ */
+import { pause } from '../base/async.ts'
+import type { PeerId } from '../base/ports/transport.ts'
+import type { CallFailed } from '../cluster/rpc/client.ts'
+import type { MessageOf, Reply, Request } from '../cluster/rpc/messages.ts'
+import type { Context } from '../cluster/topology/context.ts'
+import { BATCH_BYTES_MAX, BATCH_PARTS_MAX } from './follower-stream.ts'
+import type { GrownPart } from './grown-records.ts'
+import type { TombstoneNews } from './sent-tombstones.ts'
+import { bytesOfPart } from './state/entries.ts'
+import type { Epoch } from './state/history.ts'
+import type { Partition } from './state/partition.ts'
+import type { Takeovers } from './takeovers.ts'
+
+const RETRY_MS = 20
+
+export interface LastChangesDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
+  readonly partitions: readonly Partition[]
+  readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'nextEpoch'>
+  readonly tombstoneNews: TombstoneNews
+}
+
+export class LastChanges {
+  readonly #deps: LastChangesDeps
+  readonly #peers = new Map<PeerId, 'sending' | 'sent'>()
+
+  constructor(deps: LastChangesDeps) {
+    this.#deps = deps
+  }
+
+  /** Only suspects may still lack them. A peer without a link is awaited, because a broken link is soon back. */
+  get areSent(): boolean {
+    return this.#receivers().every(id => this.#peers.get(id) !== 'sending' || this.#deps.topology.isSuspect(id))
+  }
+
+  tableChanged(): void {
+    for (const peer of this.#receivers()) if (!this.#peers.has(peer)) void this.#sendTo(peer)
+  }
+
+  /** There are none while a member has partitions, or will have some. */
+  #receivers(): PeerId[] {
+    const { topology, self } = this.#deps
+    return topology.isLeaving() && topology.isDeserted() ? topology.holders().filter(id => id !== self) : []
+  }
+
+  async #sendTo(peer: PeerId): Promise<void> {
+    this.#peers.set(peer, 'sending')
+    for (; this.#receivers().includes(peer); await pause(this.#deps.clock, RETRY_MS))
+      if (await this.#tryToSend(peer)) return void this.#peers.set(peer, 'sent')
+    this.#peers.delete(peer)
+  }
+
+  async #tryToSend(peer: PeerId): Promise<boolean> {
+    const { meshClock, topology, takeovers, tombstoneNews } = this.#deps
+    const partitions = this.#deps.partitions.filter(({ isUnread }) => isUnread).map(({ number }) => number)
+    if (partitions.length === 0) return true
+    const epoch = takeovers.nextEpoch(meshClock.now())
+    const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
+    const { tombstones } = tombstoneNews.unsentTo(peer)
+    const request = { type: 'ask', ...hashes, stamp: epoch.stamp, isNew: false, partitions, tombstones } as const
+    const reply = await this.#call(peer, request)
+    if (reply.type === 'notPrimary') await topology.syncViewWith(peer)
+    if (reply.type !== 'states') return false
+    takeovers.heardEpoch(reply.lastEpoch)
+    tombstoneNews.heard(reply.tombstones)
+    for (const parts of this.#batchesFor(reply, epoch)) {
+      const answer = await this.#call(peer, { type: 'follow', parts, tombstones: [] })
+      if (answer.type !== 'followed' || answer.receipts.includes('refused')) return false
+    }
+    return reply.refused.length === 0
+  }
+
+  /** Each batch is read from the logs when the one before it has arrived. */
+  *#batchesFor({ states }: MessageOf<'states'>, epoch: Epoch): Generator<GrownPart[]> {
+    let [parts, bytes]: [GrownPart[], number] = [[], 0]
+    for (const state of states) {
+      const part = this.#deps.partitions[state.partition]?.log.lastPartFor(state, epoch, BATCH_BYTES_MAX)
+      if (part === undefined) continue
+      parts.push(part as GrownPart)
+      bytes += bytesOfPart(part)
+      if (bytes < BATCH_BYTES_MAX && parts.length < BATCH_PARTS_MAX) continue
+      yield parts
+      parts = []
+      bytes = 0
+    }
+    if (parts.length > 0) yield parts
+  }
+
+  #call(peer: PeerId, request: Request): Promise<Reply | CallFailed> {
+    return new Promise(resolve => this.#deps.client.transfer(peer, request, resolve))
+  }
+}

@@ -1,0 +1,304 @@
+/**
+ * The log of each partition: the records in the store, and the ids of their writes.
+ *
+ * As a follower, this member stores entries as the primary has them. As the primary, it merges the entries of others:
+ * `state/verdict.ts` decides, and the cache may combine two values that were written apart (PROTOCOL P8).
+ */
+import { disregard } from '../base/async.ts'
+import { decodeTags, encodeTags, isTag, NO_TAGS, TAGS_MAX } from '../base/codec/tags.ts'
+import { VALUE_BYTES_MAX } from '../base/codec/values.ts'
+import { errorText } from '../base/thrown.ts'
+import { hash52 } from '../cluster/placement/hash.ts'
+import type { LoggedWrite } from '../cluster/rpc/partition-messages.ts'
+import type { Entry as CacheEntry, Version as EntryVersion } from '../cluster/topology/cache-definition.ts'
+import type { Context } from '../cluster/topology/context.ts'
+import { expiryWithTags, freshUntil, PLAIN_TERMS } from '../store/lifetime.ts'
+import { hidesOlder, type StoredRecord, stubOf, tombstoneFor } from '../store/record.ts'
+import type { RecordKey } from '../store/scan.ts'
+import type { Store } from '../store/store.ts'
+import { versionText } from '../store/version.ts'
+import type { WriteLog } from './dedup-table.ts'
+import {
+  bytesOfEntry,
+  type Entry,
+  type EntryPage,
+  type EvictedRecord,
+  type Lack,
+  type Log,
+  type LostRecord,
+  type MergeTerms,
+  type OtherRecords,
+  type PageOptions
+} from './state/entries.ts'
+import { mayBeGone } from './state/purge-marks.ts'
+import { verdictOf } from './state/verdict.ts'
+
+/** A copy from another region is written with a TTL, so it may end a little later than its original. */
+export const SAME_END_MS = 100
+/** A tombstone tells the end of a record to members whose older record is not known here. */
+const NOTICE_MS = 1_000
+
+export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'throttledLog'> {
+  readonly store: Store
+  readonly writeLog: WriteLog
+  /** A record of another member was taken in, or was merged with the own one. */
+  readonly onMerged: (record: StoredRecord) => void
+  /** This write has lost against the record of another log. `isApart`: both sides of a split have written the key. */
+  readonly onLost: (record: StoredRecord, isApart: boolean) => void
+  /** The own record of this key was replaced. */
+  readonly onReplaced: (record: StoredRecord) => void
+  /** The primary has no such record any more. */
+  readonly onDropped: (record: RecordKey & { readonly partition: number }) => void
+  /** Records behind this position have left the log, and are not reported one by one. */
+  readonly onCut: (partition: number, position: number) => void
+}
+
+export class StoreLog implements Log {
+  readonly #deps: StoreLogDeps
+
+  constructor(deps: StoreLogDeps) {
+    this.#deps = deps
+  }
+
+  read(partition: number, { after, below }: Lack, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
+    const { store, writeLog } = this.#deps
+    const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from, copy }, bytesMax)
+    const entries: Entry[] = []
+    let bytes = 0
+    for (const { position, record } of changes) {
+      const entry = { position, record, writes: writeLog.writesOf(record, below > 0 ? 0 : after) }
+      bytes += bytesOfEntry(entry)
+      if (bytes > bytesMax && entries.length > 0) return { entries, isComplete: false }
+      entries.push(entry)
+    }
+    return { entries, isComplete }
+  }
+
+  follow(_partition: number, { position, record, writes }: Entry): boolean {
+    const { store, writeLog, meshClock } = this.#deps
+    const nowMs = meshClock.now()
+    for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
+    return store.follow({ position, record }, nowMs)
+  }
+
+  adopt(partition: number, entry: Entry): boolean {
+    const { store, meshClock } = this.#deps
+    const { record } = entry
+    const { namespace, key, stamp } = record
+    if (store.stampOf(namespace, key) > stamp) return false
+    // Such a record would count as a loss at once. The merge would then drop the changes of this member (PROTOCOL P7).
+    const hasEnded = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
+    if (hasEnded || store.tombstoneOver(record, stamp) !== undefined) return false
+    // The other log may have lacked the record that this one replaces.
+    this.follow(partition, { ...entry, record: store.shadowed(record) })
+    this.#deps.onMerged(record)
+    return true
+  }
+
+  cut(partition: number, position: number): void {
+    this.#deps.store.cut(partition, position)
+    this.#deps.writeLog.cut(partition, position)
+    this.#deps.onCut(partition, position)
+  }
+
+  dropBelow(partition: number, backups: number, only?: 'values'): void {
+    const { store, stats, onDropped, onCut } = this.#deps
+    const names = only === undefined ? [] : store.namesIn(partition, 0)
+    const count = store.dropExcess(partition, backups, only)
+    stats.recordsHandedOverTotal += count
+    if (only === undefined && count > 0) onCut(partition, 0)
+    for (const name of names) if (store.stampOf(name.namespace, name.key) === 0) onDropped({ ...name, partition })
+  }
+
+  dropNamed(partition: number, evicted: readonly EvictedRecord[]): void {
+    const { store } = this.#deps
+    for (const { namespace, key, stamp } of evicted) {
+      const heldStamp = store.stampOf(namespace, key)
+      // An older record goes too, because it would come back in place of the evicted one.
+      if (heldStamp > 0 && heldStamp <= stamp) this.#drop({ partition, namespace, key })
+    }
+  }
+
+  #drop(record: RecordKey & { readonly partition: number }): void {
+    this.#deps.store.drop(record.namespace, record.key)
+    this.#deps.onDropped(record)
+  }
+
+  printsIn(partition: number, rank: number): readonly number[] {
+    return this.#deps.store.namesIn(partition, rank).map(printOf)
+  }
+
+  dropOthers(partition: number, { prints, fork, depth, gone }: OtherRecords): readonly LostRecord[] {
+    const { store } = this.#deps
+    const kept = new Set(prints)
+    const dropped: LostRecord[] = []
+    for (const { namespace, key } of store.namesIn(partition, depth)) {
+      const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
+      if (record === undefined) continue
+      const isLater = !mayBeGone(gone, record)
+      // The other log has never had a later one, so its member must get it like a change.
+      if (isLater && store.positionOf(namespace, key) <= fork) store.renew(namespace, key)
+      if (isLater) continue
+      this.#drop({ partition, namespace, key })
+      dropped.push({ namespace, key, stamp: record.stamp, backups: record.backups })
+      this.#tellGone(record)
+    }
+    return dropped
+  }
+
+  merge(partition: number, other: Entry, terms: MergeTerms): StoredRecord | undefined {
+    const { store, stats, onLost } = this.#deps
+    const { namespace, key } = other.record
+    const record = store.record(namespace, key)
+    const own = record && { record, position: store.positionOf(namespace, key) }
+    const verdict = verdictOf(own, other, terms, terms.held?.has(printOf(other.record)))
+    if (verdict === 'keep') {
+      if (own !== undefined) return this.#keepOver(own.record, other)
+      stats.recordsOutdatedTotal++
+      this.#tellGone(other.record)
+      return undefined
+    }
+    if (verdict === 'renew') {
+      store.renew(namespace, key)
+      return record
+    }
+    if (verdict === 'both' && record !== undefined) {
+      // A side that began without the value has not changed it, but written another one.
+      const isOlder = record.stamp < terms.sinceStamp || other.record.stamp < terms.ownSinceStamp
+      const merged = this.mergeValues(record, other, isOlder)
+      if (merged !== undefined) return merged
+      const isLater = record.stamp > other.record.stamp
+      // An older value was written before the split, and the other side has not known it.
+      const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
+      if (lost.isNews) onLost(lost, lost.stamp >= sinceStamp)
+      if (isLater) return this.#keepOver(record, other)
+    }
+    if (record !== undefined) this.#forgetLost(record, terms.since)
+    return this.#take(partition, record, other)
+  }
+
+  /** Near caches may still have the value. */
+  #tellGone(record: StoredRecord): void {
+    this.#deps.onMerged(tombstoneFor(record, record.expiresAtMs))
+  }
+
+  /** The record of this key has lost. The writes in it that depend on the old value are made again when they come. */
+  #forgetLost(own: StoredRecord, since: number): void {
+    const { writeLog } = this.#deps
+    for (const { id, reply } of writeLog.writesOf(own, since, Infinity))
+      if (dependsOnTheValue(reply)) writeLog.forget(id, reply)
+  }
+
+  /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */
+  #keepOver(own: StoredRecord, { record, writes }: Entry): StoredRecord | undefined {
+    const { store, writeLog, meshClock } = this.#deps
+    // Followers get the ids only if the key changes before their next complete part.
+    const position = store.lastPosition(own.partition) + 1
+    for (const write of writes)
+      if (!dependsOnTheValue(write.reply)) writeLog.rememberOther(write, meshClock.now(), record, position)
+    const shadowed = store.shadowed(own, record)
+    return shadowed !== own && store.put(shadowed) ? shadowed : undefined
+  }
+
+  #take(partition: number, own: StoredRecord | undefined, { record, writes }: Entry): StoredRecord | undefined {
+    const { store, writeLog, meshClock, onMerged, onReplaced } = this.#deps
+    const nowMs = meshClock.now()
+    const position = store.lastPosition(partition) + 1
+    // Other members must not keep an older record if this one is over already (PROTOCOL T1). A cleared one is a loss (P7).
+    const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
+    const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
+    const shadowed = store.shadowed(record)
+    const lasting = isOver ? stubOf(shadowed, nowMs, store.tombstoneTtlMs, neededMs) : shadowed
+    if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
+    if (own !== undefined) onReplaced(own)
+    for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
+    onMerged(record)
+    return store.record(record.namespace, record.key)
+  }
+
+  /** Undefined if the later value stays. */
+  mergeValues(own: StoredRecord, { record: other, writes }: Entry, isOlder = false): StoredRecord | undefined {
+    const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
+    const bytes = tags && this.#mergedValue(own, other, isOlder)
+    if (tags === undefined || bytes === undefined) return undefined
+    const { store, writeLog, meshClock, onMerged } = this.#deps
+    const [shorter, longer] = freshUntil(other) > freshUntil(own) ? [own, other] : [other, own]
+    const expiry = expiryWithTags(longer, { ...PLAIN_TERMS, tags })
+    const later = own.stamp > other.stamp ? own : other
+    const isNothingNew =
+      Buffer.compare(bytes, later.bytes) === 0 && later.expiresAtMs + SAME_END_MS >= expiry.expiresAtMs
+    // Three regions that merge at once would answer each new version with another one, for ever.
+    if (isNothingNew && writes.length === 0) return undefined
+    // Equal loaded or touched values only get the longer lifetime. A new version would replace a write of another region.
+    const isNews = [own, other].some(record => record.isNews || Buffer.compare(bytes, record.bytes) !== 0)
+    const stamp = isNews ? meshClock.stamp() : later.stamp
+    const merged = store.shadowed({ ...own, bytes, isNews, stamp, ...expiry }, shorter)
+    const isStored = store.put(merged)
+    if (isStored) onMerged(merged)
+    const position = store.positionOf(own.namespace, own.key)
+    for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
+    return isStored ? merged : undefined
+  }
+
+  /** The result of a merge has a new version, so it would undo a clear or a soft delete. */
+  #isLive(record: StoredRecord): boolean {
+    const { store, meshClock } = this.#deps
+    const isFresh = record.kind === 'value' && freshUntil(record) > meshClock.now()
+    return isFresh && store.tombstoneOver(record, record.stamp) === undefined
+  }
+
+  /** The value that `merge` of the cache makes of two values that were written apart. */
+  #mergedValue(own: StoredRecord, other: StoredRecord, isOlder: boolean): Uint8Array | undefined {
+    const { catalog, meshClock, stats, throttledLog } = this.#deps
+    const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
+    const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
+    if (isOlder && mergeOlder === undefined) return undefined
+    // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
+    if ([own, other].some(({ negative, isNews }) => negative || (load !== undefined && !isNews))) return undefined
+    // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
+    if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
+    if (merge === undefined || codec === undefined || name === undefined) return undefined
+    const location = { cache: name, key: own.key }
+    const entryFor = ({ bytes, lifetime, ...rest }: StoredRecord): CacheEntry<unknown> => ({
+      value: codec.decode(bytes, location),
+      version: versionText(rest) as EntryVersion,
+      expiresAt: Math.round(meshClock.wallOf(freshUntil({ ...rest, lifetime }))),
+      stale: freshUntil({ ...rest, lifetime }) <= meshClock.now(),
+      tags: decodeTags(lifetime?.tags ?? NO_TAGS),
+      from: 'local'
+    })
+    stats.mergesTotal++
+    try {
+      const merged = isOlder ? mergeOlder?.(entryFor(earlier), entryFor(later)) : merge(entryFor(own), entryFor(other))
+      disregard(merged)
+      const bytes = codec.encode(merged, location)
+      if (bytes.length <= VALUE_BYTES_MAX) return bytes
+      throw new Error(`its result has ${bytes.length} bytes, and a value may have ${VALUE_BYTES_MAX}`)
+    } catch (err) {
+      stats.mergesFailedTotal++
+      throttledLog.warn(
+        { err, type: `merges of ${name}`, code: 'CACHEMESH_MERGE' },
+        `the merge of cache '${name}' failed, so the later value stays and the other one is lost: ${errorText(err)}`
+      )
+      return undefined
+    }
+  }
+}
+
+/** Undefined if they are too many. A value that lacked one of them would outlive its invalidation. */
+function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined {
+  const tags = new Set(records.flatMap(({ lifetime }) => decodeTags(lifetime?.tags ?? NO_TAGS)).filter(isTag))
+  return tags.size > TAGS_MAX ? undefined : encodeTags([...tags], 'the tags of a merged value')
+}
+
+/** A partition may have a hundred thousand records, and a message must have room for all of them. */
+export function printOf({ namespace, key }: RecordKey): number {
+  return hash52(`${namespace}\n${key}`)
+}
+
+/** All other writes depend on the value before them. */
+const NEEDS_NO_OLD_VALUE: ReadonlySet<LoggedWrite['reply']['type']> = new Set(['written', 'removed', 'touched'])
+
+function dependsOnTheValue({ type }: LoggedWrite['reply']): boolean {
+  return !NEEDS_NO_OLD_VALUE.has(type)
+}

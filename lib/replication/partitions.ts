@@ -1,0 +1,467 @@
+/**
+ * The partitions of this member: who is primary of each, who follows, and which records are here. This file is the
+ * entrance for other modules.
+ *
+ *   table, links ─▶ Takeovers ────┐               ┌─▶ Inquiries        asks other members what they have, and fetches it
+ *   write ────────────────────────┼─▶ Partition ──┼─▶ FollowerStreams  one for each follower: changes, in order
+ *   a primary ────▶ PeerRequests ─┤               ├─▶ WriteAcks        writes that wait for followers
+ *   the store ────▶ Removals ─────┘               ├─▶ Syncing          calls that wait for the records of others
+ *                                                 └─▶ StoreLog         records and write ids, by position
+ *
+ * `state/partition.ts` has the state machine, and decides everything. `Reminders` tells others what no change would tell.
+ * `LastChanges` brings the copies of others up to date if all members leave.
+ */
+import { waitUntil } from '../base/async.ts'
+import type { Rebalanced, Remaining } from '../base/observe/stats.ts'
+import type { Cancel } from '../base/ports/runtime.ts'
+import type { PeerId } from '../base/ports/transport.ts'
+import { Signal } from '../base/signal.ts'
+import { PARTITIONS } from '../cluster/placement/hash.ts'
+import type { Context } from '../cluster/topology/context.ts'
+import type { PartitionChange } from '../cluster/topology/partition-map.ts'
+import type { StoredRecord } from '../store/record.ts'
+import type { Store } from '../store/store.ts'
+import { answerFlushes } from './backup-waits.ts'
+import type { WriteLog } from './dedup-table.ts'
+import { FollowerStreams } from './follower-streams.ts'
+import { FullBackups } from './full-backups.ts'
+import { Inquiries } from './inquiries.ts'
+import { LastChanges } from './last-changes.ts'
+import { StoreLog } from './log.ts'
+import { PeerRequests } from './peer-requests.ts'
+import { PlannedChanges, risersIn } from './planned-changes.ts'
+import { RateLimiter } from './rate-limiter.ts'
+import { Reminders } from './reminders.ts'
+import { Removals } from './removals.ts'
+import { TombstoneNews } from './sent-tombstones.ts'
+import type { LogState } from './state/entries.ts'
+import { type History, lastEpoch } from './state/history.ts'
+import { Partition, type PartitionDeps } from './state/partition.ts'
+import { type Readiness, Syncing } from './syncing.ts'
+import { Takeovers } from './takeovers.ts'
+import { type OnEnd, type WaitingWrite, WriteAcks } from './write-acks.ts'
+
+const TICK_MS = 1_000
+const TICK_MS_LEAVING = 50
+
+export interface PartitionsDeps
+  extends Pick<
+    Context,
+    | 'self'
+    | 'clock'
+    | 'meshClock'
+    | 'client'
+    | 'server'
+    | 'links'
+    | 'outbox'
+    | 'stats'
+    | 'topology'
+    | 'catalog'
+    | 'versions'
+    | 'throttledLog'
+  > {
+  readonly store: Store
+  readonly writeLog: WriteLog
+  readonly bytesPerSecond: number
+  readonly allowsWeight: () => boolean
+}
+
+export class Partitions {
+  /** A record of another member was taken in. */
+  readonly merged = new Signal<StoredRecord>()
+  /** A write has lost in a merge. `isApart`: both sides of a split have written the key. It may be told several times. */
+  readonly lost = new Signal<{ readonly record: StoredRecord; readonly isApart: boolean }>()
+  readonly rebalanced = new Signal<Rebalanced>()
+  /** The log of a partition has another entry, and this member is its primary. */
+  readonly logGrown = new Signal<StoredRecord>()
+  /** Records behind this position have left the log. It may grow again, and then does not show that. */
+  readonly cut = new Signal<{ readonly partition: number; readonly position: number }>()
+  readonly removals: Removals
+  /** A member that reads its files holds these requests back. */
+  readonly requests: Pick<PeerRequests, 'hold' | 'release'>
+  readonly #deps: PartitionsDeps
+  readonly #partitions: Partition[]
+  /** The partitions that this member is primary of, or takes over. */
+  readonly #own = new Set<Partition>()
+  readonly #syncing: Syncing
+  readonly #streams: FollowerStreams
+  readonly #reminders: Reminders
+  readonly #takeovers: Takeovers
+  readonly #inquiries: Inquiries
+  readonly #lastChanges: LastChanges
+  readonly #planned: PlannedChanges
+  readonly #acks: WriteAcks
+  readonly #log: StoreLog
+  readonly #tombstoneNews: TombstoneNews
+  #cancelTick: Cancel = () => {}
+  #startedMs = 0
+
+  constructor(deps: PartitionsDeps) {
+    this.#deps = deps
+    const { clock, store, topology, links } = deps
+    this.#tombstoneNews = new TombstoneNews(deps)
+    const partitionAt = (number: number): Partition => this.#at(number)
+    this.#syncing = new Syncing(deps)
+    this.#takeovers = new Takeovers({ ...deps, partitionAt, syncing: this.#syncing.partitions })
+    this.#acks = new WriteAcks(deps)
+    this.#planned = new PlannedChanges({ ...deps, partitionAt })
+    const pace = new RateLimiter(clock, deps.bytesPerSecond)
+    const fullBackups = new FullBackups(deps)
+    const shared = {
+      ...deps,
+      pace,
+      fullBackups,
+      tombstoneNews: this.#tombstoneNews,
+      takeovers: this.#takeovers,
+      partitionAt
+    }
+    this.#streams = new FollowerStreams({ ...shared, acks: this.#acks })
+    this.#reminders = new Reminders({ ...shared, streams: this.#streams })
+    this.removals = new Removals({ ...shared, reminders: this.#reminders, onChanged: record => this.changed(record) })
+    this.#inquiries = new Inquiries({
+      ...shared,
+      hasCallers: partition => this.#syncing.hasCallers(partition),
+      onContested: (partition, peer) => this.#takeovers.contested(partition, peer),
+      onEpoch: stamp => this.#takeovers.heardEpoch(stamp),
+      onMoved: moved => this.rebalanced.emit(moved)
+    })
+    this.#log = new StoreLog({
+      ...deps,
+      onMerged: record => this.merged.emit(record),
+      onLost: (record, isApart) => this.lost.emit({ record, isApart }),
+      onReplaced: record => this.#acks.replaced(this.#at(record.partition), record),
+      onDropped: record => this.removals.dropped.emit(record),
+      onCut: (partition, position) => this.cut.emit({ partition, position })
+    })
+    const partitionDeps: PartitionDeps = {
+      self: deps.self,
+      store,
+      log: this.#log,
+      replicasOf: (partition, backups) => topology.replicasOf(partition, backups),
+      nextReplicasOf: partition => risersIn(topology.nextTable(), topology.table(), partition),
+      ask: (partition, peer) => this.#inquiries.ask(partition, peer),
+      fetch: (partition, peer, lack) => this.#inquiries.fetch(partition, peer, lack),
+      follow: (partition, peer, isUrgent) =>
+        this.#streams.to(peer)?.note(partition, isUrgent || this.#acks.needs(partition, peer)),
+      progressed: partition => this.#progressed(partition),
+      confirmed: partition => this.#acks.progressed(partition)
+    }
+    this.#partitions = Array.from({ length: PARTITIONS }, (_, number) => new Partition(number, partitionDeps))
+    this.#lastChanges = new LastChanges({ ...shared, partitions: this.#partitions })
+    links.listen(['surplus'], (peer, { partitions }) => {
+      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.heldBy(peer)
+    })
+    links.listen(['roomAgain'], (peer, { partitions }) => {
+      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.foundRoom(peer)
+    })
+    this.requests = new PeerRequests(shared)
+    answerFlushes({ ...deps, partitionAt })
+  }
+
+  #at(number: number): Partition {
+    return this.#partitions[number] as Partition
+  }
+
+  /** The mesh clock has gone back. All values would seem older than an epoch from the future, and would not be merged. */
+  rewind(): void {
+    const nowMs = this.#deps.meshClock.now()
+    if (this.#startedMs <= nowMs) return
+    this.#startedMs = nowMs
+    if (this.#own.size > 0) this.#takeovers.take([...this.#own].map(({ number }) => number))
+  }
+
+  start(): void {
+    this.#startedMs = this.#deps.meshClock.now()
+    // Until it has joined, a member is primary of nothing. All records that it gets are copies.
+    for (let partition = 0; partition < PARTITIONS; partition++) this.#deps.store.setRole(partition, false)
+    this.#tick()
+  }
+
+  stop(): void {
+    this.#cancelTick()
+    this.#takeovers.stop()
+    this.#inquiries.stop()
+    this.#streams.stop()
+  }
+
+  // ── for the primary of a key ──
+
+  /** A record of this primary has changed. */
+  changed(record: StoredRecord): void {
+    this.logGrown.emit(record)
+    this.#at(record.partition).changed(record)
+  }
+
+  /** Another region has written the key too, without knowing this value. False if the cache cannot merge them. */
+  mergeValues(own: StoredRecord, other: StoredRecord): boolean {
+    const merged = this.#log.mergeValues(own, { position: 0, record: other, writes: [] })
+    if (merged !== undefined) this.changed(merged)
+    return merged !== undefined
+  }
+
+  /** Calls `onEnd` when enough followers have the write, or after the timeout. Before that, it may call `onSlow`. */
+  confirm(partition: number, write: WaitingWrite, timeoutMs: number, onEnd: OnEnd, onSlow: () => void): void {
+    this.#acks.begin(this.#at(partition), write, timeoutMs, onEnd, onSlow)
+    this.#streams.hurry()
+  }
+
+  /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
+  spreadTombstones(timeoutMs: number): Promise<boolean> {
+    return this.#reminders.spreadTombstones(timeoutMs)
+  }
+
+  /** Other members may have records of this partition that are not here yet. */
+  isSyncing(partition: number): boolean {
+    return this.#syncing.partitions.size > 0 && this.#syncing.partitions.has(this.#at(partition))
+  }
+
+  /** This member has begun its epoch, so its log counts. */
+  isTaken(partition: number): boolean {
+    return this.#at(partition).role === 'primary'
+  }
+
+  /** This member has the last changes of the previous primary too, so it can make changes. */
+  isCaughtUp(partition: number): boolean {
+    // Each write asks this. Nearly always, no partition is syncing.
+    return this.#syncing.partitions.size === 0 ? this.isTaken(partition) : this.#at(partition).isCaughtUp
+  }
+
+  /** Other members may have a newer record, and must be heard first. */
+  mayBeOld({ partition }: StoredRecord): boolean {
+    // Each read asks this. Nearly always, no partition is syncing.
+    if (this.#syncing.partitions.size === 0) return false
+    const { isCaughtUp, mayAnswer } = this.#at(partition)
+    return !isCaughtUp && !mayAnswer
+  }
+
+  /** The record may be from spare files, and another member may have a newer one (PROTOCOL D3). */
+  mayBeFromSpareFiles(record: StoredRecord): boolean {
+    return this.mayBeOld(record) && this.#deps.topology.holders().some(id => this.#takeovers.mayBeAheadOfFiles(id))
+  }
+
+  /** Calls `onEnd` when the partition is that far, or after the timeout. False if there is nothing to wait for. */
+  whenReady(number: number, until: Readiness, timeoutMs: number, onEnd: (isReady: boolean) => void): boolean {
+    const partition = this.#at(number)
+    if (!this.#syncing.partitions.has(partition)) return false
+    this.#syncing.wait(partition, until, timeoutMs, onEnd)
+    this.#inquiries.want(partition)
+    this.#takeovers.want(number)
+    return true
+  }
+
+  /** Only members that cannot be reached may have more records. */
+  awaitsOnlyCutOff(number: number): boolean {
+    const { topology } = this.#deps
+    const partition = this.#at(number)
+    const { awaited } = partition.followers
+    return partition.isCaughtUp && awaited.length > 0 && awaited.every(id => topology.isCutOff(id))
+  }
+
+  // ── for the disk of this member ──
+
+  historyOf(partition: number): History {
+    return this.#at(partition).log.history
+  }
+
+  logOf(partition: number): LogState {
+    return this.#at(partition).log.state()
+  }
+
+  /** This log was here when the process before this one ended. */
+  restored(partition: number, log: LogState): void {
+    this.#at(partition).restored(log)
+    this.#takeovers.restored(lastEpoch(log.history).stamp)
+  }
+
+  // ── for reads of a backup ──
+
+  /** The copy may answer reads. Without the primary, a copy that lacks changes is better than a load. */
+  isCopyUsable(partition: number, isPrimaryGone: boolean): boolean {
+    const { role, isLevel, isHandedOver, isDoubted } = this.#at(partition)
+    return !isDoubted && (isPrimaryGone || role !== 'follower' || isLevel || isHandedOver)
+  }
+
+  /** The records of the partition are at least as new as the stamp in the result. */
+  copiedUpTo(number: number): number {
+    const partition = this.#at(number)
+    return partition.isComplete ? Number.POSITIVE_INFINITY : partition.log.stamp
+  }
+
+  // ── tables, links and views ──
+
+  /**
+   * Each loop over many partitions has a function of its own, and is skipped if there is nothing to do. V8 compiles a
+   * hot loop together with the function around it, and reads wait for that.
+   */
+  tableChanged(change: PartitionChange): void {
+    const { before, after, joined, departed, lost, won } = change
+    const { topology, self } = this.#deps
+    if (lost.length > 0) this.#resign(lost)
+    const missing = before.ids.filter(id => !after.has(id))
+    const silentMs = Math.max(0, ...missing.map(id => topology.sinceHeardMs(id)))
+    // Without a table, this member has heard of no others since it started.
+    const apartFromMs = before.ids.length === 0 ? this.#startedMs : this.#deps.meshClock.now() - silentMs
+    for (const id of departed) this.#streams.close(id)
+    // Partitions that are won now ask the new members anyway, so only the others must hear of them.
+    const kept = [...this.#own]
+    if (!before.has(self)) this.#markUnawaited(won)
+    if (won.length > 0) this.#takeovers.win(won, apartFromMs, before.ids.length === 0)
+    this.#streams.rest(change)
+    const newcomers = joined.filter(id => id !== self)
+    // From now on, others may write to a member that has its weight.
+    const placed = after.ids.filter(id => !before.has(id))
+    for (const partition of kept) partition.othersChanged(newcomers, departed, placed)
+    this.#acks.changed()
+    this.#lastChanges.tableChanged()
+  }
+
+  #markUnawaited(won: readonly number[]): void {
+    for (const number of won) this.#at(number).wasUnawaited = true
+  }
+
+  #resign(lost: readonly number[]): void {
+    for (const number of lost) {
+      const partition = this.#at(number)
+      this.#takeovers.lose(number)
+      this.#deps.store.setRole(number, false)
+      partition.handOver(this.#deps.topology.primaryOf(number))
+      // It may have resigned before, when the next primary began its epoch.
+      this.#progressed(partition)
+    }
+  }
+
+  linkUp(peer: PeerId): void {
+    this.#tombstoneNews.forget(peer)
+    // The peer may be another process now, which lacks what is here.
+    for (const partition of this.#partitions) if (partition.promised.member === peer) partition.isLevel = false
+    const isJoining = this.#isJoining(peer)
+    for (const partition of [...this.#own]) partition.followers.linked(peer, isJoining)
+    this.#acks.changed()
+  }
+
+  linkDown(peer: PeerId): void {
+    this.#tombstoneNews.forget(peer)
+    this.#streams.close(peer)
+    const isGone = !this.#deps.topology.holders().includes(peer)
+    for (const partition of [...this.#own])
+      if (isGone) partition.othersChanged([], [peer])
+      else partition.linkLost(peer)
+  }
+
+  /** The peer will have partitions, and has none yet. */
+  #isJoining(peer: PeerId): boolean {
+    const { topology } = this.#deps
+    return topology.nextTable().has(peer) && !topology.table().has(peer)
+  }
+
+  /**
+   * Members were suspected, have refuted that, or are gone. No table tells of the end of a member that has never had a
+   * place, and no link if there was none.
+   */
+  viewChanged(departed: readonly PeerId[]): void {
+    const { topology } = this.#deps
+    const unplaced = departed.filter(id => !topology.table().has(id) && !topology.isReachable(id))
+    if (unplaced.length > 0) for (const partition of [...this.#own]) partition.othersChanged([], unplaced)
+    this.#acks.changed()
+  }
+
+  /**
+   * Other members have declared this one dead, and have taken over its partitions (PROTOCOL M7). So it takes them over
+   * again. After a stall, its copies may be old too.
+   */
+  declaredDead(hasStalled: boolean): void {
+    const { topology, self } = this.#deps
+    if (hasStalled) for (const partition of this.#partitions) partition.isDoubted = true
+    this.#takeovers.take(topology.table().partitionsOf(self))
+  }
+
+  /** This member trusts its view again, so callers may go on. */
+  certain(): void {
+    for (const partition of this.#syncing.awaited()) this.#progressed(partition)
+  }
+
+  #progressed(partition: Partition): void {
+    if (partition.role === 'follower') this.#own.delete(partition)
+    else this.#own.add(partition)
+    this.#syncing.update(partition)
+    this.#acks.progressed(partition)
+    this.#syncing.wake(partition)
+  }
+
+  #tick(): void {
+    const { topology, clock } = this.#deps
+    this.#takeovers.retake()
+    if (this.syncing === 0 && topology.table().ids.includes(topology.self)) this.#takeovers.completed()
+    this.#reminders.tick()
+    this.#cancelTick = clock.after(topology.isLeaving() ? TICK_MS_LEAVING : TICK_MS, () => this.#tick())
+  }
+
+  // ── numbers and `leave` ──
+
+  /** Resolves when this member can have this weight and nobody lacks a copy, or at the deadline. */
+  async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
+    await this.#planned.prepare(weight, untilMs, hasReturned)
+    if (weight > 0 && this.#deps.store.size > 0) this.rebalanced.emit(this.held())
+  }
+
+  get syncing(): number {
+    return this.#syncing.partitions.size
+  }
+
+  get pendingTransfers(): number {
+    return this.#inquiries.pending
+  }
+
+  /** The share of this primary's partitions that are not syncing. */
+  syncedShare(): number {
+    const count = this.#deps.topology.table().partitionsOf(this.#deps.self).length
+    return count === 0 ? 1 : 1 - this.syncing / count
+  }
+
+  /** The number of partitions with changes or losses of this member that other replicas lack. */
+  partitionsWithoutBackup(): number {
+    const { store, topology } = this.#deps
+    const isLate = (peer: PeerId): boolean => this.#streams.isLate(peer)
+    const lacksCopy = (number: number): boolean => {
+      const { followers, isUnread, isDoubted, isLevel } = this.#at(number)
+      // After a split, a stall or a start from files, the primary may not have fetched what is here.
+      return topology.isPrimaryOf(number) ? !followers.isBackedUp(isLate) : isUnread || (isDoubted && !isLevel)
+    }
+    const hasOthers = topology.table().ids.length > 1
+    const needsCopy = ({ number, followers }: Partition): boolean =>
+      store.countOf(number, 1) > 0 || (hasOthers && topology.isPrimaryOf(number) && followers.has(1))
+    return this.#partitions.filter(partition => needsCopy(partition) && lacksCopy(partition.number)).length
+  }
+
+  held(): Rebalanced {
+    const { store } = this.#deps
+    return { partitions: store.heldPartitions().length, records: store.size, bytes: store.bytes }
+  }
+
+  /**
+   * Waits until other members have all records of this one, or until the deadline. It takes up to `extraMs` more while
+   * one of them can be reached. Returns what has moved since `before`, and what has not.
+   */
+  async handOver(untilMs: number, extraMs: number, before: Rebalanced): Promise<Remaining> {
+    const { store, clock, topology, self } = this.#deps
+    this.#cancelTick()
+    this.#tick()
+    // The next primaries must hear that this member has changed nothing that they lack.
+    // They also need the losses of its logs without records (PROTOCOL P7).
+    const isAwaited = (): boolean =>
+      this.#partitions.some(({ promised, isUnread, log }) => promised.member === self || (isUnread && !log.isEmpty))
+    // A newcomer may be about to take all partitions, and members behind a split may come back.
+    const isAlone = (): boolean => topology.isDeserted() && topology.hasSuccessor() && !topology.losses.isAnyCutOff()
+    // A successor that lacks these records would serve the old values in its files (PROTOCOL P6).
+    const isLate = (): boolean =>
+      clock.monotonic() >= untilMs && !topology.nextTable().ids.some(id => topology.isReachable(id))
+    const isDone = (): boolean => ((store.size === 0 && !isAwaited()) || isAlone()) && this.#lastChanges.areSent
+    await waitUntil(clock, untilMs + extraMs, () => isDone() || isLate())
+    const kept = this.held()
+    const moved = (unit: keyof Rebalanced): number => Math.max(0, before[unit] - kept[unit])
+    // The last member has no one to hand its records to, so nothing counts as remaining.
+    const { partitions, records } = isAlone() ? { partitions: 0, records: 0 } : kept
+    const remaining = { partitions, records }
+    return { partitions: moved('partitions'), records: moved('records'), bytes: moved('bytes'), remaining }
+  }
+}

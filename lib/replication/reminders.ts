@@ -1,0 +1,131 @@
+/**
+ * The things that a member tells others each second, because no change may come that would tell them:
+ *
+ * - its primaries hear of surplus records (PROTOCOL P6), and of room for a copy that was given up (P7)
+ * - all data members hear of range tombstones (T5)
+ */
+import { waitUntil } from '../base/async.ts'
+import { getOrMake } from '../base/get-or-make.ts'
+import type { PeerId } from '../base/ports/transport.ts'
+import type { MemberRecord } from '../cluster/membership/view.ts'
+import type { Context } from '../cluster/topology/context.ts'
+import type { Store } from '../store/store.ts'
+import type { FollowerStreams } from './follower-streams.ts'
+import type { TombstoneNews } from './sent-tombstones.ts'
+import type { Partition } from './state/partition.ts'
+
+/** So many members hear of new range tombstones in one tick. */
+const TOLD_PER_TICK_MAX = 16
+/** In a deploy, a full member may lack room for about a minute (`full-backups.ts`). */
+const NO_ROOM_WARN_MS = 120_000
+const NO_ROOM_QUIET_MS = 3_600_000
+
+export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
+  readonly store: Store
+  readonly streams: FollowerStreams
+  readonly tombstoneNews: TombstoneNews
+  readonly partitionAt: (number: number) => Partition
+}
+
+export class Reminders {
+  readonly #deps: RemindersDeps
+  /** The bytes of each partition that was given up, until there is room for them again. */
+  readonly #bytesGivenUp = new Map<number, number>()
+  #ticks = 0
+  /** The last time at which this member had room for all of its copies. */
+  #hadRoomMs = 0
+
+  constructor(deps: RemindersDeps) {
+    this.#deps = deps
+  }
+
+  givenUp(partition: number, bytes: number): void {
+    this.#bytesGivenUp.set(partition, bytes)
+  }
+
+  tick(): void {
+    this.#tellOfSurplus()
+    this.#tellOfRoom()
+    this.#warnOfNoRoom()
+    this.#tellOfTombstones(this.#nextInTurn())
+  }
+
+  /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
+  async spreadTombstones(timeoutMs: number): Promise<boolean> {
+    const { clock, topology, self } = this.#deps
+    const lacksOne = this.#deps.tombstoneNews.watch()
+    const tellTheRest = (): boolean => {
+      const rest = topology.dataMembers().filter(({ id }) => id !== self && !topology.isSuspect(id) && lacksOne(id))
+      this.#tellOfTombstones(rest)
+      return rest.length === 0
+    }
+    await waitUntil(clock, clock.monotonic() + timeoutMs, tellTheRest)
+    return tellTheRest()
+  }
+
+  /** Each member hears of them with the next change, or now. */
+  #tellOfTombstones(members: readonly MemberRecord[]): void {
+    for (const { id } of members) this.#deps.streams.to(id)?.tellOfTombstones()
+  }
+
+  /** All data members, or the next ones of many. Otherwise each `clear` would make each two members talk within a second. */
+  #nextInTurn(): readonly MemberRecord[] {
+    const members = this.#deps.topology.dataMembers()
+    if (members.length <= TOLD_PER_TICK_MAX) return members
+    const first =
+      (this.#ticks++ * TOLD_PER_TICK_MAX + members.findIndex(({ id }) => id === this.#deps.self)) % members.length
+    return [...members, ...members].slice(first + 1, first + 1 + TOLD_PER_TICK_MAX)
+  }
+
+  /** Tells the primaries of records that this member need not keep. They may lack them. */
+  #tellOfSurplus(): void {
+    const { store, topology, self } = this.#deps
+    const isFollowed = (partition: number): boolean => {
+      const { isLevel, promised } = this.#deps.partitionAt(partition)
+      const rank = topology.table().rankOf(self, partition)
+      const needsAll = rank > 0 && store.countOf(partition, rank) === store.countOf(partition, 0)
+      return needsAll && isLevel && promised.member === topology.primaryOf(partition)
+    }
+    const surplus = store.heldPartitions().filter(number => topology.primaryOf(number) !== self && !isFollowed(number))
+    this.#tellPrimaries('surplus', surplus)
+  }
+
+  /**
+   * A primary hears only with its next change that a copy was given up. Without a change, the copy would be missing for
+   * good. Only partitions that fit are named. Others would push out further copies, without end.
+   */
+  #tellOfRoom(): void {
+    let { copyRoom } = this.#deps.store
+    const fitting: number[] = []
+    for (const [number, bytes] of this.#bytesGivenUp) {
+      if (bytes > copyRoom) continue
+      this.#bytesGivenUp.delete(number)
+      if (!this.#deps.partitionAt(number).log.hasNoRoom) continue
+      copyRoom -= bytes
+      fitting.push(number)
+    }
+    this.#tellPrimaries('roomAgain', fitting)
+  }
+
+  #warnOfNoRoom(): void {
+    const { clock, throttledLog } = this.#deps
+    const { size } = this.#bytesGivenUp
+    if (size === 0) this.#hadRoomMs = clock.monotonic()
+    else if (clock.monotonic() - this.#hadRoomMs > NO_ROOM_WARN_MS)
+      throttledLog.warn(
+        { err: 'no room', type: 'copies', code: 'CACHEMESH_NO_ROOM', quietMs: NO_ROOM_QUIET_MS },
+        `this member has no room for the copies of ${size} partitions, so their values lack a backup: raise its memory, or give each host the same number of processes`
+      )
+  }
+
+  #tellPrimaries(type: 'surplus' | 'roomAgain', numbers: readonly number[]): void {
+    const { topology, outbox, self } = this.#deps
+    const byPrimary = new Map<PeerId, number[]>()
+    for (const partition of numbers) {
+      const primary = topology.primaryOf(partition)
+      if (primary === undefined || primary === self) continue
+      getOrMake(byPrimary, primary, () => []).push(partition)
+    }
+    for (const [primary, partitions] of byPrimary) outbox.post(primary, 0, { type, partitions })
+  }
+}

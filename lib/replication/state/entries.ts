@@ -1,0 +1,170 @@
+/** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
+
+import { namesBytes, PRINT_BYTES, writesBytes } from '../../cluster/rpc/frame.ts'
+import type { LoggedWrite } from '../../cluster/rpc/partition-messages.ts'
+import type { Loss } from '../../store/memory-limit.ts'
+import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
+import type { RecordKey } from '../../store/scan.ts'
+import type { Course, Epoch, History } from './history.ts'
+
+/** The last change of a key, with the ids of the writes in it. A value and its ids must never part (PROTOCOL Q1). */
+export interface Entry {
+  readonly position: number
+  readonly record: StoredRecord
+  readonly writes: readonly LoggedWrite[]
+}
+
+export function bytesOfEntry({ record, writes }: Entry): number {
+  return entryBytes(record) + writesBytes(writes)
+}
+
+export interface EvictedRecord extends RecordKey {
+  readonly stamp: number
+}
+
+/** The state of a log, as its member tells it to a new primary. */
+export interface LogState extends Course {
+  /** The highest position of an entry. It is above `upTo` while the member still catches up. */
+  readonly last: number
+  /** The log has the records with at least this many backups. */
+  readonly depth: number
+  readonly gone: Gone
+  /** The highest version that the log has had. */
+  readonly stamp: number
+}
+
+export type LostRecord = EvictedRecord & Loss
+
+/** The records that were evicted or cleared, or whose tombstones have ended (`purge-marks.ts`). */
+export interface Gone {
+  /** The position of the last loss. */
+  readonly position: number
+  /** The highest version of them in each of a few caches, and the position of its last loss. */
+  readonly caches: readonly (Omit<Loss, 'backups'> & { readonly position: number })[]
+  /** The highest version in all other caches together. */
+  readonly stamp: number
+  /** The most backups that one of them had. So many followers must know of the losses, even without any record. */
+  readonly backups: number
+}
+
+/** Entries that a member lacks: all behind `after`, and older ones with fewer backups than `below`. */
+export interface Lack {
+  readonly after: number
+  readonly below: number
+}
+
+export interface EntryPage {
+  readonly entries: readonly Entry[]
+  readonly isComplete: boolean
+}
+
+/** For a new primary. Since the member has told its state, more may be `gone`. With the last page come the `prints`. */
+export interface LogPage extends EntryPage, Pick<Part, 'prints'>, Pick<LogState, 'gone'> {}
+
+/** Changes on their way from the primary to one follower. */
+export interface Part {
+  readonly partition: number
+  readonly epoch: Epoch
+  /** The follower begins to follow: it drops what lies behind the fork, and takes over the history. */
+  readonly start: Start | undefined
+  /** The follower drops all records that have none of these prints. */
+  readonly prints: readonly number[] | undefined
+  readonly evicted: readonly EvictedRecord[]
+  readonly entries: readonly Entry[]
+  /** The position of the last entry, or of the whole log if the part is complete. */
+  readonly position: number
+  readonly isComplete: boolean
+  readonly stamp: number
+  /** Undefined if it has not changed. The follower must know it even for records that it has never had. */
+  readonly gone: Gone | undefined
+}
+
+export function bytesOfPart({ entries, prints, evicted }: Part): number {
+  let bytes = PRINT_BYTES * (prints?.length ?? 0) + namesBytes(evicted)
+  for (const entry of entries) bytes += bytesOfEntry(entry)
+  return bytes
+}
+
+export interface Start {
+  readonly fork: number
+  readonly depth: number
+  readonly history: History
+}
+
+/** The part that makes a follower drop its copy. */
+export function releaseOf(partition: number, epoch: Epoch): Part {
+  const start = { fork: 0, depth: 0, history: [] }
+  const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
+  return { partition, epoch, start, ...nothing, gone: undefined }
+}
+
+export function isRelease({ start }: Pick<Part, 'start'>): boolean {
+  return start?.history.length === 0
+}
+
+/** The answer of a follower. `behind`: it does not follow this epoch, so the primary must ask for its state again. */
+export type Receipt = 'held' | 'refused' | 'behind' | 'room'
+
+/** How a primary takes in the entries of another log. */
+export interface MergeTerms {
+  /** The last position that both logs share. */
+  readonly since: number
+  /** If they share nothing: the version from which on the other side has changed records. */
+  readonly sinceStamp: number
+  /** The same of this side. */
+  readonly ownSinceStamp: number
+  /** Since then, records up to these versions were evicted here, or have ended. */
+  readonly gone: Gone
+  /** The prints of records that are certainly not gone. */
+  readonly held?: ReadonlySet<number> | undefined
+}
+
+/** The records of another log. It may have replaced or deleted each record that it has no print of. */
+export interface OtherRecords {
+  readonly prints: readonly number[]
+  /** Its member gets only the changes behind this position. */
+  readonly fork: number
+  /** It should have only the records with at least this many backups. */
+  readonly depth: number
+  /** It has never had a record above these versions, so that one counts as changed. */
+  readonly gone: Gone
+}
+
+export interface PageOptions {
+  readonly rank: number
+  readonly from: number
+  readonly bytesMax: number
+  readonly copy?: Copy | undefined
+}
+
+/** Reads and changes the logs of this member. */
+export interface Log {
+  read(partition: number, lack: Lack, options: PageOptions): EntryPage
+  /** Stores an entry as its primary has it. False if there is no room. */
+  follow(partition: number, entry: Entry): boolean
+  /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */
+  adopt(partition: number, entry: Entry): boolean
+  /** Removes the entries behind this position, and the ids of their writes. */
+  cut(partition: number, position: number): void
+  /** Removes the records with fewer backups than this, or only the values among them. */
+  dropBelow(partition: number, backups: number, only?: 'values'): void
+  dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
+  /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
+  printsIn(partition: number, rank: number): readonly number[]
+  /** Removes the records that another log no longer has. */
+  dropOthers(partition: number, other: OtherRecords): readonly LostRecord[]
+  /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
+  merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
+}
+
+export const NOTHING_GONE: Gone = { position: 0, caches: [], stamp: 0, backups: 0 }
+/** The log of a member that has never had the partition. */
+export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, gone: NOTHING_GONE, stamp: 0 }
+
+type Writable<T> = { -readonly [K in keyof T]: T[K] }
+
+/** Fills in what a message leaves out. A copy of each record would cost as much as storing it. */
+export function withPartition(entries: readonly Entry[], partition: number): readonly Entry[] {
+  for (const { record } of entries) (record as Writable<typeof record>).partition = partition
+  return entries
+}

@@ -1,0 +1,320 @@
+/**
+ * The logs of the other members, as a new primary sees them (PROTOCOL P3).
+ *
+ * A member that has told the state of its log serves no older epoch any more. So its log cannot change except by the new
+ * primary. That one makes one log of all of them:
+ *
+ *   all have answered ─▶ choose a log ─▶ copy it, unless it is the own one ─▶ begin the epoch ─▶ merge each other log
+ *
+ * A member that answers later is merged in the same way. Then `followers.ts` gives it its role.
+ */
+import type { PeerId } from '../../base/ports/transport.ts'
+import {
+  EMPTY_LOG,
+  type Entry,
+  type Gone,
+  type Lack,
+  type Log,
+  type LogPage,
+  type LogState,
+  type LostRecord,
+  type MergeTerms,
+  NOTHING_GONE
+} from './entries.ts'
+import type { Followers, Other, Primary } from './followers.ts'
+import {
+  begunApart,
+  type Course,
+  type Epoch,
+  forkOf,
+  hasFollowed,
+  isAhead,
+  isBefore,
+  isSameEpoch,
+  knownUpTo,
+  lackedAtFork,
+  lastEpoch,
+  NO_EPOCH,
+  reached
+} from './history.ts'
+import type { OwnLog } from './own-log.ts'
+import { goneSince, joined } from './purge-marks.ts'
+
+/** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
+export interface NewPrimary extends Primary {
+  readonly followers: Followers<Primary>
+  readonly isDoubted: boolean
+  begin(lacked: number): number
+  changed(record: Entry['record']): void
+  evicted(record: LostRecord): void
+  noteGone(gone: Gone, from?: LogState): void
+}
+
+export interface OtherLogsDeps<P> {
+  readonly log: Log
+  fetch(partition: P, peer: PeerId, lack: Lack): void
+}
+
+/** The losses are left out, because they may change during a merge. */
+type Terms = Omit<MergeTerms, 'gone'>
+
+/** The rest of the own log, after the primary has copied another one. */
+interface Leftover {
+  readonly entries: readonly Entry[]
+  readonly terms: Terms
+  /** The losses that the copied log does not know. */
+  readonly gone: Gone
+  /** The own log lacked the records before the fork with fewer backups than this. */
+  readonly lacked: number
+}
+
+const NONE: readonly never[] = []
+const NO_LEFTOVER: Leftover = {
+  entries: NONE,
+  terms: { since: 0, sinceStamp: 0, ownSinceStamp: 0 },
+  gone: NOTHING_GONE,
+  lacked: 0
+}
+
+export class OtherLogs<P extends NewPrimary> {
+  /** The last epoch of another member that this one has heard of. It is forgotten if it is no reason to drop values. */
+  #lastForeign = NO_EPOCH
+  /** The last epoch before the own one. */
+  #epochBefore = NO_EPOCH
+  readonly #primary: P
+  readonly #own: OwnLog
+  readonly #followers: Followers<Primary>
+  readonly #deps: OtherLogsDeps<P>
+
+  constructor(primary: P, deps: OtherLogsDeps<P>) {
+    this.#primary = primary
+    this.#own = primary.log
+    this.#followers = primary.followers
+    this.#deps = deps
+  }
+
+  /** The member of the last foreign epoch. */
+  get previousPrimary(): PeerId {
+    return this.#lastForeign.member
+  }
+
+  heardOf(foreign: Epoch): void {
+    this.#lastForeign = foreign
+  }
+
+  /** A member has told the state of its log, and changes it no more. */
+  answered(id: PeerId, state: LogState): void {
+    const other = this.#followers.find(id)
+    if (other?.phase !== 'asked') return
+    other.phase = 'heard'
+    other.state = state
+    // Its epoch has never begun, so it has changed nothing.
+    if (id === this.#lastForeign.member && !isSameEpoch(lastEpoch(state.history), this.#lastForeign))
+      this.#lastForeign = NO_EPOCH
+    if (this.#primary.role === 'taking') this.chooseIfHeard()
+    else this.#bringIn(other)
+  }
+
+  /** Entries that this member has fetched. */
+  fetched(id: PeerId, { entries, isComplete, gone, prints }: LogPage): void {
+    const other = this.#followers.find(id)
+    if (other?.state !== undefined) other.state = { ...other.state, gone }
+    if (other?.phase === 'copying') {
+      other.copied = [...other.copied, ...entries]
+      if (isComplete) this.#copied(other, prints)
+    } else if (other?.phase === 'merging') {
+      this.#merge(other, entries)
+      if (isComplete) this.#merged(other, prints)
+    }
+  }
+
+  // ── the log to begin with ──
+
+  chooseIfHeard(): void {
+    if (this.#followers.all.every(({ phase }) => phase !== 'asked')) this.choose()
+  }
+
+  /** Begins without the members that are still silent. Their logs are merged when they answer. */
+  choose(): void {
+    const { all } = this.#followers
+    if (this.#primary.role !== 'taking' || all.some(({ phase }) => phase === 'copying')) return
+    const heard = all.filter(({ phase, state }) => phase === 'heard' && state !== EMPTY_LOG)
+    // At the start of a mesh this is so for thousands of partitions at once.
+    if (heard.length === 0) return this.#begin(NO_LEFTOVER)
+    const own = this.#own.state()
+    const base = bestOf(own, heard)
+    if (base === undefined) return this.#begin(NO_LEFTOVER)
+    base.phase = 'copying'
+    base.since = forkOf(own, base.state as LogState)
+    this.#deps.fetch(this.#primary, base.id, { after: base.since, below: own.depth })
+  }
+
+  /** Takes over the other log in one turn. If its member is lost before the last page, nothing has changed here. */
+  #copied(other: Other, prints: readonly number[] | undefined): void {
+    const { since, copied } = other
+    const state = other.state as LogState
+    const before = this.#own.state()
+    // If this member has led since the last foreign epoch, it has dropped its outdated values without backups already. The
+    // copied values lie behind the fork, so they stay, as in a merge.
+    if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
+    const { log } = this.#deps
+    const { number, epoch } = this.#primary
+    // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
+    const gone = goneSince(this.#own.gone.against(state), knownUpTo(state, before))
+    const ownPrints = gone.position > 0 ? log.printsIn(number, 0) : undefined
+    const entries = this.#own.adopt(state, since, copied)
+    other.copied = NONE
+    other.phase = 'heard'
+    // The losses of both logs count, as in a merge.
+    if (ownPrints !== undefined)
+      log.dropOthers(number, { prints: ownPrints, fork: 0, depth: changesFrom(epoch.member, before), gone })
+    if (prints !== undefined) this.#dropMissing(other, prints, goneSince(state.gone, since))
+    const terms = { since, ...apart(state, before), held: prints && new Set(prints) }
+    this.#begin({ entries, terms, gone, lacked: lackedAtFork(before, state) })
+  }
+
+  #begin(leftover: Leftover): void {
+    const own = this.#own
+    const followers = this.#followers
+    const followed = hasFollowed(own, this.#lastForeign) ? this.#lastForeign : lastEpoch(reached(own))
+    const hasMissedEpoch = isBefore(followed, this.#lastForeign)
+    this.#epochBefore = hasMissedEpoch ? this.#lastForeign : followed
+    const held = hasMissedEpoch ? own.dropWithoutBackups() : undefined
+    for (const other of followers.all) other.wasAhead = other.state !== undefined && this.#isAhead(other.state)
+    const lacksBelow = this.#primary.begin(leftover.lacked)
+    this.#mergeAll(leftover.entries, leftover.terms)
+    // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
+    const gone = joined(leftover.gone, own.gone.takeCleared())
+    if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#primary.noteGone(gone)
+    own.gone.unlist()
+    if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, gone: own.gone.last }
+    // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
+    if (!followers.has(1)) followers.remove(({ state }) => state === EMPTY_LOG)
+    for (const other of followers.all) if (other.phase === 'heard') this.#bringIn(other)
+    followers.callReplicas()
+    followers.progressed()
+  }
+
+  /** After a restart or a stall, a later epoch counts too. Its primary may have begun without any of this log. */
+  #isAhead(state: LogState): boolean {
+    if (isAhead(state, this.#own)) return true
+    return this.#primary.isDoubted && isBefore(lastEpoch(this.#own.history), lastEpoch(state.history))
+  }
+
+  // ── the logs to merge ──
+
+  /** Fetches what the other log has and this one lacks. */
+  #bringIn(other: Other): void {
+    const state = other.state as LogState
+    if (state === EMPTY_LOG) return this.#followers.giveRole(other)
+    const own = this.#own
+    other.since = forkOf(own, state)
+    other.known = knownUpTo(own, state)
+    const isLast = this.#isFromLastPrimary(state)
+    const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
+    const below = (isLast ? changesFrom(other.id, state) : state.depth) < lacked ? lacked : 0
+    if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#followers.giveRole(other)
+    other.phase = 'merging'
+    this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
+  }
+
+  #isFromLastPrimary({ history }: LogState): boolean {
+    return isSameEpoch(lastEpoch(history), this.#epochBefore)
+  }
+
+  #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
+    // A later loss may be one of these keys.
+    const held = beforeDrop?.gone === this.#own.gone.last ? beforeDrop.held : undefined
+    // A later primary may have changed an older record without backups (PROTOCOL P6).
+    const isLast = this.#isFromLastPrimary(state as LogState)
+    const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
+    this.#mergeAll(current, { since, held, ...apart(this.#own, state as LogState) }, state)
+  }
+
+  #mergeAll(entries: readonly Entry[], terms: Terms, from?: LogState): void {
+    if (entries.length === 0) return
+    const { gone } = this.#own
+    const withLosses = {
+      ...terms,
+      // A record whose tag is dead may go only when the merge looks for it.
+      get gone() {
+        return goneSince(from === undefined ? gone.last : gone.against(from), terms.since)
+      }
+    }
+    for (const entry of entries) {
+      const changed = this.#deps.log.merge(this.#primary.number, entry, withLosses)
+      if (changed !== undefined) this.#primary.changed(changed)
+    }
+  }
+
+  /** The other side has dropped records since the fork. They must not live on here. */
+  #merged(other: Other, prints: readonly number[] | undefined): void {
+    const state = other.state as LogState
+    if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
+    this.#own.raiseStamp(state.stamp)
+    if (prints !== undefined) {
+      const gone = goneSince(state.gone, other.known)
+      for (const evicted of this.#dropMissing(other, prints, gone)) this.#primary.evicted(evicted)
+      // A third log may have records that this one lacks, and the other log is about to be cut.
+      this.#primary.noteGone(gone, state)
+    }
+    this.#followers.callReplicas()
+    this.#followers.giveRole(other)
+  }
+
+  /** Drops the records that the other log should have, and may have lost. */
+  #dropMissing({ id, since, state }: Other, prints: readonly number[], gone: Gone): readonly LostRecord[] {
+    const depth = changesFrom(id, state as LogState)
+    return this.#deps.log.dropOthers(this.#primary.number, { prints, fork: since, depth, gone })
+  }
+}
+
+/**
+ * The member whose log shares most with the others. In a tie, it prefers the log that lacks least, then the longest one,
+ * then the one with the latest epoch: with an older epoch, the records without backups would be dropped. Undefined if no
+ * log is better than the own one.
+ */
+function bestOf(own: LogState, others: readonly Other[]): Other | undefined {
+  const states = [own, ...others.map(({ state }) => state as LogState)]
+  const sharedBy = (log: LogState): number =>
+    states.reduce((sum, other) => sum + (other === log ? 0 : forkOf(log, other)), 0)
+  const ranking = (log: LogState): number[] => [
+    sharedBy(log),
+    -rankedDepth(log),
+    log.upTo,
+    lastEpoch(log.history).stamp
+  ]
+  let [base, best]: [Other | undefined, number[]] = [undefined, ranking(own)]
+  for (const other of others) {
+    const state = other.state as LogState
+    const ranked = ranking(state)
+    // With such a log, this member would drop older records that the other side has never had.
+    const wouldLose = state.depth > own.depth && lackedAtFork(state, own) >= state.depth
+    if (!wouldLose && isAbove(ranked, best)) [base, best] = [other, ranked]
+  }
+  return base
+}
+
+/** An empty log is no better than that of a first backup. Otherwise that backup would drop its copy, and get it again. */
+function rankedDepth({ depth, upTo, last }: LogState): number {
+  return upTo === 0 && last === 0 ? Math.max(1, depth) : depth
+}
+
+/** Compares the first numbers that differ. */
+function isAbove(a: readonly number[], b: readonly number[]): boolean {
+  const place = a.findIndex((value, i) => value !== b[i])
+  return place >= 0 && (a[place] as number) > (b[place] as number)
+}
+
+/**
+ * The log has all changes of its last epoch to the records with at least this many backups. The primary of that epoch has
+ * all changes, even if it lacks older records.
+ */
+function changesFrom(id: PeerId, { history, depth }: LogState): number {
+  return lastEpoch(history).member === id ? 0 : depth
+}
+
+/** Since when each side has written without the other, if their logs share nothing. */
+function apart(own: Course, other: Course): Pick<MergeTerms, 'sinceStamp' | 'ownSinceStamp'> {
+  return { sinceStamp: begunApart(own, other), ownSinceStamp: begunApart(other, own) }
+}

@@ -1,0 +1,267 @@
+/**
+ * One partition at one member: who decides, who has copies, and what each of them lacks.
+ *
+ *                 this member is first in rank           all others have answered, or are silent
+ *   follower ───────────────────────────────▶ taking ─────────────────────────────────────────▶ primary
+ *      ▲                                         │                                                  │
+ *      └──────── another member is first in rank, or another epoch is higher than the own one ──────┘
+ *
+ * Each change of a record is an *entry* with the next *position*. Only the last entry of each key is kept, and that entry
+ * is the record (`store/record-index.ts`). So nothing is stored twice, and the entries behind a position are all that
+ * somebody lacks who has followed the log up to there.
+ *
+ * This file has the role and the epochs. A member that wants to be primary begins an epoch, and asks all others for the
+ * state of their logs. The rest is in four files:
+ *
+ *   `own-log.ts`        how far the log has come here, and what it lacks
+ *   `other-logs.ts`     how a new primary makes one log of those of all members
+ *   `followers.ts`      what the primary sends to each other member after that
+ *   `purge-marks.ts`   the records that must not come back
+ *
+ * The files of this folder do no I/O and know no time. `partitions.ts` carries the messages.
+ * `test/property/partition.test.ts` plays random crashes, pauses, splits and joins against them.
+ */
+import type { PeerId } from '../../base/ports/transport.ts'
+import type { Loss } from '../../store/memory-limit.ts'
+import type { Entry, Gone, LogState, LostRecord, Part, Receipt } from './entries.ts'
+import { Followers, type FollowersDeps, type Other } from './followers.ts'
+import { type Epoch, isBefore, isSameEpoch, lastEpoch, type NewEpoch, NO_EPOCH } from './history.ts'
+import { OtherLogs, type OtherLogsDeps } from './other-logs.ts'
+import { OwnLog, type OwnLogDeps } from './own-log.ts'
+import { goneOf } from './purge-marks.ts'
+
+export type PartitionDeps = FollowersDeps<Partition> & OtherLogsDeps<Partition> & OwnLogDeps & { readonly self: PeerId }
+
+const NONE: readonly never[] = []
+const NO_NEW_EPOCH: NewEpoch = { ...NO_EPOCH, apartFrom: 0 }
+
+export class Partition {
+  readonly number: number
+  role: 'follower' | 'taking' | 'primary' = 'follower'
+  /** As a follower, this member has everything that the primary has, except for changes under way. */
+  isLevel = false
+  /** Others may have gone on without this member, and have not told it yet. */
+  isDoubted = false
+  /** This member got its copy while it joined. No write has waited for it, so only the backups may have the last ones. */
+  wasUnawaited = false
+  /** Until the partition is taken over, reads may get the records that are here. */
+  mayAnswer = false
+  /** The highest epoch that this member has heard of. It refuses all lower ones. */
+  promised = NO_EPOCH
+  /** The last own epoch. */
+  epoch: NewEpoch = NO_NEW_EPOCH
+  readonly log: OwnLog
+  readonly followers: Followers<Partition>
+  #otherLogs: OtherLogs<Partition> | undefined
+  #handedOver: Epoch | undefined
+  readonly #deps: PartitionDeps
+
+  constructor(number: number, deps: PartitionDeps) {
+    this.number = number
+    this.#deps = deps
+    this.log = new OwnLog(number, deps)
+    this.followers = new Followers<Partition>(this, deps)
+  }
+
+  /** Made on demand, because a member of a large mesh never takes most partitions. */
+  get otherLogs(): OtherLogs<Partition> {
+    this.#otherLogs ??= new OtherLogs<Partition>(this, this.#deps)
+    return this.#otherLogs
+  }
+
+  /** The epoch has begun, and the logs that were ahead then are merged. They have the last changes of the previous primary. */
+  get isCaughtUp(): boolean {
+    return this.role === 'primary' && !this.followers.all.some(other => other.wasAhead && other.isMissing)
+  }
+
+  /** All members have told what they have, and it is here. */
+  get isComplete(): boolean {
+    return this.role === 'primary' && !this.followers.all.some(other => other.isMissing)
+  }
+
+  /** This member was primary, and the next one may not have its entries yet. */
+  get isUntold(): boolean {
+    return this.role === 'follower' && this.followers.has(1) && lastEpoch(this.log.history).member === this.#deps.self
+  }
+
+  /** This process has led the log last, and no other primary has sent a part since. A log from the files does not count. */
+  get isUnread(): boolean {
+    return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
+  }
+
+  /** This member has passed the partition to a level follower, and has heard of no later epoch. So it counts as level. */
+  get isHandedOver(): boolean {
+    return this.#handedOver === this.promised
+  }
+
+  // ── taking over ──
+
+  /** This member is first in rank. `others` are all members that may have entries. */
+  take(epoch: NewEpoch, others: readonly PeerId[]): void {
+    if (others.length === 0 && this.promised === NO_EPOCH && this.log.isUnused) return this.#takeUnused(epoch)
+    this.mayAnswer = this.#mayAnswerAlone(others)
+    this.resign()
+    if (this.promised.member !== this.#deps.self) this.otherLogs.heardOf(this.promised)
+    this.epoch = epoch
+    this.promised = epoch
+    this.role = 'taking'
+    this.followers.reset(others)
+    for (const id of others) this.#deps.ask(this, id)
+    this.#deps.progressed(this)
+    this.otherLogs.chooseIfHeard()
+  }
+
+  /** The first member of a mesh takes all partitions, and none has ever had a record. The long way would slow its start. */
+  #takeUnused(epoch: NewEpoch): void {
+    this.epoch = epoch
+    this.promised = epoch
+    this.begin(0)
+    this.#deps.progressed(this)
+  }
+
+  /** This member is first in rank, and takes the partition later. `others` as in `take`. */
+  postpone(others: readonly PeerId[]): void {
+    this.mayAnswer = this.#mayAnswerAlone(others)
+    this.#deps.progressed(this)
+  }
+
+  /** False while the previous primary is among `others`, even if it leaves. Its last writes may still be on their way. */
+  #mayAnswerAlone(others: readonly PeerId[]): boolean {
+    const hasAll = (this.isLevel && !this.wasUnawaited) || this.role === 'primary'
+    return hasAll && !this.isDoubted && !others.includes(this.promised.member)
+  }
+
+  /** This member decides from now on. `lacked` and the result are as in `OwnLog.lead`. */
+  begin(lacked: number): number {
+    this.role = 'primary'
+    this.isDoubted = false
+    this.wasUnawaited = false
+    this.mayAnswer = false
+    return this.log.lead(this.epoch, lacked)
+  }
+
+  /** Another member is primary. The entries stay until it has merged them. */
+  resign(): void {
+    if (this.role === 'follower') return
+    this.log.stopLeading()
+    this.role = 'follower'
+    this.isLevel = false
+    this.followers.reset(NONE)
+    this.#deps.progressed(this)
+  }
+
+  /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
+  handOver(next: PeerId | undefined): void {
+    if (next !== undefined && this.isComplete && this.followers.isLevelAt(next)) this.#handedOver = this.promised
+    this.wasUnawaited = false
+    this.resign()
+  }
+
+  /** Messages may have been lost. The member is asked again when it has a link. */
+  linkLost(id: PeerId): void {
+    const other = this.followers.find(id)
+    if (other === undefined) return
+    this.followers.forget(other)
+    this.followers.progressed()
+  }
+
+  /**
+   * This member stays first in rank, and others have come or gone. Newcomers are asked before anything is decided, because
+   * they may have entries of their own. `placed`: members that have partitions from now on, so they may change records.
+   */
+  othersChanged(
+    newcomers: readonly PeerId[],
+    departed: readonly PeerId[] = NONE,
+    placed: readonly PeerId[] = newcomers
+  ): void {
+    const gone: readonly Other[] =
+      departed.length === 0 ? NONE : this.followers.all.filter(({ id }) => departed.includes(id))
+    if (gone.length > 0) this.followers.remove(other => gone.includes(other))
+    for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))
+    for (const other of this.followers.all) if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
+    if (this.role === 'taking') this.otherLogs.chooseIfHeard()
+    const isUnchanged = gone.length + this.followers.all.length === 0 && !this.followers.has(0)
+    if (this.role === 'primary' && !isUnchanged) this.followers.ranksChanged()
+  }
+
+  // ── changes ──
+
+  /** A record of this primary has changed. */
+  changed({ backups, stamp }: Pick<Entry['record'], 'backups' | 'stamp'>): void {
+    this.log.raiseStamp(stamp)
+    this.followers.changed(backups)
+  }
+
+  /** A record of this primary has made room, or one of its unread log. */
+  evicted(record: LostRecord): void {
+    this.log.noteGone(goneOf(record))
+    const positions = this.followers.all.map(({ sent }) => sent)
+    this.log.gone.list(record, positions)
+    this.followers.tellAll()
+  }
+
+  /** Records of this primary are gone without a tombstone. `from`: the merged log that has lost them. */
+  noteGone(gone: Gone, from?: LogState): void {
+    this.log.noteGone(gone, from)
+    this.followers.tellAll()
+  }
+
+  /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
+  cleared(position: number, loss: Loss, isLate: boolean): void {
+    const { log } = this
+    this.recordEnded(position, loss)
+    if (this.role !== 'primary') return log.gone.clearedAhead(loss)
+    this.noteGone(goneOf(loss))
+    // A follower may have got the record without the tombstone, so it needs the prints.
+    if (isLate) log.gone.unlist()
+  }
+
+  /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
+  recordEnded(position: number, loss: Loss): void {
+    // A follower that still catches up cannot tell which of the later records are gone.
+    if (this.role !== 'follower' || position <= this.log.upTo) this.log.gone.ended(position, loss)
+    else this.log.gone.endedAhead(position, loss)
+    this.followers.noteLoss(position, loss.backups)
+  }
+
+  // ── following ──
+
+  /** This member had the log when its process ended. Others may have gone on. */
+  restored(state: LogState): void {
+    this.isDoubted = true
+    this.log.restore(state)
+  }
+
+  /** Another member begins an epoch. False if this one has heard of a higher one. */
+  promise(epoch: Epoch): boolean {
+    if (!this.#accept(epoch)) return false
+    this.isLevel = false
+    return true
+  }
+
+  /** Takes in the changes of the primary. */
+  followed(part: Part): Receipt {
+    if (!this.#accept(part.epoch)) return 'refused'
+    // The primary has read this log, and may not know of the records that have made room since.
+    if (part.start !== undefined && this.isUnread && this.log.gone.last.position > this.log.upTo) this.dropped()
+    const receipt = this.log.follow(part)
+    if (receipt === 'behind') return receipt
+    this.isLevel = receipt === 'held' && part.isComplete
+    if (this.isLevel) this.isDoubted = false
+    return receipt
+  }
+
+  #accept(epoch: Epoch): boolean {
+    if (isBefore(epoch, this.promised)) return false
+    if (!isSameEpoch(epoch, this.epoch)) this.resign()
+    // Each part brings an object of its own. Kept here, it would outlive a collection of young objects.
+    if (!isSameEpoch(epoch, this.promised)) this.promised = epoch
+    return true
+  }
+
+  /** This member has no copy any more, because it has no room. */
+  dropped(): void {
+    this.log.giveUp()
+    this.isLevel = false
+  }
+}

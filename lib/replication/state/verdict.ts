@@ -1,0 +1,35 @@
+/**
+ * Decides between two records of one key: that of the primary, and that of another log.
+ *
+ * The later version wins. If both logs have changed the key since their fork, the cache may merge both values instead.
+ */
+import type { Entry, MergeTerms } from './entries.ts'
+import { mayBeGone } from './purge-marks.ts'
+
+/**
+ * - `take`: the other record takes the place of the own one.
+ * - `keep`: the own record stays. `renew`: the same, and followers must get it again.
+ * - `both`: both sides have changed the key.
+ */
+export type Verdict = 'take' | 'keep' | 'renew' | 'both'
+
+/** `isHeld`: the key is among `terms.held`. */
+export function verdictOf(
+  own: Omit<Entry, 'writes'> | undefined,
+  other: Entry,
+  terms: MergeTerms,
+  isHeld = false
+): Verdict {
+  const { since, gone } = terms
+  const { stamp, kind, expiresAtMs } = other.record
+  if (own === undefined) return !isHeld && mayBeGone(gone, other.record) ? 'keep' : 'take'
+  if (stamp === own.record.stamp) {
+    // A tombstone with the version of a value only stands for its end, and a `touch` may have put that off.
+    if (kind === own.record.kind ? expiresAtMs > own.record.expiresAtMs : kind === 'value') return 'take'
+    return own.position > since ? 'keep' : 'renew'
+  }
+  if (own.position > since && other.position > since) return 'both'
+  if (stamp > own.record.stamp) return 'take'
+  // The other log has lacked this record, and may have got an older one from a third log.
+  return other.position > since ? 'renew' : 'keep'
+}

@@ -1,0 +1,34 @@
+import { expect, it } from 'vitest'
+import { createMesh } from '../../../lib/index.ts'
+import { overviewOf, type Snapshot } from '../../../lib/integrations/cli/overview.ts'
+import { answerOf } from '../../../lib/integrations/cli/top.ts'
+import { memberOf, reportOf } from '../dashboard/fake-mesh.ts'
+
+it('compares the numbers of each member with its first ones', { tags: ['long'] }, async () => {
+  await using mesh = await createMesh({ name: 'overview of the unit test', listen: false })
+  const cache = mesh.cache('products', { ttl: '1h', load: (key: string) => key.toUpperCase() })
+  const members = [memberOf(7, { id: mesh.id }), memberOf(7, { id: 'silent' })]
+  const snapshot = (atMs: number): Snapshot => ({ atMs, members, reports: new Map([[mesh.id, mesh.memberStats()]]) })
+  await cache.get('before')
+  const first = snapshot(1_000)
+  for (const key of ['lamp', 'lamp', 'lamp', 'desk']) await cache.get(key)
+
+  const { members: rows, caches } = overviewOf([{ ...first, atMs: 0, reports: new Map() }, first, snapshot(3_000)])
+  const rates = { readsPerSecond: 2, loadsPerSecond: 1, hitRatio: 0.5 }
+  expect(rows).toMatchObject([
+    { name: 'web[7]', state: 'ready', keyShare: 1, ...rates, safeToStop: { ok: false } },
+    { state: 'silent', keyShare: 0, readsPerSecond: 0, hitRatio: null, safeToStop: undefined }
+  ])
+  expect(caches).toMatchObject([{ name: 'products', records: 3, ...rates }])
+  expect(overviewOf([first]).members[0]).toMatchObject({ readsPerSecond: 0, hitRatio: null })
+})
+
+it('the table has a column for the files if a member has some', () => {
+  const titles = (diskBytes: number): string | undefined => {
+    const reports = new Map([['id2', reportOf(2, { stats: { diskBytes } })]])
+    const overview = overviewOf([{ atMs: 0, members: [memberOf(2), memberOf(3)], reports }])
+    return answerOf('shop', overview).lines.find(({ text }) => text.startsWith('MEMBER'))?.text
+  }
+  expect(titles(0)).not.toContain('DISK')
+  expect(titles(2_048)).toMatch(/MEMORY +DISK/)
+})

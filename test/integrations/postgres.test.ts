@@ -1,0 +1,467 @@
+/** Caches that follow PGlite, which is PostgreSQL in this process. `test/e2e/postgres.test.ts` has a real server. */
+import { PGlite } from '@electric-sql/pglite'
+import pg from 'pg'
+import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it, vi } from 'vitest'
+import { type Cache, createMesh, type LoadingCache, type Member, type Mesh } from '../../lib/index.ts'
+import { placeNow, readChanges, removeChanges } from '../../lib/integrations/postgres/changes.ts'
+import { Connection } from '../../lib/integrations/postgres/connection.ts'
+import { setupSql } from '../../lib/integrations/postgres/setup-sql.ts'
+import { dropChanged } from '../../lib/integrations/postgres/targets.ts'
+import { triggersOf } from '../../lib/integrations/postgres/triggers.ts'
+import { followPostgres, type PostgresOptions } from '../../lib/integrations/postgres.ts'
+import { formed, keysOf, products as productsOf } from '../support/scenario.ts'
+
+class Signal {
+  give = (): void => {}
+  readonly given = new Promise<void>(resolve => {
+    this.give = resolve
+  })
+}
+
+type Product = { name: string; category: string }
+
+/** Only a missed change takes so long. */
+const WAIT_MS = 60_000
+
+let database: PGlite
+let mesh: Mesh
+let products: LoadingCache<Product | null>
+
+beforeAll(async () => {
+  database = await PGlite.create()
+})
+
+afterAll(() => database.close())
+
+beforeEach(async () => {
+  await database.exec(`
+    CREATE TABLE products (id text PRIMARY KEY, name text NOT NULL, category text NOT NULL);
+    INSERT INTO products VALUES ('lamp', 'Lamp', 'light'), ('desk', 'Desk', 'wood'), ('tea', 'Tea', 'food');
+  `)
+  mesh = await createMesh({ name: 'shop', listen: false })
+  products = mesh.cache('products', { ttl: '1h', negativeTtl: '1h', load: rowOf })
+})
+
+afterEach(async () => {
+  await mesh.leave()
+  await database.exec('DROP SCHEMA IF EXISTS cachemesh CASCADE; DROP TABLE products')
+})
+
+async function rowOf(id: string): Promise<Product | null> {
+  const { rows } = await database.query<Product>('SELECT name, category FROM products WHERE id = $1', [id])
+  return rows[0] ?? null
+}
+
+const follow = (tables: PostgresOptions['tables'] = { products }) =>
+  followPostgres(mesh, { connect: () => database, tables })
+
+const setUp = (...o: Parameters<typeof setupSql>) => database.exec(setupSql(...o))
+
+/** The change of a row is in the cache after this. */
+const nameOf = (id: string, name: string | undefined) =>
+  vi.waitFor(async () => expect((await products.get(id))?.name).toBe(name), { timeout: WAIT_MS, interval: 5 })
+
+const hasCleared = () =>
+  new Promise<void>(resolve => void products.on('invalidate', event => 'clear' in event && resolve()))
+
+const isDropped = (cache: Pick<Cache<string>, 'has'>, key: string) =>
+  vi.waitFor(async () => expect(await cache.has(key)).toBe(false), WAIT_MS)
+
+/** Follows the tables, and waits until the reader has begun. It then clears the caches once. */
+async function followed(tables?: PostgresOptions['tables']): Promise<void> {
+  const cleared = hasCleared()
+  await follow(tables)
+  await cleared
+}
+
+describe('a cache that follows a table', () => {
+  beforeEach(() => setUp(['products']))
+
+  it('drops the rows of each committed change, and no other ones', async () => {
+    await followed()
+    await Promise.all(['lamp', 'desk', 'tea', 'sofa', 'light'].map(id => products.get(id)))
+    await database.exec("BEGIN; UPDATE products SET name = 'Never' WHERE id = 'tea'; ROLLBACK")
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    await nameOf('lamp', 'Bright lamp')
+    await database.exec("INSERT INTO products VALUES ('sofa', 'Sofa', 'wood')")
+    await nameOf('sofa', 'Sofa')
+    await database.exec("DELETE FROM products WHERE id = 'desk'")
+    await nameOf('desk', undefined)
+    await database.exec("UPDATE products SET id = 'light' WHERE id = 'lamp'")
+    await nameOf('light', 'Bright lamp')
+    await nameOf('lamp', undefined)
+    expect(products.peek('tea')?.name).toBe('Tea')
+    await database.exec('TRUNCATE products')
+    await nameOf('tea', undefined)
+  })
+
+  it('does not store a load that has read the row before the commit', async () => {
+    const [hasRead, isHeld] = [new Signal(), new Signal()]
+    const slow = mesh.cache('slow', {
+      ttl: '1h',
+      load: async (id: string) => {
+        const row = await rowOf(id)
+        hasRead.give()
+        if (row?.name === 'Lamp') await isHeld.given
+        return row
+      }
+    })
+    await followed({ products: [products, slow] })
+    await products.get('lamp')
+    const first = slow.get('lamp')
+    await hasRead.given
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    await nameOf('lamp', 'Bright lamp')
+    // Both caches were told at once. A second change shows that the first one is through.
+    await database.exec("UPDATE products SET name = 'Green tea' WHERE id = 'tea'")
+    await nameOf('tea', 'Green tea')
+    isHeld.give()
+    expect((await first)?.name).toBe('Lamp')
+    expect((await slow.get('lamp'))?.name).toBe('Bright lamp')
+  })
+
+  it('hears of thousands of changes in one transaction', { tags: ['long'] }, async () => {
+    await database.exec("INSERT INTO products SELECT id, 'old', 'many' FROM generate_series(1, 2500) id")
+    await followed()
+    const ids = Array.from({ length: 2_500 }, (_, i) => String(i + 1))
+    await products.getMany(ids)
+    await database.exec("UPDATE products SET name = 'new' WHERE category = 'many'")
+    const old = async () => (await products.getMany(ids)).filter(row => row?.name !== 'new')
+    await vi.waitFor(async () => expect(await old()).toEqual([]), { timeout: WAIT_MS })
+  })
+
+  it.each(['int', 'shop_id'])('has list keys for several columns, with values as from `pg` (%s)', async type => {
+    await database.exec(`CREATE DOMAIN shop_id AS int;
+      CREATE TABLE stock (shop ${type}, item bigint, isOpen boolean, PRIMARY KEY (item, shop, isOpen))`)
+    await setUp(['stock'])
+    const stock = mesh.cache<string, readonly (string | number | boolean)[]>('stock', { ttl: '1h' })
+    await followed({ products, stock })
+    await stock.set(['9007199254740993', 7, true], 'old')
+    await database.exec('INSERT INTO stock VALUES (7, 9007199254740993, true)')
+    await vi.waitFor(async () => expect(await stock.has(['9007199254740993', 7, true])).toBe(false), WAIT_MS)
+    await database.exec('DROP TABLE stock; DROP DOMAIN shop_id')
+  })
+
+  it('clears the whole cache if a column of the primary key has another name now', async () => {
+    await followed()
+    await products.get('tea')
+    await database.exec("ALTER TABLE products RENAME id TO code; UPDATE products SET name = 'x' WHERE code = 'lamp'")
+    await isDropped(products, 'tea')
+  })
+
+  it('clears the whole cache for a row that cannot become JSON, and lets its write succeed', async () => {
+    await database.exec('ALTER TABLE products ADD details json')
+    await followed()
+    await products.get('tea')
+    await database.exec(String.raw`UPDATE products SET details = '"\u0000"' WHERE id = 'lamp'`)
+    await isDropped(products, 'tea')
+  })
+
+  it('hears of a job that switches the usual triggers off, as logical replication does', async () => {
+    await followed()
+    await products.get('lamp')
+    await database.exec(`SET session_replication_role = replica;
+      UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; RESET session_replication_role`)
+    await nameOf('lamp', 'Bright lamp')
+  })
+
+  it.each([
+    ['disabled', 'ALTER TABLE products DISABLE TRIGGER USER', 'ALTER TABLE products ENABLE TRIGGER USER'],
+    ['dropped', 'DROP SCHEMA cachemesh CASCADE', setupSql(['products'])]
+  ])('is cleared if the triggers were %s for a while', async (_, before, after) => {
+    await followed()
+    await products.get('lamp')
+    await database.exec(`${before}; UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'; ${after}`)
+    await nameOf('lamp', 'Bright lamp')
+  })
+
+  it('keeps its triggers if the SQL runs again, so that no deploy clears it', async () => {
+    const connection = await Connection.open(() => database)
+    const before = await triggersOf(connection, ['products'])
+    await setUp(['products'])
+    expect(await triggersOf(connection, ['products'])).toEqual(before)
+    await setUp(['products'], { rows: true })
+    expect(await triggersOf(connection, ['products'])).toMatchObject([{ hasRows: true }])
+  })
+})
+
+describe('a table is followed', () => {
+  it.each([
+    ['with any letters in its name', "Bücher\\'s", '(id int PRIMARY KEY, name text)'],
+    ['whose primary key includes another column', 'books', '(id int, name text, PRIMARY KEY (id) INCLUDE (name))']
+  ])('%s', async (_, table, columns) => {
+    await database.exec(`CREATE TABLE "${table}" ${columns}`)
+    await setUp(['products', table])
+    const books = mesh.cache<string>('books', { ttl: '1h' })
+    await followed({ products, [table]: books })
+    await books.set('7', 'old')
+    await database.exec(`INSERT INTO "${table}" VALUES (7, 'new')`)
+    await isDropped(books, '7')
+    await database.exec(`DROP TABLE "${table}"`)
+  })
+
+  it('with its own trigger, in whatever order the database finds the triggers', { tags: ['long'] }, async () => {
+    const tables = Array.from({ length: 20 }, (_, i) => `table_${i}`)
+    // Each foreign key has four triggers. With so many of them, PostgreSQL joins in another order.
+    for (const table of tables)
+      await database.exec(
+        `CREATE TABLE ${table} (id int PRIMARY KEY ${', FOREIGN KEY (id) REFERENCES table_0'.repeat(20)})`
+      )
+    await setUp(tables)
+    const asked = tables.toReversed()
+    const found = await triggersOf(await Connection.open(() => database), asked)
+    await database.exec(`DROP TABLE ${tables.join()}`)
+    expect(found.map(({ source }) => source)).toEqual(asked.map(table => `public.${table}`))
+  })
+
+  it('in two databases with the same tables and caches, each from a place of its own', async () => {
+    await setUp(['products'])
+    for (const name of ['east', 'west'])
+      await followPostgres(mesh, { name, connect: () => database, tables: { products } })
+    const places = mesh.cache('cachemesh/postgres')
+    await vi.waitFor(async () => expect(await places.size()).toBe(2), WAIT_MS)
+  })
+})
+
+describe('a cache of lists', () => {
+  it('drops the keys and tags of the old and the new row', async () => {
+    await setUp(['products'], { rows: true })
+    const lists = mesh.cache<string>('lists', { ttl: '1h' })
+    const pages = mesh.cache<string>('pages', { ttl: '1h' })
+    const keys = (row: { category: string }) => [row.category]
+    const tags = (row: { category: string }) => [`category:${row.category}`]
+    await followed({ products: [products, { cache: lists, keys }, { cache: pages, tags }] })
+    for (const category of ['light', 'wood', 'food']) {
+      await lists.set(category, 'old')
+      await pages.set(`/${category}`, 'old', { tags: [`category:${category}`] })
+    }
+    await database.exec("UPDATE products SET category = 'wood' WHERE id = 'lamp'")
+    await vi.waitFor(async () => {
+      expect(await lists.hasMany(['light', 'wood', 'food'])).toEqual([false, false, true])
+      expect(await pages.hasMany(['/light', '/wood', '/food'])).toEqual([false, false, true])
+    }, WAIT_MS)
+  })
+
+  it('drops hundreds of tags of one transaction, and gets large numbers exactly', async () => {
+    await database.exec('ALTER TABLE products ADD maker bigint')
+    await setUp(['products'], { rows: true })
+    const pages = mesh.cache<string>('pages', { ttl: '1h' })
+    await followed({ products: [products, { cache: pages, tags: row => [`maker:${row.maker}`] }] })
+    await pages.set('changed', 'old', { tags: ['maker:9007199254741191'] })
+    await pages.set('other', 'old', { tags: ['maker:7'] })
+    await database.exec("INSERT INTO products SELECT i, '', '', 9007199254740991 + i FROM generate_series(1, 200) i")
+    await isDropped(pages, 'changed')
+    expect(await pages.has('other')).toBe(true)
+  })
+
+  it('drops thousands of keys of one row in portions, because the mesh refuses too many calls at once', async () => {
+    const calls = { made: 0, open: 0, openMax: 0 }
+    const invalidate = async () => {
+      calls.openMax = Math.max(calls.openMax, ++calls.open)
+      await Promise.resolve()
+      calls.open--
+      calls.made++
+    }
+    const cache = { invalidate }
+    const keys = () => Array.from({ length: 2_100 }, (_, i) => `page ${i}`)
+    const change = { old_key: ['7'], new_key: [null], old_row: {}, new_row: null }
+    await dropChanged(mesh, { cache, keys } as never, [change as never], {} as never)
+    expect(calls).toEqual({ made: 2_100, open: 0, openMax: 500 })
+  })
+
+  it('goes on while a backup has no room', async () => {
+    const t = await formed(2, {
+      seed: 1,
+      options: index => ({ memory: index === 0 ? '256kb' : '64kb' }),
+      start: member => void member.cache('products', { ttl: '1h' })
+    })
+    const cache = productsOf(t, 0)
+    const ids = keysOf(t, 0, 100)
+    await t.until(cache.setMany(ids.map(id => [id, 'x'.repeat(1_000)])))
+    await t.run('1s')
+    const changes = ids.map(id => ({ old_key: [id], new_key: [null], old_row: null, new_row: null }))
+    await t.until(dropChanged(mesh, { cache }, changes as never, { keyTypes: [] } as never))
+    expect(await t.until(cache.size())).toBe(0)
+  })
+
+  it('is cleared with a warning if `keys` returns something else', async () => {
+    await setUp(['products'], { rows: true })
+    const warnings: string[] = []
+    mesh.on('warning', ({ message }) => warnings.push(message))
+    const lists = mesh.cache<string>('lists', { ttl: '1h' })
+    await followed({ products: [products, { cache: lists, keys: () => [42 as never] }] })
+    await lists.set('light', 'old')
+    await database.exec("UPDATE products SET name = 'x' WHERE id = 'lamp'")
+    await isDropped(lists, 'light')
+    expect(warnings).toEqual([expect.stringMatching(/clears the whole cache 'lists'. Check the options keys and tags/)])
+  })
+})
+
+describe('a database that does not answer', () => {
+  it('is told by the numbers and a warning, and with `maxLag` no row gets too old', { tags: ['long'] }, async () => {
+    await setUp(['products'])
+    const warnings: string[] = []
+    mesh.on('warning', ({ message }) => warnings.push(message))
+    let isAway = false
+    const connect = () => {
+      if (isAway) throw Object.assign(new Error('connect ECONNREFUSED'), { code: 'ECONNREFUSED' })
+      // A firewall may drop all packets, and then nothing answers.
+      const silence = new Promise<never>(() => {})
+      return { query: (sql: string, params: never) => (isAway ? silence : database.query<object>(sql, params)) }
+    }
+    const cleared = hasCleared()
+    const following = await followPostgres(mesh, { connect, tables: { products }, maxLag: '10s' })
+    await cleared
+    await nameOf('lamp', 'Lamp')
+    isAway = true
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    await nameOf('lamp', 'Bright lamp')
+    expect(mesh.stats().originLagMs).toBeGreaterThan(4_000)
+    await vi.waitFor(() => expect(warnings).toHaveLength(1), WAIT_MS)
+    expect(warnings[0]).toMatch(/^No changes were read from PostgreSQL since 2.*Z, so.*old rows of products.*ECONNREF/)
+    isAway = false
+    await vi.waitFor(() => expect(following.lagMs).toBeLessThan(1_000), WAIT_MS)
+    await following.stop()
+    expect(mesh.stats().originLagMs).toBe(0)
+  })
+})
+
+describe('a start after a time without a reader', { tags: ['long'] }, () => {
+  it.each(['answers', 'is away'])('leaves no row that is older than maxLag, if the database %s', async how => {
+    await setUp(['products'])
+    const [, first] = await Promise.all([hasCleared(), follow()])
+    await first.stop()
+    await products.getMany(['lamp', 'desk'])
+    const shared = mesh.cache<{ savedAtMs: number }>('cachemesh/postgres')
+    for await (const key of shared.keys())
+      await shared.update(key, last => ({ ...last, savedAtMs: Date.now() - 60_000 }))
+    await database.exec("UPDATE products SET name = 'Bright lamp' WHERE id = 'lamp'")
+    const connect = () => (how === 'answers' ? database : Promise.reject(new Error('connect ECONNREFUSED')))
+    const { lagMs } = await followPostgres(mesh, { connect, tables: { products }, maxLag: '10s' })
+    expect(await products.hasMany(['lamp', 'desk'])).toEqual([false, how === 'answers'])
+    expect(lagMs >= 60_000).toBe(how === 'is away')
+  })
+})
+
+describe('a reader', () => {
+  it('is replaced as soon as its member is leaving', async () => {
+    await setUp(['products'])
+    const leaving = { ...(mesh.members[0] as Member), id: 'other', self: false, status: 'leaving' } as const
+    const members = [...mesh.members, leaving]
+    vi.spyOn(mesh, 'members', 'get').mockReturnValue(members)
+    // The record moves on, so the reader never seems silent.
+    let round = 0
+    const shared = mesh.cache('cachemesh/postgres', { ttl: '1h', near: false, regions: false })
+    vi.spyOn(shared, 'get').mockImplementation(async () => ({
+      reader: 'other',
+      round: ++round,
+      lagMs: 0,
+      savedAtMs: Date.now()
+    }))
+    await followed()
+  })
+
+  it('removes changes after ten minutes, and clears no cache for that', async () => {
+    await setUp(['products'])
+    let minutes = 0
+    const clears: unknown[] = []
+    products.on('invalidate', event => 'clear' in event && clears.push(event))
+    const later = (sql: string) => sql.replaceAll('clock_timestamp()', `clock_timestamp() + interval '${minutes} min'`)
+    const connect = () => ({ query: (sql: string, params: never) => database.query<object>(later(sql), params) })
+    await followPostgres(mesh, { connect, tables: { products } })
+    await vi.waitFor(() => expect(clears).toHaveLength(1), WAIT_MS)
+    for (; minutes <= 16; minutes += 4) {
+      await database.exec(`UPDATE products SET name = 'minute ${minutes}' WHERE id = 'lamp'`)
+      await nameOf('lamp', `minute ${minutes}`)
+    }
+    const kept = async () => (await database.query('SELECT id FROM cachemesh.changes')).rows.length
+    await vi.waitFor(async () => expect(await kept()).toBeLessThan(5), WAIT_MS)
+    expect(await kept()).toBeGreaterThan(1)
+    expect(clears).toHaveLength(1)
+  })
+
+  it('skips and removes the changes that a dump has brought from another server', async () => {
+    await setUp(['products'])
+    const connection = await Connection.open(() => database)
+    const before = await placeNow(connection)
+    await database.exec("INSERT INTO cachemesh.changes (xid, source) VALUES ('900000', 'public.products')")
+    const use = vi.fn(async () => {})
+    await readChanges(connection, before, use)
+    expect(use).not.toHaveBeenCalled()
+    await removeChanges(connection, before)
+    expect((await database.query('SELECT id FROM cachemesh.changes')).rows).toEqual([])
+  })
+
+  it('begins anew if its place is too old, or lies in the future of a restored database', async () => {
+    await setUp(['products'])
+    const connection = await Connection.open(() => database)
+    const now = await placeNow(connection)
+    const read = (place: typeof now) => readChanges(connection, place, async () => {})
+    expect(await read(now)).toMatchObject({ snapshot: expect.any(String) })
+    expect(await read({ ...now, at: now.at - 3_600 })).toBeUndefined()
+    expect(await read({ ...now, snapshot: '900000:900000:' })).toBeUndefined()
+  })
+})
+
+it('keeps whole rows if the SQL runs again without them, until somebody asks for keys', async () => {
+  const connection = await Connection.open(() => database)
+  const trigger = async () => (await triggersOf(connection, ['products']))[0]
+  await setUp(['products'], { rows: true })
+  const first = await trigger()
+  await setUp(['products'])
+  expect(await trigger()).toEqual({ ...first, hasRows: true })
+  await database.exec("SELECT cachemesh.follow('products', 'keys')")
+  expect(await trigger()).toMatchObject({ hasRows: false })
+})
+
+describe('followPostgres refuses', () => {
+  const refusal = async (work: Promise<unknown>) => String(await work.catch(error => error))
+
+  it('a table without a primary key, and one that does not exist', async () => {
+    await database.exec('CREATE TABLE notes (text text)')
+    expect(await refusal(setUp(['notes']))).toMatch(/notes has no primary key.*ALTER TABLE notes ADD PRIMARY KEY/)
+    expect(await refusal(setUp(['prducts']))).toMatch(/There is no table prducts/)
+    await database.exec('DROP TABLE notes')
+    expect(await refusal(follow({ prducts: products }))).toMatch(/no table 'prducts'/)
+  })
+
+  it('a trigger that is missing, switched off, of another release, or without rows', async () => {
+    expect(await refusal(follow())).toMatch(/no trigger.*Run npx cachemesh postgres products --apply/)
+    await setUp(['products'])
+    const lists = { cache: products, tags: () => [] }
+    expect(await refusal(follow({ products: lists }))).toMatch(/Run npx cachemesh postgres products --rows --apply/)
+    await database.exec('ALTER TABLE products DISABLE TRIGGER cachemesh_rows')
+    expect(await refusal(follow())).toMatch(/disabled/)
+    await database.exec(`ALTER TABLE products ENABLE TRIGGER cachemesh_rows;
+      ALTER FUNCTION cachemesh.note_change_1 RENAME TO note_change_0`)
+    expect(await refusal(follow())).toMatch(/another release.*got note_change_0. Run npx cachemesh postgres products/)
+  })
+
+  it('a user without rights, whose own writes go on all the same', async () => {
+    await setUp(['products'])
+    await database.exec('CREATE ROLE app; GRANT SELECT, UPDATE ON products TO app; SET ROLE app')
+    const refused = await refusal(follow())
+    await database.exec("UPDATE products SET name = 'x'; RESET ROLE")
+    expect(refused).toMatch(/may not read the changes.*GRANT USAGE ON SCHEMA cachemesh TO app/)
+    const grants = /GRANT USAGE.*TO app(?=\.)/.exec(refused)?.[0] as string
+    await database.exec(`${grants}; SET ROLE app`)
+    await (await follow()).stop()
+    await database.exec('RESET ROLE; DROP OWNED BY app; DROP ROLE app')
+  })
+
+  it('anything that is no client, cache or table', async () => {
+    const tables = { products }
+    const pool = new pg.Pool()
+    expect(await refusal(followPostgres(mesh, { connect: () => pool as never, tables }))).toMatch(/got a pool. Write/)
+    const connected = Object.assign(new pg.Client(), {
+      readyForQuery: true,
+      connect: () => Promise.reject(new Error())
+    })
+    expect(await refusal(followPostgres(mesh, { connect: () => connected, tables }))).toMatch(/is connected already/)
+    expect(await refusal(followPostgres(mesh, { connect: database as never, tables }))).toMatch(/connect to be a func/)
+    expect(await refusal(follow({}))).toMatch(/at least one table/)
+    expect(await refusal(follow({ products: 'products' as never }))).toMatch(
+      /Expected a cache for the table 'products'/
+    )
+  })
+})

@@ -1,0 +1,63 @@
+/** Messages come faster than the door can pass them on. The clock is that of the test. */
+import { performance } from 'node:perf_hooks'
+import { setImmediate as nextTurn } from 'node:timers/promises'
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { type ChannelMessage, Channels } from '../../../lib/integrations/redis/channels.ts'
+
+const MESSAGE = [Buffer.from('news'), Buffer.alloc(60_000)] as const
+const BURST = 700
+
+/** Each delivery takes 20 ms. */
+function slowDoor() {
+  const counts = { heard: 0, dropped: 0 }
+  vi.spyOn(performance, 'now').mockImplementation(() => counts.heard * 20)
+  const publish = vi.fn<(message: ChannelMessage) => void>()
+  const topic = { publish, flush: async () => {}, on: (hear: () => void) => publish.mockImplementation(hear) }
+  const channels = new Channels(topic as never, () => counts.dropped++)
+  const names = { channels: new Set(['news']), patterns: new Map() }
+  const client = { ...names, protocol: 2, databases: { clients: { has: () => true } }, push: () => counts.heard++ }
+  channels.update(client as never, ['news'])
+  return { counts, topic, channels }
+}
+
+/** Each turn delivers at least one message. */
+async function drain(): Promise<void> {
+  for (let turn = 0; turn <= BURST; turn++) await nextTurn()
+}
+
+it('a burst of another process makes no long turn, and no endless queue', async () => {
+  const { counts, topic } = slowDoor()
+  for (let i = 0; i < BURST; i++) topic.publish(MESSAGE)
+  await nextTurn()
+  expect(counts.heard).toBeLessThan(10)
+  expect(counts.dropped).toBeGreaterThan(0)
+  await drain()
+  expect(counts.heard + counts.dropped).toBe(BURST)
+})
+
+it('a publisher of this door waits, and loses nothing', async () => {
+  const { counts, channels } = slowDoor()
+  for (let i = 0; i < BURST; i++) await channels.publish(...MESSAGE)
+  expect(counts.dropped).toBe(0)
+  await drain()
+  expect(counts.heard).toBe(BURST)
+})
+
+it('a message leaves a long queue without moving all others', async () => {
+  const { counts, topic } = slowDoor()
+  const small = [MESSAGE[0], Buffer.from('small')] as const
+  for (let i = 0; i < BURST; i++) topic.publish(small)
+  // A spy of Vitest calls `shift` itself.
+  const { shift } = Array.prototype
+  let longShifts = 0
+  Array.prototype.shift = function () {
+    if (this.length > BURST / 2) longShifts++
+    return shift.call(this)
+  }
+  onTestFinished(() => {
+    Array.prototype.shift = shift
+  })
+  await drain()
+  expect(counts.heard).toBe(BURST)
+  expect(longShifts).toBe(0)
+})

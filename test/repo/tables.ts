@@ -1,0 +1,142 @@
+/**
+ * The tables of the reference pages, made from the doc comments of the code. So an editor and the reference say the
+ * same, and no option, operation, error or metric can be missing.
+ */
+import { readFileSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { ERROR_CODES } from '../../lib/base/errors.ts'
+import { COMMANDS } from '../../lib/integrations/redis/commands.ts'
+import { METRICS } from '../../lib/integrations/shared/metrics.ts'
+
+const LIB = resolve(import.meta.dirname, '../../lib')
+
+/** A page names its tables in markers: `<!-- table: options of a cache -->` … `<!-- end -->`. */
+const TABLES: Readonly<Record<string, () => string[]>> = {
+  'options of a mesh': () => optionRows('api/mesh-options.ts', 'MESH_OPTIONS'),
+  'options of a cache': () => optionRows('api/cache-options.ts', 'CACHE_OPTIONS'),
+  'options of a counter': () => optionRows('api/cache-options.ts', 'COUNTER_OPTIONS'),
+  'options of near': () => optionRows('api/cache-options.ts', 'NEAR_OPTIONS'),
+  'options of breaker': () => optionRows('api/cache-options.ts', 'BREAKER_OPTIONS'),
+  'options of exists': () => optionRows('api/cache-options.ts', 'EXISTS_OPTIONS'),
+  'options of writeBehind': () => optionRows('api/cache-options.ts', 'WRITE_BEHIND_OPTIONS'),
+  'operations of a mesh': () => operationRows('api/mesh.ts', 'Mesh'),
+  'operations of a cache': () => operationRows('api/cache.ts', 'Cache'),
+  'commands of apply': () => memberRows('api/commands.ts', 'interface CommandReplies', 'Command'),
+  'operations of a cache with a loader': () => operationRows('api/cache.ts', 'LoadingCache'),
+  'operations of a counter': () => operationRows('api/counter.ts', 'Counter'),
+  'operations of a topic': () => operationRows('api/topic.ts', 'Topic'),
+  'operations of exists': () => operationRows('api/key-filter.ts', 'Exists'),
+  'events of a cache': () => memberRows('api/cache.ts', 'interface CacheEvents', 'Event'),
+  'events of a mesh': () => memberRows('api/mesh.ts', 'interface MeshEvents', 'Event'),
+  errors: errorRows,
+  'commands of the Redis door': commandRows,
+  'metrics that matter': firstMetricRows,
+  'other metrics for Prometheus': otherMetricRows,
+  'gauges of stats': () => memberRows('base/observe/stats.ts', 'interface Gauges', 'Metric'),
+  'calls in stats': () => memberRows('base/observe/stats.ts', 'interface CallTotals', 'Metric'),
+  'counters of stats': () => memberRows('base/observe/stats.ts', 'class Stats', 'Metric')
+}
+
+/** The page with all its tables as the code has them. */
+export function withTables(page: string): string {
+  return page.replace(/<!-- table: (.+?) -->[\s\S]*?<!-- end -->/g, (_, name: string) => {
+    const rows = TABLES[name]
+    if (rows === undefined) throw new Error(`There is no table '${name}'. Known are ${Object.keys(TABLES).join(', ')}.`)
+    return `<!-- table: ${name} -->\n\n${rows().join('\n')}\n\n<!-- end -->`
+  })
+}
+
+function optionRows(file: string, table: string): string[] {
+  const rows = documented(bodyOf(file, `const ${table} = {`)).map(({ name, doc }) => {
+    const fallback = /(?:^| )Default (.+?)\.(?= |$)/.exec(doc)?.[1] ?? (doc.includes('Required.') ? 'required' : '')
+    const text = doc.replace(/ ?(?:Default .+?|Required)\.(?= |$)/, '').trim()
+    return `| \`${name}\` | ${fallback.replace(/('[^']*'|^[\d.]+$|^true$|^false$)/g, '`$1`')} | ${text} |`
+  })
+  return ['| Option | Default | Meaning |', '|---|---|---|', ...rows]
+}
+
+/** One line of code for each operation, with its effect in short. What else is to know stands below the table. */
+function operationRows(file: string, type: string): string[] {
+  const operations = documented(bodyOf(file, `interface ${type}`)).filter(({ rest }) => /^(<|\()/.test(rest))
+  const examples = operations.filter(({ example }) => example !== undefined)
+  const named = new Set(examples.map(({ name }) => name))
+  const missing = operations.find(({ name }) => !named.has(name))
+  if (missing !== undefined) throw new Error(`${type}.${missing.name} in ${file} needs an @example.`)
+  const rows = examples.map(({ example, summary }) => `| \`${example}\` | ${summary} |`)
+  const details = examples.filter(({ more }) => more !== '').map(({ name, more }) => `- \`${name}\`: ${more}`)
+  return ['| Write | Effect |', '|---|---|', ...rows, ...(details.length > 0 ? ['', ...details] : [])]
+}
+
+function memberRows(file: string, opening: string, title: string): string[] {
+  const rows = documented(bodyOf(file, opening)).map(({ name, doc }) => `| \`${name}\` | ${doc} |`)
+  return [`| ${title} | Meaning |`, '|---|---|', ...rows]
+}
+
+function firstMetricRows(): string[] {
+  const rows = METRICS.flatMap(({ name, help, todo }) =>
+    todo === undefined ? [] : `| \`${name}\` | ${help} | ${todo} |`
+  )
+  return ['| Metric | Meaning | If it moves |', '|---|---|---|', ...rows]
+}
+
+function otherMetricRows(): string[] {
+  const rows = METRICS.filter(({ todo }) => todo === undefined).map(
+    ({ name, type, help }) => `| \`${name}\` | ${type} | ${help} |`
+  )
+  return ['| Metric | Type | Meaning |', '|---|---|---|', ...rows]
+}
+
+function errorRows(): string[] {
+  const rows = Object.entries(ERROR_CODES).map(
+    ([code, { when, retryable, todo }]) => `| \`${code}\` | ${when} | ${retryable ? 'yes' : 'no'} | ${todo} |`
+  )
+  return ['| Code | When | Retryable | What to do |', '|---|---|---|---|', ...rows]
+}
+
+function commandRows(): string[] {
+  const rows = [...COMMANDS].map(([name, { syntax }]) => `| \`${name}\` | ${syntax.replaceAll('|', '\\|')} |`)
+  return ['| Command | Arguments |', '|---|---|', ...rows]
+}
+
+/** The lines between the one that contains `opening` and the next line that is only a closing brace. */
+function bodyOf(file: string, opening: string): string {
+  const source = readFileSync(join(LIB, file), 'utf8')
+  const body = new RegExp(`^(?:export )?${escaped(opening)}(?!\\w)[^\\n]*\\n([\\s\\S]*?)^\\}`, 'm')
+  const found = body.exec(source)?.[1]
+  if (found === undefined) throw new Error(`There is no '${opening}' in ${file}.`)
+  return found
+}
+
+interface Documented {
+  readonly name: string
+  /** The source behind the name. */
+  readonly rest: string
+  /** The whole text, without the example. */
+  readonly doc: string
+  /** Its first paragraph. */
+  readonly summary: string
+  /** The other paragraphs. */
+  readonly more: string
+  readonly example: string | undefined
+}
+
+/** Members with a doc comment. The comment becomes one line of Markdown. */
+function documented(body: string): Documented[] {
+  const members = body.matchAll(
+    /^ {2}\/\*\*((?:(?!\*\/)[\s\S])*)\*\/\n {2}(?:readonly )?(\w+)\??([\s\S]*?)(?=\n {2}(?:\/\*\*|\w)|$(?![\s\S]))/gm
+  )
+  return [...members].map(([, comment = '', name = '', rest = '']) => {
+    const [text = '', example] = comment.split(/[\s*]*@example/)
+    const [summary = '', ...more] = text.split(/\n\s*\*[ \t]*(?=\n)/).map(lineOf)
+    return { name, rest, doc: lineOf(text), summary, more: more.join(' ').trim(), example: example && lineOf(example) }
+  })
+}
+
+function lineOf(comment: string): string {
+  const text = comment.replace(/\s*\n\s*\*? ?(?=- )/g, '<br>').replace(/\s*\n\s*\* ?/g, ' ')
+  return text.replace(/\s+/g, ' ').trim().replaceAll('|', '\\|')
+}
+
+function escaped(text: string): string {
+  return text.replace(/[.*+?^${}()|[\]\\]/g, '\\$&')
+}

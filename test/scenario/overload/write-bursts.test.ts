@@ -1,0 +1,89 @@
+/** More writes at once than a link or a primary takes. They wait for room in order (PROTOCOL Q11). */
+import { expect, it } from 'vitest'
+import type { Cluster } from '../../../lib/testing.ts'
+import { errorOf, keysOf, mesh, primaryOfKey, products, times, watch, withProducts } from '../../support/scenario.ts'
+
+const MEGABYTE = new Uint8Array(1_000_000)
+/** Member 0 holds no keys. */
+const options = (index: number) => ({ memory: '400mb', weight: Math.min(index, 1) }) as const
+
+/** Member 0 writes 40 MB to member 1. */
+async function burst(seed: number, { isFrozen = false } = {}) {
+  const t = await withProducts(3, seed, { backups: 0 }, { options })
+  const [spare, ...keys] = keysOf(t, 1, 41) as [string, ...string[]]
+  if (isFrozen) t.pause(1)
+  return { t, spare, writes: Promise.all(keys.map(key => products(t, 0).set(key, MEGABYTE))) }
+}
+
+it('20,000 changes of one key are made once each, in the order of their calls', async () => {
+  const t = await withProducts(2, 9300, {}, { options })
+  const visits = mesh(t, 0).counter('visits', { ttl: '1h' })
+  const counts = await t.until(Promise.all(times(20_000, () => visits.add('home', 1))))
+  expect(counts.findIndex(({ value }, i) => value !== i + 1)).toBe(-1)
+})
+
+it('a member that leaves sends its waiting writes first', async () => {
+  const { t, writes } = await burst(9301)
+  await t.until(Promise.all([writes, mesh(t, 0).leave()]))
+  expect(await t.until(products(t, 2).size())).toBe(40)
+})
+
+it('waiting writes go to the next primary after a crash', async () => {
+  const { t, writes } = await burst(9302, { isFrozen: true })
+  await t.run('100ms')
+  t.crash(1)
+  await t.until(writes)
+  expect(await t.until(products(t, 2).size())).toBe(40)
+})
+
+it('a write that finds no room in time is never made, and other primaries get theirs', async () => {
+  const { t, spare, writes } = await burst(9303, { isFrozen: true })
+  const other = watch(t, products(t, 0).set(keysOf(t, 2, 1)[0] as string, MEGABYTE))
+  const beganMs = t.now
+  const error = await errorOf(t, products(t, 0).set(spare, MEGABYTE, { timeout: '400ms' }))
+  expect([error.code, Math.round(t.now - beganMs)]).toEqual(['ERR_MESH_OVERLOADED', 300])
+  expect(other.value).toBeDefined()
+  t.resume(1)
+  await t.until(writes)
+  expect(await t.until(products(t, 2).has(spare))).toBe(false)
+})
+
+it('writes that wait for a frozen backup leave their room to others', async () => {
+  const t = await withProducts(3, 9304, {}, { options })
+  const [spare, ...keys] = keysOf(t, 1, 21) as [string, ...string[]]
+  t.pause(2)
+  for (const key of keys) watch(t, products(t, 0).set(key, MEGABYTE, { backupAcks: 1 }))
+  expect(await t.until(products(t, 0).set(spare, MEGABYTE, { timeout: '500ms' }))).toBeDefined()
+})
+
+it('a write that the origin has already passes the waiting ones', async () => {
+  let ended = 0
+  const store = (): void => {
+    const others = mesh(t, 0).cache('others', { ttl: '1h' })
+    for (let i = 0; i < 60; i++) void others.set(`k${i}`, MEGABYTE).then(() => ended++)
+  }
+  const t: Cluster = await withProducts(2, 9305, { store }, { options })
+  expect(
+    await t.until(
+      products(t, 0)
+        .set('lamp', MEGABYTE)
+        .then(() => ended)
+    )
+  ).toBeLessThan(30)
+  await t.run('1s')
+  expect(ended).toBe(60)
+})
+
+it('a write does not pass a waiting one of its key if this member has become the primary', async () => {
+  const t = await withProducts(3, 9306, { backups: 0 }, { options: () => ({ memory: '400mb' }) })
+  const keys = keysOf(t, 1, 60)
+  t.pause(1)
+  const writes = keys.map(key => products(t, 0).set(key, MEGABYTE))
+  t.slow(2, 40)
+  t.crash(1)
+  await t.until(Promise.race(writes))
+  const last = keys.findLast(key => primaryOfKey(t, key) === 0) as string
+  await t.until(products(t, 0).has(last))
+  await t.until(Promise.all([...writes, products(t, 0).set(last, 'later')]))
+  expect((await t.until(products(t, 0).get(last))) === 'later').toBe(true)
+})

@@ -1,0 +1,246 @@
+import { describe, expect, it } from 'vitest'
+import type { Mesh } from '../../../lib/api/mesh.ts'
+import { isMeshError } from '../../../lib/base/errors.ts'
+import { type Cluster, cluster } from '../../../lib/testing.ts'
+import { makeClient } from '../../support/client.ts'
+import { errorOf, formed, keyOf, mesh, products, times, watch, withProducts } from '../../support/scenario.ts'
+
+const SMALLER_SIDE = [0, 1]
+const LARGER_SIDE = [2, 3, 4]
+
+function startFive(seed: number): Promise<Cluster> {
+  const load = (id: string): string => `${id}!`
+  return formed(5, {
+    seed,
+    options: { minMembers: 3 },
+    start: member => {
+      member.cache('products', { ttl: '1h' })
+      member.cache('loaded', { ttl: '1h', exists: { keys: 10 }, load })
+    }
+  })
+}
+
+/** Every operation of a cache and of a counter. */
+const OPERATIONS: readonly [string, (member: Mesh) => Promise<unknown>][] = [
+  ['get', m => m.cache('products').get('k')],
+  ['getMany', m => m.cache('products').getMany(['k', 'l'])],
+  ['getEntry', m => m.cache('products').getEntry('k')],
+  ['has', m => m.cache('products').has('k')],
+  ['getOrSet', m => m.cache('products').getOrSet('k', () => 1)],
+  ['getOrSetMany', m => m.cache('products').getOrSetMany(['k'], () => [1])],
+  ['set', m => m.cache('products').set('k', 1)],
+  ['setMany', m => m.cache('products').setMany([['k', 1]])],
+  ['update', m => m.cache('products').update('k', () => 1)],
+  ['compareAndSet', m => m.cache('products').compareAndSet('k', null, 1)],
+  ['touch', m => m.cache('products').touch('k', '1m')],
+  ['delete', m => m.cache('products').delete('k')],
+  ['deleteMany', m => m.cache('products').deleteMany(['k'])],
+  ['clear', m => m.cache('products').clear()],
+  ['flush', m => m.cache('products').flush()],
+  ['explain', m => m.cache('products').explain('k')],
+  ['keys', async m => m.cache('products').keys()],
+  ['refresh', m => loadedCache(m).refresh('k')],
+  ['warm', m => loadedCache(m).warm(['k'])],
+  ['exists.add', m => loadedCache(m).exists.add('k')],
+  ['add', m => m.counter('hits', { ttl: '1m' }).add('k')],
+  ['get of a counter', m => m.counter('hits', { ttl: '1m' }).get('k')],
+  ['set of a counter', m => m.counter('hits', { ttl: '1m' }).set('k', 1)],
+  ['reset', m => m.counter('hits', { ttl: '1m' }).reset('k')],
+  ['flush of a counter', m => m.counter('hits', { ttl: '1m' }).flush()]
+]
+
+const loadedCache = (member: Mesh) =>
+  member.cache('loaded', { ttl: '1h', exists: { keys: 10 }, load: async (id: string) => `${id}!` })
+
+describe('minMembers', () => {
+  it('makes the smaller side of a split refuse every operation, while the larger side serves', async () => {
+    const t = await startFive(1)
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('10s')
+    for (const [name, operation] of OPERATIONS) {
+      const error = await errorOf(t, operation(mesh(t, 0)))
+      expect(error, name).toMatchObject({ code: 'ERR_MESH_MIN_MEMBERS', retryable: true })
+      expect(error.message, name).toContain('with 3 members or more (minMembers), and this one sees 2')
+    }
+    const products = mesh(t, 2).cache<number>('products')
+    const keys = times(20, i => `key-${i}`)
+    await t.until(products.setMany(keys.map((key, i) => [key, i])))
+    expect(await t.until(mesh(t, 4).cache('products').getMany(keys))).toEqual(times(20, i => i))
+  })
+
+  it('counts a process once that starts again on the smaller side', async () => {
+    const t = await formed(5, { seed: 2, newIds: true, options: { minMembers: 3 } })
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('3s')
+    t.restart(1)
+    const outcomes = new Set<unknown>()
+    for (let i = 0; i < 100; i++) {
+      const [read] = await t.until(Promise.allSettled([mesh(t, 0).cache('products', { ttl: '1h' }).get('k')]))
+      outcomes.add(read.status === 'rejected' ? read.reason.code : 'served')
+      await t.run(20)
+    }
+    expect([...outcomes]).toEqual(['ERR_MESH_MIN_MEMBERS'])
+  })
+
+  it('makes a member unready as long as it refuses calls', async () => {
+    const t = await startFive(4)
+    const member = mesh(t, 0)
+    for (const change of [() => t.cut(SMALLER_SIDE, LARGER_SIDE), () => t.heal()]) {
+      change()
+      for (let step = 0; step < 60; step++) {
+        const isReady = member.health().ready.ok
+        const read = watch(t, member.cache('products').has('k', { timeout: '50ms' }))
+        await t.run('100ms')
+        if (isReady) expect(isMeshError(read.error, 'ERR_MESH_MIN_MEMBERS')).toBe(false)
+      }
+    }
+    expect(member.health().ready.ok).toBe(true)
+  })
+
+  it('lets the smaller side serve again when the split has healed', async () => {
+    const t = await startFive(2)
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('10s')
+    t.heal()
+    await t.run('5s')
+    await t.until(mesh(t, 0).cache('products').set('k', 1))
+    expect(await t.until(mesh(t, 3).cache('products').get('k'))).toBe(1)
+  })
+
+  it('does not affect stats(), declarations and leave()', async () => {
+    const t = await startFive(3)
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('10s')
+    expect(mesh(t, 0).stats().members).toBe(2)
+    expect(mesh(t, 0).cache('another', { ttl: '1h' }).name).toBe('another')
+    expect(mesh(t, 0).counter('another', { ttl: '1h' }).name).toBe('another')
+    await t.until(mesh(t, 0).leave())
+    expect(mesh(t, 0).state).toBe('left')
+  })
+
+  it('counts a client neither in ready() nor for its own calls', async () => {
+    makeClient(1)
+    const t = cluster(2, { seed: 32, options: index => ({ minMembers: 2, weight: 1 - index }) })
+    await t.run('5s')
+    await t.until(mesh(t, 0).ready({ members: 2 }))
+    expect((await errorOf(t, mesh(t, 0).ready({ timeout: '1s' }))).message).toContain('1 of 2 members')
+    expect((await errorOf(t, mesh(t, 1).cache('products', { ttl: '1h' }).get('k'))).code).toBe('ERR_MESH_MIN_MEMBERS')
+    expect(mesh(t, 1).health().ready.ok).toBe(false)
+  })
+
+  it('lets a member serve its callers however long it takes to leave', async () => {
+    const t = await startFive(31)
+    const products = mesh(t, 0).cache('products')
+    const slow = products.getOrSet('slow', () => t.sleep('4500ms').then(() => 1))
+    await t.run(10)
+    const leaving = watch(t, mesh(t, 0).leave())
+    await t.run('4s')
+    await t.until(products.set('k', 2))
+    expect([await t.until(products.get('k')), leaving.state]).toEqual([2, 'pending'])
+    await t.until(Promise.all([slow, leaving.promise]))
+  })
+
+  it('lets a member serve its callers while a hanging one does not answer its goodbye', async () => {
+    const t = await formed(4, { seed: 33, options: index => ({ minMembers: 2, weight: index === 3 ? 0 : 1 }) })
+    const products = mesh(t, 0).cache('products', { ttl: '1h' })
+    t.pause(3)
+    const leaving = watch(t, mesh(t, 0).leave())
+    await t.run('3s')
+    await t.until(products.set('k', 2))
+    expect(leaving.state).toBe('pending')
+  })
+
+  it('ends the iteration of keys() when members disappear', async () => {
+    const t = await startFive(4)
+    const products = mesh(t, 0).cache<number>('products')
+    await t.until(products.setMany(times(100, i => [`key-${i}`, i])))
+    const pages = products.keys()[Symbol.asyncIterator]()
+    t.cut(SMALLER_SIDE, LARGER_SIDE)
+    await t.run('10s')
+    expect(await errorOf(t, pages.next())).toMatchObject({ code: 'ERR_MESH_MIN_MEMBERS' })
+  })
+
+  it('is the number of members that ready() waits for, unless the call names another', async () => {
+    const t = cluster(3, { seed: 5, options: { minMembers: 3 } })
+    t.crash(2)
+    await t.run('5s')
+    const ready = watch(t, mesh(t, 0).ready())
+    await t.until(mesh(t, 0).ready({ members: 2 }))
+    await t.run('5s')
+    expect(ready.state).toBe('pending')
+    t.restart(2)
+    await t.until(ready.promise)
+    expect(mesh(t, 0).members).toHaveLength(3)
+  })
+
+  it.each([{}, { members: 4 }])('serves the first call after ready(%j)', async options => {
+    const t = cluster(4, { seed: 2, options: { minMembers: 4 } })
+    const firstCall = async (member: Mesh): Promise<unknown> => {
+      await member.ready(options)
+      return member.cache('products', { ttl: '1h' }).get('k')
+    }
+    expect(await t.until(Promise.all(t.meshes.map(firstCall)))).toEqual(times(4, () => undefined))
+    t.crash(3)
+    await t.run('5s')
+    t.restart(3)
+    expect(await t.until(Promise.all(times(4, i => firstCall(mesh(t, i)))))).toEqual(times(4, () => undefined))
+  })
+
+  it('keeps a mesh from serving until it has enough members', async () => {
+    const t = cluster(3, { seed: 6, options: { minMembers: 3 }, start: m => m.cache('products', { ttl: '1h' }) })
+    const early = await errorOf(t, mesh(t, 0).cache('products').get('k'))
+    expect(early).toMatchObject({ code: 'ERR_MESH_MIN_MEMBERS' })
+    await t.until(mesh(t, 0).ready())
+    expect(await t.until(mesh(t, 0).cache('products').get('k'))).toBeUndefined()
+  })
+
+  it.each([
+    [3, 2],
+    [4, 3]
+  ])(
+    'confirms no update that only the smaller side knows, also when its links are back (%i members)',
+    async (size, minMembers) => {
+      const t = await formed(size, {
+        seed: 12,
+        options: { minMembers },
+        start: member => member.cache('carts', { ttl: '1h', backups: 1 })
+      })
+      const carts = (by: number) => mesh(t, by).cache<string[]>('carts')
+      const confirmed: string[] = []
+      const add = (by: number, key: string, item: string): Promise<void> =>
+        carts(by)
+          .update(key, (items = []) => [...items, item], { backupAcks: 'all' })
+          .then(
+            () => void confirmed.push(`${key} ${item}`),
+            () => {}
+          )
+      const keys = times(60, i => `cart-${i}`)
+      // These wait for a backup, which never hears of them.
+      t.cut(
+        [0],
+        times(size - 1, i => i + 1)
+      )
+      await t.run('2s')
+      for (const key of keys) void add(0, key, 'own')
+      await t.run('2s')
+      await t.until(Promise.all(keys.map(key => add(1, key, 'theirs'))))
+      t.heal()
+      await t.run('8s')
+      const found = await t.until(Promise.all(keys.map(async key => [key, await carts(2).get(key)] as const)))
+      const items = found.flatMap(([key, list = []]) => list.map(item => `${key} ${item}`))
+      expect(confirmed.length).toBeGreaterThanOrEqual(keys.length)
+      expect(confirmed.filter(item => !items.includes(item))).toEqual([])
+    }
+  )
+})
+
+it('a write that is refused until its deadline has a known outcome', async () => {
+  const options = (index: number) => (index === 0 ? {} : { minMembers: 3 })
+  const t = await withProducts(5, 7_343, {}, { options, faults: { delayMsMin: 10, delayMsMax: 30 } })
+  const key = keyOf(t, 1)
+  t.cut(SMALLER_SIDE, LARGER_SIDE)
+  await t.run('5s')
+  const writes = times(50, i => watch(t, products(t, 0).set(key, i, { timeout: 1_000 + 20 * i })))
+  await t.run('3s')
+  for (const { error } of writes) expect(error).toMatchObject({ code: 'ERR_MESH_UNAVAILABLE' })
+})

@@ -1,0 +1,25 @@
+import { expect, it } from 'vitest'
+import { Backups, type BackupsDeps, HedgeBudget } from '../../../../lib/cache/client/failover.ts'
+
+/** The members that a hedge asks, if the read has gone to 'a' and the partition has these replicas now. */
+function hedgedTo(...replicas: string[]): string[] {
+  const asked: string[] = []
+  const deps = {
+    client: { begin: (peer: string) => ({ departure: asked.push(peer) }) },
+    topology: { self: 'reader', replicasOf: () => replicas, isHealthy: () => true },
+    sessionVersions: { seenStamp: () => 0 },
+    stats: { readsHedgedTotal: 0 },
+    budget: new HedgeBudget()
+  }
+  const read = { request: { definition: { backups: 1 } }, partition: 0, attemptMs: 100 }
+  new Backups(deps as unknown as BackupsDeps).hedge(read as never, 'a', 'slow', () => {})
+  return asked
+}
+
+it('a hedge asks the backup', () => {
+  expect(hedgedTo('a', 'b')).toEqual(['b'])
+})
+
+it('a hedge asks the same member if it has become primary meanwhile, and not its empty backup', () => {
+  expect(hedgedTo('b', 'c')).toEqual(['b'])
+})

@@ -1,0 +1,80 @@
+import { expect, it } from 'vitest'
+import { cacheDefinition } from '../../../../lib/api/cache-options.ts'
+import { LongCalls } from '../../../../lib/cache/client/long-calls.ts'
+import { type ManyRequest, ReadMany, ValueRoom } from '../../../../lib/cache/client/read-many.ts'
+import { STORED } from '../../../../lib/cache/client/read-request.ts'
+import { CallFailed, type CallTerms, type Client } from '../../../../lib/cluster/rpc/client.ts'
+import type { MessageOf, Reply, Request } from '../../../../lib/cluster/rpc/messages.ts'
+import { fake, fakeTopology } from '../../../support/fake-context.ts'
+import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
+
+const definition = cacheDefinition('c', { ttl: '1h', backups: 0 })
+const VALUE = definition.codec.encode([1], { cache: 'c', key: '0' })
+const FIRST: MessageOf<'found'> = {
+  type: 'found',
+  last: false,
+  states: ['value'],
+  ends: [VALUE.length],
+  stamps: [1],
+  near: [],
+  bytes: VALUE
+}
+
+/** Reads three keys of one peer. The peer sends the value of the first key, and then `end`. */
+async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']) {
+  const alone: number[] = []
+  const clock = new ManualClock()
+  const client = {
+    begin: (_peer: string, _request: Request, terms: CallTerms, onEnd: (end: Reply | CallFailed) => void) => {
+      terms.onPart?.(FIRST)
+      onEnd(end)
+    }
+  } as unknown as Client
+  const many = new ReadMany({
+    ...{ clock, client, primary: fake(), longCalls: new LongCalls() },
+    topology: fakeTopology({
+      partitionOf: () => 0,
+      primaryOf: () => 'peer',
+      isReachable: () => true,
+      isHealthy: () => true,
+      nameOf: id => id
+    }),
+    ...{ reads: fake(), near: fake(), sessionVersions: fake({ seen: () => {} }) },
+    // Too short for a pause after `overloaded`.
+    timeoutMs: 50
+  })
+  const ask: ManyRequest = {
+    ...{ definition, signal: undefined, timeoutMs: undefined, beganMs: 0 },
+    ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
+    ...{ loader, keepsNear: true },
+    cacheReads: fake({
+      nearEntry: () => undefined,
+      takeReads: () => [],
+      read: async ({ key }) => void alone.push(Number(key))
+    })
+  }
+  const found = await many.read(ask)
+  const codes = found.map(one => (one !== undefined && 'error' in one ? (one.error as { code: string }).code : one))
+  return { codes, alone }
+}
+
+const FOUND = { value: [1] }
+
+it.each([
+  ['is overloaded', { type: 'overloaded' } as const, 'ERR_MESH_OVERLOADED'],
+  ['is broken', { type: 'internalError', reason: 'TypeError' } as const, 'ERR_MESH_UNAVAILABLE'],
+  ['answers with nonsense', { type: 'loadFinished', stored: true } as const, 'ERR_MESH_UNAVAILABLE'],
+  ['has too many calls under way', new CallFailed('overloaded', false), 'ERR_MESH_OVERLOADED'],
+  ['does not answer', new CallFailed('timeout', true), 'ERR_MESH_TIMEOUT']
+])('does not ask a member again for each key if it %s', async (_, end, code) => {
+  expect(await readThree(end)).toEqual({ codes: [FOUND, code, code], alone: [] })
+})
+
+it('reads each key alone after a lost link, because another member may be primary now', async () => {
+  expect(await readThree(new CallFailed('lost', true))).toMatchObject({ alone: [1, 2] })
+})
+
+it('reads each key alone if it has a loader, because it must not fail with the mesh', async () => {
+  const broken = { type: 'internalError', reason: 'TypeError' } as const
+  expect(await readThree(broken, definition)).toMatchObject({ alone: [1, 2] })
+})

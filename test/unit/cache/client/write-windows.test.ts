@@ -1,0 +1,72 @@
+/** The limits of the windows, and the order of writes within a turn. */
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { beforeEach, expect, it } from 'vitest'
+import { type Claim, WriteWindows } from '../../../../lib/cache/client/write-windows.ts'
+import { ManualClock } from '../../cluster/rpc/manual-clock.ts'
+
+const SMALL = 100
+const LARGE = 8 * 1024 ** 2
+
+const context = new AsyncLocalStorage<string>()
+let windows: WriteWindows
+let begun: string[]
+let refused: string[]
+
+beforeEach(() => {
+  windows = new WriteWindows(new ManualClock())
+  begun = []
+  refused = []
+})
+
+function write(key: string, bytes: number, primary = 'a'): Claim {
+  const name = { namespace: 'n', key }
+  const claim = windows.claim(name, primary, bytes) as Claim
+  if (windows.take(claim)) begun.push(key)
+  else windows.wait(name, claim, 1_000, hasRoom => (hasRoom ? begun : refused).push(context.getStore() ?? key))
+  return claim
+}
+
+const fill = (primary = 'a') => [write('a', LARGE, primary), write('b', LARGE, primary)] as const
+
+it('a new write does not pass one that has just got room', async () => {
+  const open = fill()
+  write('c', LARGE)
+  for (const claim of open) windows.ended(claim)
+  write('d', LARGE)
+  await Promise.resolve()
+  expect(begun).toEqual([...'abcd'])
+})
+
+it('a write waits in another window only behind a write of its key', () => {
+  fill()
+  write('c', LARGE)
+  write('c', SMALL)
+  write('c', SMALL, 'next primary')
+  write('d', SMALL)
+  expect(begun).toEqual([...'abd'])
+})
+
+it('a window takes one request if the others have many bytes under way', () => {
+  for (const primary of 'abcde') fill(primary)
+  expect(begun).toHaveLength(9)
+})
+
+it.each([
+  ['writes', SMALL, 16_384 + 131_072],
+  ['bytes', LARGE, 2 + 32]
+])('a write is refused while too many %s wait', (_, bytes, count) => {
+  const first = write('first', bytes)
+  for (let i = 1; i < count; i++) write('early', bytes)
+  write('too many', bytes)
+  windows.ended(first)
+  write('late', bytes)
+  expect(refused).toEqual(['too many'])
+})
+
+it('a write begins in the context of its caller, so that its trace goes on', async () => {
+  const [first] = fill()
+  context.run('caller', () => write('c', LARGE))
+  windows.ended(first)
+  await Promise.resolve()
+  expect(begun.at(-1)).toBe('caller')
+})

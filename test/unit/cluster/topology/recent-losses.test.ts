@@ -1,0 +1,94 @@
+import { expect, it, vi } from 'vitest'
+import type { PartitionTable } from '../../../../lib/cluster/placement/partition-table.ts'
+import { RecentLosses } from '../../../../lib/cluster/topology/recent-losses.ts'
+
+/** A table of one partition with these replicas. */
+const held = (...ids: string[]): PartitionTable =>
+  ({ ids, has: (id: string) => ids.includes(id), replicas: () => ids }) as unknown as PartitionTable
+
+const sinceStallMs = (): number => Number.POSITIVE_INFINITY
+
+/** Members that are `lost`. The processes of those that have `ended` will not come back. */
+function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
+  const isGone = (id: string): boolean => lost.has(id)
+  const isSuspect = (id: string): boolean => suspects.has(id)
+  const hasEnded = (id: string): boolean => ended.has(id)
+  const deps = { self: 'us', isGone, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
+  return new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
+}
+
+const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
+
+it('a key is unknown while its last replica is lost, unless all of its replicas have certainly ended', () => {
+  const [lost, ended, suspects] = [new Set(['a']), new Set<string>(), new Set<string>()]
+  const losses = lossesOf(lost, ended, suspects)
+  losses.tableChanged(held('a', 'b', 'us'), held('us', 'b'))
+  expect(losses.unknownMs(WANTED)).toBe(0)
+  suspects.add('b')
+  expect(losses.unknownMs(WANTED)).toBe(60_000)
+  ended.add('a')
+  expect(losses.unknownMs(WANTED)).toBe(60_000)
+  ended.add('b')
+  expect(losses.unknownMs(WANTED)).toBe(0)
+  ended.clear()
+  suspects.delete('b')
+  expect(losses.unknownMs(WANTED)).toBe(0)
+})
+
+it('a key is unknown if a member that has got it between two losses is lost, and may come back', () => {
+  const [lost, ended] = [new Set(['a', 'b']), new Set(['a', 'b'])]
+  const losses = lossesOf(lost, ended)
+  losses.tableChanged(held('a', 'b', 'c', 'us'), held('b', 'c', 'us'))
+  lost.add('c')
+  losses.tableChanged(held('b', 'c', 'us'), held('us'))
+  expect(losses.unknownMs(WANTED)).toBe(60_000)
+})
+
+it('a table is dropped when its departure is over, even if no other table follows', () => {
+  let nowMs = 0
+  const [yes, no] = [() => true, () => false]
+  const deps = { self: 'us', isGone: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
+  const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
+  const before = held('a', 'b', 'us')
+  losses.tableChanged(before, held('us'))
+  nowMs = 120_000
+  const replicas = vi.spyOn(before, 'replicas')
+  expect(losses.unknownMs(WANTED)).toBe(0)
+  expect(replicas).not.toHaveBeenCalled()
+})
+
+it('reads of old records share one look at the losses, until a new table comes or 100 ms have passed', () => {
+  let nowMs = 1_000
+  const [lost, suspects, no] = [new Set(['a']), new Set<string>(), () => false]
+  const isGone = vi.fn((id: string) => lost.has(id))
+  const isSuspect = (id: string): boolean => suspects.has(id)
+  const deps = { self: 'us', isGone, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
+  const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs: () => 0 })
+  losses.woke(false)
+  expect(losses.mayBeReplaced(WANTED)).toBe(false)
+  suspects.add('b')
+  losses.tableChanged(held('us', 'a', 'b'), held('us', 'b'))
+  expect(losses.mayBeReplaced(WANTED)).toBe(true)
+  isGone.mockClear()
+  expect(losses.mayBeReplaced(WANTED)).toBe(true)
+  expect(isGone).not.toHaveBeenCalled()
+  suspects.clear()
+  nowMs += 100
+  expect(losses.mayBeReplaced(WANTED)).toBe(false)
+})
+
+it('a newcomer takes over the losses that it is told, until a holder is back', () => {
+  const witness = lossesOf(new Set(['a', 'b']), new Set())
+  witness.tableChanged(held('a', 'b', 'us', 'old'), held('us', 'old'))
+  const newcomer = lossesOf(new Set(), new Set())
+  newcomer.heard(witness.lostIn([0]), held('us', 'new'))
+  expect([1, 2].map(backups => newcomer.unknownMs({ ...WANTED, backups }))).toEqual([60_000, 0])
+  newcomer.tableChanged(held('us', 'new'), held('b', 'us', 'new'))
+  expect(newcomer.unknownMs(WANTED)).toBe(0)
+})
+
+it('a loss that is told with a time ahead lasts a minute', () => {
+  const newcomer = lossesOf(new Set(), new Set())
+  newcomer.heard([{ partition: 0, backups: 1, holders: ['a', 'b'], atMs: Number.POSITIVE_INFINITY }], held('us'))
+  expect(newcomer.unknownMs(WANTED)).toBe(60_000)
+})

@@ -1,0 +1,52 @@
+import { expect, test } from 'vitest'
+import { Stats } from '../../../lib/base/observe/stats.ts'
+import { CallFailed, type Client } from '../../../lib/cluster/rpc/client.ts'
+import { Inquiries, type InquiriesDeps } from '../../../lib/replication/inquiries.ts'
+import { RateLimiter } from '../../../lib/replication/rate-limiter.ts'
+import type { Partition } from '../../../lib/replication/state/partition.ts'
+import { fake } from '../../support/fake-context.ts'
+import { ManualClock } from '../cluster/rpc/manual-clock.ts'
+
+/** More than the stack has room for, if each fetch were to begin the next one. */
+const MANY = 30_000
+const LACK = { after: 0, below: 0 }
+
+function start(begin: () => void) {
+  const clock = new ManualClock()
+  const client = fake<Client>({
+    transfer: (_peer, _request, onEnd) => {
+      begin()
+      onEnd(new CallFailed('overloaded', false))
+    }
+  })
+  const inquiries = new Inquiries(
+    fake<InquiriesDeps>({
+      ...{ clock, client, timeoutMs: 500, stats: new Stats(), pace: new RateLimiter(clock, 1e9) },
+      hasCallers: () => false
+    })
+  )
+  const followers = fake<Partition['followers']>({ phaseOf: () => 'merging' })
+  const partitions = Array.from({ length: MANY }, (_, number) =>
+    fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
+  )
+  for (const partition of partitions) inquiries.fetch(partition, 'peer', LACK)
+  return { clock, inquiries, partitions }
+}
+
+test('a new epoch makes thousands of fetches void', () => {
+  let requests = 0
+  const { clock, inquiries, partitions } = start(() => requests++)
+  for (const partition of partitions) Object.assign(partition, { promised: { stamp: 2, member: 'other' } })
+  clock.endTurn()
+  expect([requests, inquiries.pending]).toEqual([0, 0])
+})
+
+test('a busy member refuses a few fetches, and gets them again', () => {
+  let requests = 0
+  const { clock, inquiries } = start(() => requests++)
+  clock.endTurn()
+  expect([requests, inquiries.pending]).toEqual([8, MANY])
+  clock.pass(20)
+  clock.endTurn()
+  expect([requests, inquiries.pending]).toEqual([16, MANY])
+})

@@ -1,0 +1,70 @@
+/** The log of a partition, in the real store. */
+import { expect, test } from 'vitest'
+import { Stats } from '../../../lib/base/observe/stats.ts'
+import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
+import { StoreLog } from '../../../lib/replication/log.ts'
+import { seededRandom } from '../../../lib/sim/world.ts'
+import type { StoredRecord } from '../../../lib/store/record.ts'
+import { Store } from '../../../lib/store/store.ts'
+import { fake } from '../../support/fake-context.ts'
+
+const RECORDS = 20_000
+
+function logOf(count: number) {
+  const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
+  const fixed = {
+    namespace: 'n',
+    partition: 0,
+    kind: 'value',
+    expiresAtMs: 1e9,
+    negative: false,
+    isNews: false,
+    regions: 'none',
+    backups: 1
+  } as const
+  const record = (i: number): StoredRecord => ({
+    ...fixed,
+    key: `k${i}`,
+    stamp: i + 1,
+    bytes: new Uint8Array(1),
+    lifetime: undefined
+  })
+  for (let i = 0; i < count; i++) store.put(record(i))
+  const [onDropped, onMerged] = [() => {}, () => {}]
+  const log = new StoreLog(fake({ store, meshClock: fake({ now: () => 0 }), writeLog: fake({}), onDropped, onMerged }))
+  return { store, log, record }
+}
+
+test('a member drops exactly the records that another log no longer has, however many there are', () => {
+  const [own, other] = [logOf(RECORDS), logOf(RECORDS)]
+  const gone = ['k7', 'k9999', 'k19999']
+  for (const key of gone) other.store.drop('n', key)
+  const prints = other.log.printsIn(0, 0)
+  const message = {
+    type: 'fetched',
+    entries: [],
+    isComplete: true,
+    gone: { position: 0, caches: [], stamp: RECORDS, backups: 1 },
+    prints,
+    writers: []
+  } as const
+  const frame = new FrameBuilder()
+  frame.add(0, message)
+  const [received] = readFrame(frame.finish({ clockMs: 1, viewHash: 2 })).messages
+  if (received?.message.type !== 'fetched') throw new Error('another message has arrived')
+  const dropped = own.log.dropOthers(0, {
+    prints: received.message.prints ?? [],
+    fork: RECORDS,
+    depth: 0,
+    gone: received.message.gone
+  })
+  expect(dropped.map(({ key }) => key)).toEqual(gone)
+  expect(own.store.size).toBe(RECORDS - gone.length)
+})
+
+test('a member adopts no record that it has cleared, so that is no new loss', () => {
+  const { store, log, record } = logOf(0)
+  store.addRangeTombstone({ kind: 'prefix', namespace: 'n', text: '', stamp: 5, atMs: 0 })
+  const adopted = [1, 7].map(position => log.adopt(0, { position, record: record(position), writes: [] }))
+  expect(adopted).toEqual([false, true])
+})

@@ -1,0 +1,270 @@
+import { expect, test, vi } from 'vitest'
+import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/replication/state/entries.ts'
+import { Partition } from '../../../lib/replication/state/partition.ts'
+import { ModelLog } from '../../property/partition-model.ts'
+
+const EPOCH = { stamp: 1, member: 'a', apartFrom: 1 }
+
+/** Each new record has a later version. */
+function emptyLog(backups = 1): ModelLog {
+  let nowMs = 0
+  return new ModelLog(
+    { members: 2, backups, acks: 1 },
+    () => ++nowMs,
+    () => {}
+  )
+}
+
+function partitionAt(self: string, log: ModelLog, replicas = ['a', 'b'], follow = () => {}): Partition {
+  return new Partition(0, {
+    ...{ self, store: log, log, replicasOf: () => replicas, nextReplicasOf: () => [] },
+    ...{ ask: () => {}, fetch: () => {}, follow, progressed: () => {}, confirmed: () => {} }
+  })
+}
+
+/** The primary `a` and its backup `b`. */
+function primary(log: ModelLog): Partition {
+  const partition = partitionAt('a', log)
+  partition.take(EPOCH, [])
+  return partition
+}
+
+test('a backup is complete, even if the last records end before they are sent', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
+
+  const first = partition.followers.partFor('b', 1) as Part
+  expect([first.entries.map(({ record }) => record.key), first.isComplete]).toEqual([['k1'], false])
+  log.records.delete('k2')
+  partition.followers.received('b', first, 'held')
+  expect(partition.followers.isLevelAt('b')).toBe(false)
+
+  const last = partition.followers.partFor('b', 1) as Part
+  expect([last.entries, last.isComplete]).toEqual([[], true])
+  partition.followers.received('b', last, 'held')
+  expect([partition.followers.isLevelAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
+})
+
+test('a new table gives the stream of a backup work only if the backup lacks something', () => {
+  const [log, follow] = [emptyLog(), vi.fn()]
+  const partition = partitionAt('a', log, ['a', 'b'], follow)
+  partition.take(EPOCH, [])
+  partition.changed(log.put(log.recordOf('k', ['w']), []))
+  follow.mockClear()
+  partition.othersChanged([])
+  expect(follow).toHaveBeenCalledOnce()
+
+  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  partition.othersChanged([])
+  expect(follow).toHaveBeenCalledOnce()
+})
+
+test('a backup gets the ids of the writes behind its last complete part only', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const read = vi.spyOn(log, 'read')
+  for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
+  for (let parts = 0; parts < 2; parts++) partition.followers.partFor('b', 1)
+  partition.changed(log.put(log.recordOf('k3', ['w']), []))
+  partition.followers.partFor('b', 1)
+  expect(read.mock.calls.map(([, { after }]) => after)).toEqual([0, 0, 2])
+})
+
+test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
+  const backup = partitionAt('b', emptyLog(), ['a', 'c', 'b'])
+  const history = [{ ...EPOCH, from: 0, lacksBelow: 0 }]
+  const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
+  const rest = { ...part, start: undefined, gone: undefined }
+  const depthAfter = (change: Partial<Part>): number => {
+    backup.followed({ ...rest, position: 12, isComplete: true, ...change })
+    return backup.log.state().depth
+  }
+  expect(depthAfter({ start: { fork: 0, depth: 2, history } })).toBe(2)
+  expect(depthAfter({ start: { fork: 12, depth: 1, history }, position: 7, isComplete: false })).toBe(2)
+  expect(depthAfter({})).toBe(1)
+})
+
+test.each([
+  ['begins with that log', false],
+  ['merges that log', true]
+])('a primary keeps its record if another log has got an older one since their fork, and it %s', (_, isLate) => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const [older, newer] = [log.recordOf('k', ['older']), log.recordOf('k', ['newer'])]
+  partition.changed(log.put(newer, []))
+  const history = [...partition.log.history, { stamp: 5, member: 'b', apartFrom: 0, from: 1, lacksBelow: 0 }]
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  if (isLate) partition.otherLogs.choose()
+
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
+  const entries = [{ position: 2, record: older, writes: [] }]
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect(log.records.get('k')?.record).toBe(newer)
+  expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
+})
+
+test('a primary keeps the later value without backups of the log that it begins with, if it has led last', () => {
+  const log = emptyLog(0)
+  const partition = partitionAt('a', log)
+  partition.promise({ stamp: 5, member: 'd' })
+  partition.take({ ...EPOCH, stamp: 6 }, [])
+  const [earlier, later] = [log.recordOf('k', ['earlier']), log.recordOf('k', ['later'])]
+  partition.changed(log.put(earlier, []))
+
+  // The other side of a split has an earlier epoch than `d`, and the longer log.
+  const history = [{ stamp: 2, member: 'b', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, history, upTo: 2, last: 2, stamp: later.stamp })
+  const entries = [{ position: 2, record: later, writes: [] }]
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect(log.records.get('k')?.record).toBe(later)
+})
+
+test.each([
+  [false, undefined],
+  [true, []]
+])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, prints) => {
+  const log = emptyLog()
+  const partition = primary(log)
+  partition.changed(log.put(log.recordOf('k', ['w']), []))
+  partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
+  log.records.delete('k')
+  partition.cleared(1, { backups: 1, namespace: '', stamp: 1 }, isLate)
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
+})
+
+test('a member without a rank is released if its empty log still knows of losses', () => {
+  const partition = primary(emptyLog())
+  partition.followers.heldBy('c')
+  const gone = { ...NOTHING_GONE, position: 1, stamp: 1 }
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, gone })
+  partition.otherLogs.fetched('c', { entries: [], isComplete: true, gone, prints: undefined })
+  expect(isRelease(partition.followers.partFor('c', 9) ?? { start: undefined })).toBe(true)
+})
+
+test('a backup that has given its copy up gets no more parts', () => {
+  const [log, backup] = [emptyLog(), primary(emptyLog())]
+  const partition = primary(log)
+  const write = (key: string): Part | undefined => {
+    partition.changed(log.put(log.recordOf(key, ['w']), []))
+    const part = partition.followers.partFor('b', 9)
+    if (part !== undefined) partition.followers.received('b', part, backup.followed(part))
+    return part
+  }
+  backup.resign()
+  write('k1')
+  backup.dropped()
+  write('k2')
+  expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['room', undefined])
+})
+
+test('files that end without a partition leave no loss that would end the records of others', () => {
+  const partition = partitionAt('a', emptyLog())
+  partition.cleared(3, { backups: 1, namespace: 'n', stamp: 9 }, false)
+  partition.restored(EMPTY_LOG)
+  partition.take(EPOCH, [])
+  expect(partition.log.state().gone).toEqual(NOTHING_GONE)
+})
+
+test.each([
+  ['gets them back from the primary in between, although a later record is gone', false, ['kept']],
+  ['does not get them back after another loss, which may be of the same key', true, []]
+])('a primary that drops its records without backups %s', (_, hasLostMore, keys) => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const kept = log.put({ ...log.recordOf('kept', ['w']), backups: 0 }, [])
+  const evicted = log.recordOf('evicted', ['w'])
+  partition.evicted(evicted)
+  const between = { stamp: 5, member: 'b', apartFrom: 0 }
+  partition.promise(between)
+  partition.take({ ...EPOCH, stamp: 9 }, ['b'])
+  partition.otherLogs.choose()
+  expect(log.records.size).toBe(0)
+  if (hasLostMore) partition.evicted(log.recordOf('kept', ['later']))
+
+  partition.otherLogs.answered('b', {
+    ...EMPTY_LOG,
+    history: [{ ...between, from: 0, lacksBelow: 0 }],
+    upTo: 2,
+    last: 2
+  })
+  const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
+  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  expect([...log.records.keys()]).toEqual(keys)
+})
+
+test('a previous primary begins anew as a backup if it has evicted a record since it told its state', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const record = log.put(log.recordOf('k', ['w']), [])
+  const epoch = { stamp: 5, member: 'b', apartFrom: 0 }
+  partition.promise(epoch)
+  log.records.delete('k')
+  partition.evicted(record)
+
+  const start = { fork: 1, depth: 1, history: [...partition.log.history, { ...epoch, from: 1, lacksBelow: 0 }] }
+  const nothing = { prints: undefined, evicted: [], entries: [], gone: undefined }
+  const part = { partition: 0, epoch, start, ...nothing, position: 1, isComplete: true, stamp: 1 }
+  expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
+})
+
+test('a half copy that takes over goes on behind the losses of its primary, so they do not count in the next split', () => {
+  const log = emptyLog()
+  const partition = partitionAt('a', log)
+  const epoch = { stamp: 2, member: 'c', apartFrom: 0 }
+  const start = { fork: 0, depth: 1, history: [{ ...epoch, from: 0, lacksBelow: 0 }] }
+  const entries = [{ position: 1, record: log.recordOf('k', ['w']), writes: [] }]
+  const part = { partition: 0, epoch, start, prints: undefined, evicted: [], entries, position: 1, stamp: 1 }
+  partition.followed({ ...part, isComplete: false, gone: { ...NOTHING_GONE, position: 50, stamp: 2 } })
+  partition.take({ ...EPOCH, stamp: 9 }, [])
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, gone: { position: 50 } })
+})
+
+test('a backup gets prints if the primary begins with a log that has lost a record behind its end', () => {
+  const partition = partitionAt('a', emptyLog())
+  const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  const gone = { ...NOTHING_GONE, position: 3, stamp: 2 }
+  partition.take({ ...EPOCH, stamp: 9 }, ['b', 'c'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2 })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, gone })
+  const entries = [{ position: 1, record: emptyLog().recordOf('kept', ['w']), writes: [] }]
+  partition.otherLogs.fetched('c', { entries, isComplete: true, gone, prints: undefined })
+  expect(partition.followers.partFor('b', 9)?.prints).toHaveLength(1)
+})
+
+test('a backup that still catches up counts an ended record only when a complete part has reached it', () => {
+  const backup = partitionAt('b', emptyLog())
+  const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
+  const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1, gone: undefined }
+  backup.followed({ ...part, start, position: 5, isComplete: true })
+  backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
+  for (const position of [5, 9]) backup.recordEnded(position, { backups: 1, namespace: 'n', stamp: position })
+  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
+  backup.followed({ ...part, start: undefined, position: 9, isComplete: true })
+  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 9, position: 9 }])
+})
+
+test('the losses of a half copy do not end a record that its primary brings later', () => {
+  const log = emptyLog()
+  const partition = primary(log)
+  const record = emptyLog().recordOf('kept', ['w'])
+  const history = [{ stamp: 0.5, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
+  const gone = {
+    position: 3,
+    stamp: 0,
+    backups: 1,
+    caches: [{ namespace: record.namespace, stamp: record.stamp + 1, position: 3 }]
+  }
+  partition.othersChanged(['b', 'c'])
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, gone })
+  partition.otherLogs.fetched('b', { entries: [], isComplete: true, gone, prints: [] })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, gone })
+  partition.otherLogs.fetched('c', {
+    entries: [{ position: 1, record, writes: [] }],
+    isComplete: false,
+    gone,
+    prints: undefined
+  })
+  expect([...log.records.keys()]).toEqual(['kept'])
+})

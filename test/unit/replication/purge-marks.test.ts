@@ -1,0 +1,39 @@
+import { expect, it } from 'vitest'
+import { NOTHING_GONE } from '../../../lib/replication/state/entries.ts'
+import { GoneRecords, goneOf, joined, mayBeGone } from '../../../lib/replication/state/purge-marks.ts'
+
+it('remembers a version for eight caches, and forgets no loss of further ones', () => {
+  const losses = Array.from({ length: 20 }, (_, i) => ({
+    namespace: `cache ${i}`,
+    stamp: 1 + ((7 * i) % 20),
+    backups: 1
+  }))
+  const gone = losses.reduce((all, loss) => joined(all, goneOf(loss)), NOTHING_GONE)
+  expect(gone.caches).toHaveLength(8)
+  expect(losses.filter(loss => !mayBeGone(gone, loss))).toEqual([])
+  expect([12, 13].map(stamp => mayBeGone(gone, { namespace: 'other', stamp }))).toEqual([true, false])
+})
+
+it.each([
+  ['forgets a cleared record when its primary tells of that loss', { stamp: 5, position: 11 }, []],
+  ['remembers it if the loss is of an older version', { stamp: 4, position: 11 }, [5]],
+  ['remembers it if it had followed that loss before', { stamp: 5, position: 10 }, [5]]
+])('a follower %s', (_, { stamp, position }, remembered) => {
+  const gone = new GoneRecords()
+  gone.clearedAhead({ namespace: 'n', backups: 1, stamp: 5 })
+  gone.followed(goneOf({ namespace: 'n', backups: 1, stamp }, position), 10)
+  expect(gone.takeCleared().caches.map(loss => loss.stamp)).toEqual(remembered)
+})
+
+it('a full list of evictions does not hide a loss that is not listed', () => {
+  const gone = new GoneRecords()
+  const evict = (position: number): void => {
+    const record = { namespace: 'n', backups: 1, key: `k${position}`, stamp: position }
+    gone.note(goneOf(record), position)
+    gone.list(record, [0])
+  }
+  for (let position = 1; position <= 100; position++) evict(position)
+  gone.ended(101, { namespace: 'n', backups: 1, stamp: 101 })
+  evict(102)
+  expect([100, 101].map(position => gone.isListedSince(position))).toEqual([false, true])
+})
