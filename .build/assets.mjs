@@ -1,4 +1,4 @@
-/** Copies the files of the live page into the package, and the chart library into it. Nothing else of it is built. */
+/** Copies the files of the dashboard into the package, and the chart library into it. Nothing else of it is built. */
 import { copyFileSync, cpSync, mkdirSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'

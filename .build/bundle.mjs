@@ -60,7 +60,7 @@ rmSync(`${entry}.map`, { force: true })
 
 // The bundle contains these files now, so nothing loads them any more.
 for (const id of inside) if (dirname(id) === adapter && id !== entry) remove(id)
-// The live page contains its chart library (`assets.mjs`).
+// The dashboard contains its chart library (`assets.mjs`).
 writeInventory([...packageFolders(), join(root, 'node_modules', 'uplot')], join(root, 'dist'))
 
 function remove(id) {

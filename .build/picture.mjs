@@ -1,5 +1,5 @@
 /**
- * `npm run picture`: takes the picture of the live page in README.md from the running demo. It needs Chromium, at
+ * `npm run picture`: takes the picture of the dashboard in README.md from the running demo. It needs Chromium, at
  * `/usr/bin/chromium` or at the path in CHROMIUM.
  */
 import { spawn } from 'node:child_process'

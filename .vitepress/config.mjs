@@ -16,7 +16,7 @@ export default defineConfig({
   srcDir: '.vitepress/pages',
   outDir: 'dist/site',
   cacheDir: '.artifacts/site',
-  // Like the live page, the site follows the system of the visitor.
+  // Like the dashboard, the site follows the system of the visitor.
   appearance: 'force-auto',
   markdown: {
     anchor: { slugify: slugOf },

@@ -21,4 +21,4 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["node", "--eval",
 # No shell stands in between. So the member gets SIGTERM, and gives its values to the others before it ends.
 ENTRYPOINT ["cachemesh"]
 # Clients are not encrypted (`--insecure`), so publish the port only on this machine, as above.
-CMD ["redis", "--door", "0.0.0.0:6379", "--insecure"]
+CMD ["redis", "--bind", "0.0.0.0:6379", "--insecure"]

@@ -1,9 +1,9 @@
-# Three members that Redis clients can use, and the live page of their mesh. In the folder of this file:
+# Three members that Redis clients can use, and the dashboard of their mesh. In the folder of this file:
 #
 #   echo "CACHEMESH_SECRET=$(openssl rand -base64 32)" > .env
 #   echo "CACHEMESH_REDIS_PASSWORD=$(openssl rand -hex 16)" >> .env
 #   docker compose up --build --wait
-#   docker compose exec page cachemesh page   # prints the address of the live page
+#   docker compose exec page cachemesh token   # prints the address of the dashboard
 #
 # Redis clients reach the three members at the ports 6379, 6380 and 6381 of this machine.
 #
@@ -15,7 +15,7 @@ x-member: &member
     - redis
     - --listen=0.0.0.0:7700
     - --seeds=cache-1:7700,cache-2:7700,cache-3:7700
-    - --door=0.0.0.0:6379
+    - --bind=0.0.0.0:6379
     - --insecure # Redis clients are not encrypted. The members need the secret all the same.
   environment: &environment
     CACHEMESH_NAME: shop

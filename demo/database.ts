@@ -20,7 +20,7 @@ const CHANGE_PRICE = 'UPDATE products SET price_cents = $2 WHERE id = $1'
 
 const products = new Map(Array.from({ length: PRODUCTS }, (_, i) => [String(i + 1), newProduct(i + 1)]))
 const calls = new Map<string, number>()
-// PostgreSQL takes some seconds to start. Meanwhile the live page opens, and the processes of the shop start too.
+// PostgreSQL takes some seconds to start. Meanwhile the dashboard opens, and the processes of the shop start too.
 const starting = startPostgres([...products.values()])
 
 const server = createServer((request, response) => {

@@ -4,9 +4,9 @@
  * - `shop.ts` serves its pages through the mesh. It runs in five processes, and is the file to read first.
  * - `database.ts` is its database, in a process of its own. It is PostgreSQL, if the package PGlite is installed.
  * - `load.ts` sends visitors.
- * - `scenario.ts` has the buttons of the live page. They kill, freeze, add, restart and separate processes, and more.
+ * - `scenario.ts` has the buttons of the dashboard. They kill, freeze, add, restart and separate processes, and more.
  *
- * This process has the live page. It is a member too, but of weight 0, so it stores no keys.
+ * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.
  *
  * On a busy machine, everything here may take minutes. So the page opens first, the processes join while people watch,
  * and nothing gives up because it is late.
@@ -46,7 +46,7 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
 
   The code of one process is in ${relative('', join(import.meta.dirname, 'shop.js'))}. Ctrl-C ends the demo.
 `)
-  let starting = (): string => 'the database and the live page'
+  let starting = (): string => 'the database and the dashboard'
   const late = setInterval(() => tell(`This machine is busy. Still starting: ${starting()}.`), LATE_MS)
   const openPage = pageOf(server)
   // Each demo has its own port, so the mesh of another one has another name.

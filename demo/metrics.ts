@@ -24,7 +24,7 @@ export class Counter {
   }
 
   async count(): Promise<Numbers> {
-    const [members, calls] = await Promise.all([this.#mesh.statsOfAll(), countCalls(this.#databaseUrl)])
+    const [members, calls] = await Promise.all([this.#mesh.allMemberStats(), countCalls(this.#databaseUrl)])
     for (const { member, caches } of members) {
       if (caches.products !== undefined) this.#reads.set(member, caches.products.reads)
     }

@@ -24,7 +24,7 @@ export interface Started {
 export function start(program: string, args: readonly string[]): Promise<Started> {
   const child = fork(join(import.meta.dirname, program), args, {
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-    // Warnings of the mesh are among the events of the live page. In the terminal, they would hide the story.
+    // Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the story.
     env: { ...process.env, NODE_NO_WARNINGS: '1' }
   })
   children.add(child)

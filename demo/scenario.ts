@@ -1,5 +1,5 @@
 /**
- * The buttons of the live page. Each does something to the shop that a cache must survive, and tells what came of it.
+ * The buttons of the dashboard. Each does something to the shop that a cache must survive, and tells what came of it.
  * All numbers are measured.
  */
 import { spawn } from 'node:child_process'
@@ -86,7 +86,7 @@ export class Story {
     const noticedAfter = await until('the others notice it', () => this.#memberOf(victim) === undefined)
     report(`The others noticed it after ${noticedAfter}. They have copies of its values, and share its keys.`)
     const copiedAfter = await until('each value has a copy again', async () => {
-      const members = await this.#mesh.statsOfAll()
+      const members = await this.#mesh.allMemberStats()
       return members.every(({ stats }) => stats.partitionsWithoutBackup === 0)
     })
     return `Each value had a copy again ${copiedAfter} later. Meanwhile: ${visits()}.`
@@ -120,7 +120,7 @@ export class Story {
     let values = 0
     await until('it tells its numbers', async () => {
       const id = this.#mesh.members.find(member => member.pid === pid)?.id
-      const stats = (await this.#mesh.statsOfAll()).find(({ member }) => member === id)?.stats
+      const stats = (await this.#mesh.allMemberStats()).find(({ member }) => member === id)?.stats
       values = stats?.records ?? 0
       return stats !== undefined
     })

@@ -23,7 +23,7 @@ import type { DiscoverySource, Remake } from './base/ports/discovery.ts'
 import { type Logger, noLog } from './base/ports/runtime.ts'
 import { seeds } from './cluster/discovery/sources.ts'
 import { FEATURES } from './features/features.ts'
-import { type ThreadAnswers, ThreadedMember, type ThreadNews } from './features/thread/threaded-member.ts'
+import { type ThreadAnswers, ThreadedMember, type ThreadMessage } from './features/thread/threaded-member.ts'
 import type { Ports } from './member/build-context.ts'
 import type { MakeFeature } from './member/build-member.ts'
 import { LocalMember } from './member/local-member.ts'
@@ -178,7 +178,7 @@ export async function startMember(member: LocalMember): Promise<LocalMember> {
 /** The thread loads its program while this member joins. */
 async function startWithThread(settings: MeshSettings): Promise<LocalMember> {
   let member: ThreadedMember | undefined
-  const thread = startThread<ThreadAnswers, ThreadNews>(news => member?.hear(news))
+  const thread = startThread<ThreadAnswers, ThreadMessage>(news => member?.hear(news))
   try {
     // The thread gets the first port, because it answers while the application blocks.
     const listen = besideFirstPort(settings.listen as string)

@@ -4,7 +4,7 @@ import './adapters/libp2p/transport.ts'
 import { answer, tell, tellEvery } from './adapters/data-thread.ts'
 import { noLog } from './base/ports/runtime.ts'
 import { madeAgain, makeMember, startMember } from './create.ts'
-import type { ThreadAnswers, ThreadNews } from './features/thread/threaded-member.ts'
+import type { ThreadAnswers, ThreadMessage } from './features/thread/threaded-member.ts'
 import type { LocalMember } from './member/local-member.ts'
 
 const HEALTH_EVERY_MS = 500
@@ -24,7 +24,10 @@ answer({
   },
   join: async () => {
     await startMember(member)
-    tellEvery(HEALTH_EVERY_MS, (): ThreadNews => ({ health: member.health(), held: member.modules.partitions.held() }))
+    tellEvery(
+      HEALTH_EVERY_MS,
+      (): ThreadMessage => ({ health: member.health(), held: member.modules.partitions.held() })
+    )
     return member.health()
   },
   ready: options => member.ready(options),
@@ -36,5 +39,5 @@ function tellLine(
   level: 'warn' | 'error'
 ): (fields: { code?: string; err?: NodeJS.ErrnoException }, message: string) => void {
   return ({ err, code = err?.code ?? 'CACHEMESH_WARNING' }, message) =>
-    tell({ line: { level, fields: { code, err: err?.stack }, message } } satisfies ThreadNews)
+    tell({ line: { level, fields: { code, err: err?.stack }, message } } satisfies ThreadMessage)
 }

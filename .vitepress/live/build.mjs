@@ -1,5 +1,5 @@
 /**
- * Builds the live page of the website. Its files are those that every application serves, and one script more: `mesh.js`
+ * Builds the dashboard of the website. Its files are those that every application serves, and one script more: `mesh.js`
  * brings the mesh and the server of the page into the browser.
  */
 import { cpSync, readFileSync, writeFileSync } from 'node:fs'
@@ -17,7 +17,7 @@ export async function buildLivePage(folder) {
   cpSync(join(CHART, 'uPlot.iife.min.js'), join(folder, 'uplot.js'))
   cpSync(join(CHART, 'uPlot.min.css'), join(folder, 'uplot.css'))
   const html = readFileSync(join(PAGE, 'index.html'), 'utf8')
-  if (!html.includes(FIRST_SCRIPT)) throw new Error(`The live page has no ${FIRST_SCRIPT}, so its mesh cannot start.`)
+  if (!html.includes(FIRST_SCRIPT)) throw new Error(`The dashboard has no ${FIRST_SCRIPT}, so its mesh cannot start.`)
   writeFileSync(join(folder, 'index.html'), html.replace(FIRST_SCRIPT, `<script src="mesh.js" type="module"></script>\n    ${FIRST_SCRIPT}`))
   await bundleMesh(join(folder, 'mesh.js'))
 }

@@ -1,5 +1,5 @@
 /**
- * The few functions of Node that the server of the live page needs, for a browser. The bundle uses this file in place of
+ * The few functions of Node that the server of the dashboard needs, for a browser. The bundle uses this file in place of
  * every module of Node. Functions without a use in a browser are missing.
  */
 exports.setTimeout = ms => new Promise(resolve => globalThis.setTimeout(resolve, ms))

@@ -1,4 +1,4 @@
-/** The buttons of the live page on the website. Each does something to the shop, and tells what came of it. */
+/** The buttons of the dashboard on the website. Each does something to the shop, and tells what came of it. */
 import { rareProduct } from '../../demo/catalogue.ts'
 
 const READERS = 1_000

@@ -1,5 +1,5 @@
 /**
- * The server of the live page, in the browser. The page asks by `fetch` and `EventSource`, as it does everywhere. Here both
+ * The server of the dashboard, in the browser. The page asks by `fetch` and `EventSource`, as it does everywhere. Here both
  * ask the handler of the page directly, without a network.
  */
 import { dashboard } from '../../lib/integrations/dashboard/dashboard.ts'

@@ -11,7 +11,7 @@ import type { Cancel } from '../base/ports/runtime.ts'
 import type { Runtime } from '../cluster/rpc/runtime.ts'
 import { ALL_CACHES } from '../store/range-tombstones.ts'
 import type { CacheEvents } from './cache.ts'
-import type { Warmed } from './calls/warm-up.ts'
+import type { WarmResult } from './calls/warm-up.ts'
 
 export interface CacheListenersDeps extends Pick<Runtime, 'cacheEvents' | 'throttledLog'> {
   /** The current definition. A later declaration may bring another namespace. */
@@ -43,14 +43,14 @@ export class CacheListeners {
     return cacheEvents.listen(event, { wants, tell })
   }
 
-  reportWarmUp(progress: Warmed & { readonly done: boolean }): void {
+  reportWarmUp(progress: WarmResult & { readonly done: boolean }): void {
     this.#warmUps.emit('warm', progress)
   }
 
   #check(event: unknown, listener: unknown): void {
     const where = `of cache '${this.#name}'`
     if (event !== 'warm' && !isKeyEvent(event))
-      refuse(`the event ${where}`, `one of ${[...KEY_EVENTS, 'warm'].join(', ')}`, event, "Write cache.on('fill', …).")
+      refuse(`the event ${where}`, `one of ${[...KEY_EVENTS, 'warm'].join(', ')}`, event, "Write cache.on('load', …).")
     if (typeof listener !== 'function')
       refuse(`the listener ${where}`, 'a function', listener, `Write cache.on('${String(event)}', event => …).`)
   }

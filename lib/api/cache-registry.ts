@@ -9,11 +9,11 @@ import { CacheCounters, type CacheStats, totalsOf } from '../base/observe/cache-
 import type { CallTotals } from '../base/observe/stats.ts'
 import { directly, noTracing, type Within } from '../base/ports/tracing.ts'
 import {
+  type Awaitable,
   type CacheDefinition,
   cacheNameOf,
   checkRedefinition,
-  isCache,
-  type May
+  isCache
 } from '../cluster/topology/cache-definition.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { LoadingCache } from './cache.ts'
@@ -69,14 +69,14 @@ export class CacheRegistry {
     for (const option of LIFETIMES) this.#deps.shortTtls.check(options?.[option], option, 'cache', name)
     if (known !== undefined && !known.definition.isBare) checkRedefinition(known.definition, definition, 'cache')
     // A declaration without one of these functions keeps that of the declaration before.
-    const { load, loadMany, store, merge, tagsOf, codec, counters } = known?.definition ?? {}
+    const { load, loadMany, writer, merge, tagsOf, codec, counters } = known?.definition ?? {}
     const current = {
       ...definition,
       counters: counters ?? definition.counters,
       load: this.#detached(definition.load) ?? load,
       // An earlier `loadMany` would run in place of a new `load`.
       loadMany: definition.load === undefined ? loadMany : this.#detached(definition.loadMany),
-      store: definition.store ?? store,
+      writer: definition.writer ?? writer,
       tagsOf: definition.tagsOf ?? tagsOf,
       codec: options?.codec === undefined ? (codec ?? definition.codec) : definition.codec,
       merge: options?.merge === 'latest' ? undefined : (this.#detachedMerge(definition.merge) ?? merge)
@@ -120,13 +120,13 @@ export class CacheRegistry {
   /** `fn` is the loader of the cache. It runs in the primary of the key, if that process has declared it too. */
   cached(
     name: string,
-    fn: (...args: KeyPart[]) => May<unknown>,
+    fn: (...args: KeyPart[]) => Awaitable<unknown>,
     options: CacheOptions<never, never>
   ): Cached<KeyPart[], unknown> {
     const problem = problemOfCached(name, fn, options)
     if (problem !== undefined) throw new MeshError('ERR_MESH_OPTION', problem, { cache: name })
 
-    const load = (args: readonly KeyPart[]): May<unknown> => fn(...args)
+    const load = (args: readonly KeyPart[]): Awaitable<unknown> => fn(...args)
     const cache = this.cache(name, { ...options, load: load as never })
     const call = async (...args: KeyPart[]): Promise<unknown> => {
       if (args.length === 0) throw withoutArguments(name)
@@ -173,7 +173,7 @@ function problemOfCached(name: string, fn: unknown, options: unknown): string | 
     return `Expected the second argument of cached to be a function, got ${got(fn)}. ${advice}`
   if (typeof options !== 'object' || options === null)
     return `Expected the options of cached, got ${got(options)}. ${advice}`
-  if ('exists' in options)
+  if ('keyFilter' in options)
     return `A cached function has a result for all arguments, so '${name}' takes no exists. Leave exists out, or declare mesh.cache('${name}', { load, exists }).`
   if ('load' in options)
     return `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`

@@ -8,24 +8,24 @@ import type { MeshError } from '../base/errors.ts'
 import type { CacheStats } from '../base/observe/cache-counters.ts'
 import type { Duration } from '../base/units.ts'
 import type { Explanation } from '../cache/client/explain.ts'
-import type { Entry, LoadContext, LoadManyContext, May, Version } from '../cluster/topology/cache-definition.ts'
+import type { Awaitable, Entry, LoadContext, LoadManyContext, Version } from '../cluster/topology/cache-definition.ts'
 import type {
   AckOptions,
   CallOptions,
   ClearOptions,
   DeleteOptions,
-  FlushOptions,
+  EntryOptions,
   GetManyOptions,
   GetOptions,
   InvalidateOptions,
-  KeepOptions,
   PrefixOptions,
   SetOptions,
+  WaitForBackupsOptions,
   WarmOptions
 } from './call-options.ts'
-import type { Warmed } from './calls/warm-up.ts'
+import type { WarmResult } from './calls/warm-up.ts'
 import type { CommandName, CommandReplies, TransactionWork } from './commands.ts'
-import type { Exists } from './key-filter.ts'
+import type { KeyFilter } from './key-filter.ts'
 
 export interface Cache<V, K extends Key = string> {
   readonly name: string
@@ -74,8 +74,8 @@ export interface Cache<V, K extends Key = string> {
    */
   getOrSet<R extends V | undefined>(
     key: K,
-    load: (context: LoadContext<V>) => May<R>,
-    options?: KeepOptions & GetOptions
+    load: (context: LoadContext<V>) => Awaitable<R>,
+    options?: EntryOptions & GetOptions
   ): Promise<V | Extract<R, undefined>>
   /**
    * Returns many values, in the order of the keys. `load` gets the missing keys, except those that another caller
@@ -86,8 +86,8 @@ export interface Cache<V, K extends Key = string> {
    */
   getOrSetMany<R extends V | undefined>(
     keys: readonly K[],
-    load: (keys: readonly K[], context: LoadManyContext<K, V>) => May<readonly (R | Error)[]>,
-    options?: KeepOptions & GetOptions
+    load: (keys: readonly K[], context: LoadManyContext<K, V>) => Awaitable<readonly (R | Error)[]>,
+    options?: EntryOptions & GetOptions
   ): Promise<(V | Extract<R, undefined>)[]>
   /**
    * Replaces the value and its TTL. Returns the version of the new value.
@@ -111,7 +111,7 @@ export interface Cache<V, K extends Key = string> {
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
-  update(key: K, fn: (now: V | undefined) => May<V | undefined>, options?: SetOptions): Promise<V | undefined>
+  update(key: K, fn: (now: V | undefined) => Awaitable<V | undefined>, options?: SetOptions): Promise<V | undefined>
   /**
    * Writes the value only if the stored one has the version `expected`, or for null, only if there is none. Returns the
    * new version, or false if nothing was written. The value keeps its running TTL and its tags, unless the call gives
@@ -201,7 +201,7 @@ export interface Cache<V, K extends Key = string> {
    *
    * @example await carts.flush()
    */
-  flush(options?: FlushOptions): Promise<{ readonly acked: number }>
+  waitForBackups(options?: WaitForBackupsOptions): Promise<{ readonly acked: number }>
   /**
    * Explains the state of a key: its primary, what is stored, its load, and its latest events.
    *
@@ -251,8 +251,8 @@ export interface Cache<V, K extends Key = string> {
 /** A cache with a loader. `get` loads a missing value, and its type is what `load` returns. */
 export interface LoadingCache<R, K extends Key = string>
   extends Omit<Cache<Exclude<R, undefined>, K>, 'get' | 'getMany'> {
-  /** Tells the mesh which keys exist. All others are not loaded. It needs the option `exists`. */
-  readonly exists: Exists<K>
+  /** Tells the mesh which keys exist. All others are not loaded. It needs the option `keyFilter`. */
+  readonly keyFilter: KeyFilter<K>
   /**
    * Returns the value, and loads it if it is missing.
    *
@@ -279,7 +279,7 @@ export interface LoadingCache<R, K extends Key = string>
    *
    * @example await products.warm(popularIds, { rate: 100 })
    */
-  warm(keys: Iterable<K> | AsyncIterable<K>, options?: WarmOptions): Promise<Warmed>
+  warm(keys: Iterable<K> | AsyncIterable<K>, options?: WarmOptions): Promise<WarmResult>
 }
 
 /**
@@ -288,7 +288,7 @@ export interface LoadingCache<R, K extends Key = string>
  */
 export interface CacheEvents<K extends Key = string> {
   /** A load in this process has returned a value, and the value was stored. `ms` is the time that the loader took. */
-  fill: { readonly key: K; readonly ms: number }
+  load: { readonly key: K; readonly ms: number }
   /**
    * A load in this process has failed or took too long. `error` is what a waiting caller gets, and its `cause` is the
    * error of the loader. It also comes if all callers get an old value.
@@ -307,5 +307,5 @@ export interface CacheEvents<K extends Key = string> {
   /** A key of this member is read so often that its readers may keep it near for a moment. */
   hot: { readonly key: K; readonly perSecond: number }
   /** The progress of a `warm` call on this object, up to ten times a second and at its end. */
-  warm: Warmed & { readonly done: boolean }
+  warm: WarmResult & { readonly done: boolean }
 }

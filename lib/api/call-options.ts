@@ -50,7 +50,7 @@ const READ_FROM = ['near', 'primary'] as const
 type ReadFrom = (typeof READ_FROM)[number]
 
 /** How the value of this call is stored. */
-export interface KeepOptions extends CallOptions {
+export interface EntryOptions extends CallOptions {
   /** How long this value is fresh. If it is loaded, `jitter` shortens that. Default the `ttl` of the cache. */
   ttl?: Duration | 'forever' | undefined
   /**
@@ -67,17 +67,17 @@ export interface AckOptions extends CallOptions {
    * Backups that must have the write before this call resolves: a number up to `backups`, 'all' or 'quorum'. With fewer
    * members, fewer are enough. If too few have it in time, the call fails with ERR_MESH_BACKUPS, but the write stays.
    *
-   * Default the `backupAcks` of the cache, and for `flush` its `backups`.
+   * Default the `backupAcks` of the cache, and for `waitForBackups` its `backups`.
    */
   backupAcks?: BackupAcks | undefined
 }
 
-export interface FlushOptions extends AckOptions {
+export interface WaitForBackupsOptions extends AckOptions {
   /** True also waits until all other regions have heard of the changes. In a mesh without regions, there are none. */
   regions?: boolean | undefined
 }
 
-export interface SetOptions extends KeepOptions, AckOptions {}
+export interface SetOptions extends EntryOptions, AckOptions {}
 
 export interface DeleteOptions extends CallOptions {
   /**
@@ -116,7 +116,7 @@ export interface ClearOptions extends PrefixOptions {
 const CALL: ReadonlySet<string> = new Set(['signal', 'timeout'])
 const GET: ReadonlySet<string> = new Set([...CALL, 'load', 'allowStale', 'from'])
 const ACK: ReadonlySet<string> = new Set([...CALL, 'backupAcks'])
-const FLUSH: ReadonlySet<string> = new Set([...ACK, 'regions'])
+const WAIT_FOR_BACKUPS: ReadonlySet<string> = new Set([...ACK, 'regions'])
 const ADD: ReadonlySet<string> = new Set([...ACK, 'ttl'])
 const KEEP: ReadonlySet<string> = new Set([...CALL, 'ttl', 'expiresAt', 'tags'])
 const SET: ReadonlySet<string> = new Set([...KEEP, ...ACK])
@@ -154,12 +154,12 @@ const SHAPES = {
   entries: { before: [], options: PREFIX },
   scan: { before: ['cursor'], options: CALL },
   size: { before: [], options: PREFIX },
-  flush: { before: [], options: FLUSH },
+  waitForBackups: { before: [], options: WAIT_FOR_BACKUPS },
   add: { before: ['key', 'by'], options: ADD },
   reset: { before: ['key'], options: CALL },
-  'exists.fill': { before: ['keys'], options: CALL },
-  'exists.add': { before: ['keys'], options: CALL },
-  'exists.clear': { before: [], options: CALL }
+  'keyFilter.fill': { before: ['keys'], options: CALL },
+  'keyFilter.add': { before: ['keys'], options: CALL },
+  'keyFilter.clear': { before: [], options: CALL }
 } as const satisfies Record<string, { before: readonly string[]; options: ReadonlySet<string> }>
 
 /** A counter has no loader, no stale values and no other regions. So these calls have fewer options there. */
@@ -168,7 +168,7 @@ const OF_COUNTER: Partial<Record<CallName, ReadonlySet<string>>> = {
   getEntry: CALL,
   set: ADD,
   clear: PREFIX,
-  flush: ACK
+  waitForBackups: ACK
 }
 
 const ORDINALS = ['first', 'second', 'third', 'fourth'] as const
@@ -177,7 +177,7 @@ export type CallName = keyof typeof SHAPES
 /** 'mesh' is for calls that go to all caches. They have no name. */
 export type CallKind = 'cache' | 'counter' | 'mesh'
 
-interface AnyOptions extends GetOptions, SetOptions, DeleteOptions, FlushOptions {}
+interface AnyOptions extends GetOptions, SetOptions, DeleteOptions, WaitForBackupsOptions {}
 
 export function checkCall(given: unknown, call: CallName, kind: CallKind, name: string): void {
   if (given === undefined) return
@@ -251,7 +251,7 @@ export function backupTermsOf(
   return { backups, backupAcks: acksOf(options.backupAcks, backups, `backupAcks of ${kind} '${name}'`) }
 }
 
-export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: KeepOptions | undefined): number {
+export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: EntryOptions | undefined): number {
   if (options?.ttl !== undefined) return ttlMs(options.ttl, `ttl of cache '${name}'`)
   if (!Number.isNaN(declaredMs)) return declaredMs
   throw new MeshError(
@@ -262,7 +262,7 @@ export function ttlMsOf({ name, ttlMs: declaredMs }: CacheDefinition, options: K
 }
 
 /** The same options with the TTL that remains until `expiresAt`. */
-export function withRemainingTtl<O extends KeepOptions>(
+export function withRemainingTtl<O extends EntryOptions>(
   options: O | undefined,
   clock: Pick<Clock, 'wall'>
 ): O | undefined {
@@ -284,7 +284,7 @@ export function lifetimeTermsOf(
   definition: CacheDefinition,
   key: Key,
   value: unknown,
-  options: KeepOptions | undefined
+  options: EntryOptions | undefined
 ): LifetimeTerms | undefined {
   // A deleted value has no stale windows.
   if (options?.ttl === ELAPSED_MS) return undefined

@@ -1,5 +1,5 @@
 /** The commands of `apply` and `transaction`, as an application sees them: those of Redis on one value. */
-import type { May, Version } from '../cluster/topology/cache-definition.ts'
+import type { Awaitable, Version } from '../cluster/topology/cache-definition.ts'
 
 /** With scores, each member is a list of two. */
 type Members = readonly (Buffer | string | readonly [member: Buffer, score: string])[]
@@ -201,4 +201,4 @@ export type CommandArguments = readonly (string | number | Uint8Array)[]
 export type RunCommand = <C extends CommandName>(command: C, ...args: CommandArguments) => CommandReplies[C]
 
 /** `version` is that of the value before all commands, or undefined if there is none. */
-export type TransactionWork<R> = (run: RunCommand, version: Version | undefined) => May<R>
+export type TransactionWork<R> = (run: RunCommand, version: Version | undefined) => Awaitable<R>

@@ -22,7 +22,7 @@ import {
   ttlMsOf
 } from './call-options.ts'
 import { clearKeys } from './calls/clears.ts'
-import { addressOf, flushAcksOf, removeOf, waitLimitsOf } from './requests.ts'
+import { addressOf, awaitedAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
 export interface Count {
   readonly value: number
@@ -80,7 +80,7 @@ export interface Counter<K extends Key = Key> {
    *
    * @example await hits.flush()
    */
-  flush(options?: AckOptions): Promise<{ readonly acked: number }>
+  waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }>
 }
 
 export interface AddOptions extends AckOptions {
@@ -154,12 +154,13 @@ export class CounterHandle implements Counter<Key> {
     await this.#send(remove, options)
   }
 
-  async flush(options?: AckOptions): Promise<{ readonly acked: number }> {
-    this.#beginCall('flush', options)
-    const backupAcks = flushAcksOf(this.definition, 'counter', options)
-    const { flushTracker, longCalls } = this.#deps
-    const flush = (ms: number) => longCalls.track(flushTracker.flush(this.definition, backupAcks, ms))
-    return { acked: await runCall(this.#deps.timeoutMs, options, flush) }
+  async waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }> {
+    this.#beginCall('waitForBackups', options)
+    const backupAcks = awaitedAcksOf(this.definition, 'counter', options)
+    const { unconfirmedWrites, longCalls } = this.#deps
+    const waitForBackups = (ms: number) =>
+      longCalls.track(unconfirmedWrites.waitForBackups(this.definition, backupAcks, ms))
+    return { acked: await runCall(this.#deps.timeoutMs, options, waitForBackups) }
   }
 
   #beginCall(call: CallName, options: AddOptions | undefined): void {

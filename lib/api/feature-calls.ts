@@ -11,21 +11,21 @@ import type { CacheDefinition, Entry, Version } from '../cluster/topology/cache-
 import { type CallOptions, callTimeoutMs, defaultTimeoutMs, type SetOptions } from './call-options.ts'
 import type { UpdateQueue } from './calls/update.ts'
 import type { CommandArguments, CommandName, TransactionWork } from './commands.ts'
-import type { Exists } from './key-filter.ts'
+import type { KeyFilter } from './key-filter.ts'
 import type { Topic } from './topic.ts'
 
 export interface FeatureCalls {
   /** Makes a write of a cache with a `store`, in the origin and in the cache. */
-  writeWithStore<W extends StorableWrite>(
+  writeWithOrigin<W extends StorableWrite>(
     definition: CacheDefinition,
     write: W,
     limits: CallLimits
   ): Promise<ReplyTo<W>>
-  /** The rest of a `flush` with `regions: true`. `acked` backups have the writes already. */
-  flushRegions(cache: string, acked: number, timeoutMs: number): Promise<void>
+  /** The rest of a `waitForBackups` with `regions: true`. `acked` backups have the writes already. */
+  waitForRegions(cache: string, acked: number, timeoutMs: number): Promise<void>
   apply(definition: CacheDefinition, key: Key, command: CommandName, args: CommandArguments): Promise<unknown>
   transaction<R>(definition: CacheDefinition, key: Key, work: TransactionWork<R>, steps: KeySteps): Promise<R>
-  exists(definition: () => CacheDefinition): Exists<Key>
+  keyFilter(definition: () => CacheDefinition): KeyFilter<Key>
   topic(name: string): Topic<unknown>
 }
 
@@ -39,11 +39,11 @@ export interface KeySteps {
 }
 
 export const NO_CALLS: Readonly<FeatureCalls> = {
-  writeWithStore: () => lacks('store'),
-  flushRegions: () => lacks('flush with regions'),
+  writeWithOrigin: () => lacks('writer'),
+  waitForRegions: () => lacks('flush with regions'),
   apply: () => lacks('apply'),
   transaction: () => lacks('transaction'),
-  exists: () => lacks('exists'),
+  keyFilter: () => lacks('keyFilter'),
   topic: () => lacks('topic')
 }
 
@@ -61,8 +61,8 @@ export function sendWrite<W extends StorableWrite>(
 ): Promise<ReplyTo<W>> {
   const timeoutMs = callTimeoutMs(options)
   return orAborted(options?.signal, () =>
-    definition.store === undefined
+    definition.writer === undefined
       ? deps.writeClient.run(definition, write, timeoutMs ?? defaultTimeoutMs(deps.timeoutMs))
-      : deps.calls.writeWithStore(definition, write, { timeoutMs, signal: options?.signal })
+      : deps.calls.writeWithOrigin(definition, write, { timeoutMs, signal: options?.signal })
   )
 }

@@ -3,7 +3,7 @@ import type { Gauges } from '../base/observe/stats.ts'
 
 const DISK_LAG_MS_MAX = 5_000
 
-export interface Verdict {
+export interface HealthCheck {
   readonly ok: boolean
   /** Why not. Empty if `ok`. */
   readonly reasons: readonly string[]
@@ -11,16 +11,16 @@ export interface Verdict {
 
 export interface Health {
   /** False if the member has left, or if its thread with the keys has crashed or hangs. Restart the process. */
-  readonly live: Verdict
+  readonly live: HealthCheck
   /** True while this member can serve requests. */
-  readonly ready: Verdict
+  readonly ready: HealthCheck
   /**
    * True while no value would be lost if this process ended now. During `leave`, that is when all values are handed over.
    * The files of a lone member (`persist`) count as a copy of all caches, even of those with `persist: false`.
    * In a mesh, values with `backups: 0` do not count, and neither do copies that find no room.
    * Without `backupAcks`, a crash may still lose the writes of the last half second.
    */
-  readonly safeToStop: Verdict
+  readonly safeToStop: HealthCheck
 }
 
 export interface HealthFacts
@@ -30,7 +30,7 @@ export interface HealthFacts
     | 'refusedBy'
     | 'partitionsWithoutBackup'
     | 'viewUncertain'
-    | 'storesPending'
+    | 'originWritesPending'
     | 'records'
     | 'diskBytes'
     | 'diskLagMs'
@@ -47,7 +47,7 @@ export interface HealthFacts
 
 export function healthOf(facts: HealthFacts): Health {
   const { state, members, dataMembers, isAnyJoiningOrCutOff, minMembers, refusedBy, clockRefusal } = facts
-  const { viewUncertain, partitionsWithoutBackup, storesPending, records, diskBytes, diskLagMs } = facts
+  const { viewUncertain, partitionsWithoutBackup, originWritesPending, records, diskBytes, diskLagMs } = facts
   return {
     live: verdict([[state === 'left', 'This member has left the mesh.']]),
     ready: verdict([
@@ -79,21 +79,21 @@ export function healthOf(facts: HealthFacts): Health {
       ],
       // A member that leaves is soon no primary, so the other rules miss its records.
       [state === 'leaving' && records > 0, `It leaves, and has not handed over ${records} records yet.`],
-      [storesPending > 0, `${storesPending} written values still wait for the database.`]
+      [originWritesPending > 0, `${originWritesPending} written values still wait for the database.`]
     ])
   }
 }
 
 /** The health of a process with two members. */
 export function healthOfBoth(one: Health, other: Health): Health {
-  const both = (name: keyof Health): Verdict => {
+  const both = (name: keyof Health): HealthCheck => {
     const reasons = [...new Set([...one[name].reasons, ...other[name].reasons])]
     return { ok: reasons.length === 0, reasons }
   }
   return { live: both('live'), ready: both('ready'), safeToStop: both('safeToStop') }
 }
 
-function verdict(objections: readonly (readonly [applies: boolean, reason: string])[]): Verdict {
+function verdict(objections: readonly (readonly [applies: boolean, reason: string])[]): HealthCheck {
   const reasons = objections.filter(([applies]) => applies).map(([, reason]) => reason)
   return { ok: reasons.length === 0, reasons }
 }

@@ -1,15 +1,15 @@
-/** `cache.exists`, as an application sees it: its calls, and the memory that its options cost. */
+/** `cache.keyFilter`, as an application sees it: its calls, and the memory that its options cost. */
 import type { Key } from '../base/codec/keys.ts'
 import type { CallOptions } from './call-options.ts'
 
-export interface Exists<K extends Key = string> {
+export interface KeyFilter<K extends Key = string> {
   /**
    * Replaces the filter with a new one of these keys. The old filter stays in use until the new one is complete. Keys
    * that are added meanwhile are in both. A list must be fresh: it needs all keys that were added over a minute ago.
    *
    * `timeout` limits the wait for other members, once at the first key and once after the last. Default '30s'.
    *
-   * @example await products.exists.fill(allIds)
+   * @example await products.keyFilter.fill(allIds)
    */
   fill(keys: Iterable<K> | AsyncIterable<K>, options?: CallOptions): Promise<void>
   /**
@@ -19,13 +19,13 @@ export interface Exists<K extends Key = string> {
    * Resolves when no member denies these keys any more. If it fails, call it again. The default `timeout` is two and a
    * half times that of the mesh, and 5 s more.
    *
-   * @example await products.exists.add(newId)
+   * @example await products.keyFilter.add(newId)
    */
   add(keys: (K & string) | readonly K[], options?: CallOptions): Promise<void>
   /**
-   * Removes the filter from all members, so that every key is loaded. It works without the option `exists` too.
+   * Removes the filter from all members, so that every key is loaded. It works without the option `keyFilter` too.
    *
-   * @example await products.exists.clear()
+   * @example await products.keyFilter.clear()
    */
   clear(options?: CallOptions): Promise<void>
 }

@@ -5,7 +5,7 @@ import type { Topology } from '../cluster/topology/topology.ts'
 export interface Member {
   readonly id: string
   /**
-   * The name of the member in errors, the log, the command line, the live page and the metrics: `'web-1[4711]'`. It has the host
+   * The name of the member in errors, the log, the command line, the dashboard and the metrics: `'web-1[4711]'`. It has the host
    * name of the machine or pod, and the process id. No two members of `mesh.members` have the same.
    */
   readonly name: string

@@ -23,10 +23,10 @@ import {
   type CallOptions,
   callTimeoutMs,
   type DeleteOptions,
+  type EntryOptions,
   expectedVersion,
   type GetOptions,
   type InvalidateOptions,
-  type KeepOptions,
   lifetimeTermsOf,
   type SetOptions,
   ttlMsOf,
@@ -135,7 +135,7 @@ export function invalidationOf(
 }
 
 /** How many backups a flush waits for. The default is all, and not the `backupAcks` of the cache. */
-export function flushAcksOf(definition: CacheDefinition, kind: CallKind, options: AckOptions | undefined): number {
+export function awaitedAcksOf(definition: CacheDefinition, kind: CallKind, options: AckOptions | undefined): number {
   return backupTermsOf({ ...definition, backupAcks: definition.backups }, kind, options).backupAcks
 }
 
@@ -173,7 +173,7 @@ export function readOptionsOf(definition: CacheDefinition, options?: GetOptions 
 export function getOrSetOptionsOf(
   definition: CacheDefinition,
   { load, loadMany }: Pick<Loader, 'load' | 'loadMany'>,
-  options: (KeepOptions & GetOptions) | undefined,
+  options: (EntryOptions & GetOptions) | undefined,
   clock: Pick<Clock, 'wall'>
 ): ReadOptions {
   const freshness = freshnessOf(options)
@@ -200,8 +200,8 @@ export function checkHasLoader({ name, load }: CacheDefinition, call: 'refresh' 
 }
 
 /** Throws for a call that depends on the row of a key, if the cache can write rows and cannot read them. */
-export function checkSeesRows({ name, load, store }: CacheDefinition, call: string): void {
-  if (store === undefined || load !== undefined) return
+export function checkSeesRows({ name, load, writer }: CacheDefinition, call: string): void {
+  if (writer === undefined || load !== undefined) return
   throw new MeshError(
     'ERR_MESH_OPTION',
     `The cache '${name}' has a store and no loader in this process, so ${call} could replace a row that is not cached. Declare it with load, or write with set.`,

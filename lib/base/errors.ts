@@ -55,8 +55,8 @@ export const ERROR_CODES = {
     retryable: true,
     todo: 'Try again later; staleIfError answers with what was there before.'
   },
-  ERR_MESH_STORE: {
-    when: "The cache's `store` failed or did not settle within storeTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
+  ERR_MESH_WRITER: {
+    when: "The cache's `store` failed or did not settle within writerTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
     retryable: true,
     todo: 'Look at `cause`.'
   },
@@ -78,7 +78,7 @@ export const ERROR_CODES = {
   ERR_MESH_BACKUPS: {
     when: "The primary of the key has made the change, and fewer backups have it than the call waits for: `written`, `acked`, `wanted`, `missing`. Of a flush with `outcome: 'unknown'`: a member has gone that took changes. Of a flush with `regions: true`, `missing` names the regions that have not heard of the changes.",
     retryable: true,
-    todo: 'The change stays and is copied when that is possible: wait with `flush`, read it, or ask for fewer by `backupAcks`. Make a delete again. An add or a comparison has been made and is not retryable.'
+    todo: 'The change stays and is copied when that is possible: wait with `waitForBackups`, read it, or ask for fewer by `backupAcks`. Make a delete again. An add or a comparison has been made and is not retryable.'
   },
   ERR_MESH_MIN_MEMBERS: {
     when: 'Fewer members are here than `minMembers`, as on the smaller side of a split; nothing was done.',
@@ -195,7 +195,7 @@ export class BackupsError extends MeshError implements CopyState {
 
 /**
  * A part of a batch failed. `values` has each result at its position, and `errors` has the failures by position. After
- * a `clear` or a change of an `exists` filter, `values` are the members that have confirmed. Each error then names its
+ * a `clear` or a change of an `keyFilter` filter, `values` are the members that have confirmed. Each error then names its
  * `member`.
  */
 export class PartialError extends MeshError {

@@ -3,10 +3,10 @@
  * `thread` makes two members.
  */
 import type { MakeFeature } from '../member/build-member.ts'
-import { existsFilter } from './key-filter/feature.ts'
+import { keyFilter } from './key-filter/feature.ts'
 import { originWrites } from './origin-writes/feature.ts'
 import { regions } from './regions/feature.ts'
 import { structures } from './structures/feature.ts'
 import { topics } from './topics/feature.ts'
 
-export const FEATURES: readonly MakeFeature[] = [existsFilter, originWrites, regions, structures, topics]
+export const FEATURES: readonly MakeFeature[] = [keyFilter, originWrites, regions, structures, topics]

@@ -26,7 +26,7 @@ import { exactTtl } from './shared/exact-ttl.ts'
 import { shortKey } from './shared/short-key.ts'
 
 export interface DrizzleOptions
-  extends Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'store' | 'writeBehind' | 'tags' | 'exists'> {
+  extends Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'writer' | 'writeBehind' | 'tags' | 'keyFilter'> {
   /** The name of the cache in the mesh. Each database needs its own. Default 'drizzle'. */
   readonly name?: string
   /** 'explicit' caches only queries with `$withCache()`. 'all' caches every select. Default 'explicit'. */

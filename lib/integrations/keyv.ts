@@ -17,7 +17,7 @@ import { shortKey } from './shared/short-key.ts'
 
 /** The namespace is a part of its own. So `clear` of 'a' cannot reach the namespace 'a:b'. */
 type StoreKey = readonly [namespace: string, key: string]
-type OriginOption = 'load' | 'loadMany' | 'store' | 'storeTimeout' | 'writeBehind' | 'exists'
+type OriginOption = 'load' | 'loadMany' | 'writer' | 'writerTimeout' | 'writeBehind' | 'keyFilter'
 
 /** The options of the cache that keeps the values, and its name. */
 export interface KeyvStoreOptions extends Omit<CacheOptions<unknown, StoreKey>, OriginOption | 'ttl'> {

@@ -1,18 +1,18 @@
 /**
  * `cachemesh/memcached`: a door like that of `cachemesh/redis`, for programs that speak the text protocol of Memcached.
  *
- *   const door = await memcachedDoor(mesh, { path: './memcached.sock' })
+ *   const door = await serveMemcached(mesh, { path: './memcached.sock' })
  */
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { MemcachedConversation } from './memcached/conversation.ts'
-import { type Database, DOOR_CACHE, type StoredKey } from './redis/session.ts'
+import { type Database, SERVER_CACHE, type StoredKey } from './redis/session.ts'
 import { Connection } from './server/connection.ts'
-import { type Door, openDoor } from './server/listen.ts'
+import { type ProtocolServer, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
 type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist'
 
-export interface MemcachedDoorOptions extends Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
+export interface MemcachedServerOptions extends Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
   /** A socket file. Only processes of this user can open it. */
   readonly path?: string | undefined
   /** A TCP port instead of `path`. 0 is any free port. */
@@ -25,7 +25,7 @@ export interface MemcachedDoorOptions extends Pick<CacheOptions<unknown, StoredK
   readonly name?: string | undefined
 }
 
-export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): Promise<Door> {
+export async function serveMemcached(mesh: Mesh, options: MemcachedServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
   const { path, port, host, insecure = false, name = 'memcached', ...cacheOptions } = options ?? {}
   if ((path === undefined) === (port === undefined) || (port !== undefined && !insecure))
@@ -33,8 +33,8 @@ export async function memcachedDoor(mesh: Mesh, options: MemcachedDoorOptions): 
       'ERR_MESH_OPTION',
       "Expected the Memcached door to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
-  const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...DOOR_CACHE, ...cacheOptions })
-  return openDoor(
+  const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...SERVER_CACHE, ...cacheOptions })
+  return startServer(
     mesh,
     { path, port, host },
     (socket, backlog) => new Connection(socket, new MemcachedConversation(cache), backlog)

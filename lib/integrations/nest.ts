@@ -36,7 +36,7 @@ const OPTIONS = 'CACHEMESH_OPTIONS'
 /** The name in the mesh of the cache behind `CACHE_MANAGER`. */
 const CACHE_NAME = 'nest'
 
-export type CacheManagerOptions = Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists'>>
+export type CacheManagerOptions = Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'keyFilter'>>
 
 /** The options of `createMesh`, and those of the cache behind `CACHE_MANAGER`. */
 export interface MeshModuleOptions extends MeshOptions {

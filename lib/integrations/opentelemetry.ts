@@ -29,7 +29,7 @@ const SPANS = {
   clear: 'cache.flush',
   invalidateTag: 'cache.flush',
   load: 'cachemesh.load',
-  store: 'cachemesh.store'
+  writer: 'cachemesh.writer'
 } as const
 
 export interface OpenTelemetryOptions {
@@ -71,7 +71,7 @@ function spansOf(tracer: Tracer, work: string, name: string, keys: boolean): Lis
   return {
     start: traced => {
       const attributes = { 'cache.operation': work, 'cachemesh.cache': traced.cache ?? '*' }
-      const kind = work === 'load' || work === 'store' ? SpanKind.CLIENT : SpanKind.INTERNAL
+      const kind = work === 'load' || work === 'writer' ? SpanKind.CLIENT : SpanKind.INTERNAL
       const span = tracer.startSpan(name, { attributes, kind })
       if (keys && traced.key !== undefined) span.setAttribute('cache.key', traced.key)
       if (traced.keys !== undefined) span.setAttribute('cachemesh.keys', traced.keys)

@@ -32,7 +32,7 @@ export interface PostgresOptions {
    */
   readonly maxLag?: Duration | undefined
   /**
-   * The name of the database in warnings and on the live page. Databases with the same tables and caches, such as shards,
+   * The name of the database in warnings and on the dashboard. Databases with the same tables and caches, such as shards,
    * must have different names. Default 'PostgreSQL'.
    */
   readonly name?: string | undefined

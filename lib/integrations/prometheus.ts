@@ -106,7 +106,7 @@ function ownScrape(mesh: Mesh): Scrape {
 async function scrapeOfAll(mesh: Mesh, { all, timeout = TIMEOUT }: MetricsOptions): Promise<Scrape> {
   const sameHost = all === 'host'
   // The endpoint may outlive the member.
-  const reports = mesh.state === 'left' ? [mesh.memberStats()] : await mesh.statsOfAll({ timeout, sameHost })
+  const reports = mesh.state === 'left' ? [mesh.memberStats()] : await mesh.allMemberStats({ timeout, sameHost })
   const { members } = mesh
   const own = members.find(({ self }) => self)
   const asked = members.filter(({ host }) => !sameHost || host === own?.host)

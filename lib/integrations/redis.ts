@@ -2,7 +2,7 @@
  * `cachemesh/redis`: a door for programs in other languages. It speaks the protocol of Redis, so every Redis client can
  * use a cache of the mesh.
  *
- *   const door = await redisDoor(mesh, { path: './cache.sock' })
+ *   const door = await serveRedis(mesh, { path: './cache.sock' })
  *
  *   redis-cli -s ./cache.sock SET greeting hello
  *
@@ -14,13 +14,13 @@ import type { CacheOptions, Mesh } from '../index.ts'
 import { type ChannelMessage, Channels } from './redis/channels.ts'
 import { serve } from './redis/conversation.ts'
 import { Scripts } from './redis/scripts/scripts.ts'
-import { type Database, type Databases, DOOR_CACHE, type StoredKey } from './redis/session.ts'
-import { checkAddress, type Door, type DoorAddress, openDoor } from './server/listen.ts'
+import { type Database, type Databases, SERVER_CACHE, type StoredKey } from './redis/session.ts'
+import { checkAddress, type ProtocolServer, type ServerAddress, startServer } from './server/listen.ts'
 import { checkMesh } from './shared/check-mesh.ts'
 
 type CacheOption = 'maxBytes' | 'backups' | 'backupAcks' | 'persist' | 'regions'
 
-export interface RedisDoorOptions extends DoorAddress, Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
+export interface RedisServerOptions extends ServerAddress, Pick<CacheOptions<unknown, StoredKey>, CacheOption> {
   /** The name of the cache. `SELECT 1` chooses the cache with `:1` behind this name. Default 'redis'. */
   readonly name?: string | undefined
 }
@@ -29,7 +29,7 @@ const DATABASES = 16
 const DROPPED =
   'A Redis door has dropped messages, because they come faster than it can pass them on. Publish less, or spread the subscribers over more doors.'
 
-export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<Door> {
+export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
   const { path, port, host, password, tls, insecure, name = 'redis', ...cacheOptions } = options ?? {}
   const address = { path, port, host, password, tls, insecure }
@@ -37,7 +37,7 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
   const caches: Database[] = []
   const at = (number: number): Database => {
     const cacheName = number === 0 ? name : `${name}:${number}`
-    caches[number] ??= mesh.cache<unknown, StoredKey>(cacheName, { ...DOOR_CACHE, ...cacheOptions })
+    caches[number] ??= mesh.cache<unknown, StoredKey>(cacheName, { ...SERVER_CACHE, ...cacheOptions })
     return caches[number]
   }
   at(0)
@@ -48,9 +48,9 @@ export async function redisDoor(mesh: Mesh, options: RedisDoorOptions): Promise<
     at,
     isPassword: password === undefined ? undefined : checkOf(password),
     scripts,
-    channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_DOOR', DROPPED, 'dropped'))
+    channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_SERVER', DROPPED, 'dropped'))
   }
-  const door = await openDoor(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
+  const door = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
     await door.close()
     await scripts.close()

@@ -23,7 +23,7 @@ import { exactTtl } from './shared/exact-ttl.ts'
 import { addUser, leaveIfLast } from './shared/mesh-users.ts'
 import { shortKey } from './shared/short-key.ts'
 
-type OriginOption = 'load' | 'loadMany' | 'store' | 'storeTimeout' | 'writeBehind' | 'exists'
+type OriginOption = 'load' | 'loadMany' | 'writer' | 'writerTimeout' | 'writeBehind' | 'keyFilter'
 
 /** The options of the driver, and of the cache that keeps the items. */
 export interface MeshDriverOptions extends Omit<CacheOptions<unknown, string>, OriginOption | 'ttl'> {

@@ -57,7 +57,7 @@ export function buildContext(ports: Ports, settings: MeshSettings) {
     status: 'alive',
     weight: 0,
     nextWeight: settings.weight,
-    seat: '',
+    placementId: '',
     servesSinceMs: Number.POSITIVE_INFINITY,
     zone,
     host,

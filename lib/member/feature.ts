@@ -9,7 +9,7 @@ import type { Gauges } from '../base/observe/stats.ts'
 import { type LoadRules, PLAIN_LOADS } from '../cache/loading/load-rules.ts'
 import type { ChangeRules } from '../cache/primary/changes.ts'
 import type { View } from '../cluster/membership/view.ts'
-import type { NewsReader } from '../store/memory-limit.ts'
+import type { ChangeFeed } from '../store/memory-limit.ts'
 import type { Store } from '../store/store.ts'
 
 export interface Feature {
@@ -20,7 +20,7 @@ export interface Feature {
   /** Decides whether, when and from where a key is loaded. */
   readonly loads?: Partial<LoadRules>
   /** Keeps changes in the store until it has passed them on. */
-  readonly news?: NewsReader
+  readonly changeFeed?: ChangeFeed
   /** Takes part in the life of the member. */
   readonly life?: Life
 }
@@ -64,11 +64,11 @@ export class ExtensionPoints {
   readonly loadRules: LoadRules = { ...PLAIN_LOADS }
   readonly lives: Life[] = []
 
-  plugIn({ calls, changes, loads, news, life }: Feature, store: Pick<Store, 'keepNewsFor'>): void {
+  register({ calls, changes, loads, changeFeed, life }: Feature, store: Pick<Store, 'retainChangesFor'>): void {
     fill(this.calls, NO_CALLS, calls)
     fill(this.loadRules, PLAIN_LOADS, loads)
     if (changes !== undefined) this.changeRules.push(changes)
-    if (news !== undefined) store.keepNewsFor(news)
+    if (changeFeed !== undefined) store.retainChangesFor(changeFeed)
     if (life !== undefined) this.lives.push(life)
   }
 }

@@ -6,7 +6,7 @@
  * Each step ends at its part of the deadline. Features take part through `Life` (`feature.ts`).
  */
 import { waitUntil } from '../base/async.ts'
-import type { Rebalanced, Remaining } from '../base/observe/stats.ts'
+import type { LeaveResult, Rebalanced } from '../base/observe/stats.ts'
 import type { Modules } from './build-member.ts'
 
 /** A default deadline moves, so that the answers to the goodbye have this time. */
@@ -18,7 +18,7 @@ export interface LeaveTime {
   readonly extraMs: number
 }
 
-export async function leaveMesh(modules: Modules, { deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
+export async function leaveMesh(modules: Modules, { deadlineMs, extraMs }: LeaveTime): Promise<LeaveResult> {
   const untilMs = modules.clock.monotonic() + deadlineMs
   const held = await resign(modules, deadlineMs)
   await finishCalls(modules, untilMs)
@@ -67,7 +67,7 @@ async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules
 }
 
 /** Gives the records to other members, and says goodbye. */
-async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<Remaining> {
+async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<LeaveResult> {
   const { clock, store, membership, partitions, links, gates, reads } = modules
   await partitions.handOver(untilMs, extraMs, held)
   // Other members count the origin calls of this one only while it is linked. So these calls must end first.

@@ -26,30 +26,31 @@ export async function joinMesh({
   const addresses = await transport.start(links)
   partitions.start()
   await membership.join(addresses)
-  let seat: string | undefined
-  for (const life of lives) seat = (await life.joined?.()) ?? seat
-  return seat
+  let placementId: string | undefined
+  for (const life of lives) placementId = (await life.joined?.()) ?? placementId
+  return placementId
 }
 
-export async function beginToServe(modules: Modules, seat: string | undefined): Promise<void> {
+export async function beginToServe(modules: Modules, placementId: string | undefined): Promise<void> {
   const { clock, log, lives } = modules
   // After the pause, nobody waits for the copies any more, so an error would be lost.
-  const taking = takeWeight(modules, seat).catch((err: unknown) =>
+  const taking = takeWeight(modules, placementId).catch((err: unknown) =>
     log.error({ err }, 'This member could not take its keys, and the others keep them. Restart it.')
   )
-  await Promise.race([taking, pause(clock, seat === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
+  await Promise.race([taking, pause(clock, placementId === undefined ? COPY_MS_MAX : RETURN_MS_MAX)])
   for (const life of lives) await life.serving?.()
 }
 
 /** This member gets copies first, and partitions after that. Then they can answer at once. */
 async function takeWeight(
   { clock, settings, partitions, membership }: Modules,
-  seat: string | undefined
+  placementId: string | undefined
 ): Promise<void> {
   const { weight } = settings
   if (weight === 0) return
-  await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, seat !== undefined)
-  membership.takeWeight(weight, seat)
+  await partitions.prepare(weight, clock.monotonic() + WEIGHTLESS_MS_MAX, placementId !== undefined)
+  membership.takeWeight(weight, placementId)
   // All others come back too, and until then a read would have to load what they bring.
-  if (seat !== undefined) await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)
+  if (placementId !== undefined)
+    await waitUntil(clock, clock.monotonic() + RETURN_MS_MAX, () => partitions.syncing === 0)
 }

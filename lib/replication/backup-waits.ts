@@ -1,5 +1,5 @@
 /**
- * The part of a primary in `flush`: it waits until its followers have all that was written here.
+ * The part of a primary in `waitForBackups`: it waits until its followers have all that was written here.
  *
  * An application may flush after each write, and a look at all partitions takes a millisecond. So the flushes of one turn
  * share a backlog, and look at all again only when the partition that they wait for is copied.
@@ -9,10 +9,10 @@ import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
 import type { Partition } from './state/partition.ts'
 
-/** A member waits no longer than this for the `flush` of another one. */
-export const FLUSH_MS_MAX = 60 * 60_000
+/** A member waits no longer than this for the `waitForBackups` of another one. */
+export const WAIT_MS_MAX = 60 * 60_000
 
-export interface FlushDeps extends Pick<Context, 'clock' | 'meshClock' | 'server'> {
+export interface BackupWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'server'> {
   readonly store: Store
   readonly partitionAt: (number: number) => Partition
 }
@@ -27,7 +27,7 @@ interface Reached {
   readonly wanted: number
 }
 
-export function answerFlushes(deps: FlushDeps): void {
+export function answerBackupWaits(deps: BackupWaitsDeps): void {
   const { clock, meshClock, server } = deps
   /** By the number of backups that they wait for. */
   const backlogsOfTurn = new Map<number, Promise<Backlog>>()
@@ -36,13 +36,13 @@ export function answerFlushes(deps: FlushDeps): void {
     backlogsOfTurn.delete(acks)
     return new Backlog(deps, acks)
   }
-  server.handle('flush', (_, { backupAcks, untilMs }, respond) => {
-    const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), FLUSH_MS_MAX)
+  server.handle('waitForBackups', (_, { backupAcks, untilMs }, respond) => {
+    const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
     const shared = backlogsOfTurn.get(backupAcks) ?? backlogAtEndOfTurn(backupAcks)
     backlogsOfTurn.set(backupAcks, shared)
     void shared.then(async backlog => {
       await waitUntil(clock, endMs, () => backlog.isCopied())
-      respond({ type: 'flushed', ...backlog.reached() })
+      respond({ type: 'backupsConfirmed', ...backlog.reached() })
     })
     return undefined
   })
@@ -57,7 +57,7 @@ class Backlog {
   /** The result, as soon as all partitions have their copies. */
   #copied: Reached | undefined
 
-  constructor({ store, partitionAt }: FlushDeps, acks: number) {
+  constructor({ store, partitionAt }: BackupWaitsDeps, acks: number) {
     this.#acks = acks
     const numbers = store.heldPartitions().filter(number => store.countOf(number, 1) > 0)
     this.#written = numbers.map(number => ({ partition: partitionAt(number), position: store.lastPosition(number) }))
@@ -91,6 +91,6 @@ class Backlog {
   /** A partition that this member has lost counts too, until its new primary has the entries. */
   #copiesOf({ partition, position }: Written): { readonly held: number; readonly needed: number } {
     if (partition.role !== 'follower') return partition.followers.copiesOf(position, this.#acks)
-    return { held: partition.isUntold ? 0 : this.#acks, needed: this.#acks }
+    return { held: partition.isUnacknowledged ? 0 : this.#acks, needed: this.#acks }
   }
 }

@@ -1,5 +1,5 @@
 /**
- * The write log: the writes that were made, with their replies. So a write that is sent again is not made again
+ * The deduplication table: the writes that were made, with their replies. So a write that is sent again is not made again
  * (PROTOCOL Q1).
  *
  *   known id ─▶ the same reply
@@ -66,7 +66,7 @@ interface Writer {
   readonly replies: BlockMap<LogEntry>
 }
 
-export class WriteLog {
+export class DedupTable {
   /** By instance id. So the writes of a process do not count for the one that takes its place. */
   readonly #writers = new Map<number, Writer>()
   /** The latest entry of each partition. */

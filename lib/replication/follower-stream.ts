@@ -19,7 +19,7 @@ import type { Store } from '../store/store.ts'
 import type { FullBackups } from './full-backups.ts'
 import { SentRecords } from './grown-records.ts'
 import type { RateLimiter } from './rate-limiter.ts'
-import type { TombstoneNews, TombstonesToSend } from './sent-tombstones.ts'
+import type { SentTombstones, TombstonesToSend } from './sent-tombstones.ts'
 import { bytesOfEntry, bytesOfPart, isRelease, type Part, type Receipt } from './state/entries.ts'
 import type { Partition } from './state/partition.ts'
 
@@ -42,7 +42,7 @@ export interface FollowerStreamDeps extends Pick<Context, 'clock' | 'client' | '
   readonly store: Pick<Store, 'countOf'>
   readonly fullBackups: FullBackups
   readonly pace: RateLimiter
-  readonly tombstoneNews: TombstoneNews
+  readonly sentTombstones: SentTombstones
   /** How long followers that lag behind still have to wait. */
   readonly restMs: () => number
   readonly isNextPrimary: (partition: number) => boolean
@@ -93,7 +93,7 @@ export class FollowerStream {
 
   /** The partition has something for the follower. An urgent part does not wait behind copies. */
   note(partition: Partition, isUrgent = false): void {
-    if (isUrgent || partition.followers.isLevelAt(this.#peer)) return this.#noteChanged(partition)
+    if (isUrgent || partition.followers.isInSyncAt(this.#peer)) return this.#noteChanged(partition)
     this.#lagging.add(partition)
     this.schedule()
   }
@@ -109,8 +109,8 @@ export class FollowerStream {
 
   /** Sends the range tombstones that the peer has not received. It may not be a follower. */
   tellOfTombstones(): void {
-    const { tombstoneNews } = this.#deps
-    if (this.#underWay === undefined && !this.#isClosed && tombstoneNews.unsentTo(this.#peer).tombstones.length > 0)
+    const { sentTombstones } = this.#deps
+    if (this.#underWay === undefined && !this.#isClosed && sentTombstones.unsentTo(this.#peer).tombstones.length > 0)
       this.#send([])
   }
 
@@ -200,8 +200,8 @@ export class FollowerStream {
   }
 
   #send(parts: readonly Part[]): void {
-    const { tombstoneNews } = this.#deps
-    const tombstones = tombstoneNews.unsentTo(this.#peer)
+    const { sentTombstones } = this.#deps
+    const tombstones = sentTombstones.unsentTo(this.#peer)
     // The changes that were noted may have left with an earlier batch.
     if (parts.length + tombstones.tombstones.length === 0) return this.schedule()
     const shortened = parts.map(part => this.#sentRecords.shortened(part))
@@ -238,9 +238,9 @@ export class FollowerStream {
   }
 
   #answered({ parts, tombstones, next }: Batch, reply: MessageOf<'followed'>): void {
-    const { tombstoneNews, fullBackups, onEpoch, onReceipt } = this.#deps
-    tombstoneNews.sent(this.#peer, tombstones)
-    tombstoneNews.heard(reply.tombstones)
+    const { sentTombstones, fullBackups, onEpoch, onReceipt } = this.#deps
+    sentTombstones.sent(this.#peer, tombstones)
+    sentTombstones.heard(reply.tombstones)
     if (next !== undefined) return this.#begin(next)
     this.#underWay = undefined
     this.#copies.release()

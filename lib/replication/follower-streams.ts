@@ -63,7 +63,7 @@ export class FollowerStreams {
     const isCurrent = isSameEpoch(part.epoch, partition.promised)
     partition.followers.received(peer, part, receipt)
     if (receipt === 'refused' && isCurrent) takeovers.contested(partition, peer)
-    if (receipt === 'room') clock.after(NO_ROOM_MS, () => partition.followers.tryRoomAgain(peer))
+    if (receipt === 'room') clock.after(NO_ROOM_MS, () => partition.followers.retryFullBackup(peer))
   }
 
   /** Sends the changes that were gathered, if a caller waits for followers. */

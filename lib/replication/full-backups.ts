@@ -25,7 +25,7 @@ const EXTRA_FACTOR = 3
 const EXTRA_BYTES_MAX = 256 * 1024
 
 export interface FullBackupsDeps extends Pick<Context, 'self' | 'clock' | 'topology' | 'versions'> {
-  readonly store: Pick<Store, 'bytesMax' | 'copyRoom' | 'namespaces' | 'ownBytesOf' | 'evictOwn'>
+  readonly store: Pick<Store, 'bytesMax' | 'backupCapacity' | 'namespaces' | 'ownBytesOf' | 'evictOwn'>
 }
 
 export class FullBackups {
@@ -39,8 +39,8 @@ export class FullBackups {
 
   /** The memory limit of this member, or 0 if it has room for copies. */
   get memoryIfFull(): number {
-    const { bytesMax, copyRoom } = this.#deps.store
-    return copyRoom < bytesMax * ROOM_SHARE_MIN ? bytesMax : 0
+    const { bytesMax, backupCapacity } = this.#deps.store
+    return backupCapacity < bytesMax * ROOM_SHARE_MIN ? bytesMax : 0
   }
 
   /** A newcomer soon after a new table may be the restarted member. Later ones do not count, because of crash loops. */

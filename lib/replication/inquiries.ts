@@ -13,9 +13,9 @@ import type { MessageOf } from '../cluster/rpc/messages.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import { bytesOfTombstones } from '../store/range-tombstones.ts'
 import { entryBytes } from '../store/record.ts'
-import type { WriteLog } from './dedup-table.ts'
+import type { DedupTable } from './dedup-table.ts'
 import type { RateLimiter } from './rate-limiter.ts'
-import type { TombstoneNews } from './sent-tombstones.ts'
+import type { SentTombstones } from './sent-tombstones.ts'
 import { EMPTY_LOG, type Lack, withPartition } from './state/entries.ts'
 import type { Partition } from './state/partition.ts'
 
@@ -31,8 +31,8 @@ const REPEATED_BYTES_MAX = 16 * 1024
 
 export interface InquiriesDeps extends Pick<Context, 'clock' | 'client' | 'stats' | 'topology'> {
   readonly pace: RateLimiter
-  readonly tombstoneNews: TombstoneNews
-  readonly writeLog: Pick<WriteLog, 'close'>
+  readonly sentTombstones: SentTombstones
+  readonly dedupTable: Pick<DedupTable, 'close'>
   /** A caller waits for this partition. */
   readonly hasCallers: (partition: Partition) => boolean
   /** Another member has begun a higher epoch. */
@@ -97,7 +97,7 @@ export class Inquiries {
   }
 
   #askFor(peer: PeerId, stamp: number, partitions: readonly Partition[]): void {
-    const { client, topology, tombstoneNews, clock } = this.#deps
+    const { client, topology, sentTombstones, clock } = this.#deps
     const askAgain = (): void => {
       for (const partition of partitions)
         if (partition.promised.stamp === stamp && partition.followers.phaseOf(peer) === 'asked')
@@ -105,7 +105,7 @@ export class Inquiries {
     }
     const held = this.#held.get(peer)
     if (held !== undefined) return void held.push(askAgain)
-    const news = tombstoneNews.unsentTo(peer)
+    const news = sentTombstones.unsentTo(peer)
     const numbers = partitions.map(({ number }) => number)
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
     const { isNew } = topology.losses
@@ -119,7 +119,7 @@ export class Inquiries {
       if (this.#isStopped || reply.type === 'lost') return
       if (reply instanceof CallFailed) clock.after(RETRY_MS, askAgain)
       else if (reply.type === 'states') {
-        tombstoneNews.sent(peer, news)
+        sentTombstones.sent(peer, news)
         this.#answered(peer, stamp, partitions, reply)
       } else {
         this.#pausesMs.set(peer, Math.min(2 * pauseMs, PAUSE_MS_MAX))
@@ -135,12 +135,12 @@ export class Inquiries {
   }
 
   #answered(peer: PeerId, stamp: number, partitions: readonly Partition[], reply: MessageOf<'states'>): void {
-    const { tombstoneNews, writeLog, topology, onContested } = this.#deps
+    const { sentTombstones, dedupTable, topology, onContested } = this.#deps
     this.#deps.onEpoch(reply.lastEpoch)
-    tombstoneNews.heard(reply.tombstones)
+    sentTombstones.heard(reply.tombstones)
     topology.losses.heard(reply.lost, topology.table())
     if (reply.stall !== undefined) topology.losses.heardStall(reply.stall)
-    for (const writer of reply.writers) writeLog.close(writer)
+    for (const writer of reply.writers) dedupTable.close(writer)
     const states = new Map(reply.states.map(state => [state.partition, state]))
     const refused = new Set(reply.refused)
     for (const partition of partitions) {
@@ -229,11 +229,11 @@ export class Inquiries {
     })
   }
 
-  #fetched(fetch: Fetch, { entries, isComplete, gone, prints, writers }: MessageOf<'fetched'>): void {
+  #fetched(fetch: Fetch, { entries, isComplete, purged, digests, writers }: MessageOf<'fetched'>): void {
     const { partition, peer } = fetch
     if (!this.#isWanted(fetch)) return
-    for (const writer of writers) this.#deps.writeLog.close(writer)
-    const page = { entries: withPartition(entries, partition.number), isComplete, gone, prints }
+    for (const writer of writers) this.#deps.dedupTable.close(writer)
+    const page = { entries: withPartition(entries, partition.number), isComplete, purged, digests }
     this.#count(
       page.entries.reduce((bytes, { record }) => bytes + entryBytes(record), 0),
       entries.length

@@ -15,7 +15,7 @@ import type { MessageOf, Reply, Request } from '../cluster/rpc/messages.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import { BATCH_BYTES_MAX, BATCH_PARTS_MAX } from './follower-stream.ts'
 import type { GrownPart } from './grown-records.ts'
-import type { TombstoneNews } from './sent-tombstones.ts'
+import type { SentTombstones } from './sent-tombstones.ts'
 import { bytesOfPart } from './state/entries.ts'
 import type { Epoch } from './state/history.ts'
 import type { Partition } from './state/partition.ts'
@@ -26,7 +26,7 @@ const RETRY_MS = 20
 export interface LastChangesDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'client' | 'topology'> {
   readonly partitions: readonly Partition[]
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'nextEpoch'>
-  readonly tombstoneNews: TombstoneNews
+  readonly sentTombstones: SentTombstones
 }
 
 export class LastChanges {
@@ -60,18 +60,18 @@ export class LastChanges {
   }
 
   async #tryToSend(peer: PeerId): Promise<boolean> {
-    const { meshClock, topology, takeovers, tombstoneNews } = this.#deps
+    const { meshClock, topology, takeovers, sentTombstones } = this.#deps
     const partitions = this.#deps.partitions.filter(({ isUnread }) => isUnread).map(({ number }) => number)
     if (partitions.length === 0) return true
     const epoch = takeovers.nextEpoch(meshClock.now())
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
-    const { tombstones } = tombstoneNews.unsentTo(peer)
+    const { tombstones } = sentTombstones.unsentTo(peer)
     const request = { type: 'ask', ...hashes, stamp: epoch.stamp, isNew: false, partitions, tombstones } as const
     const reply = await this.#call(peer, request)
     if (reply.type === 'notPrimary') await topology.syncViewWith(peer)
     if (reply.type !== 'states') return false
     takeovers.heardEpoch(reply.lastEpoch)
-    tombstoneNews.heard(reply.tombstones)
+    sentTombstones.heard(reply.tombstones)
     for (const parts of this.#batchesFor(reply, epoch)) {
       const answer = await this.#call(peer, { type: 'follow', parts, tombstones: [] })
       if (answer.type !== 'followed' || answer.receipts.includes('refused')) return false

@@ -17,7 +17,7 @@ import { hidesOlder, type StoredRecord, stubOf, tombstoneFor } from '../store/re
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
 import { versionText } from '../store/version.ts'
-import type { WriteLog } from './dedup-table.ts'
+import type { DedupTable } from './dedup-table.ts'
 import {
   bytesOfEntry,
   type Entry,
@@ -30,7 +30,7 @@ import {
   type OtherRecords,
   type PageOptions
 } from './state/entries.ts'
-import { mayBeGone } from './state/purge-marks.ts'
+import { mayBePurged } from './state/purge-marks.ts'
 import { verdictOf } from './state/verdict.ts'
 
 /** A copy from another region is written with a TTL, so it may end a little later than its original. */
@@ -40,7 +40,7 @@ const NOTICE_MS = 1_000
 
 export interface StoreLogDeps extends Pick<Context, 'meshClock' | 'stats' | 'catalog' | 'throttledLog'> {
   readonly store: Store
-  readonly writeLog: WriteLog
+  readonly dedupTable: DedupTable
   /** A record of another member was taken in, or was merged with the own one. */
   readonly onMerged: (record: StoredRecord) => void
   /** This write has lost against the record of another log. `isApart`: both sides of a split have written the key. */
@@ -61,12 +61,12 @@ export class StoreLog implements Log {
   }
 
   read(partition: number, { after, below }: Lack, { rank, from, bytesMax, copy }: PageOptions): EntryPage {
-    const { store, writeLog } = this.#deps
+    const { store, dedupTable } = this.#deps
     const { changes, isComplete } = store.changesIn({ partition, rank, after, below, from, copy }, bytesMax)
     const entries: Entry[] = []
     let bytes = 0
     for (const { position, record } of changes) {
-      const entry = { position, record, writes: writeLog.writesOf(record, below > 0 ? 0 : after) }
+      const entry = { position, record, writes: dedupTable.writesOf(record, below > 0 ? 0 : after) }
       bytes += bytesOfEntry(entry)
       if (bytes > bytesMax && entries.length > 0) return { entries, isComplete: false }
       entries.push(entry)
@@ -75,9 +75,9 @@ export class StoreLog implements Log {
   }
 
   follow(_partition: number, { position, record, writes }: Entry): boolean {
-    const { store, writeLog, meshClock } = this.#deps
+    const { store, dedupTable, meshClock } = this.#deps
     const nowMs = meshClock.now()
-    for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
+    for (const write of writes) dedupTable.rememberOther(write, nowMs, record, position)
     return store.follow({ position, record }, nowMs)
   }
 
@@ -90,14 +90,14 @@ export class StoreLog implements Log {
     const hasEnded = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
     if (hasEnded || store.tombstoneOver(record, stamp) !== undefined) return false
     // The other log may have lacked the record that this one replaces.
-    this.follow(partition, { ...entry, record: store.shadowed(record) })
+    this.follow(partition, { ...entry, record: store.superseding(record) })
     this.#deps.onMerged(record)
     return true
   }
 
   cut(partition: number, position: number): void {
     this.#deps.store.cut(partition, position)
-    this.#deps.writeLog.cut(partition, position)
+    this.#deps.dedupTable.cut(partition, position)
     this.#deps.onCut(partition, position)
   }
 
@@ -124,24 +124,24 @@ export class StoreLog implements Log {
     this.#deps.onDropped(record)
   }
 
-  printsIn(partition: number, rank: number): readonly number[] {
-    return this.#deps.store.namesIn(partition, rank).map(printOf)
+  digestsIn(partition: number, rank: number): readonly number[] {
+    return this.#deps.store.namesIn(partition, rank).map(digestOf)
   }
 
-  dropOthers(partition: number, { prints, fork, depth, gone }: OtherRecords): readonly LostRecord[] {
+  dropOthers(partition: number, { digests, fork, depth, purged }: OtherRecords): readonly LostRecord[] {
     const { store } = this.#deps
-    const kept = new Set(prints)
+    const kept = new Set(digests)
     const dropped: LostRecord[] = []
     for (const { namespace, key } of store.namesIn(partition, depth)) {
-      const record = kept.has(printOf({ namespace, key })) ? undefined : store.record(namespace, key)
+      const record = kept.has(digestOf({ namespace, key })) ? undefined : store.record(namespace, key)
       if (record === undefined) continue
-      const isLater = !mayBeGone(gone, record)
+      const isLater = !mayBePurged(purged, record)
       // The other log has never had a later one, so its member must get it like a change.
       if (isLater && store.positionOf(namespace, key) <= fork) store.renew(namespace, key)
       if (isLater) continue
       this.#drop({ partition, namespace, key })
       dropped.push({ namespace, key, stamp: record.stamp, backups: record.backups })
-      this.#tellGone(record)
+      this.#reportPurge(record)
     }
     return dropped
   }
@@ -151,11 +151,11 @@ export class StoreLog implements Log {
     const { namespace, key } = other.record
     const record = store.record(namespace, key)
     const own = record && { record, position: store.positionOf(namespace, key) }
-    const verdict = verdictOf(own, other, terms, terms.held?.has(printOf(other.record)))
+    const verdict = verdictOf(own, other, terms, terms.held?.has(digestOf(other.record)))
     if (verdict === 'keep') {
       if (own !== undefined) return this.#keepOver(own.record, other)
       stats.recordsOutdatedTotal++
-      this.#tellGone(other.record)
+      this.#reportPurge(other.record)
       return undefined
     }
     if (verdict === 'renew') {
@@ -170,7 +170,7 @@ export class StoreLog implements Log {
       const isLater = record.stamp > other.record.stamp
       // An older value was written before the split, and the other side has not known it.
       const [lost, sinceStamp] = isLater ? [other.record, terms.ownSinceStamp] : [record, terms.sinceStamp]
-      if (lost.isNews) onLost(lost, lost.stamp >= sinceStamp)
+      if (lost.isForRegions) onLost(lost, lost.stamp >= sinceStamp)
       if (isLater) return this.#keepOver(record, other)
     }
     if (record !== undefined) this.#forgetLost(record, terms.since)
@@ -178,40 +178,40 @@ export class StoreLog implements Log {
   }
 
   /** Near caches may still have the value. */
-  #tellGone(record: StoredRecord): void {
+  #reportPurge(record: StoredRecord): void {
     this.#deps.onMerged(tombstoneFor(record, record.expiresAtMs))
   }
 
   /** The record of this key has lost. The writes in it that depend on the old value are made again when they come. */
   #forgetLost(own: StoredRecord, since: number): void {
-    const { writeLog } = this.#deps
-    for (const { id, reply } of writeLog.writesOf(own, since, Infinity))
-      if (dependsOnTheValue(reply)) writeLog.forget(id, reply)
+    const { dedupTable } = this.#deps
+    for (const { id, reply } of dedupTable.writesOf(own, since, Infinity))
+      if (dependsOnTheValue(reply)) dedupTable.forget(id, reply)
   }
 
   /** The other record has lost. A `set` or `delete` in it counts as made before the record here, and is not made again. */
   #keepOver(own: StoredRecord, { record, writes }: Entry): StoredRecord | undefined {
-    const { store, writeLog, meshClock } = this.#deps
+    const { store, dedupTable, meshClock } = this.#deps
     // Followers get the ids only if the key changes before their next complete part.
     const position = store.lastPosition(own.partition) + 1
     for (const write of writes)
-      if (!dependsOnTheValue(write.reply)) writeLog.rememberOther(write, meshClock.now(), record, position)
-    const shadowed = store.shadowed(own, record)
-    return shadowed !== own && store.put(shadowed) ? shadowed : undefined
+      if (!dependsOnTheValue(write.reply)) dedupTable.rememberOther(write, meshClock.now(), record, position)
+    const superseding = store.superseding(own, record)
+    return superseding !== own && store.put(superseding) ? superseding : undefined
   }
 
   #take(partition: number, own: StoredRecord | undefined, { record, writes }: Entry): StoredRecord | undefined {
-    const { store, writeLog, meshClock, onMerged, onReplaced } = this.#deps
+    const { store, dedupTable, meshClock, onMerged, onReplaced } = this.#deps
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
     // Other members must not keep an older record if this one is over already (PROTOCOL T1). A cleared one is a loss (P7).
     const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
     const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
-    const shadowed = store.shadowed(record)
-    const lasting = isOver ? stubOf(shadowed, nowMs, store.tombstoneTtlMs, neededMs) : shadowed
+    const superseding = store.superseding(record)
+    const lasting = isOver ? stubOf(superseding, nowMs, store.tombstoneTtlMs, neededMs) : superseding
     if (!store.follow({ position, record: lasting ?? record }, nowMs)) return undefined
     if (own !== undefined) onReplaced(own)
-    for (const write of writes) writeLog.rememberOther(write, nowMs, record, position)
+    for (const write of writes) dedupTable.rememberOther(write, nowMs, record, position)
     onMerged(record)
     return store.record(record.namespace, record.key)
   }
@@ -221,7 +221,7 @@ export class StoreLog implements Log {
     const tags = this.#isLive(own) && this.#isLive(other) ? unitedTags(own, other) : undefined
     const bytes = tags && this.#mergedValue(own, other, isOlder)
     if (tags === undefined || bytes === undefined) return undefined
-    const { store, writeLog, meshClock, onMerged } = this.#deps
+    const { store, dedupTable, meshClock, onMerged } = this.#deps
     const [shorter, longer] = freshUntil(other) > freshUntil(own) ? [own, other] : [other, own]
     const expiry = expiryWithTags(longer, { ...PLAIN_TERMS, tags })
     const later = own.stamp > other.stamp ? own : other
@@ -230,13 +230,13 @@ export class StoreLog implements Log {
     // Three regions that merge at once would answer each new version with another one, for ever.
     if (isNothingNew && writes.length === 0) return undefined
     // Equal loaded or touched values only get the longer lifetime. A new version would replace a write of another region.
-    const isNews = [own, other].some(record => record.isNews || Buffer.compare(bytes, record.bytes) !== 0)
-    const stamp = isNews ? meshClock.stamp() : later.stamp
-    const merged = store.shadowed({ ...own, bytes, isNews, stamp, ...expiry }, shorter)
+    const isForRegions = [own, other].some(record => record.isForRegions || Buffer.compare(bytes, record.bytes) !== 0)
+    const stamp = isForRegions ? meshClock.stamp() : later.stamp
+    const merged = store.superseding({ ...own, bytes, isForRegions, stamp, ...expiry }, shorter)
     const isStored = store.put(merged)
     if (isStored) onMerged(merged)
     const position = store.positionOf(own.namespace, own.key)
-    for (const write of writes) writeLog.rememberOther(write, meshClock.now(), own, position)
+    for (const write of writes) dedupTable.rememberOther(write, meshClock.now(), own, position)
     return isStored ? merged : undefined
   }
 
@@ -254,7 +254,8 @@ export class StoreLog implements Log {
     const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (isOlder && mergeOlder === undefined) return undefined
     // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
-    if ([own, other].some(({ negative, isNews }) => negative || (load !== undefined && !isNews))) return undefined
+    if ([own, other].some(({ negative, isForRegions }) => negative || (load !== undefined && !isForRegions)))
+      return undefined
     // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
     if (merge === undefined || codec === undefined || name === undefined) return undefined
@@ -292,7 +293,7 @@ function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined
 }
 
 /** A partition may have a hundred thousand records, and a message must have room for all of them. */
-export function printOf({ namespace, key }: RecordKey): number {
+export function digestOf({ namespace, key }: RecordKey): number {
   return hash52(`${namespace}\n${key}`)
 }
 

@@ -12,7 +12,7 @@
  * `LastChanges` brings the copies of others up to date if all members leave.
  */
 import { waitUntil } from '../base/async.ts'
-import type { Rebalanced, Remaining } from '../base/observe/stats.ts'
+import type { LeaveResult, Rebalanced } from '../base/observe/stats.ts'
 import type { Cancel } from '../base/ports/runtime.ts'
 import type { PeerId } from '../base/ports/transport.ts'
 import { Signal } from '../base/signal.ts'
@@ -21,8 +21,8 @@ import type { Context } from '../cluster/topology/context.ts'
 import type { PartitionChange } from '../cluster/topology/partition-map.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
-import { answerFlushes } from './backup-waits.ts'
-import type { WriteLog } from './dedup-table.ts'
+import { answerBackupWaits } from './backup-waits.ts'
+import type { DedupTable } from './dedup-table.ts'
 import { FollowerStreams } from './follower-streams.ts'
 import { FullBackups } from './full-backups.ts'
 import { Inquiries } from './inquiries.ts'
@@ -33,7 +33,7 @@ import { PlannedChanges, risersIn } from './planned-changes.ts'
 import { RateLimiter } from './rate-limiter.ts'
 import { Reminders } from './reminders.ts'
 import { Removals } from './removals.ts'
-import { TombstoneNews } from './sent-tombstones.ts'
+import { SentTombstones } from './sent-tombstones.ts'
 import type { LogState } from './state/entries.ts'
 import { type History, lastEpoch } from './state/history.ts'
 import { Partition, type PartitionDeps } from './state/partition.ts'
@@ -61,7 +61,7 @@ export interface PartitionsDeps
     | 'throttledLog'
   > {
   readonly store: Store
-  readonly writeLog: WriteLog
+  readonly dedupTable: DedupTable
   readonly bytesPerSecond: number
   readonly allowsWeight: () => boolean
 }
@@ -92,14 +92,14 @@ export class Partitions {
   readonly #planned: PlannedChanges
   readonly #acks: WriteAcks
   readonly #log: StoreLog
-  readonly #tombstoneNews: TombstoneNews
+  readonly #sentTombstones: SentTombstones
   #cancelTick: Cancel = () => {}
   #startedMs = 0
 
   constructor(deps: PartitionsDeps) {
     this.#deps = deps
     const { clock, store, topology, links } = deps
-    this.#tombstoneNews = new TombstoneNews(deps)
+    this.#sentTombstones = new SentTombstones(deps)
     const partitionAt = (number: number): Partition => this.#at(number)
     this.#syncing = new Syncing(deps)
     this.#takeovers = new Takeovers({ ...deps, partitionAt, syncing: this.#syncing.partitions })
@@ -111,7 +111,7 @@ export class Partitions {
       ...deps,
       pace,
       fullBackups,
-      tombstoneNews: this.#tombstoneNews,
+      sentTombstones: this.#sentTombstones,
       takeovers: this.#takeovers,
       partitionAt
     }
@@ -151,11 +151,11 @@ export class Partitions {
     links.listen(['surplus'], (peer, { partitions }) => {
       for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.heldBy(peer)
     })
-    links.listen(['roomAgain'], (peer, { partitions }) => {
-      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.foundRoom(peer)
+    links.listen(['capacityFreed'], (peer, { partitions }) => {
+      for (const number of partitions) if (number < PARTITIONS) this.#at(number).followers.capacityFreed(peer)
     })
     this.requests = new PeerRequests(shared)
-    answerFlushes({ ...deps, partitionAt })
+    answerBackupWaits({ ...deps, partitionAt })
   }
 
   #at(number: number): Partition {
@@ -234,8 +234,8 @@ export class Partitions {
     return !isCaughtUp && !mayAnswer
   }
 
-  /** The record may be from spare files, and another member may have a newer one (PROTOCOL D3). */
-  mayBeFromSpareFiles(record: StoredRecord): boolean {
+  /** The record may be from orphaned files, and another member may have a newer one (PROTOCOL D3). */
+  mayBeFromOrphanedFiles(record: StoredRecord): boolean {
     return this.mayBeOld(record) && this.#deps.topology.holders().some(id => this.#takeovers.mayBeAheadOfFiles(id))
   }
 
@@ -276,9 +276,9 @@ export class Partitions {
   // ── for reads of a backup ──
 
   /** The copy may answer reads. Without the primary, a copy that lacks changes is better than a load. */
-  isCopyUsable(partition: number, isPrimaryGone: boolean): boolean {
-    const { role, isLevel, isHandedOver, isDoubted } = this.#at(partition)
-    return !isDoubted && (isPrimaryGone || role !== 'follower' || isLevel || isHandedOver)
+  isCopyUsable(partition: number, hasPrimaryDeparted: boolean): boolean {
+    const { role, isInSync, isHandedOver, isDoubted } = this.#at(partition)
+    return !isDoubted && (hasPrimaryDeparted || role !== 'follower' || isInSync || isHandedOver)
   }
 
   /** The records of the partition are at least as new as the stamp in the result. */
@@ -331,20 +331,20 @@ export class Partitions {
   }
 
   linkUp(peer: PeerId): void {
-    this.#tombstoneNews.forget(peer)
+    this.#sentTombstones.forget(peer)
     // The peer may be another process now, which lacks what is here.
-    for (const partition of this.#partitions) if (partition.promised.member === peer) partition.isLevel = false
+    for (const partition of this.#partitions) if (partition.promised.member === peer) partition.isInSync = false
     const isJoining = this.#isJoining(peer)
     for (const partition of [...this.#own]) partition.followers.linked(peer, isJoining)
     this.#acks.changed()
   }
 
   linkDown(peer: PeerId): void {
-    this.#tombstoneNews.forget(peer)
+    this.#sentTombstones.forget(peer)
     this.#streams.close(peer)
-    const isGone = !this.#deps.topology.holders().includes(peer)
+    const hasDeparted = !this.#deps.topology.holders().includes(peer)
     for (const partition of [...this.#own])
-      if (isGone) partition.othersChanged([], [peer])
+      if (hasDeparted) partition.othersChanged([], [peer])
       else partition.linkLost(peer)
   }
 
@@ -423,9 +423,9 @@ export class Partitions {
     const { store, topology } = this.#deps
     const isLate = (peer: PeerId): boolean => this.#streams.isLate(peer)
     const lacksCopy = (number: number): boolean => {
-      const { followers, isUnread, isDoubted, isLevel } = this.#at(number)
+      const { followers, isUnread, isDoubted, isInSync } = this.#at(number)
       // After a split, a stall or a start from files, the primary may not have fetched what is here.
-      return topology.isPrimaryOf(number) ? !followers.isBackedUp(isLate) : isUnread || (isDoubted && !isLevel)
+      return topology.isPrimaryOf(number) ? !followers.isBackedUp(isLate) : isUnread || (isDoubted && !isInSync)
     }
     const hasOthers = topology.table().ids.length > 1
     const needsCopy = ({ number, followers }: Partition): boolean =>
@@ -442,7 +442,7 @@ export class Partitions {
    * Waits until other members have all records of this one, or until the deadline. It takes up to `extraMs` more while
    * one of them can be reached. Returns what has moved since `before`, and what has not.
    */
-  async handOver(untilMs: number, extraMs: number, before: Rebalanced): Promise<Remaining> {
+  async handOver(untilMs: number, extraMs: number, before: Rebalanced): Promise<LeaveResult> {
     const { store, clock, topology, self } = this.#deps
     this.#cancelTick()
     this.#tick()

@@ -8,10 +8,10 @@ import { PARTITIONS } from '../cluster/placement/hash.ts'
 import type { MessageOf, Reply } from '../cluster/rpc/messages.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
-import type { WriteLog } from './dedup-table.ts'
+import type { DedupTable } from './dedup-table.ts'
 import type { FullBackups } from './full-backups.ts'
 import { completed } from './grown-records.ts'
-import type { TombstoneNews } from './sent-tombstones.ts'
+import type { SentTombstones } from './sent-tombstones.ts'
 import { isRelease, type Receipt, withPartition } from './state/entries.ts'
 import { isSameEpoch } from './state/history.ts'
 import type { Partition } from './state/partition.ts'
@@ -22,8 +22,8 @@ const PAGE_BYTES_MAX = 512 * 1024
 export interface PeerRequestsDeps extends Pick<Context, 'clock' | 'server' | 'stats' | 'topology'> {
   readonly store: Store
   readonly fullBackups: FullBackups
-  readonly writeLog: WriteLog
-  readonly tombstoneNews: TombstoneNews
+  readonly dedupTable: DedupTable
+  readonly sentTombstones: SentTombstones
   readonly takeovers: Pick<Takeovers, 'heardEpoch' | 'lastEpochStamp'>
   readonly partitionAt: (number: number) => Partition
 }
@@ -45,13 +45,13 @@ export class PeerRequests {
     })
     server.answer('fetch', (peer, request) => this.#fetched(peer, request))
     server.answer('follow', (peer, { parts, tombstones }) => {
-      this.#deps.tombstoneNews.heard(tombstones)
+      this.#deps.sentTombstones.heard(tombstones)
       return {
         type: 'followed',
         receipts: parts.map(part => this.#follow(peer, part)),
         memoryIfFull: deps.fullBackups.memoryIfFull,
         lastEpoch: this.#deps.takeovers.lastEpochStamp,
-        tombstones: this.#deps.tombstoneNews.answerTo(peer)
+        tombstones: this.#deps.sentTombstones.answerTo(peer)
       }
     })
   }
@@ -102,8 +102,8 @@ export class PeerRequests {
     if (!this.#isAgreed(peer, request)) return { type: 'notPrimary' }
     const { stamp, tombstones } = request
     const partitions = request.partitions.filter(number => number < PARTITIONS)
-    const { writeLog, topology } = this.#deps
-    this.#deps.tombstoneNews.heard(tombstones)
+    const { dedupTable, topology } = this.#deps
+    this.#deps.sentTombstones.heard(tombstones)
     const epoch = { stamp, member: peer }
     this.#deps.takeovers.heardEpoch(stamp)
     const refused: number[] = []
@@ -120,8 +120,8 @@ export class PeerRequests {
       lost: request.isNew ? topology.losses.lostIn(partitions) : [],
       stall: request.isNew ? topology.losses.lastStall() : undefined,
       lastEpoch: this.#deps.takeovers.lastEpochStamp,
-      writers: writeLog.openNumbers(),
-      tombstones: this.#deps.tombstoneNews.answerTo(peer)
+      writers: dedupTable.openNumbers(),
+      tombstones: this.#deps.sentTombstones.answerTo(peer)
     }
   }
 
@@ -132,7 +132,7 @@ export class PeerRequests {
       ? partition.log.pageFor({ after, below }, from, Math.min(bytesMax, PAGE_BYTES_MAX))
       : undefined
     if (page === undefined) return { type: 'notPrimary' }
-    const writers = page.isComplete ? this.#deps.writeLog.openNumbers() : []
+    const writers = page.isComplete ? this.#deps.dedupTable.openNumbers() : []
     return { type: 'fetched', ...page, writers }
   }
 }

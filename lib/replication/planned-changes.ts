@@ -67,10 +67,10 @@ export class PlannedChanges {
     const { clock, topology } = this.#deps
     let isOver = false
     const before = new Set(topology.dataMembers().map(({ id }) => id))
-    const areAllGone = (): boolean => before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id))
+    const haveAllDeparted = (): boolean => before.size > 0 && !topology.dataMembers().some(({ id }) => before.has(id))
     const hasAnyResigned = (): boolean =>
       topology.members().some(({ id, status }) => status === 'leaving' && before.has(id))
-    const isNeeded = (): boolean => (hasAnyResigned() || areAllGone()) && this.#reachesAll()
+    const isNeeded = (): boolean => (hasAnyResigned() || haveAllDeparted()) && this.#reachesAll()
     const needsCopies = (): boolean => {
       if (isOver) return false
       if (weight === 0) return topology.nextTable().ids.length > 0 && !this.#isSiteLeaving()

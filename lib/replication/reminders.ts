@@ -11,7 +11,7 @@ import type { MemberRecord } from '../cluster/membership/view.ts'
 import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
 import type { FollowerStreams } from './follower-streams.ts'
-import type { TombstoneNews } from './sent-tombstones.ts'
+import type { SentTombstones } from './sent-tombstones.ts'
 import type { Partition } from './state/partition.ts'
 
 /** So many members hear of new range tombstones in one tick. */
@@ -23,7 +23,7 @@ const NO_ROOM_QUIET_MS = 3_600_000
 export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
   readonly store: Store
   readonly streams: FollowerStreams
-  readonly tombstoneNews: TombstoneNews
+  readonly sentTombstones: SentTombstones
   readonly partitionAt: (number: number) => Partition
 }
 
@@ -53,7 +53,7 @@ export class Reminders {
   /** Tells all data members of the range tombstones now. False if one of them has not answered in time. */
   async spreadTombstones(timeoutMs: number): Promise<boolean> {
     const { clock, topology, self } = this.#deps
-    const lacksOne = this.#deps.tombstoneNews.watch()
+    const lacksOne = this.#deps.sentTombstones.watch()
     const tellTheRest = (): boolean => {
       const rest = topology.dataMembers().filter(({ id }) => id !== self && !topology.isSuspect(id) && lacksOne(id))
       this.#tellOfTombstones(rest)
@@ -81,10 +81,10 @@ export class Reminders {
   #tellOfSurplus(): void {
     const { store, topology, self } = this.#deps
     const isFollowed = (partition: number): boolean => {
-      const { isLevel, promised } = this.#deps.partitionAt(partition)
+      const { isInSync, promised } = this.#deps.partitionAt(partition)
       const rank = topology.table().rankOf(self, partition)
       const needsAll = rank > 0 && store.countOf(partition, rank) === store.countOf(partition, 0)
-      return needsAll && isLevel && promised.member === topology.primaryOf(partition)
+      return needsAll && isInSync && promised.member === topology.primaryOf(partition)
     }
     const surplus = store.heldPartitions().filter(number => topology.primaryOf(number) !== self && !isFollowed(number))
     this.#tellPrimaries('surplus', surplus)
@@ -95,16 +95,16 @@ export class Reminders {
    * good. Only partitions that fit are named. Others would push out further copies, without end.
    */
   #tellOfRoom(): void {
-    let { copyRoom } = this.#deps.store
+    let { backupCapacity } = this.#deps.store
     const fitting: number[] = []
     for (const [number, bytes] of this.#bytesGivenUp) {
-      if (bytes > copyRoom) continue
+      if (bytes > backupCapacity) continue
       this.#bytesGivenUp.delete(number)
-      if (!this.#deps.partitionAt(number).log.hasNoRoom) continue
-      copyRoom -= bytes
+      if (!this.#deps.partitionAt(number).log.isFull) continue
+      backupCapacity -= bytes
       fitting.push(number)
     }
-    this.#tellPrimaries('roomAgain', fitting)
+    this.#tellPrimaries('capacityFreed', fitting)
   }
 
   #warnOfNoRoom(): void {
@@ -113,12 +113,12 @@ export class Reminders {
     if (size === 0) this.#hadRoomMs = clock.monotonic()
     else if (clock.monotonic() - this.#hadRoomMs > NO_ROOM_WARN_MS)
       throttledLog.warn(
-        { err: 'no room', type: 'copies', code: 'CACHEMESH_NO_ROOM', quietMs: NO_ROOM_QUIET_MS },
+        { err: 'no room', type: 'copies', code: 'CACHEMESH_BACKUP_MEMORY_FULL', quietMs: NO_ROOM_QUIET_MS },
         `this member has no room for the copies of ${size} partitions, so their values lack a backup: raise its memory, or give each host the same number of processes`
       )
   }
 
-  #tellPrimaries(type: 'surplus' | 'roomAgain', numbers: readonly number[]): void {
+  #tellPrimaries(type: 'surplus' | 'capacityFreed', numbers: readonly number[]): void {
     const { topology, outbox, self } = this.#deps
     const byPrimary = new Map<PeerId, number[]>()
     for (const partition of numbers) {

@@ -3,7 +3,7 @@
  * no position in the log. So this module tells the partition of it, and then the readers of the log.
  */
 import { Signal } from '../base/signal.ts'
-import type { Evicted, Loss, RemovalListener } from '../store/memory-limit.ts'
+import type { Evicted, Purge, RemovalListener } from '../store/memory-limit.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { RecordKey } from '../store/scan.ts'
 import type { Store } from '../store/store.ts'
@@ -21,7 +21,7 @@ export class Removals implements RemovalListener {
   /** A record is gone, and the log does not show it. With a `position`, a reader that has the log up to there may ignore it. */
   readonly dropped = new Signal<RecordKey & { readonly partition: number; readonly position?: number }>()
   /** A record has left no tombstone, and another log may still have an older one of its key. */
-  readonly gone = new Signal<{ readonly partition: number; readonly position: number; readonly loss: Loss }>()
+  readonly purged = new Signal<{ readonly partition: number; readonly position: number; readonly purge: Purge }>()
   /** The partition found no room here. */
   readonly emptied = new Signal<number>()
   readonly #deps: RemovalsDeps
@@ -37,21 +37,21 @@ export class Removals implements RemovalListener {
     partitionAt(partition).evicted(record)
     this.dropped.emit(record)
     // A tombstone has taken its place, and followers need it too.
-    if (!store.isUntold(namespace, key)) return
+    if (!store.isUnacknowledged(namespace, key)) return
     store.renew(namespace, key)
     onChanged(store.record(namespace, key) as StoredRecord)
   }
 
-  ended(partition: number, position: number, { namespace, stamp, backups }: Loss): void {
+  ended(partition: number, position: number, { namespace, stamp, backups }: Purge): void {
     // Only older records are gone. A value of the same version has expired too, unless a `touch` has prolonged it.
-    const loss = { namespace, stamp: stamp - 1, backups }
-    this.#deps.partitionAt(partition).recordEnded(position, loss)
-    this.gone.emit({ partition, position, loss })
+    const purge = { namespace, stamp: stamp - 1, backups }
+    this.#deps.partitionAt(partition).recordEnded(position, purge)
+    this.purged.emit({ partition, position, purge })
   }
 
-  cleared(partition: number, position: number, loss: Loss, isLate: boolean): void {
-    this.#deps.partitionAt(partition).cleared(position, loss, isLate)
-    this.gone.emit({ partition, position, loss })
+  cleared(partition: number, position: number, purge: Purge, isLate: boolean): void {
+    this.#deps.partitionAt(partition).cleared(position, purge, isLate)
+    this.purged.emit({ partition, position, purge })
   }
 
   vanished({ namespace, key }: RecordKey, partition: number, position: number): void {

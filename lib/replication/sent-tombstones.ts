@@ -15,7 +15,7 @@ export interface TombstonesToSend {
   readonly laid: number
 }
 
-export class TombstoneNews {
+export class SentTombstones {
   readonly #deps: Pick<StoreLogDeps, 'store' | 'meshClock'>
   /** By peer: how many of the tombstones here it has received. */
   readonly #received = new Map<PeerId, number>()

@@ -22,7 +22,7 @@ import { noLog } from '../base/ports/runtime.ts'
 import type { Tracing } from '../base/ports/tracing.ts'
 import type { Address } from '../base/ports/transport.ts'
 import { type Duration, durationMs } from '../base/units.ts'
-import { buildTable, type PartitionTable, printOf } from '../cluster/placement/partition-table.ts'
+import { buildTable, digestOf, type PartitionTable } from '../cluster/placement/partition-table.ts'
 import { FEATURES } from '../features/features.ts'
 import { persistOn } from '../features/persist/feature.ts'
 import type { Modules } from '../member/build-member.ts'
@@ -374,7 +374,7 @@ export class Cluster {
 const tables = new LRUCache<string, PartitionTable>({ max: 128 })
 
 function sharedTable(...[members, salt, copies, before]: Parameters<typeof buildTable>): PartitionTable {
-  const key = JSON.stringify([printOf(members), salt, copies])
+  const key = JSON.stringify([digestOf(members), salt, copies])
   const table = tables.get(key) ?? buildTable(members, salt, copies, before)
   tables.set(key, table)
   return table

@@ -42,7 +42,7 @@ export class SimDisk {
   }
 
   /** The folders that ended processes have left. */
-  get spareCount(): number {
+  get orphanedCount(): number {
     return this.#spare.length
   }
 
@@ -130,8 +130,8 @@ export class SimDisk {
       close: async () => {
         folder.owner = undefined
       },
-      listSpare: async () => this.#spare.map(({ name }) => name),
-      dropSpare: async names => {
+      listOrphaned: async () => this.#spare.map(({ name }) => name),
+      dropOrphaned: async names => {
         for (const spare of this.#spare) if (names.includes(spare.name)) this.#folders.delete(spare)
       }
     }

@@ -22,6 +22,7 @@ import { GOSSIP_BYTES_MAX } from '../base/ports/pubsub.ts'
 import type { Cancel, Random } from '../base/ports/runtime.ts'
 import {
   type Address,
+  AUTH_FAILED,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
@@ -29,7 +30,6 @@ import {
   NoAnswer,
   NobodyListens,
   type PeerId,
-  STRANGERS,
   type Transport
 } from '../base/ports/transport.ts'
 import type { Process, World } from './world.ts'
@@ -181,7 +181,7 @@ export class Network {
         if (!from.isRunning) return refuse(new Error(NOT_RUNNING))
         if (!target.sharesRealmWith(from)) {
           if (relay === undefined) target.refuseStranger(from)
-          return refuse(new Error(STRANGERS))
+          return refuse(new Error(AUTH_FAILED))
         }
         // The handshake needs both directions.
         if (this.#isCutVia(relay, target, from)) return
@@ -436,7 +436,7 @@ export class SimTransport implements Transport {
 
   /** Reports a peer that was refused in the handshake. */
   refuseStranger(stranger: SimTransport): void {
-    this.#network.world.after(0, this.process, () => this.#events?.onStranger?.(stranger.self))
+    this.#network.world.after(0, this.process, () => this.#events?.onAuthFailure?.(stranger.self))
   }
 
   async start(events: LinkEvents): Promise<readonly Address[]> {

@@ -16,7 +16,7 @@ import { hash64, saltOf } from '../cluster/placement/hash.ts'
 
 const LAST_EVENTS = 200
 const TRACE_SALT = saltOf('trace')
-const CHANCE_SALT = saltOf('simulated chance')
+const RANDOM_SALT = saltOf('simulated chance')
 /** Virtual time begins above 0, like every monotonic clock. */
 const START_MS = 10_000
 /** The wall time when the simulation begins. Any fixed day will do. */
@@ -328,8 +328,8 @@ function isBefore(a: ScheduledEvent, b: ScheduledEvent): boolean {
  * can draw more numbers without changing another part.
  */
 export function seededRandom(seed: string | number): Random {
-  const first = hash64(`${seed}/1`, CHANCE_SALT)
-  const second = hash64(`${seed}/2`, CHANCE_SALT)
+  const first = hash64(`${seed}/1`, RANDOM_SALT)
+  const second = hash64(`${seed}/2`, RANDOM_SALT)
   let [a, b, c, count] = [first.low | 0, first.high | 0, second.low | 0, 1]
 
   const next = (): number => {

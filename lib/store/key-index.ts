@@ -139,7 +139,7 @@ export function hashOf(key: string, { low, high }: HashSeed): number {
 /**
  * The same with 64 bits, for millions of keys, of which some share a hash of 32 bits.
  *
- * The exists filters of all members use it, so a release with another hash needs a higher `WIRE_VERSION`. The 64-bit
+ * The key filters of all members use it, so a release with another hash needs a higher `WIRE_VERSION`. The 64-bit
  * hash in `cluster/placement/hash.ts` reads the key twice. With it, a look into a filter took 2.5 times as long.
  */
 export function hash64Of(key: string, seed: HashSeed): HashSeed {

@@ -21,7 +21,7 @@ export interface Lifetime {
    * member behind a split may still hold one of them. So this member must remember until then that there is a newer
    * version (rule T1).
    */
-  readonly shadowUntilMs: number
+  readonly supersedesUntilMs: number
   /** Encoded by `base/codec/tags.ts`. */
   readonly tags: Uint8Array
 }
@@ -73,7 +73,7 @@ export function expiryFrom(nowMs: number, ttlMs: number, terms: LifetimeTerms | 
       // A value that is fresh forever has no last share.
       aheadFromMs:
         ahead > 0 && ttlMs < Number.POSITIVE_INFINITY ? freshUntilMs - ttlMs * ahead : Number.POSITIVE_INFINITY,
-      shadowUntilMs: 0,
+      supersedesUntilMs: 0,
       tags
     }
   }
@@ -129,7 +129,7 @@ export function softened(
       freshUntilMs: staleFromMs,
       revalidateUntilMs: Math.min(revalidateUntilMs, staleFromMs + revalidateMs),
       aheadFromMs: staleFromMs - durationBetween(aheadFromMs, freshUntilMs),
-      shadowUntilMs: 0
+      supersedesUntilMs: 0
     }
   }
 }
@@ -146,23 +146,23 @@ export function plainLifetime(expiresAtMs: number): Lifetime {
     freshUntilMs: expiresAtMs,
     revalidateUntilMs: expiresAtMs,
     aheadFromMs: Number.POSITIVE_INFINITY,
-    shadowUntilMs: 0,
+    supersedesUntilMs: 0,
     tags: NO_TAGS
   }
 }
 
 /** The shadow of a record that replaces another one and expires at `nextExpiresAtMs`. It is 0 if none is needed. */
-export function shadowOf(replaced: Expiring | undefined, nextExpiresAtMs: number): number {
+export function supersedesUntilOf(replaced: Expiring | undefined, nextExpiresAtMs: number): number {
   if (replaced === undefined) return 0
-  const untilMs = Math.max(replaced.expiresAtMs, replaced.lifetime?.shadowUntilMs ?? 0)
+  const untilMs = Math.max(replaced.expiresAtMs, replaced.lifetime?.supersedesUntilMs ?? 0)
   return untilMs > nextExpiresAtMs ? untilMs : 0
 }
 
 /** The same times with another shadow. A value without a lifetime gets one only if it needs it. */
-export function withShadow(kept: Expiry, shadowUntilMs: number): Expiry {
+export function withSupersedesUntil(kept: Expiry, supersedesUntilMs: number): Expiry {
   const { expiresAtMs, lifetime } = kept
-  if ((lifetime?.shadowUntilMs ?? 0) === shadowUntilMs) return kept
-  return { expiresAtMs, lifetime: { ...(lifetime ?? plainLifetime(expiresAtMs)), shadowUntilMs } }
+  if ((lifetime?.supersedesUntilMs ?? 0) === supersedesUntilMs) return kept
+  return { expiresAtMs, lifetime: { ...(lifetime ?? plainLifetime(expiresAtMs)), supersedesUntilMs } }
 }
 
 /** Both times may be `Infinity`. */
@@ -185,13 +185,13 @@ export function lifetimeBytes(lifetime: Lifetime | undefined): number {
 
 /** Writes as many bytes as `lifetimeBytes` returns. The value belongs behind them. */
 export function writeLifetime(lifetime: Lifetime, to: Uint8Array, at: number): void {
-  const { freshUntilMs, revalidateUntilMs, aheadFromMs, shadowUntilMs, tags } = lifetime
+  const { freshUntilMs, revalidateUntilMs, aheadFromMs, supersedesUntilMs, tags } = lifetime
   to[at] = tags.length >>> 8
   to[at + 1] = tags.length & 0xff
   TIMES[0] = freshUntilMs
   TIMES[1] = revalidateUntilMs
   TIMES[2] = aheadFromMs
-  TIMES[3] = shadowUntilMs
+  TIMES[3] = supersedesUntilMs
   to.set(TIMES_BYTES, at + TIMES_OFFSET)
   if (tags.length > 0) to.set(tags, at + LIFETIME_BYTES_MIN)
 }
@@ -207,7 +207,7 @@ function valueOffsetIn(joined: Uint8Array): number {
 }
 
 /** The shadow alone, for code that looks through many records. */
-export function shadowIn(joined: Uint8Array): number {
+export function supersedesUntilIn(joined: Uint8Array): number {
   return timesIn(joined)[3]
 }
 
@@ -224,7 +224,7 @@ export function splitLifetime(joined: Uint8Array): { lifetime: Lifetime; value: 
     freshUntilMs: times[0],
     revalidateUntilMs: times[1],
     aheadFromMs: times[2],
-    shadowUntilMs: times[3],
+    supersedesUntilMs: times[3],
     // A copy: the lifetime may be used for longer than the memory of the store is valid.
     tags: valueAt === LIFETIME_BYTES_MIN ? NO_TAGS : joined.slice(LIFETIME_BYTES_MIN, valueAt)
   }

@@ -32,7 +32,7 @@ import { assert } from '../base/assert.ts'
 import type { CacheEventBus } from '../base/observe/cache-events.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import { type CacheUsage, LargestCache } from './cache-usage.ts'
-import { entryBytes, hasShadow, type StoredRecord, stubOf } from './record.ts'
+import { entryBytes, type StoredRecord, stillSupersedes, stubOf } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
 import type { RecordKey } from './scan.ts'
@@ -47,8 +47,8 @@ const ASKED_COPY_SHARE_MAX = 0.7
 const HEADROOM_SHARE = 1 / 8
 /** Afterwards, each write frees so much more than it needs, until the limit holds again. So no turn gets long. */
 const SHRINK_BYTES = 1_024
-/** The tombstone of a change that the `NewsReader` has not heard of is looked at again after this time. */
-export const UNTOLD_MS = 60_000
+/** The tombstone of a change that the `ChangeFeed` has not heard of is looked at again after this time. */
+export const UNACKNOWLEDGED_MS = 60_000
 /** A call that evicts more than this reports it in between. */
 const PENDING_MAX = 1_000
 
@@ -66,7 +66,7 @@ interface GivenUp {
 }
 
 /** The cache, the version and the number of backups of a record that is gone. */
-export type Loss = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
+export type Purge = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
 /** Hears of the records that the store removes by itself. */
 export interface RemovalListener {
@@ -75,9 +75,9 @@ export interface RemovalListener {
   /** All copies of a partition were evicted. They took so many bytes. */
   givenUp(partition: number, bytes: number): void
   /** A tombstone has expired. Other members may still have an older record of the key. This must not change records. */
-  ended(partition: number, position: number, loss: Loss): void
+  ended(partition: number, position: number, purge: Purge): void
   /** The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has ended, so others refuse it. */
-  cleared(partition: number, position: number, loss: Loss, isLate: boolean): void
+  cleared(partition: number, position: number, purge: Purge, isLate: boolean): void
   /** The change at this position has left no record of its key, so the log does not show it. */
   vanished(name: RecordKey, partition: number, position: number): void
   /** The next primary may lack changes of this log, so each loss must be noted. This must not use the store. */
@@ -97,19 +97,19 @@ export const NO_LISTENER: RemovalListener = {
  * An extension point: a reader outside of the mesh, which must hear of each record that is marked as news. Such a record
  * stays until then, at least as a tombstone. The reader must not use the store in these calls.
  */
-export interface NewsReader {
+export interface ChangeFeed {
   /** The reader may not have heard of the change at this position. */
-  isUntold(namespace: string, partition: number, position: number): boolean
+  isUnacknowledged(namespace: string, partition: number, position: number): boolean
   /** Such a change was dropped, because there was no room for its tombstone. */
   forgotten(namespace: string, partition: number, position: number): void
   /** How much the reader has heard, as bytes. A feature that keeps the records across a restart keeps these with them. */
-  readonly bookmarks?: {
+  readonly checkpoints?: {
     /** Undefined if the earlier ones have everything. */
     next(): Uint8Array | undefined
     /** The next ones repeat everything, so the earlier ones may go. */
     writeAllAgain(): void
     /** Gets them in their order, before the member serves. Throws `Malformed`. */
-    read(bookmark: Uint8Array): void
+    read(checkpoint: Uint8Array): void
   }
 }
 
@@ -126,7 +126,7 @@ export interface EvictorDeps {
 
 export class Evictor {
   listener = NO_LISTENER
-  newsReader: NewsReader | undefined
+  changeFeed: ChangeFeed | undefined
   hasHeadroom = false
   readonly #index: RecordIndex
   readonly #bytesMax: number
@@ -164,13 +164,13 @@ export class Evictor {
   }
 
   /** More tombstones may take so many bytes before a record has to make room. */
-  tombstoneRoom(usage: CacheUsage | undefined): number {
-    const room = tombstoneRoomIn(this.#index, this.#bytesMax)
-    return usage === undefined ? room : Math.min(room, tombstoneRoomIn(usage, usage.bytesMax))
+  tombstoneCapacity(usage: CacheUsage | undefined): number {
+    const room = tombstoneCapacityIn(this.#index, this.#bytesMax)
+    return usage === undefined ? room : Math.min(room, tombstoneCapacityIn(usage, usage.bytesMax))
   }
 
   /** More copies may take so many bytes, in place of own values if need be. */
-  get copyRoom(): number {
+  get backupCapacity(): number {
     const { bytes, tombstoneBytes, copyBytes } = this.#index
     return Math.max(this.#bytesMax - bytes, (this.#bytesMax - tombstoneBytes) * ASKED_COPY_SHARE_MAX - copyBytes)
   }
@@ -203,9 +203,12 @@ export class Evictor {
       this.#emitEvict(usage, id, 'ttl')
     }
     // After a long stall, the tombstone that takes the place of a value may be over too.
-    const untilMs = Math.min(records.shadowUntilMs(id), records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs)
+    const untilMs = Math.min(
+      records.supersedesUntilMs(id),
+      records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs
+    )
     const hasEnded = isTombstone || (untilMs > 0 && untilMs <= nowMs)
-    if (hasEnded && !this.isUntold(id))
+    if (hasEnded && !this.isUnacknowledged(id))
       this.listener.ended(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
         stamp: records.stampOf(id),
@@ -214,16 +217,20 @@ export class Evictor {
     this.#retire(usage, id, nowMs)
   }
 
-  /** The `NewsReader` may not have heard of this change. */
-  isUntold(id: number): boolean {
+  /** The `ChangeFeed` may not have heard of this change. */
+  isUnacknowledged(id: number): boolean {
     const { records } = this.#index
-    if (this.newsReader === undefined || !records.rows.hasFlag(id, FLAG.news)) return false
-    return this.newsReader.isUntold(this.#index.usageOf(id).name, records.partitionOf(id), records.rows.positionOf(id))
+    if (this.changeFeed === undefined || !records.rows.hasFlag(id, FLAG.forRegions)) return false
+    return this.changeFeed.isUnacknowledged(
+      this.#index.usageOf(id).name,
+      records.partitionOf(id),
+      records.rows.positionOf(id)
+    )
   }
 
-  /** Removes a record that was deleted with its range. False if it stays as a tombstone, for the `NewsReader`. */
+  /** Removes a record that was deleted with its range. False if it stays as a tombstone, for the `ChangeFeed`. */
   drop(usage: CacheUsage, id: number): boolean {
-    const isNeeded = this.isUntold(id)
+    const isNeeded = this.isUnacknowledged(id)
     if (!isNeeded) this.#index.remove(usage, id)
     else if (!this.#index.isTombstone(id)) this.#retire(usage, id, this.#index.nowMs)
     return !isNeeded
@@ -291,10 +298,11 @@ export class Evictor {
     this.#lose(usage, id)
   }
 
-  /** Removes a record, and leaves no tombstone. The listener and the `NewsReader` hear of the loss. */
+  /** Removes a record, and leaves no tombstone. The listener and the `ChangeFeed` hear of the loss. */
   #lose(usage: CacheUsage, id: number): void {
     const { records } = this.#index
-    if (this.isUntold(id)) this.newsReader?.forgotten(usage.name, records.partitionOf(id), records.rows.positionOf(id))
+    if (this.isUnacknowledged(id))
+      this.changeFeed?.forgotten(usage.name, records.partitionOf(id), records.rows.positionOf(id))
     this.#addPending(usage, id)
     this.#index.remove(usage, id)
   }
@@ -318,14 +326,14 @@ export class Evictor {
   }
 
   /**
-   * Removes a record, or replaces it by a tombstone (rule T1). A change stays as a tombstone until the `NewsReader` has
+   * Removes a record, or replaces it by a tombstone (rule T1). A change stays as a tombstone until the `ChangeFeed` has
    * heard of it (rule R3).
    */
   #retire(usage: CacheUsage, id: number, nowMs: number): void {
     const index = this.#index
     const { records } = index
-    const neededMs = this.isUntold(id) ? nowMs + UNTOLD_MS : 0
-    const needsTombstone = (neededMs > 0 || hasShadow(records.shadowUntilMs(id), nowMs)) && records.hasSpace()
+    const neededMs = this.isUnacknowledged(id) ? nowMs + UNACKNOWLEDGED_MS : 0
+    const needsTombstone = (neededMs > 0 || stillSupersedes(records.supersedesUntilMs(id), nowMs)) && records.hasSpace()
     const record = needsTombstone ? records.read(id, usage.name, records.key(id)) : undefined
     const tombstone = record && stubOf(record, nowMs, this.#tombstoneTtlMs, neededMs)
     if (tombstone === undefined) return index.remove(usage, id)
@@ -364,7 +372,7 @@ export class Evictor {
   }
 }
 
-function tombstoneRoomIn(used: Pick<CacheUsage, 'bytes' | 'tombstoneBytes'>, bytesMax: number): number {
+function tombstoneCapacityIn(used: Pick<CacheUsage, 'bytes' | 'tombstoneBytes'>, bytesMax: number): number {
   return Math.min(bytesMax - used.bytes, bytesMax * TOMBSTONE_SHARE_MAX - used.tombstoneBytes)
 }
 

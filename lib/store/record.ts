@@ -1,7 +1,7 @@
 /** A record, its cost in memory, and the tombstone that takes its place. */
 import { NO_BYTES } from '../base/bytes.ts'
 import { isWideKey } from './key-index.ts'
-import { type Lifetime, lifetimeBytes, withShadow } from './lifetime.ts'
+import { type Lifetime, lifetimeBytes, withSupersedesUntil } from './lifetime.ts'
 import type { RegionMode } from './region-mode.ts'
 
 /** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
@@ -21,7 +21,7 @@ export interface StoredRecord {
    */
   readonly negative: boolean
   /** Other regions must hear of the record, because the application has changed the key in this region. */
-  readonly isNews: boolean
+  readonly isForRegions: boolean
   /** The mode of the cache at the write. It counts while no member declares the cache, as after a restart or a deploy. */
   readonly regions: RegionMode
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
@@ -73,11 +73,14 @@ export function stubOf(
   ttlMs: number,
   neededUntilMs: number
 ): StoredRecord | undefined {
-  const shadowUntilMs = record.lifetime?.shadowUntilMs ?? 0
-  const heldUntilMs = record.kind === 'value' ? Math.min(shadowUntilMs, record.expiresAtMs + ttlMs) : 0
+  const supersedesUntilMs = record.lifetime?.supersedesUntilMs ?? 0
+  const heldUntilMs = record.kind === 'value' ? Math.min(supersedesUntilMs, record.expiresAtMs + ttlMs) : 0
   const expiresAtMs = Math.max(heldUntilMs, neededUntilMs)
-  if (!hasShadow(expiresAtMs, nowMs)) return undefined
-  const expiry = withShadow({ expiresAtMs, lifetime: undefined }, shadowUntilMs > expiresAtMs ? shadowUntilMs : 0)
+  if (!stillSupersedes(expiresAtMs, nowMs)) return undefined
+  const expiry = withSupersedesUntil(
+    { expiresAtMs, lifetime: undefined },
+    supersedesUntilMs > expiresAtMs ? supersedesUntilMs : 0
+  )
   return { ...tombstoneFor(record, expiresAtMs), ...expiry }
 }
 
@@ -88,10 +91,10 @@ export function tombstoneFor(record: StoredRecord, expiresAtMs: number): StoredR
 
 /** Another log may have an older record of the key, which would come back without this one. */
 export function hidesOlder({ kind, lifetime }: StoredRecord): boolean {
-  return kind === 'tombstone' || (lifetime?.shadowUntilMs ?? 0) > 0
+  return kind === 'tombstone' || (lifetime?.supersedesUntilMs ?? 0) > 0
 }
 
 /** 0 means that there is no shadow, also while `nowMs` is still `-Infinity`. */
-export function hasShadow(shadowUntilMs: number, nowMs: number): boolean {
-  return shadowUntilMs !== 0 && shadowUntilMs > nowMs
+export function stillSupersedes(supersedesUntilMs: number, nowMs: number): boolean {
+  return supersedesUntilMs !== 0 && supersedesUntilMs > nowMs
 }

@@ -18,7 +18,7 @@ import { NO_BYTES } from '../base/bytes.ts'
 import { memoryOf } from '../base/codec/growing-value.ts'
 import { allocateBytes, release, retain } from '../base/memory.ts'
 import { isKeyAt, isWideKey, KeyIndex, readKey, writeKey } from './key-index.ts'
-import { type Lifetime, lifetimeBytes, shadowIn, splitLifetime, tagsIn, writeLifetime } from './lifetime.ts'
+import { type Lifetime, lifetimeBytes, splitLifetime, supersedesUntilIn, tagsIn, writeLifetime } from './lifetime.ts'
 import { type Copy, IN_PLACE, keyBytes, recordCost, SLAB_VALUE_BYTES_MAX, type StoredRecord } from './record.ts'
 import { REGION_MODES, type RegionMode } from './region-mode.ts'
 import {
@@ -56,7 +56,7 @@ const FLAGS_OF_RECORD =
   FLAG.hasLifetime |
   BACKUPS_MASK |
   REGIONS_MASK |
-  FLAG.news
+  FLAG.forRegions
 const POOL_WORDS = 4 * 1024
 const POOLED_WORDS_MAX = POOL_WORDS / 8
 /** If more large values are removed at once, the collector frees the rest. That keeps the turn short. */
@@ -171,7 +171,7 @@ export class Records implements CellDirectory {
       bytes: isLarge ? this.#readLargeValue(id, copy) : bytes,
       expiresAtMs: rows.getDouble(id, EXPIRES_AT),
       negative: (flags & FLAG.negative) !== 0,
-      isNews: (flags & FLAG.news) !== 0,
+      isForRegions: (flags & FLAG.forRegions) !== 0,
       regions: REGION_MODES[(flags & REGIONS_MASK) >>> REGIONS_SHIFT] as RegionMode,
       backups: (flags & BACKUPS_MASK) >>> BACKUPS_SHIFT,
       lifetime
@@ -201,9 +201,9 @@ export class Records implements CellDirectory {
     return this.rows.getDouble(id, STAMP)
   }
 
-  /** See `Lifetime.shadowUntilMs`. */
-  shadowUntilMs(id: number): number {
-    return this.rows.hasFlag(id, FLAG.hasLifetime) ? shadowIn(this.#cellInPlace(id)) : 0
+  /** See `Lifetime.supersedesUntilMs`. */
+  supersedesUntilMs(id: number): number {
+    return this.rows.hasFlag(id, FLAG.hasLifetime) ? supersedesUntilIn(this.#cellInPlace(id)) : 0
   }
 
   /** A view that the next change of the store may overwrite. */
@@ -244,14 +244,14 @@ export class Records implements CellDirectory {
   }
 
   #writeRow(id: number, record: StoredRecord): void {
-    const { key, partition, kind, negative, isNews, regions, backups, lifetime } = record
+    const { key, partition, kind, negative, isForRegions, regions, backups, lifetime } = record
     const length = lifetimeBytes(lifetime) + record.bytes.length
     const isLarge = length > SLAB_VALUE_BYTES_MAX
     const flags =
       partition |
       (kind === 'tombstone' ? FLAG.tombstone : 0) |
       (negative ? FLAG.negative : 0) |
-      (isNews ? FLAG.news : 0) |
+      (isForRegions ? FLAG.forRegions : 0) |
       (isWideKey(key) ? FLAG.wideKey : 0) |
       (isLarge ? FLAG.largeValue : 0) |
       (lifetime === undefined ? 0 : FLAG.hasLifetime) |

@@ -74,7 +74,7 @@ export const FLAG = {
   /** The value is preceded by its lifetime (`lifetime.ts`). */
   hasLifetime: 1 << 24,
   /** Other regions must hear of the record. */
-  news: 1 << 29
+  forRegions: 1 << 29
 } as const
 
 /** The number of backups that the record has: two bits of `FLAGS`. */

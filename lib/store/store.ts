@@ -28,8 +28,8 @@ import { assert } from '../base/assert.ts'
 import type { Random } from '../base/ports/runtime.ts'
 import { Signal } from '../base/signal.ts'
 import type { CacheUsage } from './cache-usage.ts'
-import { plainLifetime, shadowOf, withShadow } from './lifetime.ts'
-import { Evictor, type EvictorDeps, type NewsReader, type RemovalListener, UNTOLD_MS } from './memory-limit.ts'
+import { plainLifetime, supersedesUntilOf, withSupersedesUntil } from './lifetime.ts'
+import { type ChangeFeed, Evictor, type EvictorDeps, type RemovalListener, UNACKNOWLEDGED_MS } from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
 import { entryBytes, hidesOlder, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
@@ -106,8 +106,8 @@ export class Store {
   }
 
   /** More copies may take so many bytes, without pushing out other copies. */
-  get copyRoom(): number {
-    return this.#evictor.copyRoom
+  get backupCapacity(): number {
+    return this.#evictor.backupCapacity
   }
 
   get size(): number {
@@ -128,12 +128,12 @@ export class Store {
     this.#evictor.listener = listener
   }
 
-  keepNewsFor(reader: NewsReader): void {
-    this.#evictor.newsReader = reader
+  retainChangesFor(reader: ChangeFeed): void {
+    this.#evictor.changeFeed = reader
   }
 
-  get newsReader(): NewsReader | undefined {
-    return this.#evictor.newsReader
+  get changeFeed(): ChangeFeed | undefined {
+    return this.#evictor.changeFeed
   }
 
   /** Lets `work` exceed the memory limit by an eighth. Later writes bring the store back to its limit. */
@@ -157,8 +157,8 @@ export class Store {
   }
 
   /** More tombstones of this cache may take so many bytes before a record has to make room. */
-  tombstoneRoom(namespace: string): number {
-    return this.#evictor.tombstoneRoom(this.#usages.get(namespace))
+  tombstoneCapacity(namespace: string): number {
+    return this.#evictor.tombstoneCapacity(this.#usages.get(namespace))
   }
 
   /** Sets the limit of a cache. Any other cache has no limit of its own. */
@@ -327,10 +327,11 @@ export class Store {
 
   /** The record, or the tombstone that is left of it. Undefined if nobody needs one. */
   #lasting(record: StoredRecord, position: number, nowMs: number, isCleared: boolean): StoredRecord | undefined {
-    const isUntold =
-      record.isNews && this.#evictor.newsReader?.isUntold(record.namespace, record.partition, position) === true
-    const neededMs = isUntold ? nowMs + UNTOLD_MS : 0
-    if (isCleared) return isUntold ? tombstoneFor(record, neededMs) : undefined
+    const isUnacknowledged =
+      record.isForRegions &&
+      this.#evictor.changeFeed?.isUnacknowledged(record.namespace, record.partition, position) === true
+    const neededMs = isUnacknowledged ? nowMs + UNACKNOWLEDGED_MS : 0
+    if (isCleared) return isUnacknowledged ? tombstoneFor(record, neededMs) : undefined
     return record.expiresAtMs > nowMs ? record : stubOf(record, nowMs, this.tombstoneTtlMs, neededMs)
   }
 
@@ -346,10 +347,10 @@ export class Store {
   }
 
   /** The shadow of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */
-  shadowOver(namespace: string, key: string, expiresAtMs: number): number {
+  supersedesUntilFor(namespace: string, key: string, expiresAtMs: number): number {
     const id = expiresAtMs === Number.POSITIVE_INFINITY ? NO_RECORD : this.#idOf(namespace, key)
     if (id === NO_RECORD) return 0
-    const untilMs = Math.max(this.#rows.getDouble(id, EXPIRES_AT), this.#records.shadowUntilMs(id))
+    const untilMs = Math.max(this.#rows.getDouble(id, EXPIRES_AT), this.#records.supersedesUntilMs(id))
     return untilMs > expiresAtMs ? untilMs : 0
   }
 
@@ -357,19 +358,23 @@ export class Store {
    * A member behind a split may hold the record that this one replaces, and it may outlast the new one. So the new record
    * leaves a tombstone (PROTOCOL T1). A tombstone has a shadow too, and passes it on to the value that replaces it.
    */
-  shadowed(record: StoredRecord, replaced?: StoredRecord): StoredRecord {
+  superseding(record: StoredRecord, replaced?: StoredRecord): StoredRecord {
     const { namespace, key, expiresAtMs, lifetime } = record
     const untilMs =
-      replaced === undefined ? this.shadowOver(namespace, key, expiresAtMs) : shadowOf(replaced, expiresAtMs)
-    const hasShadow = untilMs <= (lifetime?.shadowUntilMs ?? 0)
-    return hasShadow ? record : { ...record, lifetime: withShadow({ expiresAtMs, lifetime }, untilMs).lifetime }
+      replaced === undefined
+        ? this.supersedesUntilFor(namespace, key, expiresAtMs)
+        : supersedesUntilOf(replaced, expiresAtMs)
+    const stillSupersedes = untilMs <= (lifetime?.supersedesUntilMs ?? 0)
+    return stillSupersedes
+      ? record
+      : { ...record, lifetime: withSupersedesUntil({ expiresAtMs, lifetime }, untilMs).lifetime }
   }
 
-  /** The `NewsReader` may not have heard of the last change of this key. */
-  isUntold(namespace: string, key: string): boolean {
-    if (this.#evictor.newsReader === undefined) return false
+  /** The `ChangeFeed` may not have heard of the last change of this key. */
+  isUnacknowledged(namespace: string, key: string): boolean {
+    if (this.#evictor.changeFeed === undefined) return false
     const id = this.#idOf(namespace, key)
-    return id !== NO_RECORD && this.#evictor.isUntold(id)
+    return id !== NO_RECORD && this.#evictor.isUnacknowledged(id)
   }
 
   /** The range tombstone that covers the record if it has this stamp. */
@@ -469,8 +474,12 @@ export class Store {
     // A detached record cannot be evicted while there is made room for its new value.
     if (!isNew) this.#index.detach(usage, existing)
     // The limit of a cache may have been lowered. If it refused an entry of a log, the whole partition would be given up.
-    const hasRoom = this.#makeRoom(usage, record, position === undefined ? this.#recordBytesMax(usage) : this.bytesMax)
-    if (hasRoom) {
+    const hasCapacity = this.#makeRoom(
+      usage,
+      record,
+      position === undefined ? this.#recordBytesMax(usage) : this.bytesMax
+    )
+    if (hasCapacity) {
       if (!isNew) this.#records.change(existing, record)
       this.#index.attach(usage, isNew ? this.#records.add(usage.id, record, hash) : existing, position)
     } else if (!isNew) this.#records.remove(existing)
@@ -478,7 +487,7 @@ export class Store {
     if (isNew) this.#sweep.sweep(this.#rowsToSweepFor(record))
     this.#records.compact(record.bytes.length + record.key.length)
     this.#finish()
-    return hasRoom
+    return hasCapacity
   }
 
   /** A large value counts like many small ones. So a lap ends before an eighth of the memory is written. */

@@ -96,12 +96,12 @@ export class Sweep {
     const isLate = !this.isCovered(id, this.#index.nowMs)
     const usage = this.#index.usageOf(id)
     const name = { namespace: usage.name, key: records.key(id) }
-    const loss = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
+    const purge = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
     if (isRemoved) this.#evictor.listener.vanished(name, partition, position)
     // A value counts also if its tombstone stays, because the end of that one counts only older versions.
-    if (isRemoved || wasValue) this.#evictor.listener.cleared(partition, position, loss, isLate)
+    if (isRemoved || wasValue) this.#evictor.listener.cleared(partition, position, purge, isLate)
     return isRemoved ? NO_RECORD : id
   }
 

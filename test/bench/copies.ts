@@ -100,7 +100,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
         kills.push(kill)
         printLine(
           `  ${String(i).padStart(2)}  at rest p99 ${inMs(kill.atRest.p99Ms)}; after: ${latencyText(kill.after)}; ` +
-            `failed ${kill.failures.length}, lost ${kill.lost.length}, origin calls ${kill.originCalls.length}; in sync after ${inMs(kill.levelMs)}`
+            `failed ${kill.failures.length}, lost ${kill.lost.length}, origin calls ${kill.originCalls.length}; in sync after ${inMs(kill.inSyncAtMs)}`
         )
       }
       checkLosses(sumOf(kills))
@@ -119,7 +119,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       checkLosses(stall)
       checkLimit('p99 in the next 2 s', stall.after.p99Ms, 250, inMs)
       printLine(
-        `          in sync ${inMs(stall.levelMs)} after it continued; of its own reads ${stall.own.failures.length} failed, and ${stall.own.originCalls.length} called the origin`
+        `          in sync ${inMs(stall.inSyncAtMs)} after it continued; of its own reads ${stall.own.failures.length} failed, and ${stall.own.originCalls.length} called the origin`
       )
     }),
   restart: () =>
@@ -129,7 +129,9 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       )
       const restart = await restarted(crew, load, RESTARTS)
       checkLosses(restart)
-      printLine(`          in sync after ${restart.levelMs.map(inMs).join(', ')}; reads: ${latencyText(restart.reads)}`)
+      printLine(
+        `          in sync after ${restart.inSyncAtMs.map(inMs).join(', ')}; reads: ${latencyText(restart.reads)}`
+      )
     }),
   roll: () =>
     withCrew(MEMBERS, { backupAcks: 1 }, async crew => {
@@ -144,7 +146,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       for (const line of roll.lostWrites.slice(0, EXAMPLES)) printLine(`          ${line}`)
       printLine(`          reads: ${latencyText(roll.reads)}; writes: ${latencyText(roll.writes)}`)
       printLine(
-        `          drained in ${roll.drainMs.map(inMs).join(', ')}; in sync after ${roll.levelMs.map(inMs).join(', ')}`
+        `          drained in ${roll.drainMs.map(inMs).join(', ')}; in sync after ${roll.inSyncAtMs.map(inMs).join(', ')}`
       )
     }),
   grow: async () => {
@@ -167,7 +169,7 @@ async function grow(
       growths.push(growth)
       printLine(`          at rest: ${latencyText(growth.atRest)}; during: ${latencyText(growth.during)}`)
       printLine(
-        `          sent ${growth.sent} records; ${growth.rate.bytes} bytes by one member in ${inMs(growth.rate.tookMs)}; in sync after ${inMs(growth.levelMs)}`
+        `          sent ${growth.sent} records; ${growth.rate.bytes} bytes by one member in ${inMs(growth.rate.tookMs)}; in sync after ${inMs(growth.inSyncAtMs)}`
       )
       if (i + 1 < rounds) await shrink(crew)
     }

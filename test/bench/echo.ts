@@ -60,7 +60,7 @@ export class EchoClient {
 
   get(key: string): Promise<Buffer> {
     const number = ++this.#lastNumber
-    if (this.#outgoing.length === 0) queueMicrotask(() => process.nextTick(() => this.#flush()))
+    if (this.#outgoing.length === 0) queueMicrotask(() => process.nextTick(() => this.#waitForBackups()))
     const body = Buffer.from(key, 'latin1')
     this.#outgoing.push(headerOf(number, body.length), body)
     return new Promise(resolve => this.#waiting.set(number, resolve))
@@ -70,7 +70,7 @@ export class EchoClient {
     this.#socket.destroy()
   }
 
-  #flush(): void {
+  #waitForBackups(): void {
     this.#socket.write(Buffer.concat(this.#outgoing))
     this.#outgoing = []
   }

@@ -1,6 +1,6 @@
 /** The server process of a contender: a data member, a door or the TCP echo. It sends its addresses to its parent. */
 import { createMesh } from 'cachemesh'
-import { redisDoor } from 'cachemesh/redis'
+import { serveRedis } from 'cachemesh/redis'
 import { startEcho } from './echo.ts'
 import { cacheOptions, discoveryOf, NO_COPIES } from './mesh-options.ts'
 import './steady.ts'
@@ -28,7 +28,7 @@ async function listen(plan: ServerPlan): Promise<Listening> {
   if (plan.kind === 'door') {
     const where = plan.mesh === undefined ? ({ name: 'door', listen: false } as const) : { name: plan.mesh }
     const mesh = await createMesh({ ...where, memory: '512mb', log: false })
-    return { addresses: [(await redisDoor(mesh, { path: plan.path })).address] }
+    return { addresses: [(await serveRedis(mesh, { path: plan.path })).address] }
   }
   const { name, secret, runningMembers, bySocketFile, memoryBytes = '512mb' } = plan
   const discovery = discoveryOf(runningMembers, bySocketFile)

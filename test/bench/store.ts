@@ -106,7 +106,7 @@ function storeCache(): Cache {
     stamp: 1,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0
   } as const

@@ -36,7 +36,7 @@ it.concurrent.each<[string, MeshOptions, MeshOptions]>([
   await using second = await started(later, [address])
   await vi.waitFor(() => {
     expect(first.warnings).toEqual({
-      CACHEMESH_STRANGER: expect.stringContaining('refused a process at 127.0.0.1 that wants to join')
+      CACHEMESH_AUTH_FAILED: expect.stringContaining('refused a process at 127.0.0.1 that wants to join')
     })
     expect(second.warnings).toEqual({
       CACHEMESH_ALONE: expect.stringContaining(`${address}: it has another secret, or none, or its mesh has`)

@@ -92,24 +92,24 @@ export function diskSuite(name: string, makeWorld: () => Promise<DiskWorld>): vo
       expect(await found()).toEqual(['new'])
     })
 
-    test('6: dropSpare removes the named files, and no others', async () => {
+    test('6: dropOrphaned removes the named files, and no others', async () => {
       await append(await begun(), 'spare')
       const disk = world.nextProcess()
       await done(disk.begin())
       await append(disk, 'own')
-      await done(disk.dropSpare([]))
-      const names = await done(disk.listSpare())
+      await done(disk.dropOrphaned([]))
+      const names = await done(disk.listOrphaned())
       expect(names).toHaveLength(1)
-      await done(disk.dropSpare(names))
-      expect(await done(disk.listSpare())).toEqual([])
+      await done(disk.dropOrphaned(names))
+      expect(await done(disk.listOrphaned())).toEqual([])
       expect(await found()).toEqual(['own'])
     })
 
-    test('6: dropSpare leaves files that a process has taken over since they were listed', async () => {
+    test('6: dropOrphaned leaves files that a process has taken over since they were listed', async () => {
       await append(await begun(), 'a')
-      const names = await done(world.nextProcess().listSpare())
+      const names = await done(world.nextProcess().listOrphaned())
       await append(await begun(), 'b')
-      await done(world.nextProcess().dropSpare(names))
+      await done(world.nextProcess().dropOrphaned(names))
       expect(await found()).toEqual(['a', 'b'])
     })
 

@@ -223,7 +223,7 @@ describe('files on a real disk', () => {
     const owner = join(path, '..')
     await rename(owner, owner.replace(`.${lastPid}.`, `.${process.ppid}.`))
     expect(await nextProcess(folder).open(0)).toBeUndefined()
-    expect(await nextProcess(folder).listSpare()).toEqual([])
+    expect(await nextProcess(folder).listOrphaned()).toEqual([])
   })
 
   it('stay for a process that comes back late after a weekend', async () => {
@@ -231,7 +231,7 @@ describe('files on a real disk', () => {
     const first = nextProcess(folder, process.pid)
     await first.begin()
     await first.dropOlder()
-    await first.dropSpare([])
+    await first.dropOrphaned([])
     expect(await found()).toHaveLength(10)
   })
 
@@ -240,7 +240,7 @@ describe('files on a real disk', () => {
     const disk = nextProcess(folder)
     const removal = vi.spyOn(fs.promises, 'rm').mockRejectedValue(new Error('EIO'))
     syncBuiltinESMExports()
-    await expect(disk.dropSpare(await disk.listSpare())).rejects.toThrow('EIO')
+    await expect(disk.dropOrphaned(await disk.listOrphaned())).rejects.toThrow('EIO')
     removal.mockRestore()
     syncBuiltinESMExports()
     expect(await found()).toEqual([])
@@ -248,8 +248,8 @@ describe('files on a real disk', () => {
 
   it('may be removed by many processes at once', async () => {
     await writtenFile()
-    const names = await nextProcess(folder).listSpare()
-    await Promise.all([1, 2, 3, 4].map(() => nextProcess(folder).dropSpare(names)))
+    const names = await nextProcess(folder).listOrphaned()
+    await Promise.all([1, 2, 3, 4].map(() => nextProcess(folder).dropOrphaned(names)))
     expect(await readdir(join(folder, 'mesh-shop'))).toEqual([])
   })
 
@@ -261,7 +261,7 @@ describe('files on a real disk', () => {
     await backdate(path, hours * HOUR_MS)
     await rename(join(path, '..'), `${join(path, '..')}.set-aside`)
     const disk = nextProcess(folder)
-    await disk.dropSpare(await disk.listSpare())
+    await disk.dropOrphaned(await disk.listOrphaned())
     expect(await readdir(disk.folder)).toHaveLength(left)
   })
 

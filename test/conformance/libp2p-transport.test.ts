@@ -405,7 +405,7 @@ describe('strangers', () => {
   test('programs that are no members are refused, and nobody is warned of them', async () => {
     const a = await member()
     let strangers = 0
-    Object.assign(a.events, { onStranger: () => strangers++ })
+    Object.assign(a.events, { onAuthFailure: () => strangers++ })
     const [host, port] = a.address.split(':')
     const socket = connect(Number(port), host, () => socket.write('GET / HTTP/1.1\r\n\r\n'))
     await new Promise(resolve => socket.once('close', resolve).resume())
@@ -561,7 +561,7 @@ async function rawPeer() {
   const stop = new AbortController()
   cleanups.push(node.stop, () => stop.abort())
   await node.libp2p.start()
-  const tcp = new Tcp(node, { keys: KEYS, onStranger: () => {}, stopped: stop.signal, log: throwingLog })
+  const tcp = new Tcp(node, { keys: KEYS, onAuthFailure: () => {}, stopped: stop.signal, log: throwingLog })
   const connectTo = async (address: Address) => node.upgradeOutbound(await tcp.dial(address), stop.signal)
   const dial = async (address: Address) => {
     const connection = await connectTo(address)

@@ -2,6 +2,7 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { release } from '../../lib/base/memory.ts'
 import {
   type Address,
+  AUTH_FAILED,
   DIAL_STEP_MS_MAX,
   FRAME_BYTES_MAX,
   type Lane,
@@ -9,7 +10,6 @@ import {
   NoAnswer,
   NobodyListens,
   type PeerId,
-  STRANGERS,
   type Transport
 } from '../../lib/base/ports/transport.ts'
 import { during, type Settle } from './settle.ts'
@@ -280,11 +280,11 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
         await join({ mesh: 'another mesh', secrets: [] })
       ]
       for (const stranger of strangers) {
-        await refused(world, stranger, insider.address, STRANGERS)
-        await refused(world, insider, stranger.address, STRANGERS)
+        await refused(world, stranger, insider.address, AUTH_FAILED)
+        await refused(world, insider, stranger.address, AUTH_FAILED)
       }
       for (const member of members) expect(member.events).toEqual([])
-      // Only the dialled side gets onStranger.
+      // Only the dialled side gets onAuthFailure.
       await world.settle(() => insider.strangers === 4, 'the insider knows of four strangers')
       expect(strangers.map(stranger => stranger.strangers)).toEqual([1, 1, 1, 1])
       const friend = await join()
@@ -404,7 +404,7 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
         await connect(old, both)
         await connect(renewed, both)
         await world.settle(() => both.isUp(old) && both.isUp(renewed), 'the relay is linked to both')
-        await expect(during(world.settle, old.connectThrough(both, renewed), 'a refusal')).rejects.toThrow(STRANGERS)
+        await expect(during(world.settle, old.connectThrough(both, renewed), 'a refusal')).rejects.toThrow(AUTH_FAILED)
         expect([old.history(renewed), renewed.history(old)]).toEqual([[], []])
       })
     })
@@ -584,9 +584,9 @@ class Member implements LinkEvents {
     this.#record({ kind: 'drain', peer, lane })
   }
 
-  onStranger(host: string): void {
-    if (host === '') this.#violated('onStranger without a host')
-    if (this.#stopped) this.#violated('onStranger after stop')
+  onAuthFailure(host: string): void {
+    if (host === '') this.#violated('onAuthFailure without a host')
+    if (this.#stopped) this.#violated('onAuthFailure after stop')
     this.strangers++
   }
 

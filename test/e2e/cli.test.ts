@@ -83,7 +83,7 @@ describe('cachemesh', () => {
 
   it('redis opens a door for Redis clients', async () => {
     const path = join(mkdtempSync(join(tmpdir(), 'cachemesh-cli-')), 'shop.sock')
-    const child = spawn(process.execPath, [PROGRAM, 'redis', '--door', path], { env: environment() })
+    const child = spawn(process.execPath, [PROGRAM, 'redis', '--bind', path], { env: environment() })
     onTestFinished(() => void child.kill('SIGKILL'))
     await until('the door is open', () => existsSync(path))
     const client = new Redis(path)
@@ -92,16 +92,16 @@ describe('cachemesh', () => {
     const ended = once(child, 'exit')
     child.kill('SIGINT')
     expect(await ended).toEqual([0, null])
-    expect(await run('redis', '--door', '127.0.0.1:0')).toMatchObject({
+    expect(await run('redis', '--bind', '127.0.0.1:0')).toMatchObject({
       code: 2,
       err: saying(/CACHEMESH_REDIS_PASSWORD/)
     })
-    expect(await run('memcached', '--door', '127.0.0.1:0')).toMatchObject({ code: 2, err: saying(/has no password/) })
+    expect(await run('memcached', '--bind', '127.0.0.1:0')).toMatchObject({ code: 2, err: saying(/has no password/) })
   })
 
   it('a door refuses its clients while fewer members are here than --min-members', async () => {
     const path = join(processes.dir, 'few.sock')
-    const args = [PROGRAM, 'redis', '--mesh', 'few', '--door', path, '--min-members', '2']
+    const args = [PROGRAM, 'redis', '--mesh', 'few', '--bind', path, '--min-members', '2']
     const child = spawn(process.execPath, args, { env: environment() })
     onTestFinished(() => void child.kill('SIGKILL'))
     await until('the door is open', () => existsSync(path) || child.exitCode !== null)
@@ -111,13 +111,14 @@ describe('cachemesh', () => {
   })
 
   it('page prints the word that all processes with the same secret know', async () => {
-    const wordFor = async (...args: string[]): Promise<string> => JSON.parse(await done('page', '--json', ...args)).word
+    const wordFor = async (...args: string[]): Promise<string> =>
+      JSON.parse(await done('token', '--json', ...args)).word
     const file = join(processes.dir, 'page-secret')
     writeFileSync(file, SECRET)
     const [word, again, withSecret] = [await wordFor(), await wordFor(), await wordFor('--secret-file', file)]
     expect(again).toBe(word)
     expect(withSecret).not.toBe(word)
-    expect(await done('page')).toContain(`/cachemesh/#${word}`)
+    expect(await done('token')).toContain(`/cachemesh/#${word}`)
   })
 
   it.each(['SIGINT', 'SIGHUP'] as const)('join holds keys until it gets %s', async signal => {
@@ -155,7 +156,7 @@ describe('cachemesh', () => {
       child.stdout.destroy()
       return child
     }
-    const member = start('redis', '--door', path)
+    const member = start('redis', '--bind', path)
     await until('the door is open', () => existsSync(path) || member.exitCode !== null)
     expect(await once(start('top', '--timeout', '1m'), 'exit')).toEqual([0, null])
     expect(member.exitCode).toBe(null)
@@ -164,7 +165,7 @@ describe('cachemesh', () => {
   })
 
   it('a member by itself leaves if its door does not open', async () => {
-    const { code, out } = await run('memcached', '--door', join(processes.dir, 'missing', 'door.sock'))
+    const { code, out } = await run('memcached', '--bind', join(processes.dir, 'missing', 'door.sock'))
     expect([code, out]).toEqual([2, expect.stringContaining('This member has left.')])
   })
 
@@ -245,7 +246,7 @@ function run(...args: string[]): Promise<Ended> {
 
 /** Returns the output of a command that succeeds without any warning. It has enough time on a busy machine too. */
 async function done(...args: string[]): Promise<string> {
-  const { code, out, err } = await run(...args, ...(args[0] === 'page' ? [] : ['--timeout', '1m']))
+  const { code, out, err } = await run(...args, ...(args[0] === 'token' ? [] : ['--timeout', '1m']))
   expect([code, err]).toEqual([0, ''])
   return out
 }

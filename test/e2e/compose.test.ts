@@ -86,9 +86,9 @@ it('each member answers Redis clients with the values of the others', async () =
   }
 })
 
-it('the live page opens with the word that `cachemesh page` prints, and shows all members', async () => {
+it('the dashboard opens with the word that `cachemesh token` prints, and shows all members', async () => {
   const env = environment(compose.services.page as Service)
-  const { stdout } = await promisify(execFile)(process.execPath, [CLI, 'page', '--json'], { env })
+  const { stdout } = await promisify(execFile)(process.execPath, [CLI, 'token', '--json'], { env })
   const { word } = JSON.parse(stdout) as { word: string }
   const page = `http://127.0.0.1:${firstPort + 2 * services.length + 3}/cachemesh/stats`
   await until('the page shows the three members and itself', async () => {

@@ -60,7 +60,7 @@ it('a button waits until the one before has ended, also if that one fails', asyn
   const mesh = {
     cache: () => ({}),
     members: [{ pid: 3, id: 'three' }],
-    statsOfAll: async () => [{ member: 'three', stats: { records: 1 } }]
+    allMemberStats: async () => [{ member: 'three', stats: { records: 1 } }]
   }
   const visitors = { watch: () => () => 'no visits' }
   const { actions } = new Story(mesh as unknown as Mesh, shops as unknown as Shops, visitors as never, '')

@@ -28,7 +28,7 @@ const calls: Record<string, () => Promise<unknown>> = {
     return mesh.state
   },
   behind: () =>
-    new Promise(resolve => mesh.cache('seen', { ttl: '1h', writeBehind: true, store: resolve }).set('ada', 1)),
+    new Promise(resolve => mesh.cache('seen', { ttl: '1h', writeBehind: true, writer: resolve }).set('ada', 1)),
   persist: async () => {
     const onDisk = await createMesh({ name: 'script', listen: false, persist: process.argv[3] })
     await setTimeout(TIMEOUT_MS)
@@ -39,9 +39,9 @@ const calls: Record<string, () => Promise<unknown>> = {
     return (await onDisk.counter('runs', { ttl: '1h' }).add('all')).value
   },
   stuck: async () => {
-    const rows = mesh.cache('rows', { ttl: '1h', load: never, exists: { keys: 10 } })
+    const rows = mesh.cache('rows', { ttl: '1h', load: never, keyFilter: { keys: 10 } })
     const keys = { [Symbol.asyncIterator]: () => ({ next: () => new Promise<never>(() => {}) }) }
-    void Promise.allSettled([cache.update('lamp', never), rows.warm(keys), rows.exists.fill(keys)])
+    void Promise.allSettled([cache.update('lamp', never), rows.warm(keys), rows.keyFilter.fill(keys)])
     await mesh.leave({ deadline: TIMEOUT_MS })
     return mesh.state
   },

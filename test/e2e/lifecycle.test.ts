@@ -85,7 +85,7 @@ it('hardened: a process that forbids code from text is a member like any other',
 
 async function fillCarts(member: MemberProcess): Promise<void> {
   await Promise.all(KEYS.map(key => member.ask('set', key, `of ${key}`)))
-  await member.ask('flush')
+  await member.ask('waitForBackups')
 }
 
 /** On a busy machine, a caller may wait for the mesh in vain. Its process then loads the key itself (PROTOCOL Q4). */

@@ -21,7 +21,7 @@ import {
   PartialError,
   seeds
 } from '../../lib/index.ts'
-import { redisDoor } from '../../lib/integrations/redis.ts'
+import { serveRedis } from '../../lib/integrations/redis.ts'
 import { obey, sendToParent } from './answers.ts'
 
 /** The options of a mesh that can be sent over IPC. Without `localDir` and `seeds`, discovery has its default. */
@@ -138,8 +138,8 @@ const commands = {
     return mesh.id
   },
   /** Opens a door for Redis clients. A write waits for a backup, so that a crash loses no lock. */
-  async openDoor(path: string): Promise<void> {
-    await redisDoor(currentMesh(), { path, backupAcks: 1 })
+  async startServer(path: string): Promise<void> {
+    await serveRedis(currentMesh(), { path, backupAcks: 1 })
   },
   async ready(members: number, timeoutMs: number): Promise<void> {
     await currentMesh().ready({ members, timeout: timeoutMs })
@@ -151,7 +151,7 @@ const commands = {
     return warnings
   },
   async reports(): Promise<readonly MemberStats[]> {
-    return currentMesh().statsOfAll()
+    return currentMesh().allMemberStats()
   },
   async stats(): Promise<MeshStats> {
     return currentMesh().stats()
@@ -233,8 +233,8 @@ const commands = {
     await sleep(100)
   },
   /** Resolves when all values that this process has written are in their backups. */
-  async flush(): Promise<void> {
-    await plain().flush()
+  async waitForBackups(): Promise<void> {
+    await plain().waitForBackups()
   },
   /** Blocks the event loop until this file exists. */
   async blockUntil(file: string): Promise<void> {

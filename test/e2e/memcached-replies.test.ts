@@ -7,7 +7,7 @@ import { tmpdir, userInfo } from 'node:os'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { memcachedDoor } from '../../lib/integrations/memcached.ts'
+import { serveMemcached } from '../../lib/integrations/memcached.ts'
 import { Dice } from '../property/fuzz/dice.ts'
 import { until } from './processes.ts'
 
@@ -84,7 +84,7 @@ it('the door gives the replies of Memcached', async ({ skip }) => {
   const [realPath, path] = [join(folder, 'real.sock'), join(folder, 'door.sock')]
   const child = spawn(PROGRAM, ['-s', realPath, '-u', userInfo().username], { stdio: 'ignore' })
   const mesh = await createMesh({ name: `memcached-${process.pid}`, listen: false, log: false })
-  const door = await memcachedDoor(mesh, { path })
+  const door = await serveMemcached(mesh, { path })
   onTestFinished(async () => {
     child.kill()
     await door.close()

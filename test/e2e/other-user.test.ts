@@ -43,7 +43,7 @@ describe.skipIf(process.getuid?.() !== 0)('a mesh without options', () => {
     await intruder.ask('create', { name: 'shop', seeds: await Promise.all(members.map(addressOf)) })
     await until('the intruder is refused', async () => {
       const stats = await Promise.all(members.map(member => member.ask('stats')))
-      return stats.some(({ strangersRefusedTotal }) => strangersRefusedTotal > 0)
+      return stats.some(({ authFailuresTotal }) => authFailuresTotal > 0)
     })
     expect(await intruder.ask('members')).toHaveLength(1)
     for (const member of members) expect(await member.ask('members')).toHaveLength(2)

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { afterAll, expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { redisDoor } from '../../lib/integrations/redis.ts'
+import { serveRedis } from '../../lib/integrations/redis.ts'
 import { Processes } from './processes.ts'
 
 /** Debian's packages are only for its own interpreters, and others may come first on the path. */
@@ -32,7 +32,7 @@ it('redis-py, django-redis and Rails go on without a mistake', async ({ skip }) 
   skip(!IS_INSTALLED, WITHOUT)
   const members = await processes.mesh(3, { name: 'languages' })
   const paths = members.map((_, i) => join(processes.dir, `${i}.sock`))
-  await Promise.all(members.map((member, i) => member.ask('openDoor', paths[i] as string)))
+  await Promise.all(members.map((member, i) => member.ask('startServer', paths[i] as string)))
 
   const programs = PROGRAMS.map(([interpreter, file]) => {
     const program = spawn(interpreter, [join(import.meta.dirname, 'languages', file), ...paths])
@@ -49,7 +49,7 @@ it('locks of redis-py and Django need no interpreter for scripts', async ({ skip
   skip(!IS_INSTALLED, WITHOUT)
   const mesh = await createMesh({ name: `locks-${process.pid}`, listen: false, log: false })
   // This door runs from source, so it has no thread for scripts that it does not know.
-  const door = await redisDoor(mesh, { path: join(processes.dir, 'locks.sock') })
+  const door = await serveRedis(mesh, { path: join(processes.dir, 'locks.sock') })
   onTestFinished(async () => {
     await door.close()
     await mesh.leave()

@@ -26,7 +26,7 @@ afterAll(() => processes.end())
 it('counters, locks, sessions and rate limits go on without a mistake', async () => {
   const members = await processes.mesh(3, { name: 'clients' })
   const paths = members.map((_, i) => join(processes.dir, `${i}.sock`))
-  await Promise.all(members.map((member, i) => member.ask('openDoor', paths[i] as string)))
+  await Promise.all(members.map((member, i) => member.ask('startServer', paths[i] as string)))
   const [first, second] = [new Redis(paths[0] as string), new Redis(paths[1] as string)]
   const client = createClient({ socket: { path: paths[1] as string, tls: false } })
   await client.connect()

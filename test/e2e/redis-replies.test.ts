@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { redisDoor } from '../../lib/integrations/redis.ts'
+import { serveRedis } from '../../lib/integrations/redis.ts'
 import { Dice } from '../property/fuzz/dice.ts'
 import { until } from './processes.ts'
 import { RedisClient } from './redis-client.ts'
@@ -65,7 +65,7 @@ async function realServer(path: string): Promise<RedisClient> {
 
 async function ownDoor(path: string): Promise<RedisClient> {
   const mesh = await createMesh({ name: `replies-${process.pid}`, listen: false, log: false })
-  const door = await redisDoor(mesh, { path })
+  const door = await serveRedis(mesh, { path })
   onTestFinished(async () => {
     await door.close()
     await mesh.leave()

@@ -8,7 +8,7 @@ import { Processes } from './processes.ts'
 const processes = new Processes()
 const [member] = await processes.mesh(1, { name: 'scripts' })
 const path = join(processes.dir, 'door.sock')
-await member?.ask('openDoor', path)
+await member?.ask('startServer', path)
 const redis = new Redis(path)
 
 afterAll(async () => {

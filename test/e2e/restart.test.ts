@@ -18,7 +18,7 @@ it('a process that comes back into a running mesh closes its old files', async (
   const plan = { name: 'shop', timeout: '60s', persist: join(processes.dir, 'files') } as const
   const [killed, other] = await processes.mesh(2, plan)
   await killed?.ask('set', 'lamp', 'red')
-  await killed?.ask('flush')
+  await killed?.ask('waitForBackups')
   await killed?.kill()
   const back = await processes.member(plan)
   await allReady([back], 2)

@@ -4,7 +4,7 @@ import { createMesh } from '../../lib/index.ts'
 
 const OPTIONS = {
   near: { near: {} },
-  writeBehind: { writeBehind: true, store: () => new Promise<void>(() => {}) }
+  writeBehind: { writeBehind: true, writer: () => new Promise<void>(() => {}) }
 }
 
 function heapMb(): number {

@@ -35,7 +35,7 @@ it('a stranger with another secret, without one, or of another mesh appears in n
   await allReady([...members, third], 3)
   await until('the members have refused them several times', async () => {
     const stats = await Promise.all([...members, third].map(member => member.ask('stats')))
-    return stats.reduce((sum, { strangersRefusedTotal }) => sum + strangersRefusedTotal, 0) > 3 * strangers.length
+    return stats.reduce((sum, { authFailuresTotal }) => sum + authFailuresTotal, 0) > 3 * strangers.length
   })
   const memberViews = (await viewsOf([...members, third])).flat()
   for (const [id, ...others] of await viewsOf(strangers)) {

@@ -1,5 +1,5 @@
 /**
- * The shop on the page "A small shop to copy" works as it stands there, in two processes. Its live page opens with one word in both.
+ * The shop on the page "A small shop to copy" works as it stands there, in two processes. Its dashboard opens with one word in both.
  *
  * @module-tag long
  */
@@ -44,7 +44,7 @@ it('the shop of the page keeps one price in two processes, and its values when o
   await fetch(`http://127.0.0.1:${port}/prices/lamp`, { method: 'PUT', headers, body: '{"price":25}' })
   expect([await price(port + 1), await price(port)]).toEqual(Array(2).fill({ id: 'lamp', price: 25 }))
 
-  const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'page', '--mesh', 'small-shop', '--json']
+  const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'token', '--mesh', 'small-shop', '--json']
   const { stdout } = await promisify(execFile)(process.execPath, args, { env: plainEnv(DIR) })
   const cookies = ['', `cachemesh=${JSON.parse(stdout).word}`]
   const opened = [port, port + 1].flatMap(at =>

@@ -6,15 +6,15 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../lib/index.ts'
-import { memcachedDoor } from '../../lib/integrations/memcached.ts'
-import { redisDoor } from '../../lib/integrations/redis.ts'
+import { serveMemcached } from '../../lib/integrations/memcached.ts'
+import { serveRedis } from '../../lib/integrations/redis.ts'
 import { Input } from '../../lib/integrations/server/input.ts'
 import { Turns } from '../../lib/integrations/server/turns.ts'
 import { Dice } from '../property/fuzz/dice.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-memcached-'))
 const mesh = await createMesh({ name: 'memcached-door', listen: false, log: false })
-const door = await memcachedDoor(mesh, { path: join(folder, 'door.sock'), name: 'redis' })
+const door = await serveMemcached(mesh, { path: join(folder, 'door.sock'), name: 'redis' })
 
 afterAll(async () => {
   await door.close()
@@ -37,7 +37,7 @@ it('a client shares its values with Node and with Redis clients', async () => {
   const cache = mesh.cache<unknown>('redis')
   expect(await talk('set tea 0 0 5\r\ngreen\r\nset pot 16 0 5\r\nglass\r\n')).toBe('STORED\r\nSTORED\r\n')
   expect(await cache.getMany(['tea', 'pot'])).toEqual([Buffer.from('green'), { flags: 16, data: Buffer.from('glass') }])
-  const redisClients = await redisDoor(mesh, { path: join(folder, 'redis.sock') })
+  const redisClients = await serveRedis(mesh, { path: join(folder, 'redis.sock') })
   const redis = new Redis(redisClients.address)
   onTestFinished(async () => {
     redis.disconnect()
@@ -67,7 +67,7 @@ it('a client that ends behind its last command loses none of them', async () => 
 })
 
 it('a door that closes answers the command under way, and begins no other', async () => {
-  const own = await memcachedDoor(mesh, { path: join(folder, 'closing.sock'), name: 'redis' })
+  const own = await serveMemcached(mesh, { path: join(folder, 'closing.sock'), name: 'redis' })
   const idle = connect(own.address).resume()
   await once(idle, 'connect')
   const cache = mesh.cache<unknown>('redis')
@@ -83,7 +83,7 @@ it('a door that closes answers the command under way, and begins no other', asyn
 })
 
 it('a door that closes lets the next write of an idle client fail, because one with noreply reads nothing', async () => {
-  const own = await memcachedDoor(mesh, { path: join(folder, 'quiet.sock'), name: 'redis' })
+  const own = await serveMemcached(mesh, { path: join(folder, 'quiet.sock'), name: 'redis' })
   const socket = connect({ path: own.address, allowHalfOpen: true }).on('error', () => {})
   socket.write('version\r\n')
   await once(socket, 'data')
@@ -102,7 +102,7 @@ it('gats gives a value a new time, and a token that cas takes', async () => {
 })
 
 it('stats counts hits and misses', async () => {
-  const own = await memcachedDoor(mesh, { path: join(folder, 'stats.sock'), name: 'stats' })
+  const own = await serveMemcached(mesh, { path: join(folder, 'stats.sock'), name: 'stats' })
   onTestFinished(() => own.close())
   expect(await talk('set a 0 0 0\r\n\r\nget a b c\r\nstats\r\n', own)).toMatch(
     /\nSTAT pid \d+\r\n.*STAT cmd_set 1\r\nSTAT get_hits 1\r\nSTAT get_misses 2\r\n.*\nEND\r\n$/s
@@ -168,15 +168,15 @@ it('the form of a web page writes nothing', async () => {
 })
 
 it('a port is open only to those who know that it has no password', async () => {
-  await expect(memcachedDoor(mesh, { port: 0 })).rejects.toThrow(/a port with insecure: true/)
-  const open = await memcachedDoor(mesh, { port: 0, insecure: true, name: 'redis' })
+  await expect(serveMemcached(mesh, { port: 0 })).rejects.toThrow(/a port with insecure: true/)
+  const open = await serveMemcached(mesh, { port: 0, insecure: true, name: 'redis' })
   expect(open.address).toMatch(/^127\.0\.0\.1:\d+$/)
   await open.close()
 })
 
 it('a port sends each reply at once', async () => {
   const atOnce = vi.spyOn(Socket.prototype, 'setNoDelay')
-  const open = await memcachedDoor(mesh, { port: 0, insecure: true, name: 'redis' })
+  const open = await serveMemcached(mesh, { port: 0, insecure: true, name: 'redis' })
   onTestFinished(() => open.close())
   await connect(Number(open.address.split(':')[1]), '127.0.0.1')
     .end('version\r\n')
@@ -222,7 +222,7 @@ it('a set that is too large removes the old value, and a replace does not', asyn
 })
 
 it('a value above the maxBytes of the cache is too large in the same way', async () => {
-  const small = await memcachedDoor(mesh, { path: join(folder, 'small.sock'), name: 'small', maxBytes: '8kb' })
+  const small = await serveMemcached(mesh, { path: join(folder, 'small.sock'), name: 'small', maxBytes: '8kb' })
   onTestFinished(() => small.close())
   const after = (name: string) => talk(`${name} grown 0 0 9000\r\n${'x'.repeat(9_000)}\r\nget grown\r\n`, small)
   await talk('set grown 0 0 3\r\nold\r\n', small)
@@ -232,7 +232,7 @@ it('a value above the maxBytes of the cache is too large in the same way', async
   ])
 })
 
-it.each([memcachedDoor, redisDoor])('a door says that its mesh or its options are missing', async open => {
+it.each([serveMemcached, serveRedis])('a door says that its mesh or its options are missing', async open => {
   await expect(open(Promise.resolve(mesh) as never, { path: join(folder, 'no.sock') })).rejects.toThrow(
     'Expected a mesh, got a promise'
   )

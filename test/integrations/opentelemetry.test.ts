@@ -114,15 +114,15 @@ it('has a span for each way to read and write', async () => {
 
 it('ends the span of a store that never settles', async () => {
   const t = await formed(1, { seed: 4 })
-  const rows = mesh(t, 0).cache('rows', { ttl: '1h', store: () => new Promise<void>(() => {}) })
-  await expect(t.until(rows.set('a', 1))).rejects.toMatchObject({ code: 'ERR_MESH_STORE' })
-  expect(spansNamed('cachemesh.store').map(({ status }) => status.code)).toEqual([2])
+  const rows = mesh(t, 0).cache('rows', { ttl: '1h', writer: () => new Promise<void>(() => {}) })
+  await expect(t.until(rows.set('a', 1))).rejects.toMatchObject({ code: 'ERR_MESH_WRITER' })
+  expect(spansNamed('cachemesh.writer').map(({ status }) => status.code)).toEqual([2])
 })
 
-it('has no spans for the records of an exists filter', async () => {
+it('has no spans for the records of a key filter', async () => {
   const t = await formed(1, { seed: 4 })
-  const rows = mesh(t, 0).cache('rows', { ttl: '1h', load: () => 1, exists: { keys: 100 } })
-  await t.until(rows.exists.add('a'))
+  const rows = mesh(t, 0).cache('rows', { ttl: '1h', load: () => 1, keyFilter: { keys: 100 } })
+  await t.until(rows.keyFilter.add('a'))
   expect(spans.getFinishedSpans()).toEqual([])
 })
 
@@ -135,7 +135,7 @@ it('still sends many writes in one request', async () => {
 })
 
 it('gives the primary the trace of each write-behind, for its call of store', async () => {
-  const t = await withProducts(2, 6, { store: async () => {}, writeBehind: {} })
+  const t = await withProducts(2, 6, { writer: async () => {}, writeBehind: {} })
   const served: string[] = []
   const onServe = (traced: unknown) => void served.push(String((traced as TraceContext).traceparent))
   subscribe('tracing:cachemesh.serve:start', onServe)

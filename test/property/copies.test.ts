@@ -8,7 +8,7 @@ import { describe, expect, it } from 'vitest'
 import { encodeTags } from '../../lib/base/codec/tags.ts'
 import { Stats } from '../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../lib/sim/world.ts'
-import { expiryWithTags, withShadow } from '../../lib/store/lifetime.ts'
+import { expiryWithTags, withSupersedesUntil } from '../../lib/store/lifetime.ts'
 import { type Evicted, NO_LISTENER } from '../../lib/store/memory-limit.ts'
 import type { RangeTombstone } from '../../lib/store/range-tombstones.ts'
 import { entryBytes, type StoredRecord } from '../../lib/store/record.ts'
@@ -46,7 +46,7 @@ const entry = fc
     ...one,
     partition: KEYS.indexOf(one.key) % 4,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none' as const
   }))
 const tombstone = fc.record({
@@ -169,7 +169,7 @@ class Play {
     if (rest.kind === 'tombstone') return { ...rest, bytes: new Uint8Array(0), expiresAtMs, lifetime: undefined }
     const terms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: encodeTags(tags, 'tags') }
     const kept = tags.length > 0 ? expiryWithTags({ expiresAtMs }, terms) : { expiresAtMs, lifetime: undefined }
-    return { ...rest, bytes: new Uint8Array(size), ...withShadow(kept, shadowMs && expiresAtMs + shadowMs) }
+    return { ...rest, bytes: new Uint8Array(size), ...withSupersedesUntil(kept, shadowMs && expiresAtMs + shadowMs) }
   }
 
   #records(): StoredRecord[] {

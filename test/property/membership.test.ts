@@ -18,7 +18,7 @@ const anyRecord: fc.Arbitrary<MemberRecord> = fc.record(
     status: fc.constantFrom('alive', 'leaving', 'dead', 'left'),
     weight: fc.constantFrom(0, 1, 2),
     nextWeight: fc.constantFrom(0, 1),
-    seat: fc.constantFrom('', 's'),
+    placementId: fc.constantFrom('', 's'),
     servesSinceMs: fc.constantFrom(0, Number.POSITIVE_INFINITY),
     zone: fc.constantFrom('', 'z'),
     host: fc.constantFrom('h', 'i'),
@@ -205,7 +205,16 @@ describe('a view', () => {
 
   it('remembers a limited number of departed members, and all present ones', () => {
     let view = NOBODY
-    const rest = { seat: '', servesSinceMs: 0, zone: '', host: 'h', pid: 1, name: 'h[1]', addresses: [], speaks: 1 }
+    const rest = {
+      placementId: '',
+      servesSinceMs: 0,
+      zone: '',
+      host: 'h',
+      pid: 1,
+      name: 'h[1]',
+      addresses: [],
+      speaks: 1
+    }
     const base = { instanceId: 1, incarnation: 1, weight: 1, nextWeight: 1, ...rest }
     for (let i = 0; i < 20; i++) view = view.with({ ...base, id: `present-${i}`, status: 'alive' })
     for (let i = 0; i < 1_500; i++) view = view.with({ ...base, id: `departed-${i}`, status: 'dead' })

@@ -25,7 +25,7 @@ import {
 import type { Ranked } from '../../lib/replication/state/followers.ts'
 import type { Epoch } from '../../lib/replication/state/history.ts'
 import { Partition } from '../../lib/replication/state/partition.ts'
-import { mayBeGone } from '../../lib/replication/state/purge-marks.ts'
+import { mayBePurged } from '../../lib/replication/state/purge-marks.ts'
 import { verdictOf } from '../../lib/replication/state/verdict.ts'
 import type { StoredRecord } from '../../lib/store/record.ts'
 import { Dice } from './fuzz/dice.ts'
@@ -147,25 +147,25 @@ export class ModelLog implements Log {
       if ((this.records.get(key)?.record.stamp ?? 0) <= stamp) this.records.delete(key)
   }
 
-  dropOthers(_: number, { prints, fork, depth, gone }: OtherRecords): LostRecord[] {
+  dropOthers(_: number, { digests, fork, depth, purged }: OtherRecords): LostRecord[] {
     const missing = [...this.records.values()].filter(
-      entry => !prints.includes(printOf(entry)) && entry.record.backups >= depth
+      entry => !digests.includes(digestOf(entry)) && entry.record.backups >= depth
     )
-    const dropped = missing.filter(({ record }) => mayBeGone(gone, record))
+    const dropped = missing.filter(({ record }) => mayBePurged(purged, record))
     for (const { record } of dropped) this.records.delete(record.key)
     for (const entry of missing)
       if (!dropped.includes(entry) && entry.position <= fork) this.put(entry.record, entry.writes)
     return dropped.map(({ record }) => record)
   }
 
-  printsIn(_ = NUMBER, rank = 0): number[] {
-    return [...this.records.values()].filter(({ record }) => record.backups >= rank).map(printOf)
+  digestsIn(_ = NUMBER, rank = 0): number[] {
+    return [...this.records.values()].filter(({ record }) => record.backups >= rank).map(digestOf)
   }
 
   merge(_: number, other: Entry, terms: MergeTerms): StoredRecord | undefined {
     const { key } = other.record
     const own = this.records.get(key)
-    const verdict = verdictOf(own, other, terms, terms.held?.has(printOf(other)))
+    const verdict = verdictOf(own, other, terms, terms.held?.has(digestOf(other)))
     if (verdict === 'keep') return undefined
     if (verdict === 'renew' && own !== undefined) return this.put(own.record, own.writes)
     if (verdict === 'take' || own === undefined) {
@@ -192,7 +192,7 @@ export class ModelLog implements Log {
       kind: 'value',
       bytes: Buffer.from(writes.join()),
       negative: false,
-      isNews: false,
+      isForRegions: false,
       regions: 'none',
       backups: backupsOf(key, this.#mode)
     } as const
@@ -208,7 +208,7 @@ export class ModelLog implements Log {
 }
 
 /** There are three keys, of one letter each. */
-function printOf({ record }: Entry): number {
+function digestOf({ record }: Entry): number {
   return record.key.charCodeAt(0)
 }
 
@@ -557,7 +557,7 @@ export class World {
     const primary = this.#at(first)
     const rank = this.rankOf(member.view).slice(0, RANKS).indexOf(member.id)
     const needsAll = rank > 0 && [...member.log.records.values()].every(({ record }) => record.backups >= rank)
-    if (needsAll && member.partition.isLevel && member.partition.promised.member === first) return
+    if (needsAll && member.partition.isInSync && member.partition.promised.member === first) return
     if (this.#isOpen(member, primary) && primary.view.includes(member.id)) primary.partition.followers.heldBy(member.id)
   }
 

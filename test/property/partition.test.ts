@@ -103,7 +103,7 @@ const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
     () =>
       plant(Followers.prototype, 'partFor', function (this: Followers<Partition>, id, bytesMax) {
         const part = partFor.call(this, id, bytesMax)
-        return part && { ...part, evicted: [], prints: undefined }
+        return part && { ...part, evicted: [], digests: undefined }
       })
   ]
 }

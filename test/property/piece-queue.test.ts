@@ -10,14 +10,14 @@ const length = fc.oneof(fc.nat(40), fc.nat(BYTES.length), fc.constantFrom(FULL_B
 
 test('a piece queue returns copies of all bytes in order, behind room that may be overwritten', () => {
   fc.assert(
-    fc.property(fc.array(fc.tuple(length, fc.nat(3))), fc.nat(ROOM_BYTES), (steps, roomBytes) => {
+    fc.property(fc.array(fc.tuple(length, fc.nat(3))), fc.nat(ROOM_BYTES), (steps, headroomBytes) => {
       const queue = new PieceQueue(ROOM_BYTES)
       const output: Uint8Array[] = []
       const shift = (): void => {
         const { firstBytes } = queue
-        const piece = queue.shift(roomBytes).fill(0xee, 0, roomBytes)
-        expect(piece.length).toBe(roomBytes + firstBytes)
-        output.push(Buffer.from(piece.subarray(roomBytes)))
+        const piece = queue.shift(headroomBytes).fill(0xee, 0, headroomBytes)
+        expect(piece.length).toBe(headroomBytes + firstBytes)
+        output.push(Buffer.from(piece.subarray(headroomBytes)))
         release(piece)
       }
       for (const [bytes, shifts] of steps) {

@@ -41,7 +41,7 @@ const entry = fc
       .map(([length, fill]) => new Uint8Array(length).fill(fill)),
     ttlMs: fc.oneof(fc.nat(2_000), fc.nat(HOUR_MS), fc.constant(Number.POSITIVE_INFINITY)),
     negative: fc.boolean(),
-    isNews: fc.boolean(),
+    isForRegions: fc.boolean(),
     regions: fc.constantFrom('none', 'invalidate', 'fetch', 'copy' as const),
     backups: fc.integer({ min: 0, max: 3 })
   })

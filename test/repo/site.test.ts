@@ -1,5 +1,5 @@
 /**
- * The website has every guide, its search knows them, and its live page runs. The pictures that the test takes are in
+ * The website has every guide, its search knows them, and its dashboard runs. The pictures that the test takes are in
  * `.artifacts/site`, for people to look at.
  *
  * @module-tag long

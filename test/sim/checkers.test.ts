@@ -144,7 +144,7 @@ describe('the checker of acknowledged writes', () => {
   it('counts the backups that a later flush has waited for', () => {
     const { mesh, checker } = afterWrite(0)
     mesh.at(5_100)
-    endCall(mesh, checker, { kind: 'flush', cache: 'safe' })
+    endCall(mesh, checker, { kind: 'waitForBackups', cache: 'safe' })
     mesh.at(5_200).loseMember()
     expect(() => readAtEnd(checker, { cache: 'safe' })).toThrow(/^acked writes survive/)
     const unflushed = afterWrite(0)
@@ -157,7 +157,7 @@ describe('the checker of acknowledged writes', () => {
     mesh.at(5_100).loseMember()
     checker.memberDied?.(0)
     mesh.at(5_200)
-    endCall(mesh, checker, { kind: 'flush', cache: 'safe' })
+    endCall(mesh, checker, { kind: 'waitForBackups', cache: 'safe' })
     readAtEnd(checker, { cache: 'safe' })
   })
 
@@ -268,7 +268,7 @@ describe('the checkers of stored records', () => {
     bytes: new Uint8Array(1),
     expiresAtMs: 1,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups
   })

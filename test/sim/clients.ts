@@ -106,7 +106,7 @@ export class Clients {
     if (roll < 0.3) this.#set(member, cache, key)
     else if (roll < 0.37) this.#delete(member, cache, key)
     else if (roll < 0.48) this.#compareAndSet(member, cache, key)
-    else if (roll < 0.52) this.#flush(member, cache)
+    else if (roll < 0.52) this.#waitForBackups(member, cache)
     else this.#getEntry(member, cache, key)
   }
 
@@ -304,9 +304,9 @@ export class Clients {
   }
 
   /** When the flush has succeeded, a backup has all earlier writes of this member. */
-  #flush(member: number, cache: 'safe' | 'copied'): void {
-    this.#calls.run({ kind: 'flush', cache, key: '', member, acks: 1 }, async () => {
-      await this.#cacheOf(member, cache).flush({ backupAcks: 1, timeout: '2s' })
+  #waitForBackups(member: number, cache: 'safe' | 'copied'): void {
+    this.#calls.run({ kind: 'waitForBackups', cache, key: '', member, acks: 1 }, async () => {
+      await this.#cacheOf(member, cache).waitForBackups({ backupAcks: 1, timeout: '2s' })
       return {}
     })
   }

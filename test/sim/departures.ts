@@ -24,7 +24,7 @@ const DEPLOY_MS_MAX = 20_000
 const FAULT_MS_MIN = 20
 const FAULT_MS_MAX = 1_000
 const ORIGIN_MS = 10
-/** Copies of whole partitions begin 300 ms after each new table, and a `flush` waits for them. */
+/** Copies of whole partitions begin 300 ms after each new table, and a `waitForBackups` waits for them. */
 const GRACEFUL_CALL_MS_MAX = 1_000
 /** The values of a killed member have backups again. */
 const COPIED_MS = 1_000
@@ -65,8 +65,8 @@ function declare(member: Mesh, origin: () => Promise<void>): void {
   member.cache('lists', { ttl: '1h', regions: false, backupAcks: 1 })
   member.cache('copied', { ttl: '1h', regions: 'copy', backupAcks: 1 })
   member.cache('cleared', { ttl: '1h', staleWhileRevalidate: '1m', load: () => origin().then(() => 1) })
-  member.cache('through', { ttl: '1h', store: origin })
-  member.cache('behind', { ttl: '1h', store: origin, writeBehind: true })
+  member.cache('through', { ttl: '1h', writer: origin })
+  member.cache('behind', { ttl: '1h', writer: origin, writeBehind: true })
 }
 
 const keptOf = (member: Mesh) => member.cache<number>('kept')
@@ -301,7 +301,7 @@ class DepartureHistory implements History {
     else if (roll < 0.65) this.#call(...this.#pick(Object.entries(CALLS)))
     else if (roll < 0.8) this.#call('acknowledged push', member => this.#push(member))
     else if (roll < 0.9 || !this.#isGraceful) this.#call('acknowledged add', (member, key) => this.#add(member, key))
-    else if (roll < 0.93) this.#call('flush', member => keptOf(member).flush())
+    else if (roll < 0.93) this.#call('waitForBackups', member => keptOf(member).waitForBackups())
     else this.#call('getOrSet', (member, key) => keptOf(member).getOrSet(key, () => this.#loaded(key)))
     if (this.#far.length === 0) return
     if (roll < 0.1) this.#call('clear', member => member.cache('cleared').clear(), this.#far)

@@ -63,8 +63,8 @@ export function storedKeysOf(
   version = 1
 ): StoredKey[] {
   const members = live.map(member => {
-    const { id, seat, weight, host, zone } = cluster.partsOf(member).membership.self
-    return { id, weight, host, seat: seat || undefined, zone: zone || undefined }
+    const { id, placementId, weight, host, zone } = cluster.partsOf(member).membership.self
+    return { id, weight, host, placementId: placementId || undefined, zone: zone || undefined }
   })
   const table = buildTable(members, saltOf(MESH_NAME), BACKUPS_MAX + 1)
   return Object.entries(keys).flatMap(([name, keysOfCache]) =>

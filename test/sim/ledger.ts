@@ -9,7 +9,7 @@ const CACHES = ['orders', 'drafts'] as const
 /** So many keys of each cache are in use. The oldest one makes way for a new one, so some updates make a row. */
 const KEYS = 4
 const NEW_KEY_EVERY_MS = 1_000
-const STORE_MS_MAX = 600
+const WRITER_MS_MAX = 600
 const WORK_MS_MAX = 100
 
 export class Ledger {
@@ -29,8 +29,8 @@ export class Ledger {
       mesh.cache<number[] | undefined, string>(cache, {
         ...{ ttl: '1h', backups, writeBehind: cache === 'drafts' },
         load: key => this.#after(WORK_MS_MAX, this.rows.get(nameOf({ cache, key }))),
-        store: async (key, list) =>
-          void this.rows.set(nameOf({ cache, key }), await this.#after(STORE_MS_MAX, list ?? []))
+        writer: async (key, list) =>
+          void this.rows.set(nameOf({ cache, key }), await this.#after(WRITER_MS_MAX, list ?? []))
       })
   }
 

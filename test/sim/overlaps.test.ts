@@ -8,7 +8,7 @@ it('deploys in a shared folder lose no value, and bring no old one back', async 
   expect((await runOverlaps(1, { knobs: { generations: 4 } })).violation).toBeUndefined()
 })
 
-it('overlapping deploys find a successor that trusts its spare files', { tags: ['long'] }, async () => {
+it('overlapping deploys find a successor that trusts its orphaned files', { tags: ['long'] }, async () => {
   plant(Takeovers.prototype, 'mayBeAheadOfFiles', () => false)
   const knobs = { generations: 2, sizes: [1, 2], ends: ['during', 'after'], blockMsMax: 1_500, oldFiles: true } as const
   await expectFoundIn(seed => runOverlaps(seed, { knobs }), /no old value comes back/)

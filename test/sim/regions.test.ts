@@ -87,7 +87,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
   })
 
   it('a change that is forgotten when its value expires', async () => {
-    plant(Evictor.prototype, 'isUntold', () => false)
+    plant(Evictor.prototype, 'isUnacknowledged', () => false)
     await expectFound(/regions converge/)
   })
 })

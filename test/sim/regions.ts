@@ -182,14 +182,14 @@ class RegionHistory implements History {
     // A member that stands still makes the change when it wakes.
     for (const one of keys) this.#changedMs.set(one, this.#t.now)
     if (this.#isCalm) await this.#expectNews(keys)
-    else if (this.#flushes.float() < 0.2) await this.#flush(index, key)
+    else if (this.#flushes.float() < 0.2) await this.#waitForBackups(index, key)
   }
 
   /** If a flush says that all regions have heard of a change, no primary has an older value. */
-  async #flush(by: number, key: string): Promise<void> {
-    const flush = this.#rowsAt(by).flush({ regions: true, timeout: '3s' })
+  async #waitForBackups(by: number, key: string): Promise<void> {
+    const waitForBackups = this.#rowsAt(by).waitForBackups({ regions: true, timeout: '3s' })
     const isDone = await this.#t.until(
-      flush.then(
+      waitForBackups.then(
         () => true,
         () => false
       )
@@ -305,7 +305,7 @@ class RegionHistory implements History {
     const isTold = (): Promise<boolean> =>
       this.#t.until(
         this.#rowsAt(membersOf(region)[0] as number)
-          .flush({ regions: true })
+          .waitForBackups({ regions: true })
           .then(
             () => true,
             () => false

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { DiskFollower } from '../../lib/features/persist/disk-follower.ts'
-import { GoneRecords } from '../../lib/replication/state/purge-marks.ts'
+import { PurgeMarks } from '../../lib/replication/state/purge-marks.ts'
 import { plant } from '../support/plant.ts'
 import { withSeeds } from '../support/seeds.ts'
 import { expectFoundIn } from './planted.ts'
@@ -28,7 +28,7 @@ it('random restarts find tombstones that are not written', { tags: ['long'] }, a
 })
 
 it('random restarts find followers that ignore the losses of their primary', { tags: ['long'] }, async () => {
-  plant(GoneRecords.prototype, 'followed', () => {})
+  plant(PurgeMarks.prototype, 'followed', () => {})
   const knobs = { rounds: 0, filled: false, emptiedBy: 'deleteMany' } as const
   await expectFoundIn(seed => runRestarts(seed, { knobs }), /old files/)
 })

@@ -87,12 +87,12 @@ class ShutdownHistory implements History {
 
   #declareCaches(member: Mesh): void {
     const options = { ttl: '1h', near: false, backups: this.#knobs.backups } as const
-    const store = async (row: string, items: number[] | undefined): Promise<void> => {
+    const writer = async (row: string, items: number[] | undefined): Promise<void> => {
       await this.#sleepUpTo(50)
       this.#origin.set(row, items ?? [])
     }
     member.cache('plain', options)
-    member.cache('rows', { ...options, writeBehind: true, load: (row: string) => this.#origin.get(row), store })
+    member.cache('rows', { ...options, writeBehind: true, load: (row: string) => this.#origin.get(row), writer })
   }
 
   /** Returns the values that the key may have: that of its last confirmed write, and those of failed writes. */

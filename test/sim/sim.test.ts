@@ -11,7 +11,7 @@ import { Client } from '../../lib/cluster/rpc/client.ts'
 import type { MemberFields } from '../../lib/cluster/rpc/messages.ts'
 import { MovedWrites } from '../../lib/features/origin-writes/moved-writes.ts'
 import { WriteBehind } from '../../lib/features/origin-writes/write-behind.ts'
-import { WriteLog } from '../../lib/replication/dedup-table.ts'
+import { DedupTable } from '../../lib/replication/dedup-table.ts'
 import { Store } from '../../lib/store/store.ts'
 import { MeshClock } from '../../lib/store/version.ts'
 import { plant } from '../support/plant.ts'
@@ -122,7 +122,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
   })
 
   it('a primary that makes a repeated write twice', async () => {
-    plant(WriteLog.prototype, 'replyTo', () => undefined)
+    plant(DedupTable.prototype, 'replyTo', () => undefined)
     await expectFound(/^no add twice/, { counts: true, lostLinks: true, pause: true, oneWay: true })
   })
 

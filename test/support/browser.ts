@@ -1,4 +1,4 @@
-/** Chromium, for the tests of the live page and of the website. */
+/** Chromium, for the tests of the dashboard and of the website. */
 import { existsSync } from 'node:fs'
 import { type Browser, chromium, type Page } from 'playwright-core'
 

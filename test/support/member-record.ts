@@ -8,7 +8,7 @@ export const record = (id: string, over: Partial<MemberFields> = {}): MemberFiel
   status: 'alive',
   weight: 1,
   nextWeight: 1,
-  seat: '',
+  placementId: '',
   servesSinceMs: 0,
   zone: '',
   host: 'h',

@@ -4,7 +4,7 @@ import { LRUCache } from 'lru-cache'
 import type { Member } from '../../lib/api/member.ts'
 import { encodeKey, type Key } from '../../lib/base/codec/keys.ts'
 import { partitionOf, saltOf } from '../../lib/cluster/placement/hash.ts'
-import { buildTable, type PartitionTable, printOf } from '../../lib/cluster/placement/partition-table.ts'
+import { buildTable, digestOf, type PartitionTable } from '../../lib/cluster/placement/partition-table.ts'
 import { cacheSaltOf } from '../../lib/cluster/placement/partitioner.ts'
 import { namespaceOf } from '../../lib/cluster/topology/cache-definition.ts'
 
@@ -42,7 +42,7 @@ const tables = new LRUCache<string, PartitionTable>({ max: 64 })
 
 /** Tests ask for one key after the other, and a table takes milliseconds. */
 export function tableOf(mesh: string, members: readonly Member[], ranks: number): PartitionTable {
-  const key = `${mesh} ${printOf(members)} ${ranks}`
+  const key = `${mesh} ${digestOf(members)} ${ranks}`
   const table = tables.get(key) ?? buildTable(members, saltOf(mesh), ranks)
   tables.set(key, table)
   return table

@@ -1,6 +1,6 @@
 /** An origin for tests of writes: its rows, all calls that changed them, and how long each call takes. */
 
-import type { StoreContext } from '../../lib/cluster/topology/cache-definition.ts'
+import type { WriterContext } from '../../lib/cluster/topology/cache-definition.ts'
 import type { Cluster } from '../../lib/testing.ts'
 
 export interface Stored {
@@ -32,8 +32,8 @@ export class Rows {
     this.#cluster = t
   }
 
-  store(member: number) {
-    return async (key: string, value: unknown, { version }: StoreContext): Promise<void> => {
+  writer(member: number) {
+    return async (key: string, value: unknown, { version }: WriterContext): Promise<void> => {
       this.calls++
       const t = this.#cluster as Cluster
       const calledMs = t.now

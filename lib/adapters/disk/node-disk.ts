@@ -137,12 +137,12 @@ class NodeDisk implements Disk {
     await writeFile(join(this.#own, COMPLETE), String(await bytesOf(this.#paths)), { mode: FILE_MODE })
   }
 
-  async listSpare(): Promise<string[]> {
+  async listOrphaned(): Promise<string[]> {
     const names = (await this.#left()).filter(hasEnded).map(({ name }) => name)
     return names.filter(name => name !== basename(this.#own))
   }
 
-  async dropSpare(names: readonly string[]): Promise<void> {
+  async dropOrphaned(names: readonly string[]): Promise<void> {
     for (const { name, silentMs } of await this.#left()) {
       const path = join(this.folder, name)
       if (names.includes(name)) await removeAsWhole(path)

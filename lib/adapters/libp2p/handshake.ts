@@ -32,7 +32,7 @@ import { publicKeyFromRaw } from '@libp2p/crypto/keys'
 import type { PeerId, PrivateKey } from '@libp2p/interface'
 import { peerIdFromPublicKey } from '@libp2p/peer-id'
 import { NO_BYTES } from '../../base/bytes.ts'
-import { DIAL_STEP_MS_MAX, NoAnswer, STRANGERS } from '../../base/ports/transport.ts'
+import { AUTH_FAILED, DIAL_STEP_MS_MAX, NoAnswer } from '../../base/ports/transport.ts'
 import { isFinalIdentity, isIdentityOf, type MeshKey, withMoreToTry } from '../mesh-keys.ts'
 
 /** A connection whose other end has proved the key of the mesh, and then its own. */
@@ -47,9 +47,9 @@ export const STEP_MS_MAX = DIAL_STEP_MS_MAX - 100
 const OTHER_PROGRAM = "another program listens there: give the port of the option 'listen'"
 
 /** The other side has another key. */
-export class StrangerError extends Error {
+export class AuthError extends Error {
   constructor() {
-    super(STRANGERS)
+    super(AUTH_FAILED)
   }
 }
 
@@ -67,7 +67,7 @@ export async function dialMember(
       if (!isRefusal(error)) throw error
     }
   }
-  throw new StrangerError()
+  throw new AuthError()
 }
 
 async function dialWith(raw: Duplex, key: MeshKey, privateKey: PrivateKey): Promise<Admitted> {
@@ -109,7 +109,7 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
   try {
     await step(socket, 'secure')
   } catch (error) {
-    throw isStranger ? new StrangerError() : error
+    throw isStranger ? new AuthError() : error
   }
   return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'listener', privateKey) }
 }

@@ -11,16 +11,16 @@ import { pieceMemory } from './wire.ts'
 const PIECE_BYTES = 32 * 1024
 
 export class PieceQueue {
-  readonly #roomBytes: number
+  readonly #headroomBytes: number
   readonly #bytesPerPiece: number
   /** All but the last one are full. */
   #pieces: Buffer[] = []
   #bytes = 0
 
   /** Each piece begins with this much room for heads. */
-  constructor(roomBytes: number) {
-    this.#roomBytes = roomBytes
-    this.#bytesPerPiece = PIECE_BYTES - roomBytes
+  constructor(headroomBytes: number) {
+    this.#headroomBytes = headroomBytes
+    this.#bytesPerPiece = PIECE_BYTES - headroomBytes
   }
 
   get bytes(): number {
@@ -37,17 +37,20 @@ export class PieceQueue {
       const used = this.#bytes % this.#bytesPerPiece
       if (used === 0) this.#pieces.push(pieceMemory.take(PIECE_BYTES))
       const count = Math.min(part.length - done, this.#bytesPerPiece - used)
-      ;(this.#pieces.at(-1) as Buffer).set(part.subarray(done, done + count), this.#roomBytes + used)
+      ;(this.#pieces.at(-1) as Buffer).set(part.subarray(done, done + count), this.#headroomBytes + used)
       this.#bytes += count
       done += count
     }
   }
 
-  /** Removes the first piece, and returns it with `roomBytes` in front of its bytes. The queue must not be empty. */
-  shift(roomBytes: number): Buffer {
+  /** Removes the first piece, and returns it with `headroomBytes` in front of its bytes. The queue must not be empty. */
+  shift(headroomBytes: number): Buffer {
     const { firstBytes } = this
     this.#bytes -= firstBytes
-    return (this.#pieces.shift() as Buffer).subarray(this.#roomBytes - roomBytes, this.#roomBytes + firstBytes)
+    return (this.#pieces.shift() as Buffer).subarray(
+      this.#headroomBytes - headroomBytes,
+      this.#headroomBytes + firstBytes
+    )
   }
 
   clear(): void {

@@ -19,7 +19,7 @@ import { createHmac, randomBytes } from 'node:crypto'
 import type { Socket } from 'node:net'
 import type { PrivateKey } from '@libp2p/interface'
 import type { MeshKey } from '../mesh-keys.ts'
-import { type Admitted, exchangeProofs, read, StrangerError } from './handshake.ts'
+import { type Admitted, AuthError, exchangeProofs, read } from './handshake.ts'
 
 const RANDOM_BYTES = 32
 /** An identity is shorter, and blanks follow it. */
@@ -36,7 +36,7 @@ export async function dialBySocketFile(
     socket.write(Buffer.concat([Buffer.of(keys.length), offer]))
     const answer = await read(socket, RANDOM_BYTES + IDENTITY_BYTES)
     const key = keys.find(({ identity }) => answer.includes(identity))
-    if (key === undefined) throw new StrangerError()
+    if (key === undefined) throw new AuthError()
     return { socket, peer: await exchangeProofs(socket, exported(key, offer, answer), 'dialer', privateKey) }
   } catch (error) {
     socket.destroy()
@@ -55,7 +55,7 @@ export async function admitBySocketFile(
   const key = keys.find(({ identity }) => offer.includes(identity))
   const answer = Buffer.concat([randomBytes(RANDOM_BYTES), identityOf(key)])
   socket.write(answer)
-  if (key === undefined) throw new StrangerError()
+  if (key === undefined) throw new AuthError()
   return { socket, peer: await exchangeProofs(socket, exported(key, offer, answer), 'listener', privateKey) }
 }
 

@@ -29,7 +29,7 @@ import { socketPath } from '../discovery/private-directory.ts'
 import { HostNames } from '../host-names.ts'
 import { plainHost } from '../listen-address.ts'
 import type { MeshKey } from '../mesh-keys.ts'
-import { type Admitted, admitDialer, dialMember, STEP_MS_MAX, StrangerError, step } from './handshake.ts'
+import { type Admitted, AuthError, admitDialer, dialMember, STEP_MS_MAX, step } from './handshake.ts'
 import type { MeshNode } from './node.ts'
 import { admitBySocketFile, dialBySocketFile } from './socket-file.ts'
 
@@ -40,7 +40,7 @@ export interface TcpInit {
   readonly keys: readonly MeshKey[]
   /** The directory with the socket files of this host. */
   readonly socketDirectory?: string | undefined
-  readonly onStranger: (host: string) => void
+  readonly onAuthFailure: (host: string) => void
   /** Ends all listening and all handshakes. */
   readonly stopped: AbortSignal
   readonly log: Logger
@@ -131,7 +131,7 @@ export class Tcp {
   }
 
   async #onFirstBytes(raw: Socket, admission: typeof admitBySocketFile, admit: () => void): Promise<void> {
-    const { keys, onStranger, stopped } = this.#init
+    const { keys, onAuthFailure, stopped } = this.#init
     const { libp2p, privateKey, log } = this.#node
     // The dialer of a socket file has no address.
     const host = plainHost(raw.remoteAddress ?? 'localhost')
@@ -143,7 +143,7 @@ export class Tcp {
       await this.#node.upgradeInbound(admitted, stopped)
     } catch (error) {
       log.trace('a connection was refused - %e', error)
-      if (error instanceof StrangerError) onStranger(host)
+      if (error instanceof AuthError) onAuthFailure(host)
       raw.destroy()
     }
   }

@@ -101,8 +101,8 @@ class Libp2pTransport implements Transport {
       onLinked: connection => this.pubsub.offer(connection),
       onUnlinked: connection => this.pubsub.withdraw(connection)
     })
-    const onStranger = (host: string) => this.#events.deliver(listener => listener.onStranger?.(host))
-    this.#tcp = new Tcp(node, { ...init, onStranger, stopped })
+    const onAuthFailure = (host: string) => this.#events.deliver(listener => listener.onAuthFailure?.(host))
+    this.#tcp = new Tcp(node, { ...init, onAuthFailure, stopped })
     this.#relay = new Relay({ keys: init.keys, node, stopped, directConnectionTo: id => this.#directConnectionTo(id) })
     this.pubsub = new Libp2pPubSub(node, this.#links, init.log)
   }

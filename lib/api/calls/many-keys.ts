@@ -6,20 +6,20 @@ import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts
 const BATCH_MAX = 4_096
 const BATCH_BYTES_MAX = 4 * 1024 ** 2
 /** Calls of `store` that one `setMany` or `deleteMany` makes at the same time. A write-behind may make them too. */
-const STORES_AT_ONCE = 32
+const ORIGIN_WRITES_AT_ONCE = 32
 
 /**
  * Runs `work` for all items, in batches. The calls of a batch begin in one turn, so all calls to one member
  * share a frame. The next batch begins when all calls have ended.
  */
 export async function inBatches<T, R>(
-  { store }: CacheDefinition,
+  { writer }: CacheDefinition,
   items: readonly T[],
   work: (item: T) => R | Promise<R>,
   bytesOf: (item: T) => number
 ): Promise<PromiseSettledResult<R>[]> {
   // A write-through calls `store` for each key, and there may be more keys than the origin has connections.
-  const atOnce = store === undefined ? BATCH_MAX : STORES_AT_ONCE
+  const atOnce = writer === undefined ? BATCH_MAX : ORIGIN_WRITES_AT_ONCE
   // An async function would do the same with two more promises for each item.
   const begin = (item: T): R | Promise<R> => {
     try {

@@ -12,7 +12,7 @@ import { encodeKey, type Key } from '../../base/codec/keys.ts'
 import { decodeTags } from '../../base/codec/tags.ts'
 import { type TraceContext, traced } from '../../base/ports/tracing.ts'
 import { byteCount } from '../../base/units.ts'
-import { type ReadMany, ValueRoom, valueIn } from '../../cache/client/read-many.ts'
+import { type ReadMany, ValueBudget, valueIn } from '../../cache/client/read-many.ts'
 import type { Answer, ReadOptions, ReadRequest, Stored } from '../../cache/client/read-request.ts'
 import { CacheReads, decodeAnswer, type From, type Reads, type WaitLimits } from '../../cache/client/reads.ts'
 import type { NearEntry } from '../../cache/near-cache/near-cache.ts'
@@ -107,7 +107,7 @@ export class CacheReader {
     const keys = given.slice()
     const { mode, freshness, loader, needsBytes } = readOptions
     const maxBytes = options?.maxBytes
-    const room = new ValueRoom(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
+    const room = new ValueBudget(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
     const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)
     // The values of `entries` and `hasMany` would push out the popular ones.
     const keepsNear = name === 'getMany' || name === 'getOrSetMany'

@@ -22,10 +22,10 @@ const DEFAULT_RATE = 1_000
  */
 const CATCH_UP_MS_MAX = 100
 
-export interface Warmed {
+export interface WarmResult {
   /** Keys that were loaded. The cache may not have kept each result, for example one that is too large. */
   readonly loaded: number
-  /** Keys that needed no load, because they have a fresh value or the exists filter denies them. */
+  /** Keys that needed no load, because they have a fresh value or the key filter denies them. */
   readonly present: number
   readonly failed: number
 }
@@ -45,10 +45,10 @@ export interface WarmUpTerms {
   readonly signal: AbortSignal | undefined
   /** Returns true if the key was loaded, and false if it needed no load. */
   readonly warm: (key: Key) => Promise<boolean>
-  readonly onProgress: (progress: Warmed & { readonly done: boolean }) => void
+  readonly onProgress: (progress: WarmResult & { readonly done: boolean }) => void
 }
 
-export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUpTerms): Promise<Warmed> {
+export async function warmUp({ clock, log, topology }: WarmUpDeps, terms: WarmUpTerms): Promise<WarmResult> {
   const { cache, keys, rate, loadsMax, calls, signal, warm, onProgress } = terms
   const counts = { loaded: 0, present: 0, failed: 0 }
   const running = new Set<Promise<void>>()

@@ -143,7 +143,7 @@ export class CacheWriter {
 
   /** The result is no promise if this member could make the write alone. The caller marks its wait as `awaited`. */
   #write(definition: CacheDefinition, write: Write, options: SetOptions | undefined): Written | Promise<Written> {
-    const mayBeNow = options?.signal === undefined && definition.store === undefined
+    const mayBeNow = options?.signal === undefined && definition.writer === undefined
     const made = mayBeNow ? this.#deps.writeClient.now(definition, write) : undefined
     definition.counters.writes++
     return made ?? sendWrite(this.#deps, definition, write, options)

@@ -12,8 +12,8 @@ const memories = new WeakMap<ArrayBufferLike, Memory>()
 let lastNumber = 0
 
 /** A copy that can grow by so many bytes. */
-export function withRoom(bytes: Uint8Array, roomBytes: number): Uint8Array {
-  const memory = new Uint8Array(bytes.length + Math.ceil(roomBytes))
+export function withRoom(bytes: Uint8Array, headroomBytes: number): Uint8Array {
+  const memory = new Uint8Array(bytes.length + Math.ceil(headroomBytes))
   memory.set(bytes)
   memories.set(memory.buffer, { number: ++lastNumber, writtenBytes: bytes.length })
   return memory.subarray(0, bytes.length)

@@ -14,14 +14,14 @@ import type { Stats } from './stats.ts'
 
 /** The events by name. Keys are encoded. */
 export interface CacheEventMap {
-  fill: { readonly key: string; readonly ms: number }
+  load: { readonly key: string; readonly ms: number }
   invalidate: { readonly key: string } | { readonly tag: string } | { readonly clear: true }
   evict: { readonly key: string; readonly reason: 'size' | 'ttl' }
   hot: { readonly key: string; readonly perSecond: number }
   loadError: { readonly key: string; readonly error: MeshError }
 }
 
-export const KEY_EVENTS = ['fill', 'invalidate', 'evict', 'hot', 'loadError'] as const satisfies (keyof CacheEventMap)[]
+export const KEY_EVENTS = ['load', 'invalidate', 'evict', 'hot', 'loadError'] as const satisfies (keyof CacheEventMap)[]
 
 /** A little more than one `expire` of the store may drop. */
 export const PENDING_EVENTS_MAX = 10_000

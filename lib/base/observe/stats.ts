@@ -29,22 +29,22 @@ export class Stats {
   loadsRefusedTotal = 0
   /** Times that a circuit breaker opened, repeated openings included. Only the coordinator of the cache counts them. */
   breakersOpenedTotal = 0
-  /** Loads that were not begun, because the exists filter denies the key. */
+  /** Loads that were not begun, because the key filter denies the key. */
   loadsDeniedTotal = 0
   /** Results of loads that were not stored, because the key was written, deleted or moved meanwhile. */
   loadsFencedTotal = 0
   /** Leases that ended without a result, because their holder died, left or was silent. */
   leasesLostTotal = 0
   /** Calls of `store` begun in this process. */
-  storesTotal = 0
+  originWritesTotal = 0
   /** Calls of `store` that threw or timed out. */
-  storesFailedTotal = 0
+  originWritesFailedTotal = 0
   /** Keys left without a value, because this member could not know which value the origin has. */
-  storesContestedTotal = 0
+  originWritesContestedTotal = 0
   /** Values for write-behind that the origin never got, because `retryFor` was over, this member left first, or others changed the key while it was away. */
-  storesLostTotal = 0
+  originWritesLostTotal = 0
   /** Writes refused because too many waited for the origin. */
-  storesRefusedTotal = 0
+  originWritesRefusedTotal = 0
   /** Loaded values larger than maxValueBytes. Callers get them, but they are not stored. */
   valuesTooLargeTotal = 0
   /** Values evicted to make room. */
@@ -94,7 +94,7 @@ export class Stats {
   /** Links and gossip refused, because the peer sent malformed data or has another mesh, protocol or clock. */
   linksRefusedTotal = 0
   /** Processes refused in the handshake, because they have another secret, none, or a mesh of another name. */
-  strangersRefusedTotal = 0
+  authFailuresTotal = 0
   /** Links closed because the peer was silent for too long. */
   linksSilentTotal = 0
   /** View syncs begun with peers. */
@@ -180,7 +180,7 @@ export interface Gauges {
   /** Caches whose circuit breaker is open, as far as this member knows. */
   readonly breakersOpen: number
   /** Keys whose latest value this member still has to store in the origin. */
-  readonly storesPending: number
+  readonly originWritesPending: number
 }
 
 /** Partitions that have moved to this member. */
@@ -191,6 +191,6 @@ export interface Rebalanced {
 }
 
 /** Partitions that a leaving member has handed over. `remaining` counts those that no member took in time. */
-export interface Remaining extends Rebalanced {
+export interface LeaveResult extends Rebalanced {
   readonly remaining: { readonly partitions: number; readonly records: number }
 }

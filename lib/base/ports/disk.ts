@@ -12,7 +12,7 @@
  *    power.
  * 4. `begin` and then `dropOlder` leave only the frames that were appended since `begin`.
  * 5. Nothing here blocks the event loop for longer than one frame takes.
- * 6. `dropSpare` removes the files of an ended process as a whole. It leaves them if a process has taken them over.
+ * 6. `dropOrphaned` removes the files of an ended process as a whole. It leaves them if a process has taken them over.
  *
  * Each method rejects if the disk is full or broken, and with `FilesTaken` if the files are gone. The caller then gives the
  * files up with `discard`, and may begin again.
@@ -39,9 +39,9 @@ export interface Disk {
   /** Notes that this process has ended, so that another one can take over its files at once. */
   close(): Promise<void>
   /** One name for each ended process whose files nobody has taken over. This call and the next may run beside any other. */
-  listSpare(): Promise<string[]>
+  listOrphaned(): Promise<string[]>
   /** Removes the files with these names. Files that were set aside go too, a day after their last change. */
-  dropSpare(names: readonly string[]): Promise<void>
+  dropOrphaned(names: readonly string[]): Promise<void>
 }
 
 /**

@@ -38,7 +38,7 @@ export interface TraceChannel {
 
 const TRACED = [
   ...(['get', 'getMany', 'set', 'delete', 'clear', 'invalidateTag'] as const),
-  ...(['load', 'store', 'call', 'serve'] as const)
+  ...(['load', 'writer', 'call', 'serve'] as const)
 ] as const
 
 export type Tracing = { readonly [work in (typeof TRACED)[number]]: TraceChannel }

@@ -27,12 +27,12 @@
  * 6. `close` leads to `onDown` here and, if the peer can be reached, there. A closed peer may connect again.
  * 7. No event is delivered from inside a call of `start`, `send`, `connect` or `close`, and none after `stop`.
  * 8. A peer that cannot prove the secret of the mesh never leads to `onUp`, and `connect` to it rejects. The dialled
- *    side gets `onStranger`, if the stranger speaks the protocol at all.
+ *    side gets `onAuthFailure`, if the stranger speaks the protocol at all.
  *
  * 9. `connectThrough` makes a link through a third member, the relay. It resolves once the link is up, and rejects like
  *    `connect`.
  *    - The relay passes bytes on. It can neither read nor change them, and both ends prove their ids to each other. A peer
- *      with another secret is refused without `onStranger`, because its host is not known.
+ *      with another secret is refused without `onAuthFailure`, because its host is not known.
  *    - `onUp` names the relay on both sides. The link ends with the links that carry it.
  *    - A peer that has a link keeps it. But `connect` to an address of a relayed peer makes a direct link, which takes the
  *      place of the relayed one.
@@ -63,7 +63,7 @@ export interface LinkEvents {
   /** Bytes have come on the link: of a frame, of gossip, or of a link that it relays. A frame follows its bytes. */
   onBytes?(peer: PeerId, count: number): void
   /** `host` is the host from which the stranger dialled. */
-  onStranger?(host: string): void
+  onAuthFailure?(host: string): void
 }
 
 /** The id that a peer proves when it connects. */
@@ -85,7 +85,7 @@ export const DIAL_STEP_MS_MAX = 3_000
  * `connect` gives this reason if the two sides do not share a secret and a mesh. Neither can tell which of the two it
  * is.
  */
-export const STRANGERS = 'it has another secret, or none, or its mesh has another name'
+export const AUTH_FAILED = 'it has another secret, or none, or its mesh has another name'
 
 /** `connect` got no answer in time. A member may be there all the same: a slow process, or one behind a broken path. */
 export class NoAnswer extends Error {

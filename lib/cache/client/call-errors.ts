@@ -81,7 +81,7 @@ function replicasLost({ name }: About, { leftMs }: MessageOf<'replicasLost'>): M
 }
 
 /** For a write that depends on the old value, which another region has yet to tell (PROTOCOL R8). */
-function regionUntold({ name }: About, { region, leftMs }: MessageOf<'regionUntold'>): MeshError {
+function regionNotSynced({ name }: About, { region, leftMs }: MessageOf<'regionNotSynced'>): MeshError {
   const seconds = Math.ceil(leftMs / 1_000)
   return new MeshError(
     'ERR_MESH_UNAVAILABLE',
@@ -91,9 +91,9 @@ function regionUntold({ name }: About, { region, leftMs }: MessageOf<'regionUnto
 }
 
 /** For a write that its primary has refused. */
-export function notMade(about: About, reply: MessageOf<'tooLarge' | 'replicasLost' | 'regionUntold'>): MeshError {
+export function notMade(about: About, reply: MessageOf<'tooLarge' | 'replicasLost' | 'regionNotSynced'>): MeshError {
   if (reply.type === 'tooLarge') return tooLarge(about, reply)
-  return reply.type === 'replicasLost' ? replicasLost(about, reply) : regionUntold(about, reply)
+  return reply.type === 'replicasLost' ? replicasLost(about, reply) : regionNotSynced(about, reply)
 }
 
 /** For a write that may have been made. `isRepeatable`: making it twice has the same effect as once. */

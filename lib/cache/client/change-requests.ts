@@ -75,8 +75,8 @@ export class ChangeRequests {
 
   #requestFor(peer: PeerId, bytes: number, endMs: number): OpenRequest {
     const open = this.#open.get(peer)
-    const hasRoom = open !== undefined && open.bytes + bytes <= REQUEST_BYTES_MAX
-    if (hasRoom && Math.abs(endMs - open.endMs) <= SAME_DEADLINE_MS) return open
+    const hasCapacity = open !== undefined && open.bytes + bytes <= REQUEST_BYTES_MAX
+    if (hasCapacity && Math.abs(endMs - open.endMs) <= SAME_DEADLINE_MS) return open
     if (open !== undefined) this.#send(open)
     const request: OpenRequest = { peer, endMs, changes: [], claims: [], onEnds: [], left: 0, bytes: 0 }
     this.#open.set(peer, request)

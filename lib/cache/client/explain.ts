@@ -42,7 +42,7 @@ export interface Explanation {
   /** When the key was deleted, if the primary still remembers it. Some values that have ended leave the time of their write. */
   readonly deletedAt: number | undefined
   /** The running load of the key. */
-  readonly fill:
+  readonly load:
     | { readonly member: string; readonly waiters: number; readonly ms: number; readonly reason: LoadReason }
     | undefined
   /** The last loads have failed, and for `leftMs` there is no further one. */
@@ -54,10 +54,10 @@ export interface Explanation {
     /** Above 0 while the circuit breaker is open, once it has refused a load of the primary or of this process. */
     readonly retryAfterMs: number
   }
-  /** False if the exists filter denies the key, so that it is not loaded. */
+  /** False if the key filter denies the key, so that it is not loaded. */
   readonly mayExist: boolean
   /** True if the latest write still waits for the origin. */
-  readonly storePending: boolean
+  readonly originWritePending: boolean
   /** The latest events of the key, oldest first. */
   readonly lastEvents: readonly { readonly at: number; readonly what: string }[]
 }
@@ -114,11 +114,11 @@ export class Explainer {
     const known: Known = {
       entry: record?.kind === 'value' ? this.#entryOf(record) : undefined,
       deletedAt: record?.kind === 'tombstone' ? this.#wallOf(stampMs(record.stamp)) : undefined,
-      fill: this.#load(namespace, key),
+      load: this.#load(namespace, key),
       backOff: this.#backOff(namespace, key),
       origin: gates.state(namespace),
       mayExist: loadRules.mayExist(namespace, key),
-      storePending: loadRules.isStorePending(namespace, key),
+      originWritePending: loadRules.isOriginWritePending(namespace, key),
       lastEvents: keyHistory.of(namespace, key, LINES_MAX).map(({ atMs, what }) => ({ at: Math.round(atMs), what }))
     }
     return { type: 'explained', known: defaultCodec.encode(known, { cache: namespace, key }) }
@@ -143,7 +143,7 @@ export class Explainer {
     return Math.round(this.#deps.meshClock.wallOf(meshMs))
   }
 
-  #load(namespace: string, key: string): Known['fill'] {
+  #load(namespace: string, key: string): Known['load'] {
     const { singleFlight, clock, topology } = this.#deps
     const load = singleFlight.openLoad(namespace, key)
     if (load === undefined) return undefined

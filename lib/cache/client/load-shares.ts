@@ -24,7 +24,7 @@ export class LoadShares {
    * Whether a call with `running` reads may begin one more. A key that is under way adds no load. Each call also has its
    * share of the limit, so that a small call does not wait for a large one.
    */
-  hasRoom(key: string, running: number, loadConcurrency: number): boolean {
+  hasCapacity(key: string, running: number, loadConcurrency: number): boolean {
     if (this.#reads.size < loadConcurrency || this.#reads.get(key) !== undefined) return true
     return running + 1 <= loadConcurrency / this.#calls
   }

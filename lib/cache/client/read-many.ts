@@ -44,7 +44,7 @@ export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topolo
 }
 
 /** The bytes that all values of a call may have together. A value without room is dropped, and the call fails. */
-export class ValueRoom {
+export class ValueBudget {
   readonly #bytesMax: number
   #bytes = 0
 
@@ -102,7 +102,7 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly cacheReads: CacheReads
   /** False if the call only uses near entries, and makes none. */
   readonly keepsNear: boolean
-  readonly room: ValueRoom
+  readonly room: ValueBudget
 }
 
 /** The index of a key in its call, and its partition. So the key is hashed only once. */
@@ -149,9 +149,9 @@ export class ReadMany {
     const found = new Array<KeyState>(encodedKeys.length).fill('alone')
     const askUntilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
-    const hasRoom = (index: number, running: number): boolean =>
+    const hasCapacity = (index: number, running: number): boolean =>
       running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
-      (shares?.hasRoom(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
+      (shares?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
     const readAlone = async (index: number): Promise<void> => {
       room.check(definition.name)
       shares?.count(encodedKeys[index] as string, 1)
@@ -164,8 +164,8 @@ export class ReadMany {
     const loads = request.loader !== undefined
     const inState = (wanted: KeyState) => indexesOf(found, state => state === wanted)
     // Stale and large values must not wait for loads.
-    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasRoom, readAlone)
-    if (loads) await readEach(indexesOf(found, undecodableIn), hasRoom, readAlone)
+    await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasCapacity, readAlone)
+    if (loads) await readEach(indexesOf(found, undecodableIn), hasCapacity, readAlone)
     signal?.throwIfAborted()
     room.check(definition.name)
     return found.map(state => {
@@ -361,13 +361,13 @@ function errorOf(
 /** Reads the keys in their order. At least one read is always under way. */
 function readEach(
   indexes: readonly number[],
-  hasRoom: (index: number, running: number) => boolean,
+  hasCapacity: (index: number, running: number) => boolean,
   read: (index: number) => Promise<void>
 ): Promise<void> {
   return new Promise<void>((resolve, reject) => {
     let [next, running] = [0, 0]
     const beginNext = (): void => {
-      while (next < indexes.length && (running === 0 || hasRoom(indexes[next] as number, running))) {
+      while (next < indexes.length && (running === 0 || hasCapacity(indexes[next] as number, running))) {
         running++
         read(indexes[next++] as number).then(() => {
           running--

@@ -339,7 +339,7 @@ export class Read implements OpenRead {
 
   #replied(primary: PeerId, reply: Reply | CallFailed): void {
     try {
-      if (reply.type === 'overloaded') this.#waitForRoom(primary)
+      if (reply.type === 'overloaded') this.#waitForCapacity(primary)
       else if (reply instanceof CallFailed) this.#callFailed(primary, reply)
       else if (reply.type === 'notPrimary') this.#misrouted(primary)
       else if (reply.type === 'lease') this.#loadUnderLease(primary, reply)
@@ -358,7 +358,7 @@ export class Read implements OpenRead {
   }
 
   /** A burst of reads must not go to the origin only because its requests or replies do not fit into the link at once. */
-  #waitForRoom(primary: PeerId): void {
+  #waitForCapacity(primary: PeerId): void {
     this.#overloadedAt = primary
     if (this.#leftMs > OVERLOADED_PAUSE_MS) this.#nextAfter(pause(this.#deps.clock, OVERLOADED_PAUSE_MS))
     else this.#meshFailed(overloaded(this.request.definition, primary))

@@ -1,5 +1,5 @@
 /**
- * `flush`: waits until backups have the writes that this member has sent. It asks each primary that has made such
+ * `waitForBackups`: waits until backups have the writes that this member has sent. It asks each primary that has made such
  * writes since it last confirmed them.
  *
  *   A makes a write ─▶ A is noted ─▶ flush ─▶ A: k backups have it        ─▶ A is confirmed for k; with all, it is removed
@@ -26,7 +26,7 @@ const NAMED_MAX = 16
 /** The time that the reply has to travel back, before this member stops waiting. */
 const RETURN_MS_MAX = 200
 
-export type FlushTrackerDeps = AskDeps & Pick<Context, 'meshClock'>
+export type UnconfirmedWritesDeps = AskDeps & Pick<Context, 'meshClock'>
 
 export interface AckCount {
   readonly acked: number
@@ -40,7 +40,7 @@ interface PrimaryProcess {
   readonly id: PeerId
   /** Undefined if the member had departed already. */
   readonly instanceId: number | undefined
-  /** Tells a `flush` that more writes came while it waited. */
+  /** Tells a `waitForBackups` that more writes came while it waited. */
   writes: number
   hasHandedOver: boolean
   /** Its answer to a flush that covered all these writes. It serves each flush that asks for no more backups. */
@@ -51,12 +51,12 @@ function confirmedAnswer({ confirmed }: PrimaryProcess, wanted: number): AckCoun
   return confirmed !== undefined && confirmed.askedFor >= wanted ? confirmed.answer : undefined
 }
 
-export class FlushTracker {
-  readonly #deps: FlushTrackerDeps
+export class UnconfirmedWrites {
+  readonly #deps: UnconfirmedWritesDeps
   /** By cache, and then by member. A process that was restarted since has a name of its own. */
   readonly #primaries = new Map<string, Map<string, PrimaryProcess>>()
 
-  constructor(deps: FlushTrackerDeps) {
+  constructor(deps: UnconfirmedWritesDeps) {
     this.#deps = deps
   }
 
@@ -102,7 +102,7 @@ export class FlushTracker {
   }
 
   /** Returns how many backups have all of the writes. Rejects if they are fewer than wanted. */
-  async flush(cache: Cache, backupAcks: number, timeoutMs: number): Promise<number> {
+  async waitForBackups(cache: Cache, backupAcks: number, timeoutMs: number): Promise<number> {
     const wanted = backupAcks === ACKS_ALL ? cache.backups : backupAcks
     const primaries = this.#primaries.get(cache.namespace)
     if (wanted === 0 || cache.backups === 0) return 0
@@ -115,7 +115,7 @@ export class FlushTracker {
     const answers = await Promise.all(asked.map(([, primary]) => answerOf(primary)))
     // The members that have its records now were noted meanwhile, and nobody has asked them yet.
     if (asked.some(([, primary]) => primary.hasHandedOver))
-      return this.flush(cache, backupAcks, endMs - clock.monotonic())
+      return this.waitForBackups(cache, backupAcks, endMs - clock.monotonic())
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
     for (const [i, [name, primary, writes]] of asked.entries()) {
@@ -152,7 +152,7 @@ export class FlushTracker {
       target: () => (this.#hasDeparted(primary) ? null : primary.id),
       requestTo: (_, leftMs) => {
         const untilMs = this.#deps.meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)
-        return { type: 'flush', backupAcks, untilMs }
+        return { type: 'waitForBackups', backupAcks, untilMs }
       }
     }).catch((error: unknown) => {
       this.#deps.topology.checkOpen()
@@ -161,7 +161,7 @@ export class FlushTracker {
     })
     if (answer === null) return null
     if (answer === 'late') return { acked: 0, wanted: backupAcks === ACKS_ALL ? cache.backups : backupAcks }
-    if (answer.reply.type !== 'flushed') throw unexpected(cache, answer.reply)
+    if (answer.reply.type !== 'backupsConfirmed') throw unexpected(cache, answer.reply)
     return answer.reply
   }
 }

@@ -53,7 +53,7 @@ interface Window {
 interface WaitingWrite extends Wait {
   readonly number: number
   readonly claim: Claim
-  readonly onEnd: (hasRoom: boolean) => void
+  readonly onEnd: (hasCapacity: boolean) => void
 }
 
 export class WriteWindows {
@@ -86,18 +86,18 @@ export class WriteWindows {
 
   /** False if the write must wait. */
   take(claim: Claim): boolean {
-    return claim.window.late === 0 && this.#takeRoom(claim)
+    return claim.window.late === 0 && this.#takeCapacity(claim)
   }
 
   /** Waits after `take` has failed. With room, `onEnd` must begin the write at once. It runs in the caller's async context. */
-  wait({ namespace, key }: RecordKey, claim: Claim, waitMs: number, onEnd: (hasRoom: boolean) => void): void {
+  wait({ namespace, key }: RecordKey, claim: Claim, waitMs: number, onEnd: (hasCapacity: boolean) => void): void {
     if (this.#deadlines.size >= WAITING_MAX || this.#waitingBytes >= WAITING_BYTES_MAX) return onEnd(false)
     const { window } = claim
     const name = recordName(namespace, key)
     this.#countLate(name, window, 1)
-    const later = inThisContext((hasRoom: boolean) => {
+    const later = inThisContext((hasCapacity: boolean) => {
       this.#countLate(name, window, -1)
-      onEnd(hasRoom)
+      onEnd(hasCapacity)
     })
     const write = Object.assign(new Wait(), { number: ++this.#lastNumber, claim, onEnd: later })
     window.waiting.set(write.number, write)
@@ -132,7 +132,7 @@ export class WriteWindows {
   }
 
   /** Beyond the total, each window keeps room for one request. So it never waits for the primaries of other windows. */
-  #takeRoom(claim: Claim): boolean {
+  #takeCapacity(claim: Claim): boolean {
     const { window, bytes } = claim
     const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES
     if (window.open >= OPEN_MAX || window.openBytes >= bytesMax) return false
@@ -146,17 +146,17 @@ export class WriteWindows {
   #beginWaiting({ waiting }: Window): void {
     while (waiting.size > 0) {
       const write = waiting.get(waiting.first as number) as WaitingWrite
-      if (!this.#takeRoom(write.claim)) return
+      if (!this.#takeCapacity(write.claim)) return
       this.#endWait(write, true)
     }
   }
 
-  #endWait(write: WaitingWrite, hasRoom: boolean): void {
+  #endWait(write: WaitingWrite, hasCapacity: boolean): void {
     write.claim.window.waiting.delete(write.number)
     this.#waitingBytes -= write.claim.bytes
     this.#deadlines.clear(write)
     if (this.#deadlines.size === 0) this.#deadlines.removeIdle()
-    write.onEnd(hasRoom)
+    write.onEnd(hasCapacity)
   }
 
   #countLate(name: string, window: Window, by: 1 | -1): void {

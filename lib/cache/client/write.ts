@@ -8,7 +8,7 @@
  *     └─ wait for a link or a view ◀───┘
  *   deadline ─▶ no member can have made it: unavailable, nothing was done · else: the outcome is unknown
  *
- * Only the primary by this member's view is asked. It finds a repeated write id in its write log, and gives the earlier
+ * Only the primary by this member's view is asked. It finds a repeated write id in its deduplication table, and gives the earlier
  * reply. This reply travels with the record to the backups and to the next primary. So the next primary knows the write
  * if it has the record:
  *
@@ -54,7 +54,7 @@ import { noPrimary, notMade, outcomeUnknown, overloaded, tooFewBackups, unexpect
 import { type ChangeEnd, ChangeRequests, type SendTerms } from './change-requests.ts'
 import type { LongCalls } from './long-calls.ts'
 import type { SessionVersions } from './read-request.ts'
-import type { FlushTracker } from './unconfirmed-writes.ts'
+import type { UnconfirmedWrites } from './unconfirmed-writes.ts'
 import { type Claim, WriteWindows } from './write-windows.ts'
 
 /** A writer asks again after this time if the key is busy. */
@@ -71,7 +71,7 @@ export interface WriteClientDeps
     'instanceId' | 'clock' | 'meshClock' | 'client' | 'stats' | 'topology' | 'timeoutMs' | 'tracing'
   > {
   readonly writeHandler: WriteHandler
-  readonly flushTracker: FlushTracker
+  readonly unconfirmedWrites: UnconfirmedWrites
   readonly longCalls: LongCalls
   readonly sessionVersions: SessionVersions
   readonly near: Pick<NearCaches, 'written'>
@@ -167,11 +167,11 @@ export class WriteClient {
     return this.#shared.windows.claim(change, primary === topology.self ? undefined : primary, bytes)
   }
 
-  /** The write gets its id only when it begins. By then, the write logs may have closed an earlier one. */
+  /** The write gets its id only when it begins. By then, the deduplication tables may have closed an earlier one. */
   #runLater(terms: WriteTerms, claim: Claim, waitMs: number): Promise<Result> {
     return new Promise((resolve, reject) => {
-      this.#shared.windows.wait(terms.change, claim, waitMs, hasRoom => {
-        if (hasRoom) return resolve(new WriteRequest(this.#deps, this.#shared, terms).run())
+      this.#shared.windows.wait(terms.change, claim, waitMs, hasCapacity => {
+        if (hasCapacity) return resolve(new WriteRequest(this.#deps, this.#shared, terms).run())
         this.#deps.stats.requestsOverloadedTotal++
         reject(overloaded(terms.cache, claim.window.primary))
       })
@@ -190,7 +190,7 @@ export class WriteClient {
   }
 }
 
-/** Later reads of this member must not return an older value (PROTOCOL Q6), and `flush` waits for this write. */
+/** Later reads of this member must not return an older value (PROTOCOL Q6), and `waitForBackups` waits for this write. */
 function noteMade(
   deps: WriteClientDeps,
   change: Change,
@@ -198,9 +198,9 @@ function noteMade(
   peer: PeerId,
   reply: ChangeReply | MessageOf<'underReplicated'>
 ): void {
-  const { sessionVersions, flushTracker } = deps
+  const { sessionVersions, unconfirmedWrites } = deps
   if ('backups' in change && 'stamp' in reply) sessionVersions.seen(partition, change.backups, reply.stamp)
-  if (reply.type === 'underReplicated' || hasChangedKey(reply)) flushTracker.wrote(change.namespace, peer)
+  if (reply.type === 'underReplicated' || hasChangedKey(reply)) unconfirmedWrites.wrote(change.namespace, peer)
 }
 
 /** The numbers of this member's writes. An open number may still be sent. */
@@ -330,7 +330,7 @@ class WriteRequest {
   async #isRefused(peer: PeerId, reply: Replied): Promise<boolean> {
     switch (reply.type) {
       case 'notPrimary':
-        // The peer has looked into its write log first, so it has not made the write earlier either.
+        // The peer has looked into its deduplication table first, so it has not made the write earlier either.
         this.#possibleMakers = this.#possibleMakers.filter(id => id !== peer)
         await this.#afterRefusal(peer)
         return true
@@ -370,7 +370,7 @@ class WriteRequest {
     const { cache, change } = this.#terms
     const { type } = reply
     const isNotQueued = type === 'noQueue' || type === 'keyBusy'
-    if (isNotQueued || type === 'tooLarge' || type === 'replicasLost' || type === 'regionUntold') {
+    if (isNotQueued || type === 'tooLarge' || type === 'replicasLost' || type === 'regionNotSynced') {
       // This member did not make the write. A member that was asked before may have had the room, or the value.
       this.#possibleMakers = this.#possibleMakers.filter(id => id !== peer)
       const error = this.#maybeMadeError(REFUSED_AFTERWARDS)

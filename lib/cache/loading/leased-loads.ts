@@ -13,7 +13,7 @@ import { roughBytes } from '../../cluster/rpc/frame.ts'
 import type { MessageOf, Reply } from '../../cluster/rpc/messages.ts'
 import { BULK_FROM_BYTES } from '../../cluster/rpc/outbox.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { emitFill } from './load-results.ts'
+import { emitLoad } from './load-results.ts'
 import type { Loads } from './loads.ts'
 import type { Origin, OriginRun, Running } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
@@ -72,7 +72,7 @@ export class LeasedLoads {
       const kept = { ttlMs, negative, keep, backups }
       const message = { type: 'finishLoad', ...target, code, bytes, failure, ...kept } as const
       const sent = within(clock, RESULT_MS_MAX, this.#sendResult(primary, message)).then(isStored => {
-        if (isStored) emitFill(cacheEvents, target, result)
+        if (isStored) emitLoad(cacheEvents, target, result)
       })
       if (waitsForPrimary) await sent
       const isLarge = roughBytes(message) > BULK_FROM_BYTES

@@ -147,7 +147,7 @@ export class LoadResults {
       bytes,
       expiresAtMs,
       negative,
-      isNews: false,
+      isForRegions: false,
       regions: this.#deps.versions.regionsOf(namespace) ?? 'none',
       backups,
       lifetime
@@ -159,7 +159,7 @@ export class LoadResults {
       return undefined
     }
     if (!this.#deps.keep(record)) return undefined
-    emitFill(this.#deps.cacheEvents, load, result)
+    emitLoad(this.#deps.cacheEvents, load, result)
     return record
   }
 
@@ -296,13 +296,13 @@ export class LoadResults {
 }
 
 /** Emits the `fill` event for a value that was loaded in this process. A missing value causes none. */
-export function emitFill(
+export function emitLoad(
   cacheEvents: CacheEventBus,
   { namespace, key }: { readonly namespace: string; readonly key: string },
   { negative, loadMs }: LoadResult
 ): void {
-  if (cacheEvents.isHeard.fill && loadMs !== undefined && !negative)
-    cacheEvents.tell('fill', namespace, { key, ms: loadMs })
+  if (cacheEvents.isHeard.load && loadMs !== undefined && !negative)
+    cacheEvents.tell('load', namespace, { key, ms: loadMs })
 }
 
 /** The reply for a stored value. With a lease, the reader loads a new one. */

@@ -13,7 +13,7 @@ export interface LoadRules {
   /** False while changes from outside of this mesh may still be on their way. No key may be denied then. */
   isInformed(): boolean
   /** The origin does not have the last write of the key yet. A load would bring back the old value. */
-  isStorePending(namespace: string, key: string): boolean
+  isOriginWritePending(namespace: string, key: string): boolean
   /** Calls `onEnd` when that is over, or when the key has moved. Undefined if no write is pending. */
   whenStored(namespace: string, key: string, onEnd: () => void): Cancel | undefined
   /** Looks for the value outside of this mesh. `onEnd` gets undefined if there is none. Undefined if it does not look. */
@@ -25,7 +25,7 @@ export interface LoadRules {
 export const PLAIN_LOADS: Readonly<LoadRules> = {
   mayExist: () => true,
   isInformed: () => true,
-  isStorePending: () => false,
+  isOriginWritePending: () => false,
   whenStored: () => undefined,
   askOutside: () => undefined,
   ttlMsMax: () => Number.POSITIVE_INFINITY

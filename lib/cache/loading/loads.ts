@@ -150,11 +150,11 @@ export class Loads {
   }
 
   /** A write-behind may be tried for minutes. A read waits for it no longer than a load waits at the gate (PROTOCOL F8). */
-  limitWaitForStore(request: LoadRequest, onLate: Respond): Cancel {
+  limitWaitForWriter(request: LoadRequest, onLate: Respond): Cancel {
     const { versions, clock } = this.#deps
     const waitMs = versions.loadTimeoutMs(request.namespace)
     return clock.after(waitMs, () => {
-      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_STORE.`
+      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_WRITER.`
       onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
     })
   }

@@ -167,7 +167,7 @@ class Gate {
 
   #enter(call: QueuedCall, urgency: Urgency): void {
     if (this.retryAfterMs > 0) return this.#refuse(call, 'open')
-    if (!this.#hasRoomFor(urgency)) return this.#refuse(call, 'full')
+    if (!this.#hasCapacityFor(urgency)) return this.#refuse(call, 'full')
     const lane = this.#laneOf(urgency)
     this.#append(call, lane)
     this.#goOn()
@@ -197,7 +197,7 @@ class Gate {
   }
 
   /** Refreshes leave half of the queue to users. */
-  #hasRoomFor(urgency: Urgency): boolean {
+  #hasCapacityFor(urgency: Urgency): boolean {
     return this.queued < (urgency === 'user' ? QUEUED_MAX : QUEUED_MAX / 2)
   }
 

@@ -27,7 +27,7 @@ import {
   freshUntil,
   type LifetimeTerms,
   softened,
-  withShadow
+  withSupersedesUntil
 } from '../../store/lifetime.ts'
 import { ASIDE, entryBytes, type StoredRecord, tombstoneFor } from '../../store/record.ts'
 import { sendsValues } from '../../store/region-mode.ts'
@@ -39,9 +39,9 @@ import { RowVersions } from './row-versions.ts'
 const TOUCH_SLACK_SHARE = 0.001
 const TOUCH_SLACK_MS_MAX = 1_000
 /** The shadows of a split take this part of the room for tombstones. The rest is for copies, deletes and new values. */
-const SHADOW_SHARE_MAX = 1 / 4
+const SPLIT_TOMBSTONE_SHARE_MAX = 1 / 4
 /** A value whose TTL is `tombstoneTtl` needs no shadow, although the clock has moved since its expiry was set. */
-const SHADOW_MS_MIN = 100
+const SUPERSEDES_MS_MIN = 100
 
 /** A key, and the number of its backups if the request names one. */
 export interface Target {
@@ -54,7 +54,7 @@ export interface Target {
 export interface Mark {
   /** The tombstone of a delete keeps this text. */
   readonly note?: string
-  readonly isNews: boolean
+  readonly isForRegions: boolean
   /** The mode of the record if no member has declared the cache. Without one, no region hears of it. */
   readonly regions?: StoredRecord['regions'] | undefined
   readonly negative?: boolean
@@ -62,7 +62,7 @@ export interface Mark {
   readonly stamp?: number | undefined
 }
 
-export const OWN_CHANGE: Mark = { isNews: true }
+export const OWN_CHANGE: Mark = { isForRegions: true }
 
 export interface Made<Reply = ChangeResult> {
   readonly reply: Reply
@@ -83,7 +83,7 @@ export interface ChangeRules {
   repeated?(change: Change, reply: ChangeResult): ChangeAnswer | undefined
   /** The key is being deleted, or made stale. */
   removing?(request: ChangeOf<'remove'>): void
-  /** The change can never write, so it may run again. The write log does not keep its reply. */
+  /** The change can never write, so it may run again. The deduplication table does not keep its reply. */
   isRepeatable?(change: Change, reply: ChangeResult): boolean
   readonly queue?: ChangeQueue
 }
@@ -107,7 +107,7 @@ export class Changes {
   readonly rowVersions: RowVersions
   readonly #deps: ChangesDeps
   /** The tombstones that the shadows of this split will leave. */
-  #shadowBytes = 0
+  #splitTombstoneBytes = 0
 
   constructor(deps: ChangesDeps) {
     this.#deps = deps
@@ -203,11 +203,11 @@ export class Changes {
     // The value is the same, so only regions with a copy of it must hear of the new expiry.
     const isCopied = sendsValues(regions)
     if (expiry.expiresAtMs < found.expiresAtMs)
-      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isNews: isCopied, regions }) }
-    const isNews = isCopied || store.isUntold(request.namespace, request.key)
+      return { reply, record: this.put(request, 'value', found.bytes, expiry, { isForRegions: isCopied, regions }) }
+    const isForRegions = isCopied || store.isUnacknowledged(request.namespace, request.key)
     // With fewer backups this version would count as evicted, and the remaining backups might drop it too (PROTOCOL P7).
     const backups = Math.max(found.backups, request.backups)
-    const record = store.shadowed({ ...found, ...expiry, isNews, regions, backups }, found)
+    const record = store.superseding({ ...found, ...expiry, isForRegions, regions, backups }, found)
     return { reply, record: store.put(record) ? record : undefined }
   }
 
@@ -275,13 +275,13 @@ export class Changes {
     kind: StoredRecord['kind'],
     bytes: Uint8Array,
     expiry: Expiry,
-    { isNews, regions = 'none', negative = false, stamp }: Mark = OWN_CHANGE
+    { isForRegions, regions = 'none', negative = false, stamp }: Mark = OWN_CHANGE
   ): StoredRecord {
     const { catalog, meshClock, topology, versions, loads, store } = this.#deps
     loads.changed(namespace, key)
-    if (!isNews) this.setAside(namespace, key)
-    const { expiresAtMs, lifetime } = this.#shadowedInSplit(namespace, key, expiry)
-    const record = store.shadowed({
+    if (!isForRegions) this.setAside(namespace, key)
+    const { expiresAtMs, lifetime } = this.#supersedingInSplit(namespace, key, expiry)
+    const record = store.superseding({
       namespace,
       key,
       partition: topology.partitionOf(namespace, key),
@@ -290,7 +290,7 @@ export class Changes {
       bytes,
       expiresAtMs,
       negative,
-      isNews,
+      isForRegions,
       regions: versions.regionsOf(namespace) ?? regions,
       backups: backups ?? catalog.definition(namespace)?.backups ?? BACKUPS_MAX,
       lifetime
@@ -303,26 +303,26 @@ export class Changes {
    * The other side of a split may have an older value that this side has never seen (PROTOCOL T1). The tombstones must
    * cause no eviction, because each one would cost that side its earlier writes (P7).
    */
-  #shadowedInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
+  #supersedingInSplit(namespace: string, key: string, expiry: Expiry): Expiry {
     const { topology, meshClock, store, tombstoneTtlMs } = this.#deps
     if (!topology.losses.isAnyCutOff()) {
-      this.#shadowBytes = 0
+      this.#splitTombstoneBytes = 0
       return expiry
     }
     const untilMs = meshClock.now() + tombstoneTtlMs
-    if (expiry.expiresAtMs + SHADOW_MS_MIN > untilMs) return expiry
+    if (expiry.expiresAtMs + SUPERSEDES_MS_MIN > untilMs) return expiry
     // A key that has a shadow leaves a tombstone anyway.
-    if (store.shadowOver(namespace, key, expiry.expiresAtMs) === 0) {
-      if (this.#shadowBytes >= store.tombstoneRoom(namespace) * SHADOW_SHARE_MAX) return expiry
-      this.#shadowBytes += entryBytes({ key, bytes: NO_BYTES })
+    if (store.supersedesUntilFor(namespace, key, expiry.expiresAtMs) === 0) {
+      if (this.#splitTombstoneBytes >= store.tombstoneCapacity(namespace) * SPLIT_TOMBSTONE_SHARE_MAX) return expiry
+      this.#splitTombstoneBytes += entryBytes({ key, bytes: NO_BYTES })
     }
-    return withShadow(expiry, untilMs)
+    return withSupersedesUntil(expiry, untilMs)
   }
 
   /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */
   setAside(namespace: string, key: string): void {
     const { store } = this.#deps
-    const change = store.isUntold(namespace, key) ? store.record(namespace, key) : undefined
+    const change = store.isUnacknowledged(namespace, key) ? store.record(namespace, key) : undefined
     if (change !== undefined) this.keepAside(change)
   }
 

@@ -116,11 +116,11 @@ export class Clears {
     const { primary, topology } = this.#deps
     const ranges = tombstonesOf(clear, this.#deps)
     const viewHash = topology.viewHash()
-    const hasRoom = this.#softClears.add(clear.namespace, ranges, isWhole => {
+    const hasCapacity = this.#softClears.add(clear.namespace, ranges, isWhole => {
       this.#endBackoffs(clear)
       respond({ type: 'cleared', viewHash: isWhole && viewHash === topology.viewHash() ? viewHash : NOBODY.hash })
     })
-    if (!hasRoom) return respond({ type: 'overloaded' })
+    if (!hasCapacity) return respond({ type: 'overloaded' })
     respond({ type: 'waiting' })
     for (const range of ranges) this.softened.emit(range)
     const { hasKey, tags } = this.#selectionOf(clear)
@@ -143,7 +143,7 @@ export class Clears {
     // Another region may have replaced this copy with one that lacks the tag. That one must win.
     const stamp = soft && sendsValues(record.regions) ? record.stamp + 1 : undefined
     // The clear meets the other versions of the key too, and they may have other tags.
-    primary.removeInVersion({ namespace, key, soft, row: '', backups }, { isNews: true, stamp })
+    primary.removeInVersion({ namespace, key, soft, row: '', backups }, { isForRegions: true, stamp })
   }
 }
 

@@ -39,7 +39,7 @@ export interface PrimaryDeps extends Omit<LoadsDeps, 'keep'>, Pick<Context, 'tom
   readonly changeRules: readonly ChangeRules[]
   readonly partitions: Pick<
     Partitions,
-    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeFromSpareFiles'
+    'changed' | 'whenReady' | 'isSyncing' | 'awaitsOnlyCutOff' | 'isCaughtUp' | 'mayBeOld' | 'mayBeFromOrphanedFiles'
   >
   readonly near: Pick<NearCaches, 'changed'>
 }
@@ -60,9 +60,9 @@ export class Primary {
   #keepLoaded(record: StoredRecord): boolean {
     const { store } = this.#deps
     this.changes.setAside(record.namespace, record.key)
-    const shadowed = store.shadowed(record)
-    const isKept = store.put(shadowed)
-    if (isKept) this.#announce(shadowed)
+    const superseding = store.superseding(record)
+    const isKept = store.put(superseding)
+    if (isKept) this.#announce(superseding)
     return isKept
   }
 
@@ -110,7 +110,7 @@ export class Primary {
 
   #readNow(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const found = request.freshness === 'refresh' ? undefined : this.stored(request.namespace, request.key)
-    const isUsable = found !== undefined && !this.#deps.partitions.mayBeFromSpareFiles(found)
+    const isUsable = found !== undefined && !this.#deps.partitions.mayBeFromOrphanedFiles(found)
     const reply = isUsable ? this.#replyWith(peer, request, found) : undefined
     if (reply !== undefined) {
       respond(reply)
@@ -120,7 +120,7 @@ export class Primary {
       respond({ type: 'absent' })
       return undefined
     }
-    return this.#readAfterStore(peer, request, respond) ?? this.loads.join(peer, request, respond)
+    return this.#readAfterOriginWrite(peer, request, respond) ?? this.loads.join(peer, request, respond)
   }
 
   /**
@@ -159,9 +159,11 @@ export class Primary {
   }
 
   /** The origin does not have the last write yet, in whatever version. So a load would bring back the old value. */
-  #readAfterStore(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
+  #readAfterOriginWrite(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { loadRules, topology, versions } = this.#deps
-    const written = versions.othersOf(request.namespace).find(other => loadRules.isStorePending(other, request.key))
+    const written = versions
+      .othersOf(request.namespace)
+      .find(other => loadRules.isOriginWritePending(other, request.key))
     let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
       disarm()
       const isPrimary = topology.primaryOfKey(request.namespace, request.key) === topology.self
@@ -173,7 +175,7 @@ export class Primary {
       disarm()
       withdraw?.()
     }
-    const disarm = this.loads.limitWaitForStore(request, reply => {
+    const disarm = this.loads.limitWaitForWriter(request, reply => {
       cancel()
       respond(reply)
     })
@@ -199,7 +201,7 @@ export class Primary {
     if (!isGoodEnough(found, request, nowMs)) return undefined
     const isStale = freshUntil(found) <= nowMs
     // The origin does not have the queued write yet, so a load would bring back the old value.
-    const mayRefresh = !this.#isPlain(found) && !loadRules.isStorePending(request.namespace, request.key)
+    const mayRefresh = !this.#isPlain(found) && !loadRules.isOriginWritePending(request.namespace, request.key)
     const lease = mayRefresh ? this.loads.inBackground(peer, request, isStale ? 'stale' : 'early') : undefined
     // `warm` needs the value only to give it to its loader.
     const needsBytes = request.freshness !== 'warm' || lease !== undefined

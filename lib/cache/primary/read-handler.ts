@@ -73,7 +73,7 @@ export class ReadHandler {
     for (let index = 0; index < keys.length; index++) {
       const reads = index < nearReads.length ? (nearReads[index] as number) : 0
       const found = this.#valueOrState(namespace, keys[index] as string, reads, needsBytes)
-      if (!part.hasRoomFor(found)) {
+      if (!part.hasCapacityFor(found)) {
         if (parts++ === PARTS_MAX) break
         respond(part.message(false))
         part = new FoundPart(this.#partMemory)
@@ -137,7 +137,7 @@ class FoundPart {
     this.#memory = memory
   }
 
-  hasRoomFor(found: FoundValue | FoundState): boolean {
+  hasCapacityFor(found: FoundValue | FoundState): boolean {
     return this.#bytes + bytesOf(found) <= PART_BYTES_MAX
   }
 

@@ -32,7 +32,7 @@ import type {
 } from '../../cluster/rpc/messages.ts'
 import type { Respond } from '../../cluster/rpc/server.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { hasChangedKey, type WriteLog } from '../../replication/dedup-table.ts'
+import { type DedupTable, hasChangedKey } from '../../replication/dedup-table.ts'
 import type { Partitions } from '../../replication/partitions.ts'
 import type { Confirmed } from '../../replication/write-acks.ts'
 import type { Store } from '../../store/store.ts'
@@ -50,7 +50,7 @@ const MISSING_MAX = 16
 export interface WriteHandlerDeps
   extends Pick<Context, 'meshClock' | 'outbox' | 'server' | 'stats' | 'topology' | 'versions'> {
   readonly primary: Pick<Primary, 'perform' | 'changes'>
-  readonly writeLog: WriteLog
+  readonly dedupTable: DedupTable
   readonly store: Pick<Store, 'stampOf' | 'lastPosition'>
   readonly partitions: Pick<Partitions, 'isSyncing' | 'isCaughtUp' | 'whenReady' | 'confirm'>
   readonly changeRules: readonly ChangeRules[]
@@ -110,12 +110,12 @@ export class WriteHandler {
   }
 
   handle(signed: SignedChange, respond: OnAnswer): void {
-    const { writeLog, meshClock, stats, primary, partitions, store, topology } = this.#deps
+    const { dedupTable, meshClock, stats, primary, partitions, store, topology } = this.#deps
     const { id, change } = signed
     const { namespace, key } = change
     const partition = topology.partitionOf(namespace, key)
     const nowMs = meshClock.now()
-    const known = writeLog.replyTo(id, nowMs)
+    const known = dedupTable.replyTo(id, nowMs)
     if (known !== undefined) {
       if (known.type === 'writeExpired') return respond(known)
       if (partitions.isSyncing(partition) && this.#waitForOthers(signed, partition, respond, 'moved')) return
@@ -134,7 +134,8 @@ export class WriteHandler {
     if (refusal !== undefined) return respond(refusal)
     const reply = primary.perform(change)
     const position = store.lastPosition(partition)
-    if (!this.#mayRunAgain(change, reply)) writeLog.remember(id, reply, nowMs, { partition, namespace, key, position })
+    if (!this.#mayRunAgain(change, reply))
+      dedupTable.remember(id, reply, nowMs, { partition, namespace, key, position })
     this.#answer(signed, partition, reply, respond)
   }
 

@@ -27,9 +27,9 @@ export class KnownAddresses {
     return this.#peers.peek(address)
   }
 
-  /** The addresses from a member's record that may be dialled. `isGone`: it has departed and does not answer. */
-  worthDialling(addresses: readonly Address[], isGone: boolean): readonly Address[] {
-    return addresses.filter(address => (isGone ? this.#peers.has(address) : this.#leadsToMembers(address)))
+  /** The addresses from a member's record that may be dialled. `hasDeparted`: it has departed and does not answer. */
+  worthDialling(addresses: readonly Address[], hasDeparted: boolean): readonly Address[] {
+    return addresses.filter(address => (hasDeparted ? this.#peers.has(address) : this.#leadsToMembers(address)))
   }
 
   #leadsToMembers(address: Address): boolean {

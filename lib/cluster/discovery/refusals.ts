@@ -21,7 +21,7 @@
  * - those from a range of ports: another mesh may use a part of the range
  */
 import { hostOf, isLoopback } from '../../base/ports/address.ts'
-import { type Address, STRANGERS } from '../../base/ports/transport.ts'
+import { type Address, AUTH_FAILED } from '../../base/ports/transport.ts'
 
 /** About ten minutes. The usual deadlines of a deploy are over then. */
 export const TIED_ROUNDS_MAX = 120
@@ -35,7 +35,7 @@ export function refusalsIn(
   const ownHosts = new Set(own.map(hostOf))
   const isRefused = (address: Address): boolean => {
     const error = failed.get(address)
-    return error instanceof Error && error.message === STRANGERS
+    return error instanceof Error && error.message === AUTH_FAILED
   }
   const elsewhere = [...new Set(named)].filter(address => !isLoopback(address) && !ownHosts.has(hostOf(address)))
   return elsewhere.filter(isRefused).length

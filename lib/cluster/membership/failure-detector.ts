@@ -138,8 +138,8 @@ export class FailureDetector {
     peerState.lastPingAtMs = nowMs
     peerState.askedAtMs ??= nowMs
     const { view } = this.#memberTable
-    const news = this.#memberTable.newsFor(peerState.peer)
-    this.#memberTable.send(peerState.peer, { type: 'ping', stateHash: view.stateHash, news })
+    const updates = this.#memberTable.updatesFor(peerState.peer)
+    this.#memberTable.send(peerState.peer, { type: 'ping', stateHash: view.stateHash, updates })
   }
 
   /** A member has not answered in time, and nobody has heard it. It may be on the other side of a split. */
@@ -159,8 +159,8 @@ export class FailureDetector {
   /** Another member cannot reach the peer and asks this one to probe it. */
   handleProbe(requester: PeerId, peer: PeerId, nowMs: number): void {
     // Without a link, the requester may have missed the goodbye. It would declare the peer dead.
-    const records = this.#memberTable.newsFor(peer)
-    if (records[0]?.status === 'left') this.#memberTable.sendNews(requester, records)
+    const records = this.#memberTable.updatesFor(peer)
+    if (records[0]?.status === 'left') this.#memberTable.sendUpdates(requester, records)
     const peerState = this.#memberTable.peerStates.get(peer)
     if (peerState?.isLinked !== true || peerState.probeDeadlines.size >= PROBES_MAX) {
       this.#memberTable.send(requester, { type: 'probed', peer, heard: false })
@@ -241,8 +241,8 @@ export class FailureDetector {
     const silentMs = peerState.silentMs(nowMs)
     this.#suspect(peerState, isHeardByOthers !== true && silentMs >= LEASE_MS)
     const overdueMs = silentMs - this.#memberTable.graceMs
-    const isGone = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasEnded && !isLinked))
-    if (isGone && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
+    const hasDeparted = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasEnded && !isLinked))
+    if (hasDeparted && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
     if (isLinked && overdueMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
       this.#memberTable.closeSilent(peerState.peer)
   }

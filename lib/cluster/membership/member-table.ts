@@ -29,11 +29,11 @@ const INCARNATION_STEP_MAX = 1_000
 /** Up to this number of members, a new one is gossiped at once. */
 const GOSSIP_AT_ONCE_MAX = 8
 /** More new members than this in one tick are left to view syncs. */
-const UNTOLD_MAX = 32
+const UNSENT_MAX = 32
 
 export type Effect =
-  /** `isGone`: the peer has departed, and has not answered several dials. */
-  | { type: 'dial'; peer: PeerId; addresses: readonly Address[]; isGone: boolean }
+  /** `hasDeparted`: the peer has departed, and has not answered several dials. */
+  | { type: 'dial'; peer: PeerId; addresses: readonly Address[]; hasDeparted: boolean }
   /** Makes a link through the first of these members that can reach the peer. */
   | { type: 'relay'; peer: PeerId; relays: readonly PeerId[] }
   | { type: 'send'; peer: PeerId; message: MembershipMessage }
@@ -57,7 +57,7 @@ export class MemberTable {
   readonly stats: Stats
   readonly random: Random
   /** New members that this one has met, and of which no gossip has told yet. */
-  readonly #untold = new Set<PeerId>()
+  readonly #unsent = new Set<PeerId>()
   /** The time when each member departed. Its record is dropped a day later. */
   readonly #departedSinceMs = new Map<PeerId, number>()
   /** The end of the last stall that was long enough for others to declare this member dead. */
@@ -102,8 +102,8 @@ export class MemberTable {
     this.do({ type: 'send', peer, message })
   }
 
-  sendNews(peer: PeerId, records: readonly MemberRecord[]): void {
-    if (records.length > 0) this.send(peer, { type: 'news', records: this.#toFields(records) })
+  sendUpdates(peer: PeerId, records: readonly MemberRecord[]): void {
+    if (records.length > 0) this.send(peer, { type: 'updates', records: this.#toFields(records) })
   }
 
   closeSilent(peer: PeerId): void {
@@ -149,12 +149,12 @@ export class MemberTable {
   }
 
   /** The records of present members, chosen by their prints. */
-  presentRecords(isWanted: (print: number) => boolean): MemberFields[] {
+  presentRecords(isWanted: (digest: number) => boolean): MemberFields[] {
     return this.#toFields(this.#view.present().filter(record => isWanted(recordHashOf(record))))
   }
 
   /** The record of the peer, if it has departed. A peer that lives must refute it. */
-  newsFor(peer: PeerId): MemberFields[] {
+  updatesFor(peer: PeerId): MemberFields[] {
     const record = this.#view.get(peer)
     return record === undefined || isPresent(record) ? [] : this.#toFields([record])
   }
@@ -209,7 +209,7 @@ export class MemberTable {
     const peerState = this.peerStates.get(record.id) as PeerState
     if (peerState.contestedDeath !== undefined && !supersedes(record, peerState.contestedDeath.record)) return
     peerState.contestedDeath = { record: withoutFirstHand(record), untilMs: nowMs + REFUTE_MS_MAX + this.graceMs }
-    this.sendNews(peerState.peer, [record])
+    this.sendUpdates(peerState.peer, [record])
   }
 
   /** Accepts a contested death: the peer has not refuted it in time, or its link is down. */
@@ -280,19 +280,19 @@ export class MemberTable {
     if (this.#view.stateHash === before) return
     if (this.#view.present().length <= GOSSIP_AT_ONCE_MAX) return this.#gossip(record)
     // A newcomer has no weight yet. The data members that it meets are new to nobody else.
-    const isNews = record.weight === 0 || this.#self.weight > 0
-    if (isNews && this.#untold.size < UNTOLD_MAX) this.#untold.add(record.id)
+    const isWorthGossip = record.weight === 0 || this.#self.weight > 0
+    if (isWorthGossip && this.#unsent.size < UNSENT_MAX) this.#unsent.add(record.id)
   }
 
   /** Another member has gossiped these records, so this one need not. */
   gossipHeard(records: readonly MemberFields[]): void {
-    for (const { id } of records) this.#untold.delete(id)
+    for (const { id } of records) this.#unsent.delete(id)
   }
 
-  gossipUntold(): void {
-    if (this.#untold.size === 0) return
-    this.#gossip(...[...this.#untold].flatMap(id => this.#view.get(id) ?? []))
-    this.#untold.clear()
+  gossipUnsent(): void {
+    if (this.#unsent.size === 0) return
+    this.#gossip(...[...this.#unsent].flatMap(id => this.#view.get(id) ?? []))
+    this.#unsent.clear()
   }
 
   #gossip(...records: MemberRecord[]): void {
@@ -324,7 +324,7 @@ export class MemberTable {
 
   /** Tells the peer that others went on without it for a while. It may have changed its record without knowing that. */
   sendRefutedDeath({ peer, refutedDeath }: PeerState): void {
-    if (refutedDeath !== undefined) this.sendNews(peer, [refutedDeath.dead, refutedDeath.alive])
+    if (refutedDeath !== undefined) this.sendUpdates(peer, [refutedDeath.dead, refutedDeath.alive])
   }
 
   peerStateOf(record: MemberRecord, nowMs: number): PeerState {

@@ -125,10 +125,10 @@ export class Membership {
     this.#waits.recheck()
   }
 
-  /** From now on, this member has partitions. `seat`: the member whose partitions it has, if it has come back. */
-  takeWeight(weight: number, seat = ''): void {
+  /** From now on, this member has partitions. `placementId`: the member whose partitions it has, if it has come back. */
+  takeWeight(weight: number, placementId = ''): void {
     const servesSinceMs = Math.min(this.#protocol.servesSinceMs, this.#deps.meshClock.now())
-    this.#step({ type: 'weighed', change: { weight, seat, servesSinceMs } })
+    this.#step({ type: 'weighed', change: { weight, placementId, servesSinceMs } })
   }
 
   /** The mesh clock has gone back. A start in the future would hide the next one from other regions (PROTOCOL R8). */
@@ -282,7 +282,7 @@ export class Membership {
   #perform(effect: Effect): void {
     switch (effect.type) {
       case 'dial':
-        void this.#dial(effect.peer, this.discovery.knownAddresses.worthDialling(effect.addresses, effect.isGone))
+        void this.#dial(effect.peer, this.discovery.knownAddresses.worthDialling(effect.addresses, effect.hasDeparted))
         return
       case 'relay':
         void this.#relay(effect.peer, effect.relays)

@@ -12,7 +12,7 @@
 import type { Stats } from '../../base/observe/stats.ts'
 import type { Random } from '../../base/ports/runtime.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
-import { type MemberFields, type MembershipMessage, NEWS_MAX } from '../rpc/messages.ts'
+import { type MemberFields, type MembershipMessage, UPDATES_MAX } from '../rpc/messages.ts'
 import { FailureDetector } from './failure-detector.ts'
 import { type Effect, MemberTable } from './member-table.ts'
 import { LEASE_MS, type PeerState } from './peer-state.ts'
@@ -31,7 +31,7 @@ const PINGS_PER_TICK_MAX = 64
 export type MembershipEvent =
   | { type: 'listening'; addresses: readonly Address[] }
   /** This member takes a share of the partitions, or plans to. */
-  | { type: 'weighed'; change: Partial<Pick<MemberRecord, 'weight' | 'nextWeight' | 'seat' | 'servesSinceMs'>> }
+  | { type: 'weighed'; change: Partial<Pick<MemberRecord, 'weight' | 'nextWeight' | 'placementId' | 'servesSinceMs'>> }
   /** This member gives its partitions up. It keeps its links until it leaves. */
   | { type: 'resign' }
   | { type: 'linkUp'; peer: PeerId; record: MemberFields; relay?: PeerId | undefined }
@@ -266,7 +266,7 @@ export class Protocol {
   }
 
   #sendSelf(peerStates: readonly PeerState[]): void {
-    for (const { peer } of peerStates) this.#memberTable.sendNews(peer, [this.self])
+    for (const { peer } of peerStates) this.#memberTable.sendUpdates(peer, [this.self])
   }
 
   #linkUp(record: MemberFields, relay: PeerId | undefined, nowMs: number): void {
@@ -295,15 +295,15 @@ export class Protocol {
     this.#failureDetector.received(peerState, nowMs)
     switch (message.type) {
       case 'ping': {
-        const news = this.#merge(peer, message.news, nowMs)
-        const records = [...this.#memberTable.newsFor(peer), ...news].slice(0, NEWS_MAX)
-        this.#memberTable.send(peer, { type: 'pong', stateHash: this.view.stateHash, news: records })
+        const updates = this.#merge(peer, message.updates, nowMs)
+        const records = [...this.#memberTable.updatesFor(peer), ...updates].slice(0, UPDATES_MAX)
+        this.#memberTable.send(peer, { type: 'pong', stateHash: this.view.stateHash, updates: records })
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
       }
       case 'pong':
         this.#failureDetector.ponged(peerState)
         peerState.hasAcknowledgedLeave = this.#memberTable.hasLeft
-        this.#memberTable.sendNews(peer, this.#merge(peer, message.news, nowMs))
+        this.#memberTable.sendUpdates(peer, this.#merge(peer, message.updates, nowMs))
         return this.#viewSync.receiveStateHash(peerState, message.stateHash, nowMs)
       case 'probe':
         return this.#failureDetector.handleProbe(peer, message.peer, nowMs)
@@ -318,15 +318,15 @@ export class Protocol {
       case 'swap': {
         const wanted = new Set(message.wanted)
         const outdated = this.#merge(peer, message.records, nowMs)
-        const records = [...this.#memberTable.presentRecords(print => wanted.has(print)), ...outdated]
+        const records = [...this.#memberTable.presentRecords(digest => wanted.has(digest)), ...outdated]
         this.#memberTable.send(peer, { type: 'swapped', round: message.round, records })
         return
       }
       case 'swapped':
-        this.#memberTable.sendNews(peer, this.#merge(peer, message.records, nowMs))
+        this.#memberTable.sendUpdates(peer, this.#merge(peer, message.records, nowMs))
         return this.#viewSync.handleSwapped(peerState, message)
-      case 'news':
-        return this.#memberTable.sendNews(peer, this.#merge(peer, message.records, nowMs))
+      case 'updates':
+        return this.#memberTable.sendUpdates(peer, this.#merge(peer, message.records, nowMs))
       default:
         message satisfies never
     }
@@ -392,7 +392,7 @@ export class Protocol {
       if (this.#awaitsDialOf(peerState)) this.#failureDetector.fallSilent(peerState, nowMs)
     }
     this.#failureDetector.tick(nowMs)
-    this.#memberTable.gossipUntold()
+    this.#memberTable.gossipUnsent()
     this.#agreeOnStart()
     this.#countMembers(nowMs)
     this.#memberTable.prune(nowMs)

@@ -136,7 +136,7 @@ export class Reconnects {
     // A dial from before the peer was reported back may hang in a split that has healed. It does not block a new one.
     if (sinceMs === undefined ? isFull : peerState.reportedBackAtMs <= sinceMs) return
     this.#runningDials.set(peer, nowMs)
-    this.#memberTable.do({ type: 'dial', peer, addresses, isGone: isAbsent && dialFailures >= FAILURES_MAX })
+    this.#memberTable.do({ type: 'dial', peer, addresses, hasDeparted: isAbsent && dialFailures >= FAILURES_MAX })
   }
 
   #redialMs(peerState: PeerState, nowMs: number): number {

@@ -172,21 +172,21 @@ export class ViewSync {
     const { view } = this.#memberTable
     const same = stateHash === view.stateHash
     if (same) this.#cancelRequest(peerState)
-    const prints = same ? [] : view.present().map(recordHashOf)
-    this.#memberTable.send(peerState.peer, { type: 'digest', round, same, certain: !this.isInDoubt, prints })
+    const digests = same ? [] : view.present().map(recordHashOf)
+    this.#memberTable.send(peerState.peer, { type: 'digest', round, same, certain: !this.isInDoubt, digests })
   }
 
   /**
    * The peer answers the sync that this member began. A digest for an earlier round may be outdated, and is ignored.
    */
-  handleDigest(peerState: PeerState, { round, same, certain, prints }: MessageOf<'digest'>): void {
+  handleDigest(peerState: PeerState, { round, same, certain, digests }: MessageOf<'digest'>): void {
     if (peerState.runningSync?.round !== round) return
     peerState.runningSync.isPeerCertain = certain
     if (same) return this.#end(peerState, 'synced')
-    const peerPrints = new Set(prints)
-    const ownPrints = new Set(this.#memberTable.view.present().map(recordHashOf))
-    const records = this.#memberTable.presentRecords(print => !peerPrints.has(print))
-    const wanted = prints.filter(print => !ownPrints.has(print))
+    const peerDigests = new Set(digests)
+    const ownDigests = new Set(this.#memberTable.view.present().map(recordHashOf))
+    const records = this.#memberTable.presentRecords(digest => !peerDigests.has(digest))
+    const wanted = digests.filter(digest => !ownDigests.has(digest))
     if (records.length === 0 && wanted.length === 0) return this.#end(peerState, 'synced')
     this.#memberTable.send(peerState.peer, { type: 'swap', round, records, wanted })
   }

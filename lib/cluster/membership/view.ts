@@ -75,7 +75,7 @@ export class View {
 
   /** True if the other view lacks a data member of this one, or places it differently. */
   hasDataMemberBeyond(other: View): boolean {
-    return this.dataMembers().some(member => placementPrint(member) !== placementPrint(other.get(member.id)))
+    return this.dataMembers().some(member => placementDigest(member) !== placementDigest(other.get(member.id)))
   }
 
   /** Merges records into this view. Returns this very view if they change nothing. */
@@ -89,8 +89,8 @@ export class View {
       // Deleting first keeps the map in the order of the last change. So the oldest departed members can be dropped.
       merged.delete(record.id)
       merged.set(record.id, record)
-      hash = xor(hash, xor(placementPrint(known), placementPrint(record)))
-      stateHash = xor(stateHash, xor(presentPrint(known), presentPrint(record)))
+      hash = xor(hash, xor(placementDigest(known), placementDigest(record)))
+      stateHash = xor(stateHash, xor(presentDigest(known), presentDigest(record)))
     }
     return merged === undefined ? this : new View(withoutOldestDeparted(merged), hash, stateHash)
   }
@@ -157,22 +157,22 @@ export function changesBetween(before: View, after: View): ViewChanges {
 
 /** Records with equal prints are equal. The fields that it leaves out change only with the incarnation or the process. */
 export function recordHashOf(record: MemberRecord): number {
-  return getOrMake(prints, record, () =>
+  return getOrMake(digests, record, () =>
     hash52(JSON.stringify([record.id, record.incarnation, record.status, detailsText(record)]))
   )
 }
 
-const prints = new WeakMap<MemberRecord, number>()
-const placementPrints = new WeakMap<MemberRecord, number>()
+const digests = new WeakMap<MemberRecord, number>()
+const placementDigests = new WeakMap<MemberRecord, number>()
 
-function presentPrint(record: MemberRecord | undefined): number {
+function presentDigest(record: MemberRecord | undefined): number {
   return record !== undefined && isPresent(record) ? recordHashOf(record) : 0
 }
 
-function placementPrint(record: MemberRecord | undefined): number {
+function placementDigest(record: MemberRecord | undefined): number {
   if (record === undefined || !isDataMember(record)) return 0
-  return getOrMake(placementPrints, record, ({ id, instanceId, weight, seat, zone, host }) =>
-    hash52(JSON.stringify([id, instanceId, weight, seat, zone, host]))
+  return getOrMake(placementDigests, record, ({ id, instanceId, weight, placementId, zone, host }) =>
+    hash52(JSON.stringify([id, instanceId, weight, placementId, zone, host]))
   )
 }
 
@@ -181,8 +181,8 @@ function isDataMember(record: MemberRecord): boolean {
 }
 
 function detailsText(record: MemberRecord): string {
-  const { instanceId, weight, nextWeight, seat, zone, host, pid, name, addresses } = record
-  return JSON.stringify([instanceId, weight, nextWeight, seat, zone, host, pid, name, addresses])
+  const { instanceId, weight, nextWeight, placementId, zone, host, pid, name, addresses } = record
+  return JSON.stringify([instanceId, weight, nextWeight, placementId, zone, host, pid, name, addresses])
 }
 
 /** XOR of two 52-bit numbers. The `^` operator cuts its operands to 32 bits. */

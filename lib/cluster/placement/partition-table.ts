@@ -25,7 +25,7 @@ const MEMBERS_MIN_FOR_CHANGES = 12
 export interface Placed {
   readonly id: string
   /** Members with the same seat have the same partitions, one after the other. Default the id. */
-  readonly seat?: string | undefined
+  readonly placementId?: string | undefined
   /**
    * The share of the partitions, in proportion to other members. 0 means no partitions. It is finite and never
    * negative.
@@ -40,8 +40,8 @@ export class PartitionTable {
   readonly ranks: number
   /** The ids of the data members, sorted. */
   readonly ids: readonly string[]
-  /** See `printOf`. */
-  readonly print: number
+  /** See `digestOf`. */
+  readonly digest: number
   /** All that decides about the rows, by member. */
   readonly #places: readonly string[]
   readonly #rows: Uint16Array
@@ -55,7 +55,7 @@ export class PartitionTable {
     assert(rows.length === PARTITIONS * ranks, 'a table has a row for each partition')
     this.ids = members.map(({ id }) => id)
     this.ranks = ranks
-    this.print = printOf(members)
+    this.digest = digestOf(members)
     this.#places = placesOf(members)
     this.#rows = rows
     this.#indexOf = new Map(this.ids.map((id, index) => [id, index]))
@@ -152,21 +152,21 @@ export class PartitionTable {
 }
 
 /** Equal prints mean equal tables. A large mesh has many views, and a print costs much less than a look at the table. */
-export function printOf(members: readonly Placed[]): number {
+export function digestOf(members: readonly Placed[]): number {
   let sum = 0
-  for (const member of members) if (member.weight > 0) sum = (sum + printOfMember(member)) % 2 ** 52
+  for (const member of members) if (member.weight > 0) sum = (sum + digestOfMember(member)) % 2 ** 52
   return sum
 }
 
-const prints = new WeakMap<Placed, number>()
+const digests = new WeakMap<Placed, number>()
 
-function printOfMember(member: Placed): number {
-  const { id, seat = id, weight, zone, host } = member
-  const known = prints.get(member)
+function digestOfMember(member: Placed): number {
+  const { id, placementId = id, weight, zone, host } = member
+  const known = digests.get(member)
   if (known !== undefined) return known
-  const print = hash52(JSON.stringify([id, seat, weight, zone, host]))
-  prints.set(member, print)
-  return print
+  const digest = hash52(JSON.stringify([id, placementId, weight, zone, host]))
+  digests.set(member, digest)
+  return digest
 }
 
 /**
@@ -192,11 +192,13 @@ function dataMembersOf(members: readonly Placed[]): readonly Placed[] {
 
 function placesOf(members: readonly Placed[]): string[] {
   const sites = siteNamesOf(members)
-  return members.map(({ id, seat = id, weight }, index) => JSON.stringify([id, seat, weight, sites[index]]))
+  return members.map(({ id, placementId = id, weight }, index) =>
+    JSON.stringify([id, placementId, weight, sites[index]])
+  )
 }
 
 function rankedMembersOf(placed: readonly Placed[], salt: Salt): RankedMembers {
-  const hashes = placed.map(({ id, seat = id }) => hash64(seat, salt))
+  const hashes = placed.map(({ id, placementId = id }) => hash64(placementId, salt))
   const siteNames = siteNamesOf(placed)
   const numbers = new Map([...new Set(siteNames)].map((name, number) => [name, number]))
   return {

@@ -7,7 +7,7 @@
 import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 
 /** The namespace whose keys choose their partition. They are lists that end with its number. */
-export const NUMBERED = '["filter","exists",""]'
+export const NUMBERED = '["filter","keyFilter",""]'
 
 /**
  * So many namespaces are kept: several versions of all caches that a process may declare. For any other one, the salt

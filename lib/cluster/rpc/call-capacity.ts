@@ -12,7 +12,7 @@ const READS_MAX = CALLS_MAX - 1_024
 const SHARED_MAX = READS_MAX - 1_024
 const SPARE_READS_MAX = 128
 
-export class CallRoom {
+export class CallCapacity {
   size = 0
   /** The reads that began beyond `SHARED_MAX`, by their namespace. */
   readonly #spareReads = new Map<string, number>()

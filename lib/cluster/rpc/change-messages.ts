@@ -122,14 +122,14 @@ export const CHANGE_REPLY_LAYOUTS = {
   moved: {},
   notPrimary: {},
   overloaded: {},
-  /** Nothing was done now. The write is past its deadline, or the write log has dropped its id (PROTOCOL Q1). */
+  /** Nothing was done now. The write is past its deadline, or the deduplication table has dropped its id (PROTOCOL Q1). */
   writeExpired: {},
   /** Nothing was done, because the record could never fit here. Its bytes include the key and the overhead. */
   tooLarge: { recordBytes: real, recordBytesMax: real },
   /** Nothing was done. The write needs the old value, whose replicas were all lost a moment ago (PROTOCOL Q8). */
   replicasLost: { leftMs: real },
   /** Nothing was done. The write needs the old value, which another region may still have to tell (PROTOCOL R8). */
-  regionUntold: { region: regionName, leftMs: real },
+  regionNotSynced: { region: regionName, leftMs: real },
   /** Nothing was done. The write is for the queue of write-behind, and this member has no `store` (PROTOCOL F8). */
   noQueue: {},
   /** Nothing was done. The write is for that queue, and a write-through of the key must end first. */

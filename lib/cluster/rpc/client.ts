@@ -19,7 +19,7 @@ import type { TraceContext, Tracing } from '../../base/ports/tracing.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import { RisingMap } from '../../base/rising-map.ts'
 import { Signal } from '../../base/signal.ts'
-import { CallRoom } from './call-capacity.ts'
+import { CallCapacity } from './call-capacity.ts'
 import { Deadlines, Wait } from './deadlines.ts'
 import { type MessageOf, type Reply, type Request, TRACEPARENT_MAX } from './messages.ts'
 import type { Departure, Outbox } from './outbox.ts'
@@ -344,7 +344,7 @@ export class OpenCall extends Wait {
   readonly onEnd: OnEnd
   readonly latency: PeerLatency
   departure: Departure = NOT_SENT
-  /** See `CallRoom.spareFor`. */
+  /** See `CallCapacity.spareFor`. */
   spare: string | undefined
   /** The number of `waiting` replies. */
   waits = 0
@@ -425,7 +425,7 @@ const START_MS = 5_000
 const START_ANSWERS_WITHIN_MS = 2_000
 
 export class PeerLatency {
-  readonly room = new CallRoom()
+  readonly room = new CallCapacity()
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0

@@ -189,7 +189,7 @@ export const valueBytes = bytes(VALUE_BYTES_MAX, 'value')
 export const writeId = object({
   instanceId: real,
   number: real,
-  /** The lowest number that the writer may still send. The write log may drop all lower ones. */
+  /** The lowest number that the writer may still send. The deduplication table may drop all lower ones. */
   openFrom: real,
   /** The deadline by the mesh clock. After it the write is never made. */
   untilMs: real

@@ -164,7 +164,7 @@ const SMALL_BYTES = 256
 /** A key in `found`, without its value and its tags. */
 export const FOUND_KEY_BYTES = 30
 /** Each print in a message. */
-export const PRINT_BYTES = 8
+export const DIGEST_BYTES = 8
 
 /** Estimates the size of a message before it is written, to choose its lane and the first capacity of its frame. */
 export function roughBytes(message: Message): number {
@@ -200,7 +200,7 @@ export function roughBytes(message: Message): number {
       return SMALL_BYTES + entryBytes(message)
     case 'ask':
     case 'surplus':
-    case 'roomAgain':
+    case 'capacityFreed':
       return message.partitions.length * 4 + SMALL_BYTES
     case 'states':
       return (message.states.length + message.lost.length) * STATE_BYTES + SMALL_BYTES
@@ -218,7 +218,7 @@ export function changeBytes({ change }: Pick<SignedChange, 'change'>): number {
 }
 
 export function regionPartBytes({ changes, forgotten, copies }: MessageOf<'regionChanges'>['parts'][number]): number {
-  let bytes = 2 * PRINT_BYTES * copies.length
+  let bytes = 2 * DIGEST_BYTES * copies.length
   for (const namespace of forgotten) bytes += namespace.length
   for (const { namespace, key, value } of changes)
     bytes += REGION_CHANGE_BYTES + namespace.length + key.length + (value ? value.bytes.length + value.tags.length : 0)
@@ -243,10 +243,10 @@ export function writesBytes(writes: readonly LoggedWrite[]): number {
   return bytes
 }
 
-function entryBytes({ entries, prints = [] }: Pick<MessageOf<'fetched'>, 'entries' | 'prints'>): number {
+function entryBytes({ entries, digests = [] }: Pick<MessageOf<'fetched'>, 'entries' | 'digests'>): number {
   const bytes = entries.reduce(
     (sum, { record, writes }) => sum + record.bytes.length + RECORD_BYTES + writesBytes(writes),
     RECORD_BYTES
   )
-  return bytes + prints.length * PRINT_BYTES
+  return bytes + digests.length * DIGEST_BYTES
 }

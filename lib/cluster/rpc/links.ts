@@ -14,11 +14,11 @@ import { Malformed } from '../../base/bytes.ts'
 import { isLarge, release, retain } from '../../base/memory.ts'
 import type { Cancel } from '../../base/ports/runtime.ts'
 import {
+  AUTH_FAILED,
   DIAL_STEP_MS_MAX,
   type Lane,
   type LinkEvents,
   type PeerId,
-  STRANGERS,
   type Transport
 } from '../../base/ports/transport.ts'
 import { Signal } from '../../base/signal.ts'
@@ -38,7 +38,7 @@ const ANSWER_EVERY_MS = 250
  * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
  * one range of ports.
  */
-const STRANGER_QUIET_MS = 600_000
+const AUTH_WARNING_QUIET_MS = 600_000
 /** All that a member of another region may send (`region-messages.ts`). */
 const REGION_MESSAGES: ReadonlySet<MessageType> = new Set([
   ...(['regionChanges', 'regionChanged', 'regionRead', 'regionValue', 'regionStarted', 'regionTold'] as const),
@@ -224,13 +224,19 @@ export class Links implements LinkEvents {
     this.#deps.outbox.beat(peer)
   }
 
-  onStranger(host: string): void {
+  onAuthFailure(host: string): void {
     const { stats, throttledLog } = this.#deps
-    stats.strangersRefusedTotal++
+    stats.authFailuresTotal++
     const mesh = JSON.stringify(this.#deps.hello().mesh)
     throttledLog.warn(
-      { err: STRANGERS, peer: host, type: 'handshake', code: 'CACHEMESH_STRANGER', quietMs: STRANGER_QUIET_MS },
-      `refused a process at ${host} that wants to join: ${STRANGERS}. If it belongs to the mesh ${mesh}, give it the same name and secret as this member.`
+      {
+        err: AUTH_FAILED,
+        peer: host,
+        type: 'handshake',
+        code: 'CACHEMESH_AUTH_FAILED',
+        quietMs: AUTH_WARNING_QUIET_MS
+      },
+      `refused a process at ${host} that wants to join: ${AUTH_FAILED}. If it belongs to the mesh ${mesh}, give it the same name and secret as this member.`
     )
   }
 
@@ -362,7 +368,7 @@ export class Links implements LinkEvents {
 
   #refuse(peer: PeerId, reason: string): false {
     this.#deps.throttledLog.warn(
-      { err: reason, peer, type: 'link', code: 'CACHEMESH_LINK_REFUSED', quietMs: STRANGER_QUIET_MS },
+      { err: reason, peer, type: 'link', code: 'CACHEMESH_LINK_REFUSED', quietMs: AUTH_WARNING_QUIET_MS },
       `refused a link to ${peer}: ${reason}`
     )
     return this.#close(peer, reason)

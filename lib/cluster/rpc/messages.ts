@@ -63,7 +63,7 @@ const FOUND_STATES = ['absent', 'elsewhere', 'alone', 'large', 'value', 'negativ
 const failureText = text(16 * 1024, 'failure')
 
 /** Member records in one ping or pong. */
-export const NEWS_MAX = 64
+export const UPDATES_MAX = 64
 
 const memberRecord = object({
   id: peerText,
@@ -75,7 +75,7 @@ const memberRecord = object({
   /** The weight that the member has when it has joined. */
   nextWeight: weight,
   /** The member whose partitions this one has after a restart (PROTOCOL D3). Empty for its own. */
-  seat: peerText,
+  placementId: peerText,
   /** The start of the mesh that the member serves, by the mesh clock (PROTOCOL D2). `Infinity` without partitions. */
   servesSinceMs: real,
   zone: text(256, 'zone'),
@@ -89,10 +89,10 @@ const memberRecord = object({
   /** The sender is that member, or has a link to it. Otherwise an unknown member is not added (PROTOCOL M2). */
   firstHand: flag
 })
-const news = listOf(memberRecord, NEWS_MAX, 'news')
+const updates = listOf(memberRecord, UPDATES_MAX, 'updates')
 const members = listOf(memberRecord, MEMBERS_MAX, 'members')
 /** One hash for each member record. */
-const prints = listOf(real, MEMBERS_MAX, 'prints')
+const digests = listOf(real, MEMBERS_MAX, 'digests')
 
 /** The key prefix or the tags of a `clear`. */
 const texts = listOf(keyText, TAGS_MAX, 'texts')
@@ -119,7 +119,7 @@ const outcomeFields = {
 export const DECLARED_MAX = 1_024
 const declaredCache = object({
   namespace: namespaceText,
-  hasStore: flag,
+  hasWriter: flag,
   hasLoader: flag,
   hasFilter: flag,
   hasMerge: flag,
@@ -179,8 +179,8 @@ export const LAYOUTS = {
   ...REGION_LAYOUTS,
 
   /** Asks for a sign of life, and compares the views. Equal hashes mean that both know the same of all live members. */
-  ping: { stateHash: real, news },
-  pong: { stateHash: real, news },
+  ping: { stateHash: real, updates },
+  pong: { stateHash: real, updates },
   /** Asks whether the receiver can reach a third member, before that one is declared dead (PROTOCOL M4). */
   probe: { peer: peerText },
   probed: { peer: peerText, heard: flag },
@@ -190,11 +190,11 @@ export const LAYOUTS = {
    * own view.
    */
   view: { round: count, stateHash: real },
-  digest: { round: count, same: flag, certain: flag, prints },
-  swap: { round: count, records: members, wanted: prints },
+  digest: { round: count, same: flag, certain: flag, digests },
+  swap: { round: count, records: members, wanted: digests },
   swapped: { round: count, records: members },
   /** Member records that the peer seems not to know, by what it has just sent. */
-  news: { records: members },
+  updates: { records: members },
 
   read: {
     namespace: namespaceText,
@@ -337,8 +337,8 @@ export type SignedChange = MessageOf<'change'>['changes'][number]
 export type ChangeAnswer = MessageOf<keyof typeof CHANGE_REPLY_LAYOUTS>
 /** Requests between replicas, and from readers to replicas. */
 type ReplicaRequest = MessageOf<
-  | ('readBackup' | 'ask' | 'fetch' | 'follow' | 'prepare' | 'flush')
-  | ('regionChanges' | 'regionRead' | 'regionStarted' | 'regionFlush')
+  | ('readBackup' | 'ask' | 'fetch' | 'follow' | 'prepare' | 'waitForBackups')
+  | ('regionChanges' | 'regionRead' | 'regionStarted' | 'waitForRegions')
 >
 export type Request =
   | MessageOf<'read' | 'readMany' | 'finishLoad' | 'change' | 'clear' | 'keys' | 'explain' | 'report' | 'askPermit'>
@@ -353,14 +353,14 @@ export const MEMBERSHIP_MESSAGES = [
   'digest',
   'swap',
   'swapped',
-  'news'
+  'updates'
 ] as const
 export type MembershipMessage = MessageOf<(typeof MEMBERSHIP_MESSAGES)[number]>
 export type Notice =
   | MessageOf<'hello' | 'cancel' | 'releaseLease' | 'traceparent' | 'declared' | 'surplus' | 'regionPositions'>
   | MembershipMessage
-  | MessageOf<'storePending' | 'storeAwaited' | 'tokenOver'>
-  | MessageOf<'permitOver' | 'lost' | 'roomAgain' | 'leaseAwaited' | 'persisted'>
+  | MessageOf<'originWritePending' | 'originWriteAwaited' | 'tokenOver'>
+  | MessageOf<'permitOver' | 'lost' | 'capacityFreed' | 'leaseAwaited' | 'persisted'>
 export type Reply = Exclude<Message, Request | Notice>
 export type DeclaredCache = ValueOf<typeof declaredCache>
 export type MemberFields = ValueOf<typeof memberRecord>

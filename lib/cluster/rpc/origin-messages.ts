@@ -25,9 +25,9 @@ export const ORIGIN_LAYOUTS = {
   /** Tells a newcomer which members were lost, and may go on behind a split (PROTOCOL F10). */
   lost: { members: listOf(peerText, LOST_MAX, 'lost members') },
   /** The sender was primary of the key, and has queued this version or issued its token. 0: not any more (PROTOCOL F11). */
-  storePending: { ...name, kind: oneOf('queued', 'shared', 'exclusive'), stamp: real },
+  originWritePending: { ...name, kind: oneOf('queued', 'shared', 'exclusive'), stamp: real },
   /** A call waits for the queued write of the receiver. If `laterStamp` is not 0, a later queued write does so. */
-  storeAwaited: { ...name, laterStamp: real },
+  originWriteAwaited: { ...name, laterStamp: real },
   /** Tells the issuer of a fencing token that its write has ended, perhaps at another primary. */
   tokenOver: { ...name, fencingToken: real }
 } as const

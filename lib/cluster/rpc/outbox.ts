@@ -147,7 +147,7 @@ export class Outbox {
   }
 
   /** True if an answer of any size would find room. Other messages cannot take that. */
-  hasRoomForAnswer(peer: PeerId): boolean {
+  hasCapacityForAnswer(peer: PeerId): boolean {
     const lanes = this.#lanes.get(peer)
     const bytes = this.heldAnswerBytes + (lanes === undefined ? 0 : lanes.data.answerBytes + lanes.bulk.answerBytes)
     return bytes < ANSWERS_BYTES_MAX && this.#queuedBytes <= QUEUED_BYTES_TOTAL_MAX
@@ -212,8 +212,8 @@ export class Outbox {
   #openFrame(queue: LaneQueue, size: number): OutgoingFrame {
     const last = size > BULK_FROM_BYTES ? undefined : queue.frames.at(-1)
     // The first frame of a blocked lane was offered to the transport and not taken, so it may still grow.
-    const hasRoom = last !== undefined && last.builder.bytes + size <= SHARED_FRAME_BYTES_MAX
-    if (hasRoom && last.builder.version === queue.version) return last
+    const hasCapacity = last !== undefined && last.builder.bytes + size <= SHARED_FRAME_BYTES_MAX
+    if (hasCapacity && last.builder.version === queue.version) return last
     const frame = {
       builder: new FrameBuilder(this.#memoryFor(size), queue.version),
       departure: { sent: false },

@@ -33,10 +33,10 @@ import {
 
 /** Records in one batch or page. The sender ends it earlier if they have many bytes. */
 const RECORDS_MAX = 4_096
-/** The writes in the write log of a member, with those that it has as a backup. All may belong to one record. */
+/** The writes in the deduplication table of a member, with those that it has as a backup. All may belong to one record. */
 export const WRITES_MAX = 131_072
 /** The records of one partition. So many prints have 8 MB. */
-export const PRINTS_MAX = 2 ** 20
+export const DIGESTS_MAX = 2 ** 20
 /** Partitions in one message. */
 const PARTITIONS_MAX = 4_096
 /** Writers that a member remembers: two for each process. */
@@ -50,7 +50,7 @@ const lifetime = optional(
     freshUntilMs: real,
     revalidateUntilMs: real,
     aheadFromMs: real,
-    shadowUntilMs: real,
+    supersedesUntilMs: real,
     tags: bytes(TAGS_BYTES_MAX, 'tags')
   })
 )
@@ -62,7 +62,7 @@ const record: Field<StoredRecord> = object(
     stamp: real,
     kind: oneOf('value', 'tombstone'),
     negative: flag,
-    isNews: flag,
+    isForRegions: flag,
     regions: oneOf(...REGION_MODES),
     backups,
     expiresAtMs: real,
@@ -84,7 +84,7 @@ const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, 
 /** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
 /** A print stands for the name of a record (`replication/log.ts`). */
-const prints = optional(listOf(real, PRINTS_MAX, 'prints'))
+const digests = optional(listOf(real, DIGESTS_MAX, 'digests'))
 /** The epochs of a log (`replication/state/history.ts`). */
 const history = listOf(
   object({ stamp: real, member: peerText, apartFrom: real, from: real, lacksBelow: backups }),
@@ -92,8 +92,8 @@ const history = listOf(
   'history'
 )
 
-/** The records that are gone without a tombstone (`Gone` in `replication/state/entries.ts`). */
-const gone = object({
+/** The records that are gone without a tombstone (`PurgeMark` in `replication/state/entries.ts`). */
+const purged = object({
   position: real,
   caches: listOf(object({ namespace: namespaceText, stamp: real, position: real }), 16, 'caches'),
   stamp: real,
@@ -106,7 +106,7 @@ export const logState = {
   upTo: real,
   last: real,
   depth: backups,
-  gone,
+  purged,
   stamp: real
 } as const
 const state = object({ partition: count, ...logState })
@@ -184,7 +184,7 @@ export const REPLICA_LAYOUTS = {
    * With the last page come the prints of all records, if some were dropped behind `after`. `writers` comes with it too,
    * because a write may have been closed since `states`. Then it is no longer in the entries.
    */
-  fetched: { entries, isComplete: flag, gone, prints, writers },
+  fetched: { entries, isComplete: flag, purged, digests, writers },
   /** Changes from a primary to a follower (`Part` in `replication/state/entries.ts`). */
   follow: {
     parts: listOf(
@@ -193,13 +193,13 @@ export const REPLICA_LAYOUTS = {
         /** The receiver fills in the sender as `member`. */
         epoch: object({ stamp: real }, { member: '' }),
         start: optional(object({ fork: real, depth: backups, history })),
-        prints,
+        digests,
         evicted: listOf(object({ ...name, stamp: real }), RECORDS_MAX, 'evicted'),
         entries: listOf(grownEntry, RECORDS_MAX, 'entries'),
         position: real,
         isComplete: flag,
         stamp: real,
-        gone: optional(gone)
+        purged: optional(purged)
       }),
       PARTITIONS_MAX,
       'parts'
@@ -223,10 +223,10 @@ export const REPLICA_LAYOUTS = {
   prepare: { weight },
   prepared: { isReady: flag },
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
-  flush: { backupAcks: count, untilMs: real },
-  flushed: { acked: count, wanted: count },
+  waitForBackups: { backupAcks: count, untilMs: real },
+  backupsConfirmed: { acked: count, wanted: count },
   /** The sender has given its copies of these partitions up, and has room for them now. */
-  roomAgain: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
+  capacityFreed: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
 } as const
 
 export type LoggedWrite = Fields<typeof REPLICA_LAYOUTS.fetched>['entries'][number]['writes'][number]

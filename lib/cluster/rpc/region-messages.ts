@@ -20,7 +20,7 @@ import {
   regionName,
   valueBytes
 } from './fields.ts'
-import { PRINTS_MAX, tombstone } from './partition-messages.ts'
+import { DIGESTS_MAX, tombstone } from './partition-messages.ts'
 
 const REGIONS_MAX = 256
 const PARTS_MAX = 4_096
@@ -46,7 +46,7 @@ const change = object({ ...name, stamp: real, value: optional(object(copy)) })
 /** Caches of which the sender has forgotten changes, or `ALL_CACHES`. Their values in the partition may be old. */
 const forgotten = listOf(namespaceText, CHANGES_MAX, 'caches')
 /** With forgotten caches: the copied records that the sender has in the partition. Only versions below `stamp` are old. */
-const copies = listOf(object({ print: real, stamp: real }), PRINTS_MAX, 'records')
+const copies = listOf(object({ digest: real, stamp: real }), DIGESTS_MAX, 'records')
 
 export const REGION_LAYOUTS = {
   /** The receiver passes each part on to the primary in its own region. */
@@ -83,9 +83,9 @@ export const REGION_LAYOUTS = {
   /** `sinceMs`: the same of the region that answers. */
   regionTold: { isTold: flag, sinceMs: real },
   /** Goes to the members of the same region: which of these other regions have not heard of all changes so far? */
-  regionFlush: { viewHash: real, untilMs: real, regions: listOf(object(start), REGIONS_MAX, 'regions') },
+  waitForRegions: { viewHash: real, untilMs: real, regions: listOf(object(start), REGIONS_MAX, 'regions') },
   /** The member names itself if it cannot tell. */
-  regionFlushed: { missing: listOf(regionName, REGIONS_MAX, 'regions') },
+  regionsConfirmed: { missing: listOf(regionName, REGIONS_MAX, 'regions') },
   /**
    * Goes to the members of the same region: how much of each log another region has. The next primary goes on from there.
    * `epoch` and `member` name the epoch of the position.

@@ -21,7 +21,7 @@ import type { LoadReason } from '../rpc/messages.ts'
 
 export const DEFAULT_LOAD_TIMEOUT = '10s'
 
-export type May<T> = T | PromiseLike<T>
+export type Awaitable<T> = T | PromiseLike<T>
 
 /** The version of a value as text. Later versions are greater. It can serve as an ETag. */
 export type Version = string & { readonly __version: unique symbol }
@@ -80,12 +80,16 @@ export interface LoadManyContext<K = Key, V = unknown> {
 }
 
 /** `within` runs the loader in the context of its trace. Functions of an application do not see it. */
-type Load = (key: Key, context: LoadContext, within?: Within) => May<unknown>
-export type LoadMany = (keys: readonly Key[], context: LoadManyContext, within?: Within) => May<readonly unknown[]>
+type Load = (key: Key, context: LoadContext, within?: Within) => Awaitable<unknown>
+export type LoadMany = (
+  keys: readonly Key[],
+  context: LoadManyContext,
+  within?: Within
+) => Awaitable<readonly unknown[]>
 
 /** The last argument of `store`. */
-export interface StoreContext {
-  /** Aborts at `storeTimeout`, or earlier at the `timeout` of a write-through. */
+export interface WriterContext {
+  /** Aborts at `writerTimeout`, or earlier at the `timeout` of a write-through. */
   readonly signal: AbortSignal
   /**
    * The version of the write as text. Later writes of a key have greater versions. An origin can store it with the row and
@@ -95,7 +99,7 @@ export interface StoreContext {
 }
 
 /** The value is undefined after a delete. */
-export type StoreFunction = (key: Key, value: unknown, context: StoreContext) => unknown
+export type WriterFunction = (key: Key, value: unknown, context: WriterContext) => unknown
 
 /** How writes wait for the origin with write-behind. */
 export interface BehindTerms {
@@ -154,13 +158,13 @@ export interface CacheDefinition {
   /** Decides if one value is from before the other side began (PROTOCOL P8). Without it, the later one wins. */
   readonly mergeOlder?: (earlier: Entry<unknown>, later: Entry<unknown>) => unknown
   readonly tagsOf: ((value: unknown, key: Key) => readonly string[]) | undefined
-  /** About how many keys exist. 0 means that there is no exists filter. */
-  readonly existsKeys: number
-  readonly existsFalsePositives: number
+  /** About how many keys exist. 0 means that there is no key filter. */
+  readonly filterKeys: number
+  readonly filterFalsePositives: number
   readonly load: Load | undefined
   readonly loadMany: LoadMany | undefined
-  readonly store: StoreFunction | undefined
-  readonly storeTimeoutMs: number
+  readonly writer: WriterFunction | undefined
+  readonly writerTimeoutMs: number
   /** Undefined means that a write waits for `store`. */
   readonly writeBehind: BehindTerms | undefined
   /** The values may lie on the disks of the members. */
@@ -178,7 +182,7 @@ const NOT_COMPARED = new Set<keyof CacheDefinition>([
   'loadMany',
   'tagsOf',
   'codec',
-  'store',
+  'writer',
   'merge',
   'counters'
 ])
@@ -242,8 +246,8 @@ const WRITTEN_AS: { readonly [name in keyof CacheDefinition]?: string } = {
   valueBytesMax: 'maxValueBytes',
   bytesMax: 'maxBytes',
   isFrozen: 'values',
-  existsKeys: 'exists',
-  existsFalsePositives: 'exists'
+  filterKeys: 'keyFilter',
+  filterFalsePositives: 'keyFilter'
 }
 
 /** A cache may be declared again, but only its functions may differ. */

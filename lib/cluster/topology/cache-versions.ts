@@ -35,7 +35,7 @@ interface DeclaredVersion {
   /** Its values can be loaded again. */
   isLoadable: boolean
   /** When the last of its members has departed. */
-  goneAtMs: number
+  departedAtMs: number
 }
 
 export interface CacheVersionsDeps extends Pick<Runtime, 'self' | 'clock' | 'tombstoneTtlMs'> {
@@ -116,8 +116,8 @@ export class CacheVersions {
     return 2 * this.loadTimeoutMs(namespace, member)
   }
 
-  hasStore(namespace: string, member: PeerId): boolean {
-    return this.#declared.get(namespace)?.members.get(member)?.hasStore === true
+  hasWriter(namespace: string, member: PeerId): boolean {
+    return this.#declared.get(namespace)?.members.get(member)?.hasWriter === true
   }
 
   /** The members that can load a value of this cache. */
@@ -144,7 +144,7 @@ export class CacheVersions {
     if (this.#deps.links.has(peer)) this.#suspended.set(peer, this.#declaredBy(peer))
     for (const [namespace, version] of this.#declared) {
       const hasCounted = version.members.get(peer) === version.cache
-      if (version.members.delete(peer) && version.members.size === 0) version.goneAtMs = nowMs
+      if (version.members.delete(peer) && version.members.size === 0) version.departedAtMs = nowMs
       const remaining = hasCounted ? [...version.members.values()].at(-1) : undefined
       if (remaining !== undefined) this.#learn(version, remaining)
       if (!this.#isOver(version) || !store.forgetIfEmpty(namespace)) continue
@@ -163,8 +163,8 @@ export class CacheVersions {
     return [...this.#declared.values()].flatMap(({ members }) => members.get(peer) ?? [])
   }
 
-  #isOver({ members, goneAtMs }: DeclaredVersion): boolean {
-    return members.size === 0 && this.#deps.clock.monotonic() - goneAtMs >= this.#deps.tombstoneTtlMs
+  #isOver({ members, departedAtMs }: DeclaredVersion): boolean {
+    return members.size === 0 && this.#deps.clock.monotonic() - departedAtMs >= this.#deps.tombstoneTtlMs
   }
 
   #tell(peers: readonly PeerId[], definitions: readonly CacheDefinition[]): void {
@@ -176,14 +176,14 @@ export class CacheVersions {
 
   #heard(member: PeerId, caches: readonly DeclaredCache[]): void {
     for (const cache of caches) {
-      const { namespace, hasLoader, hasStore } = cache
+      const { namespace, hasLoader, hasWriter } = cache
       const isOwn = member === this.#deps.self
       // A peer may send any number of names. The catalog limits those of this member.
       if (!isOwn && !this.#declared.has(namespace) && this.#declared.size >= NAMESPACES_MAX) continue
       const version = this.#declared.get(namespace) ?? newVersion()
       this.#deps.topology.learnVersion(namespace)
       version.members.set(member, cache)
-      version.isLoadable ||= hasLoader || hasStore
+      version.isLoadable ||= hasLoader || hasWriter
       this.#declared.set(namespace, version)
       if (isOwn || this.#deps.catalog.definition(namespace) === undefined) this.#learn(version, cache)
     }
@@ -197,13 +197,13 @@ export class CacheVersions {
 }
 
 function newVersion(): DeclaredVersion {
-  return { members: new Map(), cache: undefined, isLoadable: false, goneAtMs: 0 }
+  return { members: new Map(), cache: undefined, isLoadable: false, departedAtMs: 0 }
 }
 
 function declaredOf(definition: CacheDefinition): DeclaredCache {
-  const { namespace, load, store, merge, existsKeys, persist, bytesMax, regions, backups } = definition
+  const { namespace, load, writer, merge, filterKeys, persist, bytesMax, regions, backups } = definition
   const { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs, loadTimeoutMs } = definition
   const times = { staleWhileRevalidateMs, staleIfErrorMs, refreshAhead, errorBackoffMs, loadTimeoutMs }
-  const functions = { hasLoader: load !== undefined, hasStore: store !== undefined, hasMerge: merge !== undefined }
-  return { namespace, ...functions, hasFilter: existsKeys > 0, persist, bytesMax, regions, backups, ...times }
+  const functions = { hasLoader: load !== undefined, hasWriter: writer !== undefined, hasMerge: merge !== undefined }
+  return { namespace, ...functions, hasFilter: filterKeys > 0, persist, bytesMax, regions, backups, ...times }
 }

@@ -19,7 +19,7 @@ import { Signal } from '../../base/signal.ts'
 import type { Membership } from '../membership/membership.ts'
 import { isPresentIn, type MemberRecord, type View } from '../membership/view.ts'
 import { hash52, PARTITIONS, saltOf } from '../placement/hash.ts'
-import { buildTable, type PartitionTable, type Placed, printOf } from '../placement/partition-table.ts'
+import { buildTable, digestOf, type PartitionTable, type Placed } from '../placement/partition-table.ts'
 import { Partitioner } from '../placement/partitioner.ts'
 import type { Runtime } from '../rpc/runtime.ts'
 import { RecentLosses } from './recent-losses.ts'
@@ -74,7 +74,7 @@ export class PartitionMap {
     this.losses = new RecentLosses({
       self: deps.self,
       minMembers: deps.minMembers,
-      isGone: peer => !isPresentIn(membership.view, peer),
+      hasDeparted: peer => !isPresentIn(membership.view, peer),
       isSuspect: peer => membership.peers.isSuspect(peer),
       hasEnded: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasEnded(peer),
       countMembers: () => this.table.ids.length,
@@ -149,8 +149,8 @@ export class PartitionMap {
 
   /** A known table that places the members alike, or else a new one. That takes over rows of the first known one. */
   #tableOf(placed: readonly Placed[], known: readonly PartitionTable[]): PartitionTable {
-    const print = printOf(placed)
-    return known.find(table => table.print === print) ?? this.#build(placed, known[0])
+    const digest = digestOf(placed)
+    return known.find(table => table.digest === digest) ?? this.#build(placed, known[0])
   }
 
   #build(placed: readonly Placed[], before?: PartitionTable): PartitionTable {
@@ -167,9 +167,11 @@ function placedIn(view: View, when: keyof Places): Placed[] {
   const placed = members.filter(({ weight }) => weight > 0)
   // Somebody may have copied the files of a member. Then the first one has the seat.
   const holders = new Map<string, PeerId>()
-  for (const { id, seat } of placed) if (seat !== undefined && id <= (holders.get(seat) ?? id)) holders.set(seat, id)
-  const hasSeat = ({ id, seat }: Placed): boolean => seat === undefined || holders.get(seat) === id
-  return placed.map(member => (hasSeat(member) ? member : { ...member, seat: member.id }))
+  for (const { id, placementId } of placed)
+    if (placementId !== undefined && id <= (holders.get(placementId) ?? id)) holders.set(placementId, id)
+  const holdsPlacementId = ({ id, placementId }: Placed): boolean =>
+    placementId === undefined || holders.get(placementId) === id
+  return placed.map(member => (holdsPlacementId(member) ? member : { ...member, placementId: member.id }))
 }
 
 interface Places {
@@ -180,8 +182,14 @@ interface Places {
 /** A view shares nearly all records with the one before. So their places, and the prints of these, are made once. */
 const places = new WeakMap<MemberRecord, Places>()
 
-function placesOf({ id, seat, weight, nextWeight, zone, host }: MemberRecord): Places {
-  const now = { id, seat: seat === '' ? undefined : seat, weight, host, zone: zone === '' ? undefined : zone }
+function placesOf({ id, placementId, weight, nextWeight, zone, host }: MemberRecord): Places {
+  const now = {
+    id,
+    placementId: placementId === '' ? undefined : placementId,
+    weight,
+    host,
+    zone: zone === '' ? undefined : zone
+  }
   return { now, next: nextWeight === weight ? now : { ...now, weight: nextWeight } }
 }
 

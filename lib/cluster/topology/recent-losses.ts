@@ -50,7 +50,7 @@ export interface RecentLossesDeps {
   readonly self: PeerId
   readonly minMembers: number
   /** True if the peer is dead or unknown, or has left. */
-  readonly isGone: (peer: PeerId) => boolean
+  readonly hasDeparted: (peer: PeerId) => boolean
   /** A second lost member may not count as dead yet. */
   readonly isSuspect: (peer: PeerId) => boolean
   /** Its process has left, or has certainly ended. */
@@ -265,9 +265,9 @@ export class RecentLosses {
   isAnyCutOff(): boolean {
     // Each write asks this.
     if (this.#departures.size + this.#told.size === 0) return false
-    const { isGone, hasEnded } = this.#deps
+    const { hasDeparted, hasEnded } = this.#deps
     for (const [id, { atMs }] of this.#recent())
-      if (isGone(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      if (hasDeparted(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
     for (const [group, { holders, atMs }] of this.#told) {
       if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
       this.#told.delete(group)
@@ -309,7 +309,7 @@ export class RecentLosses {
   /** Members that have ended count too. Their changes are gone, but the older records here are still outdated. */
   #lostAfterStall(): PeerId[] {
     const lost: PeerId[] = []
-    for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.isGone(id)) lost.push(id)
+    for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.hasDeparted(id)) lost.push(id)
     return lost
   }
 
@@ -322,8 +322,8 @@ export class RecentLosses {
 
   /** Infinity if the member is not lost. */
   #lostAtMs(id: PeerId): number {
-    const { isGone, isSuspect, nowMs } = this.#deps
-    if (isGone(id)) return this.#departures.get(id)?.atMs ?? Number.POSITIVE_INFINITY
+    const { hasDeparted, isSuspect, nowMs } = this.#deps
+    if (hasDeparted(id)) return this.#departures.get(id)?.atMs ?? Number.POSITIVE_INFINITY
     return isSuspect(id) ? nowMs() : Number.POSITIVE_INFINITY
   }
 

@@ -1,5 +1,5 @@
 /**
- * Exists filters: a key that the origin does not have is not loaded. The application writes the filters
+ * Key filters: a key that the origin does not have is not loaded. The application writes the filters
  * (`key-filter-handle.ts`), and the primary of a key asks them (`filters.ts`).
  */
 import { cacheDefinition } from '../../api/cache-options.ts'
@@ -8,21 +8,21 @@ import type { CacheDefinition, Entry } from '../../cluster/topology/cache-defini
 import type { Modules } from '../../member/build-member.ts'
 import type { Feature } from '../../member/feature.ts'
 import { joined, type PartitionFilter } from './bloom-filter.ts'
-import { ExistsFilters } from './filters.ts'
-import { ExistsHandle } from './key-filter-handle.ts'
+import { KeyFilters } from './filters.ts'
+import { KeyFilterHandle } from './key-filter-handle.ts'
 
-export function existsFilter(modules: Modules): Feature {
-  const filters = new ExistsFilters(modules)
+export function keyFilter(modules: Modules): Feature {
+  const filters = new KeyFilters(modules)
   const filterCache = modules.caches.hidden(filterCacheDefinition())
   const deps = { ...modules, random: modules.random.fork('salts'), filters, filterCache }
   return {
-    calls: { exists: definition => new ExistsHandle({ ...deps, definition }) },
+    calls: { keyFilter: definition => new KeyFilterHandle({ ...deps, definition }) },
     loads: { mayExist: (namespace, key) => filters.mayExist(namespace, key) },
     life: { viewChanged: view => filters.viewChanged(view) }
   }
 }
 
-/** The cache with the exists filters of all other caches. Every member declares it. */
+/** The cache with the key filters of all other caches. Every member declares it. */
 function filterCacheDefinition(): CacheDefinition {
   const merge = (a: Entry<PartitionFilter>, b: Entry<PartitionFilter>): PartitionFilter => joined(a.value, b.value)
   // The clocks of two meshes differ, and a `fill` may have read its keys early. So an older record may have other keys.
@@ -33,5 +33,5 @@ function filterCacheDefinition(): CacheDefinition {
   }
   // An old filter from the disk would deny keys that were added in the last second.
   const options = { ttl: 'forever', near: false, persist: false, backupAcks: 'all', merge, regions: 'copy' } as const
-  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: NUMBERED, mergeOlder })
+  return Object.freeze({ ...cacheDefinition('keyFilter', options as never), namespace: NUMBERED, mergeOlder })
 }

@@ -1,8 +1,8 @@
 /**
- * The exists filters, as the primary of a key asks them before it loads the key. Each partition of a cache has a record
+ * The key filters, as the primary of a key asks them before it loads the key. Each partition of a cache has a record
  * with its filter, in a cache of their own. `key-filter-handle.ts` writes it.
  *
- *   exists.add, exists.fill ─▶ update the record of the partition, with all backups ─▶ the primary reads it here
+ *   keyFilter.add, keyFilter.fill ─▶ update the record of the partition, with all backups ─▶ the primary reads it here
  *
  * So a stable mesh never denies a key after its `add`, for the same reason as it never returns an old value. A split
  * needs more (`quorum.ts`), because each side has its own records.
@@ -20,15 +20,15 @@ import { FilterQuorum } from './quorum.ts'
 /** A member needs five turns to notice a split. With later turns, the majority may have gone on by then. */
 const LATE_MS_MAX = 1_000
 
-export interface ExistsFiltersDeps
+export interface KeyFiltersDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'topology' | 'stats' | 'links' | 'outbox' | 'versions'>,
     Pick<Modules, 'membership' | 'store' | 'partitions' | 'loadRules'> {}
 
-export class ExistsFilters {
-  readonly #deps: ExistsFiltersDeps
+export class KeyFilters {
+  readonly #deps: KeyFiltersDeps
   readonly #quorum: FilterQuorum
 
-  constructor(deps: ExistsFiltersDeps) {
+  constructor(deps: KeyFiltersDeps) {
     this.#deps = deps
     const { clock, links, outbox, membership } = deps
     const { peers } = membership

@@ -1,5 +1,5 @@
 /**
- * `cache.exists`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
+ * `cache.keyFilter`: the application tells the mesh which keys exist, so that other keys hardly ever reach the loader.
  *
  *   fill   mark the records ─▶ read all keys ─▶ make a filter for each partition ─▶ join each with the one that is there
  *   add    add the keys to the filters of their partitions
@@ -11,7 +11,7 @@
 
 import type { CacheHandle } from '../../api/cache-handle.ts'
 import { type CallOptions, callTimeoutMs, checkCall, checkIterable, defaultTimeoutMs } from '../../api/call-options.ts'
-import type { Exists } from '../../api/key-filter.ts'
+import type { KeyFilter } from '../../api/key-filter.ts'
 import { awaited, orAborted, pause, unlessAborted } from '../../base/async.ts'
 import { encodeKey, type Key } from '../../base/codec/keys.ts'
 import { MeshError } from '../../base/errors.ts'
@@ -20,17 +20,17 @@ import { withoutVersion } from '../../cluster/placement/partitioner.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Modules } from '../../member/build-member.ts'
 import { emptyFilter, fillIn, joined, type PartitionFilter, SALT_LIMIT, UNFILLED, withKeys } from './bloom-filter.ts'
-import { type ExistsFilters, filterKeyOf } from './filters.ts'
+import { filterKeyOf, type KeyFilters } from './filters.ts'
 import { GRACE_MS } from './quorum.ts'
 
 /** Undefined leaves the record as it is. */
 type Change = (before: PartitionFilter) => PartitionFilter | undefined
 
-export interface ExistsDeps
+export interface KeyFilterDeps
   extends Pick<Modules, 'clock' | 'meshClock' | 'random' | 'log' | 'timeoutMs' | 'topology' | 'longCalls'> {
   /** The cache with the filters of all caches. */
   readonly filterCache: Pick<CacheHandle, 'update' | 'clear'>
-  readonly filters: Pick<ExistsFilters, 'isComplete'>
+  readonly filters: Pick<KeyFilters, 'isComplete'>
   readonly definition: () => CacheDefinition
 }
 
@@ -45,18 +45,18 @@ const RETRY_MS = 250
 /** With more keys than that, the filter lets clearly more of the others through. */
 const KEYS_FACTOR_MAX = 1.5
 
-export class ExistsHandle implements Exists<Key> {
+export class KeyFilterHandle implements KeyFilter<Key> {
   readonly #name: string
-  readonly #deps: ExistsDeps
+  readonly #deps: KeyFilterDeps
 
-  constructor(deps: ExistsDeps) {
+  constructor(deps: KeyFilterDeps) {
     this.#name = deps.definition().name
     this.#deps = deps
   }
 
   async fill(keys: Iterable<Key> | AsyncIterable<Key>, options?: CallOptions): Promise<void> {
     const definition = this.#beginCall('fill', options)
-    checkIterable(keys, 'exists.fill', this.#name)
+    checkIterable(keys, 'keyFilter.fill', this.#name)
     const timeoutMs = callTimeoutMs(options) ?? FILL_TIMEOUT_MS
     await orAborted(options?.signal, async () => {
       const beganMs = this.#deps.meshClock.now()
@@ -139,7 +139,7 @@ export class ExistsHandle implements Exists<Key> {
 
   /** A filter for each partition. The keys after the first one are read when the records are `marked`. */
   async #filtersOf(
-    { namespace, existsKeys, existsFalsePositives }: CacheDefinition,
+    { namespace, filterKeys, filterFalsePositives }: CacheDefinition,
     keys: Iterable<Key> | AsyncIterable<Key>,
     filledAtMs: number,
     marked: Promise<void>,
@@ -147,7 +147,7 @@ export class ExistsHandle implements Exists<Key> {
   ): Promise<PartitionFilter[]> {
     const { clock, random, topology } = this.#deps
     const fill = { salt: random.integer(SALT_LIMIT), filledAtMs }
-    const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(existsKeys, existsFalsePositives, fill))
+    const filters = Array.from({ length: PARTITIONS }, () => emptyFilter(filterKeys, filterFalsePositives, fill))
     let count = 0
     for await (const key of keys) {
       if (count === 0) await marked
@@ -157,26 +157,26 @@ export class ExistsHandle implements Exists<Key> {
       if (++count % KEYS_PER_TURN === 0) await new Promise<void>(resolve => clock.defer(resolve))
     }
     signal?.throwIfAborted()
-    if (count > existsKeys * KEYS_FACTOR_MAX) this.#warnOfKeys(count, existsKeys)
+    if (count > filterKeys * KEYS_FACTOR_MAX) this.#warnOfKeys(count, filterKeys)
     return filters
   }
 
   #warnOfKeys(count: number, planned: number): void {
     this.#deps.log.warn(
       { cache: this.#name, code: 'CACHEMESH_FILTER_FULL' },
-      `the exists filter of cache ${this.#name} has ${count} keys instead of ${planned}, so it lets more unknown keys through. Raise exists.keys.`
+      `the key filter of cache ${this.#name} has ${count} keys instead of ${planned}, so it lets more unknown keys through. Raise keyFilter.keys.`
     )
   }
 
   #beginCall(call: 'fill' | 'add' | 'clear', options: unknown): CacheDefinition {
     this.#deps.topology.checkServing()
-    checkCall(options, `exists.${call}`, 'cache', this.#name)
+    checkCall(options, `keyFilter.${call}`, 'cache', this.#name)
     const definition = this.#deps.definition()
     // A filter may be left from an earlier declaration.
-    if (definition.existsKeys > 0 || call === 'clear') return definition
+    if (definition.filterKeys > 0 || call === 'clear') return definition
     throw new MeshError(
       'ERR_MESH_OPTION',
-      `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with exists: { keys: 1_000_000 }, about the number of keys that exist.`,
+      `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with keyFilter: { keys: 1_000_000 }, about the number of keys that exist.`,
       { cache: this.#name }
     )
   }

@@ -37,16 +37,16 @@ export function originWrites(modules: Modules): Feature {
   const stranded = (): OpenWrite[] =>
     topology.members().every(({ nextWeight }) => nextWeight === 0) ? [...tokens.writes(), ...moved.tokens()] : []
   const isBusy = (): boolean => behind.size > 0 || !tokens.isEmpty || writes.running > 0
-  links.listen(['storeAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
+  links.listen(['originWriteAwaited'], (_, notice) => behind.awaitedElsewhere(notice))
   return {
-    calls: { writeWithStore: (...call) => writes.run(...call) },
+    calls: { writeWithOrigin: (...call) => writes.run(...call) },
     changes: new OriginChanges({ ...modules, behind, tokens, moved }),
     loads: {
-      isStorePending: (namespace, key) => behind.isPending(namespace, key),
+      isOriginWritePending: (namespace, key) => behind.isPending(namespace, key),
       whenStored: (namespace, key, onEnd) => behind.whenStored(namespace, key, onEnd)
     },
     life: {
-      gauges: () => ({ storesPending: behind.size }),
+      gauges: () => ({ originWritesPending: behind.size }),
       tableChanged: () => {
         behind.tableChanged()
         tokens.tableChanged()
@@ -95,14 +95,14 @@ function laterWrites(modules: Modules): LaterWrites {
         const found = store.record(version, write.key)
         // A change after the return has waited for this write, or is a merge.
         if (found === undefined || found.stamp <= write.stamp || found.stamp > backStamp) return false
-        return changesRow(found, write) && versions.membersThat(version, ({ hasStore }) => hasStore).length > 0
+        return changesRow(found, write) && versions.membersThat(version, ({ hasWriter }) => hasWriter).length > 0
       })
   }
 }
 
 /** Whether the change that has left this record gives the origin another row than the write does. */
 function changesRow(found: StoredRecord, { namespace, bytes }: PendingWrite): boolean {
-  if (!found.isNews) return false
+  if (!found.isForRegions) return false
   // An invalidation leaves a tombstone too, but stores nothing.
   if (found.kind === 'tombstone') return found.negative && bytes !== undefined
   // A soft delete stores nothing. In another version of the cache, it may have met an old row that was loaded.
@@ -145,7 +145,7 @@ function tellStored(
       // All data members have left meanwhile, so none serves the old value.
       if (topology.primaryOf(partition) === undefined && !mustTellRegions) return
       const message = `a value was stored late, and its primary may still serve the old one, because it could not be told: ${errorText(err)}`
-      throttledLog.warn({ err, type: `late stores of ${namespace}`, code: 'CACHEMESH_STORED_UNTOLD' }, message)
+      throttledLog.warn({ err, type: `late stores of ${namespace}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' }, message)
     }
   )
 }

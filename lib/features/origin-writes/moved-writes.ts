@@ -25,7 +25,7 @@ const SILENT_TICKS_MAX = 3
 /** Keys with writes at other members. A hundred queues of the default size have so many. */
 const KEYS_MAX = 1_000_000
 
-type Notice = MessageOf<'storePending'>
+type Notice = MessageOf<'originWritePending'>
 
 export interface OpenWrite {
   readonly namespace: string
@@ -56,7 +56,7 @@ export class MovedWrites {
 
   constructor(deps: MovedWritesDeps) {
     this.#deps = deps
-    deps.links.listen(['storePending'], (holder, notice) => this.#hear(holder, notice))
+    deps.links.listen(['originWritePending'], (holder, notice) => this.#hear(holder, notice))
   }
 
   /** The open tokens of other members. Their writers will come to this one. */
@@ -80,7 +80,7 @@ export class MovedWrites {
     if (before === undefined && primary === topology.self) return false
     const peers = new Set(before?.peers).add(primary)
     peers.delete(topology.self)
-    const notice = { type: 'storePending', namespace, key, kind, stamp } as const
+    const notice = { type: 'originWritePending', namespace, key, kind, stamp } as const
     for (const peer of peers)
       if (before?.notice.stamp !== stamp || !before.peers.has(peer)) outbox.post(peer, 0, notice)
     if (stamp === 0) this.#told.delete(name)
@@ -102,7 +102,7 @@ export class MovedWrites {
   /** Tells the holders of queued writes that a call waits for them, or the queued write with this version. */
   urge(namespace: string, key: string, laterStamp = 0): void {
     for (const [holder, { notice }] of this.#heardOf(namespace, key)?.byHolder ?? [])
-      this.#deps.outbox.post(holder, 0, { type: 'storeAwaited', namespace: notice.namespace, key, laterStamp })
+      this.#deps.outbox.post(holder, 0, { type: 'originWriteAwaited', namespace: notice.namespace, key, laterStamp })
   }
 
   /** Calls `onChange` once, when the queued versions change or keys have moved. Undefined if there are none. */

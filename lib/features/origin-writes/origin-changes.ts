@@ -17,7 +17,7 @@ import type { MovedWrites } from './moved-writes.ts'
 import { bytesOf } from './origin-writes.ts'
 import type { WriteBehind } from './write-behind.ts'
 
-const ROW_DELETED: Mark = { isNews: true, negative: true }
+const ROW_DELETED: Mark = { isForRegions: true, negative: true }
 
 export interface OriginChangesDeps
   extends Pick<Context, 'meshClock' | 'stats' | 'topology' | 'versions' | 'tombstoneTtlMs'> {
@@ -33,7 +33,7 @@ export class OriginChanges implements ChangeRules {
   readonly #deps: OriginChangesDeps
   readonly #changes: Changes
   readonly #tokens: FencingTokens
-  /** The replies in the write log whose writes this member has queued. */
+  /** The replies in the deduplication table whose writes this member has queued. */
   readonly #queued = new WeakSet<ChangeResult>()
   /** The soft clears that have met an open token. The store has no tombstone for them. */
   readonly #softClears: RangeTombstones
@@ -68,7 +68,7 @@ export class OriginChanges implements ChangeRules {
     if (!behind.hasQueueFor(namespace)) return only({ type: 'noQueue' })
     if (this.#tokens.refuses(namespace, key, write.type === 'compareAndSet')) return only({ type: 'keyBusy' })
     if (write.type === 'compareAndSet' && this.#mayBeOldRow(write)) return only({ type: 'keyBusy' })
-    if (!behind.hasRoom(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
+    if (!behind.hasCapacity(namespace, key, bytesOf(write)?.length ?? 0)) return only({ type: 'overloaded' })
     const made = this.#inCache(write)
     if (made.record !== undefined) this.#queue(write, made.reply, made.record.stamp)
     return made
@@ -93,7 +93,7 @@ export class OriginChanges implements ChangeRules {
     // A later write may be in the origin already, even if its record was cleared or evicted.
     const isReplaced = store.stampOf(namespace, key) !== reply.stamp || behind.isPending(namespace, key)
     if (isFailedComparison || isReplaced) return undefined
-    if (!behind.hasRoom(namespace, key, bytesOf(change)?.length ?? 0)) return { type: 'overloaded' }
+    if (!behind.hasCapacity(namespace, key, bytesOf(change)?.length ?? 0)) return { type: 'overloaded' }
     this.#queue(change, reply, reply.stamp)
     return undefined
   }
@@ -174,14 +174,14 @@ export class OriginChanges implements ChangeRules {
       }
     }
     primary.loads.changed(namespace, key)
-    const record = { ...found, isNews: true }
+    const record = { ...found, isForRegions: true }
     store.put(record)
     return { reply, record }
   }
 
   /** This member does not know what the origin has. So the key is left empty, and the next read loads it. */
   #leaveEmpty(target: Target): StoredRecord {
-    this.#deps.stats.storesContestedTotal++
+    this.#deps.stats.originWritesContestedTotal++
     return this.#changes.delete(target)
   }
 }

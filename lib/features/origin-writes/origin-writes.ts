@@ -2,7 +2,7 @@
  * Writes of caches with a `store`: stored in the origin first, or later (PROTOCOL F7, F8).
  *
  *   through: fencing token from the primary ─▶ `store`, in this process ─▶ cached with the token ─▶ answer
- *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_STORE
+ *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
  *              └─ the version differs ─▶ false, nothing was stored
  *   behind:  cached at the primary ─▶ answer; the primary stores it later
  *              ├─ busy: another writer has a token ─▶ again
@@ -30,7 +30,7 @@ import { type ChangeOf, type MessageOf, OUTRIGHT, type ReplyTo } from '../../clu
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { FencingTokens } from './fencing-tokens.ts'
-import { startStore } from './write-behind.ts'
+import { callWriter } from './write-behind.ts'
 
 /** The pause before a writer asks again for a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
@@ -91,7 +91,7 @@ export class OriginWrites {
   /** A primary without a `store` is not asked. If it crashed before its refusal, the outcome would be unknown. */
   #mayHaveQueue({ namespace, key }: Write): boolean {
     const primary = this.#deps.topology.primaryOfKey(namespace, key)
-    return primary === undefined || this.#deps.versions.hasStore(namespace, primary)
+    return primary === undefined || this.#deps.versions.hasWriter(namespace, primary)
   }
 
   async #through<W extends Write>(definition: CacheDefinition, write: W, limits: Limits): Promise<ReplyTo<W>> {
@@ -126,10 +126,10 @@ export class OriginWrites {
     try {
       if (expectsNoRow(write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
       const stored = { key: write.key, bytes: bytesOf(write), stamp }
-      const storeMs = Math.min(definition.storeTimeoutMs, leftMs())
+      const writerMs = Math.min(definition.writerTimeoutMs, leftMs())
       const onLateEnd = (): void => this.#invalidate(definition, write.key)
-      const storeError = await startStore(this.#deps, definition, stored, storeMs, onLateEnd).failed
-      if (storeError !== undefined) throw storeError
+      const writerError = await callWriter(this.#deps, definition, stored, writerMs, onLateEnd).failed
+      if (writerError !== undefined) throw writerError
       isStored = true
     } finally {
       if (!isStored) await this.#leaveEmpty(definition, write, leftMs())
@@ -186,7 +186,10 @@ export class OriginWrites {
     const remove = removeOf(definition, decodeKey(key), undefined)
     writeClient.run(definition, remove, defaultTimeoutMs(timeoutMs)).catch((err: unknown) => {
       const message = `a call of the store of cache '${definition.name}' ended late, and the mesh has not confirmed that its key is dropped: it may still serve the old value`
-      throttledLog.warn({ err, type: `late stores of ${definition.name}`, code: 'CACHEMESH_STORED_UNTOLD' }, message)
+      throttledLog.warn(
+        { err, type: `late stores of ${definition.name}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' },
+        message
+      )
     })
   }
 
@@ -213,8 +216,8 @@ function expectsNoRow(write: Write): boolean {
 }
 
 /** A write-through asks the primary twice. In between, it calls `store`, and for a new row also the loader. */
-function throughMs({ storeTimeoutMs, loadTimeoutMs }: CacheDefinition, write: Write, callMs: number): number {
-  return storeTimeoutMs + Math.max(2 * callMs, expectsNoRow(write) ? loadTimeoutMs : 0)
+function throughMs({ writerTimeoutMs, loadTimeoutMs }: CacheDefinition, write: Write, callMs: number): number {
+  return writerTimeoutMs + Math.max(2 * callMs, expectsNoRow(write) ? loadTimeoutMs : 0)
 }
 
 function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {

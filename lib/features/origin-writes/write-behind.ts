@@ -29,7 +29,7 @@ import { QueueSet } from '../../base/queue-set.ts'
 import { errorText } from '../../base/thrown.ts'
 import { Waiters } from '../../base/waiters.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
-import type { BehindTerms, CacheDefinition, StoreFunction } from '../../cluster/topology/cache-definition.ts'
+import type { BehindTerms, CacheDefinition, WriterFunction } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import { versionText } from '../../store/version.ts'
 import type { MovedWrites, OpenWrite } from './moved-writes.ts'
@@ -40,7 +40,7 @@ const RETRY_MS_MAX = 30_000
 const RETRY_AWAITED_MS_MAX = 2_000
 /** A member that leaves has no time to wait until the origin recovers. */
 const RETRY_LEAVING_MS_MAX = 500
-const NO_CALL: StoreCall = { failed: Promise.resolve(undefined), abort: () => {} }
+const NO_CALL: WriterCall = { failed: Promise.resolve(undefined), abort: () => {} }
 
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
@@ -74,7 +74,7 @@ class QueuedWrite {
   /** A call may wait for it until then, also in another member. */
   awaitedUntilMs = Number.NEGATIVE_INFINITY
   disarm: Cancel = () => {}
-  call: (StoreCall & { readonly stamp: number }) | undefined
+  call: (WriterCall & { readonly stamp: number }) | undefined
   /** Loads that wait until the write is stored. */
   readonly readers = new Waiters()
 
@@ -128,7 +128,7 @@ export class WriteBehind {
     return this.#termsOf(namespace) !== undefined
   }
 
-  hasRoom(namespace: string, key: string, bytes: number): boolean {
+  hasCapacity(namespace: string, key: string, bytes: number): boolean {
     const terms = this.#termsOf(namespace)
     const queue = this.#queues.get(namespace)
     if (terms === undefined || this.#isStopped) return false
@@ -137,12 +137,12 @@ export class WriteBehind {
     const after = queue.bytes + bytes - (known?.write.bytes?.length ?? 0)
     // A single value always fits, or a large one could never be stored.
     const fits = after <= terms.pendingBytesMax || queue.byKey.size === (known === undefined ? 0 : 1)
-    const hasRoom = fits && (known !== undefined || queue.byKey.size < terms.pendingMax)
-    if (!hasRoom) this.#deps.stats.storesRefusedTotal++
-    return hasRoom
+    const hasCapacity = fits && (known !== undefined || queue.byKey.size < terms.pendingMax)
+    if (!hasCapacity) this.#deps.stats.originWritesRefusedTotal++
+    return hasCapacity
   }
 
-  /** Call it only if `hasRoom` is true. */
+  /** Call it only if `hasCapacity` is true. */
   take(write: PendingWrite): void {
     const terms = this.#termsOf(write.namespace) as BehindTerms
     const queue = getOrMake(this.#queues, write.namespace, emptyQueue)
@@ -181,7 +181,7 @@ export class WriteBehind {
   }
 
   /** The key has moved, and its new primary waits for the write. */
-  awaitedElsewhere({ namespace, key, laterStamp }: MessageOf<'storeAwaited'>): void {
+  awaitedElsewhere({ namespace, key, laterStamp }: MessageOf<'originWriteAwaited'>): void {
     const queued = this.#find(namespace, key)
     if (queued === undefined) return
     if (laterStamp === 0) return this.#hurry(queued)
@@ -275,10 +275,10 @@ export class WriteBehind {
     queued.state = 'due'
     queued.queue.due.add(queued)
     if (this.#isAwaited(queued)) queued.queue.awaited.add(queued)
-    this.#storeNext(queued.queue)
+    this.#writeNext(queued.queue)
   }
 
-  #storeNext(queue: CacheQueue): void {
+  #writeNext(queue: CacheQueue): void {
     for (let oldest = queue.due.first; oldest !== undefined; oldest = queue.due.first) {
       const queued = queue.calls % 2 === 0 ? (queue.awaited.first ?? oldest) : oldest
       const definition = this.#deps.catalog.definition(queued.write.namespace)
@@ -288,7 +288,7 @@ export class WriteBehind {
       if (this.#waitForOlder(queued) || this.#waitForLater(queued)) continue
       queue.storing++
       queue.calls++
-      void this.#store(queued, definition)
+      void this.#write(queued, definition)
     }
   }
 
@@ -325,10 +325,10 @@ export class WriteBehind {
     return mustWait
   }
 
-  async #store(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
+  async #write(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { queue, write } = queued
     queued.state = 'storing'
-    const start = (): StoreCall => startStore(this.#deps, definition, write, definition.storeTimeoutMs)
+    const start = (): WriterCall => callWriter(this.#deps, definition, write, definition.writerTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
       this.#lost(
@@ -341,7 +341,7 @@ export class WriteBehind {
     queued.call = undefined
     if (failed === undefined) queued.storedStamp = write.stamp
     queue.storing--
-    this.#storeNext(queue)
+    this.#writeNext(queue)
     if (failed === undefined && queued.write === write) await this.#deps.onStored(write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
@@ -360,7 +360,7 @@ export class WriteBehind {
     const { throttledLog, clock } = this.#deps
     queued.failures++
     queued.failedAtMs = clock.monotonic()
-    throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_STORE' }, error.message)
+    throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_WRITER' }, error.message)
     if (queued.isOutdated) return this.#remove(queued)
     const { retryForMs } = definition.writeBehind as BehindTerms
     const isUntried = queued.write.stamp !== tried.stamp
@@ -389,14 +389,14 @@ export class WriteBehind {
   #lost(count: number, why: string): void {
     if (count === 0) return
     const { stats, throttledLog } = this.#deps
-    stats.storesLostTotal += count
-    const line = { err: why, type: 'write-behind', code: 'CACHEMESH_STORES_LOST' }
+    stats.originWritesLostTotal += count
+    const line = { err: why, type: 'write-behind', code: 'CACHEMESH_ORIGIN_WRITES_LOST' }
     throttledLog.warn(line, `${why}: the origin does not have them`)
   }
 }
 
 /** `failed` never rejects. It is undefined if the origin has stored the write. */
-export interface StoreCall {
+export interface WriterCall {
   readonly failed: Promise<MeshError | undefined>
   readonly abort: () => void
 }
@@ -410,21 +410,21 @@ export interface StoreCall {
  * Not promised: that a `store` which failed has not written. A database may commit and then lose the connection, and an
  * aborted call may still run. `onLateEnd` is called when such a call settles.
  */
-export function startStore(
+export function callWriter(
   deps: Pick<Context, 'clock' | 'stats' | 'tracing'>,
   definition: CacheDefinition,
   write: Pick<PendingWrite, 'key' | 'bytes' | 'stamp'>,
   timeoutMs: number,
   onLateEnd?: () => void
-): StoreCall {
+): WriterCall {
   const aborter = new AbortController()
-  deps.stats.storesTotal++
+  deps.stats.originWritesTotal++
   const call = async (): Promise<void> => {
     const key = decodeKey(write.key)
     const target = { cache: definition.name, key: String(key) }
     const value = write.bytes === undefined ? undefined : definition.codec.decode(write.bytes, target)
-    const store = definition.store as StoreFunction
-    await store(key, value, { signal: aborter.signal, version: versionText(write) })
+    const writer = definition.writer as WriterFunction
+    await writer(key, value, { signal: aborter.signal, version: versionText(write) })
   }
   const { signal } = aborter
   const onSettled = (): void => {
@@ -436,10 +436,10 @@ export function startStore(
   }
   const context = () => ({ cache: definition.name, key: String(decodeKey(write.key)) })
   return {
-    failed: traced(deps.tracing.store, context, callInTime).then(
+    failed: traced(deps.tracing.writer, context, callInTime).then(
       () => undefined,
       (cause: unknown) => {
-        deps.stats.storesFailedTotal++
+        deps.stats.originWritesFailedTotal++
         const wasAborted = signal.aborted && cause === signal.reason
         return wasAborted ? abortedError(definition, signal.reason) : failedError(definition, cause)
       }
@@ -454,13 +454,13 @@ function timeoutReason({ name }: CacheDefinition, timeoutMs: number): Error {
 
 function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
   return new MeshError(
-    'ERR_MESH_STORE',
-    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise storeTimeout or the timeout of the call, or make the store honour its signal.`,
+    'ERR_MESH_WRITER',
+    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise writerTimeout or the timeout of the call, or make the store honour its signal.`,
     { cache: name, cause, outcome: 'unknown' }
   )
 }
 
 function failedError({ name }: CacheDefinition, cause: unknown): MeshError {
   const reason = errorText(cause)
-  return new MeshError('ERR_MESH_STORE', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
+  return new MeshError('ERR_MESH_WRITER', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
 }

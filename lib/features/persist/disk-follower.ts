@@ -17,7 +17,7 @@
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import { namesBytes } from '../../cluster/rpc/frame.ts'
 import type { Topology } from '../../cluster/topology/topology.ts'
-import type { WriteLog } from '../../replication/dedup-table.ts'
+import type { DedupTable } from '../../replication/dedup-table.ts'
 import type { Partitions } from '../../replication/partitions.ts'
 import type { LogState } from '../../replication/state/entries.ts'
 import { bytesOfEntry } from '../../replication/state/entries.ts'
@@ -36,9 +36,9 @@ const IN_FILE = { nothing: 0, beginning: 1, all: 2 } as const
 const NONE: readonly never[] = []
 
 export interface DiskFollowerDeps {
-  readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'newsReader'>
+  readonly store: Pick<Store, 'lastPosition' | 'changesIn' | 'rangeTombstonesSince' | 'changeFeed'>
   readonly partitions: Pick<Partitions, 'historyOf' | 'logOf' | 'removals' | 'cut'>
-  readonly writeLog: Pick<WriteLog, 'writesOf'>
+  readonly dedupTable: Pick<DedupTable, 'writesOf'>
   readonly topology: Pick<Topology, 'state'>
   /** Undefined if that is unknown (`persisted-caches.ts`). */
   readonly isPersisted: (namespace: string) => boolean | undefined
@@ -88,7 +88,7 @@ export class DiskFollower {
   fileBegan(): void {
     this.#inFile.fill(IN_FILE.nothing)
     this.#tombstones = Number.NEGATIVE_INFINITY
-    this.#deps.store.newsReader?.bookmarks?.writeAllAgain()
+    this.#deps.store.changeFeed?.checkpoints?.writeAllAgain()
   }
 
   /** The files are gone, or have too much. */
@@ -104,8 +104,8 @@ export class DiskFollower {
 
   /** The changes since the last call, as a view of the store. Undefined if there are none. */
   changes(): DiskChanges | undefined {
-    const { bookmarks, isFull } = this.#bookmarks()
-    if (isFull) return { bookmarks, tombstones: NONE, parts: NONE }
+    const { checkpoints, isFull } = this.#checkpoints()
+    if (isFull) return { checkpoints, tombstones: NONE, parts: NONE }
     const { tombstones: added, laid } = this.#deps.store.rangeTombstonesSince(this.#tombstones)
     this.#tombstones = laid
     // Their names may be as private as the values.
@@ -113,19 +113,19 @@ export class DiskFollower {
     const parts = this.#parts(this.#next, partition => this.#hasChanged(partition))
     // Each partition gets its turn.
     this.#next = (parts.at(-1)?.partition ?? -1) + 1
-    return bookmarks.length + tombstones.length + parts.length === 0 ? undefined : { bookmarks, tombstones, parts }
+    return checkpoints.length + tombstones.length + parts.length === 0 ? undefined : { checkpoints, tombstones, parts }
   }
 
-  /** They come before the parts, because only a bookmark tells of a change that a part has dropped. */
-  #bookmarks(): { readonly bookmarks: readonly Uint8Array[]; readonly isFull: boolean } {
-    const bookmarks: Uint8Array[] = []
+  /** They come before the parts, because only a checkpoint tells of a change that a part has dropped. */
+  #checkpoints(): { readonly checkpoints: readonly Uint8Array[]; readonly isFull: boolean } {
+    const checkpoints: Uint8Array[] = []
     for (let bytes = 0; bytes < FRAME_BYTES_MAX; ) {
-      const bookmark = this.#deps.store.newsReader?.bookmarks?.next()
-      if (bookmark === undefined) return { bookmarks, isFull: false }
-      bookmarks.push(bookmark)
-      bytes += bookmark.length
+      const checkpoint = this.#deps.store.changeFeed?.checkpoints?.next()
+      if (checkpoint === undefined) return { checkpoints, isFull: false }
+      checkpoints.push(checkpoint)
+      bytes += checkpoint.length
     }
-    return { bookmarks, isFull: true }
+    return { checkpoints, isFull: true }
   }
 
   /** Partitions that need the older files, one after the other. Undefined if there are none. */
@@ -169,7 +169,7 @@ export class DiskFollower {
   }
 
   #partOf(partition: number, bytesMax: number): DiskPart {
-    const { store, partitions, writeLog } = this.#deps
+    const { store, partitions, dedupTable } = this.#deps
     const log = partitions.logOf(partition)
     const known = this.#logs[partition]
     const position = this.#positions[partition] as number
@@ -186,11 +186,11 @@ export class DiskFollower {
     if (isComplete && this.#inFile[partition] === IN_FILE.beginning) this.#inFile[partition] = IN_FILE.all
     const entries = changes
       .filter(({ record }) => this.#isWritten(partition, record))
-      .map(({ position, record }) => ({ position, record, writes: writeLog.writesOf(record, after) }))
+      .map(({ position, record }) => ({ position, record, writes: dedupTable.writesOf(record, after) }))
     const dropped = this.#dropped.get(partition) ?? NONE
     this.#dropped.delete(partition)
     this.#positions[partition] = isComplete ? store.lastPosition(partition) : (changes.at(-1)?.position ?? after)
-    const hasOnlyGrown = !isWhole && log.history === known.history && log.gone === known.gone && entries.length > 0
+    const hasOnlyGrown = !isWhole && log.history === known.history && log.purged === known.purged && entries.length > 0
     if (hasOnlyGrown && this.#isPartial[partition] === 0)
       return { partition, isWhole, dropped, entries, isComplete, log: undefined }
     this.#logs[partition] = log

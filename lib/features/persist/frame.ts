@@ -1,7 +1,7 @@
 /**
  * The frames in the files of a member. Each one has what has changed since the one before.
  *
- *     wire version u8 · placement · mesh clock · seat · members · bookmarks · range tombstones · parts of logs
+ *     wire version u8 · placement · mesh clock · seat · members · checkpoints · range tombstones · parts of logs
  *
  * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.
@@ -23,7 +23,7 @@ import { readStored, writeStored } from '../../cluster/rpc/frame.ts'
 import { entry, logState, tombstone } from '../../cluster/rpc/partition-messages.ts'
 
 const LIST_MAX = 65_536
-const BOOKMARK_BYTES_MAX = 32 * 1024 * 1024
+const CHECKPOINT_BYTES_MAX = 32 * 1024 * 1024
 
 const FRAME = {
   placement: real,
@@ -32,11 +32,11 @@ const FRAME = {
   /** Since when the mesh had served without a break. */
   servesSinceMs: real,
   /** The member whose partitions this one had. */
-  seat: peerText,
+  placementId: peerText,
   /** The number of members with files that the mesh had. */
   members: count,
-  /** How much the `NewsReader` has heard. */
-  bookmarks: listOf(bytes(BOOKMARK_BYTES_MAX, 'bookmark'), LIST_MAX, 'bookmarks'),
+  /** How much the `ChangeFeed` has heard. */
+  checkpoints: listOf(bytes(CHECKPOINT_BYTES_MAX, 'checkpoint'), LIST_MAX, 'checkpoints'),
   tombstones: listOf(tombstone, LIST_MAX, 'tombstones'),
   parts: listOf(
     object({
@@ -57,7 +57,7 @@ const FRAME = {
 const FIELDS = object(FRAME)
 
 export type DiskFrame = Fields<typeof FRAME>
-export type DiskChanges = Pick<DiskFrame, 'bookmarks' | 'tombstones' | 'parts'>
+export type DiskChanges = Pick<DiskFrame, 'checkpoints' | 'tombstones' | 'parts'>
 export type DiskPart = DiskFrame['parts'][number]
 
 /** `memory` is used if the frame fits into it. */

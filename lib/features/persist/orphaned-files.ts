@@ -12,18 +12,18 @@ import type { Store } from '../../store/store.ts'
 export const TOGETHER_MS_MAX = 5 * 60_000
 const SWEEP_EVERY_MS = 60_000
 
-export interface SpareFilesDeps extends Pick<Context, 'clock' | 'topology' | 'log'> {
+export interface OrphanedFilesDeps extends Pick<Context, 'clock' | 'topology' | 'log'> {
   readonly store: Pick<Store, 'tombstoneTtlMs'>
   readonly disk: Disk
 }
 
-export class SpareFiles {
-  readonly #deps: SpareFilesDeps
+export class OrphanedFiles {
+  readonly #deps: OrphanedFilesDeps
   /** When the files with each name may go. Undefined before the first sweep. */
   #keptUntilMs: ReadonlyMap<string, number> | undefined
   #nextSweepMs = 0
 
-  constructor(deps: SpareFilesDeps) {
+  constructor(deps: OrphanedFilesDeps) {
     this.#deps = deps
   }
 
@@ -34,13 +34,13 @@ export class SpareFiles {
     this.#nextSweepMs = Number.POSITIVE_INFINITY
     // A mesh that does not serve may wait for just these files, so their time begins again.
     if (!topology.hearsEnough()) this.#keptUntilMs = undefined
-    else await this.#sweep().catch(err => log.debug({ err }, 'spare files stay until the next try'))
+    else await this.#sweep().catch(err => log.debug({ err }, 'orphaned files stay until the next try'))
     this.#nextSweepMs = clock.monotonic() + SWEEP_EVERY_MS
   }
 
   async #sweep(): Promise<void> {
     const { clock, disk, store } = this.#deps
-    const names = await disk.listSpare()
+    const names = await disk.listOrphaned()
     const [before, nowMs] = [this.#keptUntilMs, clock.monotonic()]
     // Files from before this member may belong to a process that comes back late from a restart of all (D2).
     const keepMs = Math.max(TOGETHER_MS_MAX, before === undefined ? store.tombstoneTtlMs : 0)
@@ -48,6 +48,6 @@ export class SpareFiles {
     const latestMs = Math.max(nowMs + keepMs, ...names.map(name => before?.get(name) ?? 0))
     const untilMsOf = (name: string): number => before?.get(name) ?? latestMs
     this.#keptUntilMs = new Map(names.map(name => [name, untilMsOf(name)]))
-    await disk.dropSpare(names.filter(name => untilMsOf(name) <= nowMs))
+    await disk.dropOrphaned(names.filter(name => untilMsOf(name) <= nowMs))
   }
 }

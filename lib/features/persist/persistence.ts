@@ -18,7 +18,7 @@ import { placementHashOf } from '../../cluster/topology/partition-map.ts'
 import { countWithKeys } from '../../cluster/topology/recent-losses.ts'
 import { DiskFollower } from './disk-follower.ts'
 import { type DiskFrame, readDiskFrame } from './frame.ts'
-import { SpareFiles, TOGETHER_MS_MAX } from './orphaned-files.ts'
+import { OrphanedFiles, TOGETHER_MS_MAX } from './orphaned-files.ts'
 import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
 import { DiskWriter } from './writer.ts'
@@ -59,8 +59,8 @@ export class Persistence {
     this.#caches = new PersistedCaches(deps)
     this.#placement = placementHashOf(mesh)
     this.#follower = new DiskFollower({ ...deps, isPersisted: namespace => this.#caches.isPersisted(namespace) })
-    const spareFiles = new SpareFiles(deps)
-    this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower, spareFiles })
+    const orphanedFiles = new OrphanedFiles(deps)
+    this.writer = new DiskWriter({ ...deps, placement: this.#placement, follower: this.#follower, orphanedFiles })
     this.#startedMs = clock.monotonic()
     deps.partitions.requests.hold()
     this.#caches.excluded.on(() => this.writer.purge())
@@ -92,7 +92,7 @@ export class Persistence {
     this.isReturning = false
     // Old files do not prove that the leaving member has all values. Others may have left together with it.
     if (last !== undefined) this.#cameBack(last.members)
-    return last?.seat
+    return last?.placementId
   }
 
   /** The last members of a mesh are leaving, and have served long after this frame. They wait for a successor (D3). */
@@ -108,7 +108,7 @@ export class Persistence {
     const missing = members - countWithKeys(topology.members())
     if (missing <= 0) return
     log.warn(
-      { code: 'CACHEMESH_NOT_BACK' },
+      { code: 'CACHEMESH_RESTART_INCOMPLETE' },
       `${missing} of ${members} processes are not back from the disk. Values that only they had are missing until then. For a minute, changes that depend on such a value are refused, so that they do not begin it anew. If there are fewer processes now, ignore this.`
     )
   }

@@ -7,8 +7,8 @@
 import { pause } from '../../base/async.ts'
 import { DamagedFile } from '../../base/ports/disk.ts'
 import type { Modules } from '../../member/build-member.ts'
-import { EMPTY_LOG, type Entry, type LogState, NOTHING_GONE, withPartition } from '../../replication/state/entries.ts'
-import { goneOf, joined } from '../../replication/state/purge-marks.ts'
+import { EMPTY_LOG, type Entry, type LogState, NOTHING_PURGED, withPartition } from '../../replication/state/entries.ts'
+import { joined, purgeMarkOf } from '../../replication/state/purge-marks.ts'
 import { entryBytes } from '../../store/record.ts'
 import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
@@ -23,7 +23,7 @@ const SWEEP_AFTER_BYTES_MAX = 256 * 1024
 /** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
 const VOID_STAMP = 1
 
-export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'writeLog'> {
+export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'dedupTable'> {
   /** The records of this cache must not come back. That may become true while the files are read. */
   readonly isVoid: (namespace: string) => boolean
 }
@@ -44,20 +44,21 @@ export class Replay {
     // There may be less memory than before.
     deps.partitions.removals.emptied.on(partition => this.#logs.delete(partition))
     // The partition has no log yet, so it cannot remember the loss (PROTOCOL P7).
-    deps.partitions.removals.gone.on(({ partition, position, loss }) => {
+    deps.partitions.removals.purged.on(({ partition, position, purge }) => {
       const log = this.#logs.get(partition)
-      if (log !== undefined) this.#logs.set(partition, { ...log, gone: joined(log.gone, goneOf(loss, position)) })
+      if (log !== undefined)
+        this.#logs.set(partition, { ...log, purged: joined(log.purged, purgeMarkOf(purge, position)) })
     })
   }
 
   apply(frame: DiskFrame): void {
     const { store } = this.#deps
-    const { atMs, bookmarks, tombstones, parts } = frame
+    const { atMs, checkpoints, tombstones, parts } = frame
     // `undo` cannot take a clear back, so the clock must stay above it. It would cover all new values otherwise.
     for (const { stamp } of tombstones) this.#raiseClock(stampMs(stamp))
     // The clock may have gone back between two frames (PROTOCOL C1).
     store.rewind(atMs)
-    for (const bookmark of bookmarks) store.newsReader?.bookmarks?.read(bookmark)
+    for (const checkpoint of checkpoints) store.changeFeed?.checkpoints?.read(checkpoint)
     // The files go by partition, so a write may come before the eviction that has made room for it.
     store.withHeadroom(() => {
       for (const part of parts) for (const due of this.#dueWith(part, frame)) this.#applyPart(due, atMs)
@@ -85,7 +86,7 @@ export class Replay {
     if (isComplete || !this.#logs.has(partition)) return [...before, part]
     // The disk reads the next frame into the same memory.
     const copy = readDiskFrame(
-      writeDiskFrame({ ...frame, bookmarks: [], tombstones: [], parts: [part] }, new Uint8Array(0))
+      writeDiskFrame({ ...frame, checkpoints: [], tombstones: [], parts: [part] }, new Uint8Array(0))
     )
     this.unfinished.set(partition, [...before, ...copy.parts])
     return []
@@ -107,11 +108,17 @@ export class Replay {
     const last = entries.at(-1)
     const upTo = isComplete ? (log?.upTo ?? last?.position ?? before.upTo) : before.upTo
     const stamp = Math.max(before.stamp, log?.stamp ?? 0, last?.record.stamp ?? 0)
-    this.#logs.set(partition, { ...before, ...log, upTo, stamp, gone: joined(before.gone, log?.gone ?? NOTHING_GONE) })
+    this.#logs.set(partition, {
+      ...before,
+      ...log,
+      upTo,
+      stamp,
+      purged: joined(before.purged, log?.purged ?? NOTHING_PURGED)
+    })
   }
 
   #follow({ position, record, writes }: Entry, atMs: number): void {
-    const { store, partitions, writeLog, isVoid } = this.#deps
+    const { store, partitions, dedupTable, isVoid } = this.#deps
     const { partition, namespace, backups } = record
     this.namespaces.add(namespace)
     if (isVoid(namespace)) {
@@ -122,7 +129,7 @@ export class Replay {
       return
     }
     this.#unsweptBytes += entryBytes(record)
-    for (const write of writes) writeLog.rememberOther(write, atMs, record, position)
+    for (const write of writes) dedupTable.rememberOther(write, atMs, record, position)
     if (!store.follow({ position, record }, atMs)) {
       this.#cut(partition)
       this.#logs.delete(partition)
@@ -166,6 +173,6 @@ export class Replay {
 
   #cut(partition: number): void {
     this.#deps.store.cut(partition, 0)
-    this.#deps.writeLog.cut(partition, 0)
+    this.#deps.dedupTable.cut(partition, 0)
   }
 }

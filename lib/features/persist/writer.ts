@@ -17,7 +17,7 @@ import { countWithKeys } from '../../cluster/topology/recent-losses.ts'
 import type { Store } from '../../store/store.ts'
 import type { DiskFollower } from './disk-follower.ts'
 import { type DiskChanges, type DiskFrame, writeDiskFrame } from './frame.ts'
-import type { SpareFiles } from './orphaned-files.ts'
+import type { OrphanedFiles } from './orphaned-files.ts'
 
 const MB = 1024 * 1024
 /** Keys that change more often are written once in this time. */
@@ -46,13 +46,13 @@ const FRAME_COST_BYTES = 4 * 1024
 const MEMBERS_MS = 60_000
 /** A member that leaves waits so long before it gives its records away. The rest is written meanwhile. */
 const CLOSE_MS_MAX = 1_000
-const NO_CHANGES = { bookmarks: [], tombstones: [], parts: [] } as const
+const NO_CHANGES = { checkpoints: [], tombstones: [], parts: [] } as const
 
 export interface WriterDeps extends Pick<Context, 'self' | 'clock' | 'meshClock' | 'topology' | 'log'> {
   readonly store: Pick<Store, 'bytes'>
   readonly disk: Disk
   readonly follower: DiskFollower
-  readonly spareFiles: SpareFiles
+  readonly orphanedFiles: OrphanedFiles
   readonly placement: number
 }
 
@@ -60,7 +60,7 @@ export class DiskWriter {
   readonly #deps: WriterDeps
   readonly #startedMs: number
   /** The member whose partitions this one has. */
-  #seat: string
+  #placementId: string
   /** The number of members in the mesh. */
   #members = { count: 0, atMs: 0 }
   #fileBytes = 0
@@ -86,7 +86,7 @@ export class DiskWriter {
   constructor(deps: WriterDeps) {
     this.#deps = deps
     this.#startedMs = deps.clock.monotonic()
-    this.#seat = deps.self
+    this.#placementId = deps.self
   }
 
   /** Bytes of the files. */
@@ -107,7 +107,7 @@ export class DiskWriter {
   /** The first file has begun. `last` is the last frame of the older ones, if the member has come back with them. */
   start(last?: DiskFrame, olderBytes = 0, olderFrames = 0): void {
     if (last !== undefined) {
-      this.#seat = last.seat
+      this.#placementId = last.placementId
       this.#members = { count: last.members, atMs: this.#startedMs }
     }
     this.#olderBytes = olderBytes
@@ -163,10 +163,10 @@ export class DiskWriter {
   }
 
   async #write(): Promise<void> {
-    const { clock, disk, spareFiles } = this.#deps
+    const { clock, disk, orphanedFiles } = this.#deps
     for (let pauseMs = 0, isLast = false; !isLast; ) {
       // This runs on a full disk too, because it may make room there.
-      void spareFiles.sweepIfDue()
+      void orphanedFiles.sweepIfDue()
       const ms = this.#state === 'broken' && this.#lateCalls.length === 0 ? RETRY_MS : pauseMs
       await new Promise<void>(resolve => {
         this.#endPause = resolve
@@ -242,7 +242,7 @@ export class DiskWriter {
     const { disk, follower, topology } = this.#deps
     let frames = 0
     for (; frames < framesMax; frames++) {
-      // Only the older files may have the bookmarks of a joining member, and the partitions that a leaving one gave away.
+      // Only the older files may have the checkpoints of a joining member, and the partitions that a leaving one gave away.
       if (topology.state !== 'ready' || this.#isClosing) return false
       const parts = follower.rest()
       if (parts === undefined) break
@@ -267,7 +267,7 @@ export class DiskWriter {
   async #append(changes: DiskChanges): Promise<number> {
     const { placement, meshClock, clock, disk, topology } = this.#deps
     const times = { atMs: meshClock.now(), servesSinceMs: topology.servesSinceMs() }
-    const facts = { placement, ...times, seat: this.#seat, members: this.#countMembers() }
+    const facts = { placement, ...times, placementId: this.#placementId, members: this.#countMembers() }
     const frame = writeDiskFrame({ ...facts, ...changes }, this.#memory)
     await disk.append(frame)
     this.#fileBytes += frame.length

@@ -1,5 +1,5 @@
 /**
- * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *bookmark* has the same cursors and clears
+ * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *checkpoint* has the same cursors and clears
  * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
  *
  *     wire version u8 · region · since when it serves · cursors that have changed · untold clears · whether they replace all others
@@ -14,13 +14,13 @@ import type { Store } from '../../store/store.ts'
 import { type Cursor, isWorthTelling, type Progress } from './cursors.ts'
 import type { RegionFollower } from './region-follower.ts'
 
-/** So many cursors fit into a message or a bookmark, even with all their forgotten caches. */
+/** So many cursors fit into a message or a checkpoint, even with all their forgotten caches. */
 export const CURSORS_MAX = 1_024
 
-const BOOKMARK = object({ ...REGION_LAYOUTS.regionPositions, replacesClears: flag })
+const CHECKPOINT = object({ ...REGION_LAYOUTS.regionPositions, replacesClears: flag })
 
-interface Bookmark extends Progress {
-  /** The clears of earlier bookmarks count no more. A region that heard them again would drop later values too (R4). */
+interface Checkpoint extends Progress {
+  /** The clears of earlier checkpoints count no more. A region that heard them again would drop later values too (R4). */
   readonly replacesClears: boolean
 }
 
@@ -30,13 +30,13 @@ interface DroppedChange {
   readonly position: number
 }
 
-interface BookmarksDeps extends Pick<Context, 'versions' | 'stats'> {
+interface CheckpointsDeps extends Pick<Context, 'versions' | 'stats'> {
   readonly store: Pick<Store, 'lastPosition'>
   readonly followers: readonly RegionFollower[]
 }
 
-export class Bookmarks {
-  readonly #deps: BookmarksDeps
+export class Checkpoints {
+  readonly #deps: CheckpointsDeps
   /** The last cursors in the files, by region. They wait here, because the files may prove to be void. */
   readonly #found = new Map<string, { readonly sinceMs: number; readonly cursors: Map<number, Cursor> }>()
   /** The clears in the files that each region has not confirmed. */
@@ -44,7 +44,7 @@ export class Bookmarks {
   /** The last dropped change of each partition and cache. */
   readonly #dropped = new Map<string, DroppedChange>()
 
-  constructor(deps: BookmarksDeps) {
+  constructor(deps: CheckpointsDeps) {
     this.#deps = deps
   }
 
@@ -59,7 +59,7 @@ export class Bookmarks {
         .filter(({ namespace }) => versions.isPersisted(namespace) !== false)
         .slice(0, CHANGES_MAX)
       if (positions.length + tombstones.length > 0 || replacesClears)
-        return writeBookmark({ region, sinceMs, positions, tombstones, replacesClears })
+        return writeCheckpoint({ region, sinceMs, positions, tombstones, replacesClears })
     }
     return undefined
   }
@@ -76,8 +76,8 @@ export class Bookmarks {
     for (const follower of this.#deps.followers) follower.saveAllAgain()
   }
 
-  read(bookmark: Uint8Array): void {
-    const { region, sinceMs, positions, tombstones, replacesClears } = readBookmark(bookmark)
+  read(checkpoint: Uint8Array): void {
+    const { region, sinceMs, positions, tombstones, replacesClears } = readCheckpoint(checkpoint)
     const follower = this.#deps.followers.find(follower => follower.region === region)
     if (follower === undefined) return
     if (replacesClears) this.#clears.delete(follower)
@@ -91,7 +91,7 @@ export class Bookmarks {
     this.#found.set(region, { sinceMs, cursors })
   }
 
-  /** A change from the files has found no room. Only the last bookmark tells whether a region lacks it. */
+  /** A change from the files has found no room. Only the last checkpoint tells whether a region lacks it. */
   dropped(change: DroppedChange): void {
     const name = `${change.partition} ${change.namespace}`
     if (change.position > (this.#dropped.get(name)?.position ?? 0)) this.#dropped.set(name, change)
@@ -117,11 +117,11 @@ function atStart(cursor: Cursor): Cursor {
   return { ...cursor, epoch: 0, member: '', position: 0 }
 }
 
-export function writeBookmark(bookmark: Bookmark): Uint8Array {
-  return writeStored(BOOKMARK, bookmark)
+export function writeCheckpoint(checkpoint: Checkpoint): Uint8Array {
+  return writeStored(CHECKPOINT, checkpoint)
 }
 
 /** Throws `Malformed`. */
-export function readBookmark(bytes: Uint8Array): Bookmark {
-  return readStored(BOOKMARK, bytes)
+export function readCheckpoint(bytes: Uint8Array): Checkpoint {
+  return readStored(CHECKPOINT, bytes)
 }

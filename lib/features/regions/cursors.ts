@@ -61,7 +61,7 @@ export class Cursors {
     return Math.min(this.positionOf(partition), this.paged.get(partition)?.position ?? NO_END)
   }
 
-  isUntold(partition: number, position: number): boolean {
+  isUnacknowledged(partition: number, position: number): boolean {
     const upTo = this.positionOf(partition)
     if (position > upTo) return true
     // A backup may have heard the position of another log, from the other side of a split.

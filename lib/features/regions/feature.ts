@@ -9,7 +9,7 @@ export function regions(modules: Modules): Feature {
   const sources = weight > 0 ? others : new Map()
   const all = new Regions({ ...modules, sources, others: [...others.keys()] })
   const calls = {
-    flushRegions: (cache: string, acked: number, timeoutMs: number) => all.flush.run(cache, acked, timeoutMs)
+    waitForRegions: (cache: string, acked: number, timeoutMs: number) => all.waits.run(cache, acked, timeoutMs)
   }
   if (region === '') return { calls }
   // It still answers other regions, and passes their changes on. They drop a contact that gives no sign of life.
@@ -23,7 +23,7 @@ export function regions(modules: Modules): Feature {
       askOutside: (target, onEnd) => all.ask(target, onEnd),
       ttlMsMax: (target, beganMs) => all.rowMsMax(target, beganMs)
     },
-    news: all,
+    changeFeed: all,
     life: all
   }
 }

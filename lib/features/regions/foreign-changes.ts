@@ -27,7 +27,10 @@ export type ForeignChange = MessageOf<'regionChanges'>['parts'][number]['changes
 
 export interface ForeignChangesDeps extends Pick<Context, 'catalog' | 'versions' | 'meshClock' | 'topology'> {
   readonly region: string
-  readonly store: Pick<Store, 'record' | 'stampOf' | 'positionOf' | 'isUntold' | 'tombstoneOver' | 'addRangeTombstone'>
+  readonly store: Pick<
+    Store,
+    'record' | 'stampOf' | 'positionOf' | 'isUnacknowledged' | 'tombstoneOver' | 'addRangeTombstone'
+  >
   readonly softClears: Pick<Store, 'tombstoneOver'>
   readonly primary: Pick<Primary, 'perform' | 'loads'>
   readonly partitions: Pick<Partitions, 'mergeValues'>
@@ -56,7 +59,7 @@ export class ForeignChanges {
     const backups = own?.backups ?? declared?.backups ?? change.value?.backups ?? 1
     if (!this.#isCopy(change)) {
       // Only the declaration says whether a later write stays.
-      const isLaterWrite = own?.kind === 'value' && own.isNews && own.stamp >= change.stamp
+      const isLaterWrite = own?.kind === 'value' && own.isForRegions && own.stamp >= change.stamp
       if (isLaterWrite && declared === undefined && this.#deps.awaitsCaches()) return undefined
       return this.#drop(change, own, backups, region) ? backups : 0
     }
@@ -84,13 +87,13 @@ export class ForeignChanges {
     const { store, primary, meshClock } = this.#deps
     const own = store.record(namespace, key)
     // This region has changed the key meanwhile. But the other one may have done so later, and a row can be loaded again.
-    if (store.isUntold(namespace, key) && (this.#takesValues(namespace) || own?.kind !== 'value')) return 0
+    if (store.isUnacknowledged(namespace, key) && (this.#takesValues(namespace) || own?.kind !== 'value')) return 0
     if (!this.#takesValues(namespace))
       return this.make({ namespace, key, stamp: meshClock.stamp(), value: undefined }, region) ?? 0
     const stamp = heldStamp === undefined ? meshClock.stamp() : heldStamp - 1
     if (own?.kind !== 'value' || own.stamp > stamp) return 0
     // The delete is a guess, so it spares other versions of the cache. No region is told of a tombstone with a note.
-    primary.perform(removeOf(namespace, key, own.backups), { isNews: false, stamp, note: this.#deps.region }, [])
+    primary.perform(removeOf(namespace, key, own.backups), { isForRegions: false, stamp, note: this.#deps.region }, [])
     return own.backups
   }
 
@@ -134,13 +137,13 @@ export class ForeignChanges {
   /** That region has not heard of this change. The store only knows whether any region lacks it. */
   #isUnknownIn(region: string, own: StoredRecord | undefined): boolean {
     const follower = this.#deps.followerOf(region)
-    if (follower === undefined || own?.isNews !== true) return false
+    if (follower === undefined || own?.isForRegions !== true) return false
     const position = this.#deps.store.positionOf(own.namespace, own.key)
-    return follower.cursors.isUntold(own.partition, position) && !follower.isFromRegion(own, position)
+    return follower.cursors.isUnacknowledged(own.partition, position) && !follower.isFromRegion(own, position)
   }
 
   #isOtherValue(own: StoredRecord | undefined, { stamp, value }: ForeignChange): boolean {
-    if (own?.kind !== 'value' || !own.isNews || value === undefined) return false
+    if (own?.kind !== 'value' || !own.isForRegions || value === undefined) return false
     return own.stamp !== stamp || orderOf(own, value) !== 0
   }
 
@@ -162,15 +165,19 @@ export class ForeignChanges {
     const { store, primary, versions, topology } = this.#deps
     const isLater = own !== undefined && own.stamp >= stamp
     // Regions share no fencing tokens, so the later write may have reached the origin first (PROTOCOL F7).
-    if (isLater && own.isNews && versions.declared(namespace)?.hasStore === false) return false
+    if (isLater && own.isForRegions && versions.declared(namespace)?.hasWriter === false) return false
     const all = topology.versionsOf(namespace)
     // The values are gone already. But a load that runs may have read the old row.
     if (isLater && all.every(version => store.record(version, key)?.kind !== 'value'))
       for (const version of all) primary.loads.changed(version, key)
     else {
-      const isUntold = this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))
+      const isUnacknowledged =
+        this.#isUnknownIn(region, own) || this.#isUnknownIn(region, store.record(namespace, ASIDE + key))
       // The other region will then ask this one for the row. If each asked the other, both loads would wait.
-      primary.perform(removeOf(namespace, key, backups), { note: isUntold ? this.#deps.region : region, isNews: false })
+      primary.perform(removeOf(namespace, key, backups), {
+        note: isUnacknowledged ? this.#deps.region : region,
+        isForRegions: false
+      })
     }
     return true
   }
@@ -185,7 +192,7 @@ export class ForeignChanges {
     if (own !== undefined && order === 0 && !this.#lastsLonger(value, own)) return
     const regions = value === undefined ? own?.regions : 'copy'
     // A region that has not heard of the change here gets this value in its place.
-    const mark = { isNews: store.isUntold(namespace, key), regions, stamp }
+    const mark = { isForRegions: store.isUnacknowledged(namespace, key), regions, stamp }
     const others = versions
       .othersOf(namespace)
       .filter(other => !this.#takesValues(other) || store.stampOf(other, key) < stamp)
@@ -196,7 +203,7 @@ export class ForeignChanges {
     const keep = keepTermsOf(versions.declared(namespace), tags)
     const write = { type: 'write', namespace, key, bytes, ttlMs, keep, backups, backupAcks: 0, ...CACHE_ONLY } as const
     if (primary.perform(write, mark, others).type === 'tooLarge') remove()
-    else if (mark.isNews) followerOf(region)?.received(change, store.positionOf(namespace, key))
+    else if (mark.isForRegions) followerOf(region)?.received(change, store.positionOf(namespace, key))
   }
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {

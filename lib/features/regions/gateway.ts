@@ -8,7 +8,7 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { printOf } from '../../replication/log.ts'
+import { digestOf } from '../../replication/log.ts'
 import type { Partitions } from '../../replication/partitions.ts'
 import { ALL_CACHES } from '../../store/range-tombstones.ts'
 import { ASIDE } from '../../store/record.ts'
@@ -110,10 +110,10 @@ export class Gateway {
   /** Returns the number of backups that must hear of it. */
   #dropDoubtful(region: string, part: Part): number {
     if (part.forgotten.length === 0) return 0
-    const stamps = new Map(part.copies.map(({ print, stamp }) => [print, stamp]))
+    const stamps = new Map(part.copies.map(({ digest, stamp }) => [digest, stamp]))
     let backups = 0
     for (const name of this.#doubtfulIn(part))
-      backups = Math.max(backups, this.#deps.changes.doubt(name, stamps.get(printOf(name)), region))
+      backups = Math.max(backups, this.#deps.changes.doubt(name, stamps.get(digestOf(name)), region))
     return backups
   }
 

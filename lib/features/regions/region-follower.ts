@@ -22,7 +22,7 @@ import { regionPartBytes } from '../../cluster/rpc/frame.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import { isCounter } from '../../cluster/topology/cache-definition.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { printOf } from '../../replication/log.ts'
+import { digestOf } from '../../replication/log.ts'
 import type { Partitions } from '../../replication/partitions.ts'
 import type { History } from '../../replication/state/history.ts'
 import { freshUntil } from '../../store/lifetime.ts'
@@ -82,7 +82,7 @@ export interface RegionFollowerDeps
   readonly contacts: Contacts
   readonly store: Pick<
     Store,
-    'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUntold'
+    'changesIn' | 'lastPosition' | 'rangeTombstonesSince' | 'namesIn' | 'stampOf' | 'isUnacknowledged'
   >
   readonly partitions: CursorsDeps['partitions'] & Pick<Partitions, 'isCaughtUp'>
 }
@@ -94,7 +94,7 @@ export class RegionFollower {
   readonly #grown = new Set<number>()
   readonly #underWay = new Map<number, PartUnderWay>()
   /** For each of these partitions, the time of the oldest change that the region may lack. */
-  readonly #untoldMs = new Float64Array(PARTITIONS)
+  readonly #unacknowledgedMs = new Float64Array(PARTITIONS)
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
   /** The latest copies from the region that are news for a third one. If they went back, each would look like a conflict. */
@@ -121,12 +121,12 @@ export class RegionFollower {
   #sentMs = 0
   #isScheduled = false
   /** The region has all changes from before this time. */
-  #levelMs: number
+  #inSyncAtMs: number
 
   constructor(deps: RegionFollowerDeps) {
     this.#deps = deps
     this.cursors = new Cursors(deps)
-    this.#levelMs = deps.clock.monotonic()
+    this.#inSyncAtMs = deps.clock.monotonic()
     this.#heardMs = deps.meshClock.now()
     this.#clears = this.#noClears()
   }
@@ -178,21 +178,23 @@ export class RegionFollower {
   /** The age of the oldest change that the region may not have heard of. */
   get lagMs(): number {
     const nowMs = this.#deps.clock.monotonic()
-    this.#noteLevel(nowMs)
-    return nowMs - this.#levelMs
+    this.#noteInSync(nowMs)
+    return nowMs - this.#inSyncAtMs
   }
 
   /** With steady writes, some change is always on its way. So only the oldest one counts. */
-  #noteLevel(nowMs: number): void {
+  #noteInSync(nowMs: number): void {
     if (this.#deps.contacts.in(this.region) === undefined) return
-    const ofChanges = [...this.#grown, ...this.#underWay.keys()].map(partition => this.#untoldMs[partition] as number)
-    this.#levelMs = Math.min(nowMs, ...ofChanges, ...this.#allClears.map(({ sinceMs }) => sinceMs))
+    const ofChanges = [...this.#grown, ...this.#underWay.keys()].map(
+      partition => this.#unacknowledgedMs[partition] as number
+    )
+    this.#inSyncAtMs = Math.min(nowMs, ...ofChanges, ...this.#allClears.map(({ sinceMs }) => sinceMs))
   }
 
   grown(partition: number): void {
     // The answer to the part under way will show that there is more.
     if (this.#underWay.has(partition)) return
-    if (!this.#grown.has(partition)) this.#untoldMs[partition] = this.#deps.clock.monotonic()
+    if (!this.#grown.has(partition)) this.#unacknowledgedMs[partition] = this.#deps.clock.monotonic()
     this.#grown.add(partition)
     this.#schedule()
   }
@@ -262,7 +264,7 @@ export class RegionFollower {
   mustWait(partition: number): boolean {
     const position = this.#refused.get(partition) ?? this.#deps.store.lastPosition(partition)
     this.#refused.set(partition, position)
-    return this.cursors.isUntold(partition, position)
+    return this.cursors.isUnacknowledged(partition, position)
   }
 
   /** No value of the region waits in this partition any more. */
@@ -384,12 +386,12 @@ export class RegionFollower {
       if (held[place] !== true) continue
       if (isComplete) {
         this.cursors.paged.delete(partition)
-        this.#untoldMs[partition] = takenMs
+        this.#unacknowledgedMs[partition] = takenMs
       }
       this.#underWay.delete(partition)
       this.cursors.move(partition, position, history)
       this.cursors.toldForgotten(partition, part.forgotten)
-      const hasMore = !isComplete || this.cursors.isUntold(partition, this.#deps.store.lastPosition(partition))
+      const hasMore = !isComplete || this.cursors.isUnacknowledged(partition, this.#deps.store.lastPosition(partition))
       if (hasMore || this.cursors.forgottenIn(partition).length > 0) this.#grown.add(partition)
     }
     if (refused.length > 0)
@@ -454,19 +456,19 @@ export class RegionFollower {
     const { store } = this.#deps
     const names = store.namesIn(partition, 0).filter(({ namespace }) => takesValues(modeOf(this.#deps, namespace)))
     return names.map(({ namespace, key }) => ({
-      print: printOf({ namespace, key }),
-      stamp: store.isUntold(namespace, key) ? 0 : store.stampOf(namespace, key)
+      digest: digestOf({ namespace, key }),
+      stamp: store.isUnacknowledged(namespace, key) ? 0 : store.stampOf(namespace, key)
     }))
   }
 
   #isToTell({ record, position }: PositionedRecord): boolean {
-    const { stamp, isNews } = record
+    const { stamp, isForRegions } = record
     if (this.isFromRegion(record, position)) return false
     const mode = this.#modeOf(record)
     // The region may have had this copy before it started anew, and may have written it itself.
     const isLost =
       sendsValues(mode) && changedIn(record) === undefined && stamp < stampOf(this.#sinceMs) + CLOCKS_APART_STAMPS
-    return isLost || (isNews && mode !== 'none')
+    return isLost || (isForRegions && mode !== 'none')
   }
 
   #modeOf({ namespace, regions }: StoredRecord): RegionMode {

@@ -15,7 +15,7 @@ import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Contacts } from './contacts.ts'
 import type { RegionFollower } from './region-follower.ts'
-import type { RegionFlush } from './region-waits.ts'
+import type { RegionWaits } from './region-waits.ts'
 
 /** The other region answers by then, even if it has not told everything. */
 const TELL_MS_MAX = 2_000
@@ -25,13 +25,13 @@ const ALONE_MS = 5_000
 /** Forgotten changes are told by then, and all members have heard so. */
 const FORGOTTEN_MS_MAX = 10_000
 /** No write is refused for longer after the start, as after a loss of replicas (PROTOCOL Q8). */
-const UNTOLD_MS_MAX = 60_000
+const SYNC_WAIT_MS_MAX = 60_000
 
 export interface RegionStartDeps
   extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'links' | 'topology'> {
   readonly contacts: Pick<Contacts, 'in'>
   readonly followers: readonly RegionFollower[]
-  readonly flush: Pick<RegionFlush, 'missing'>
+  readonly waits: Pick<RegionWaits, 'missing'>
 }
 
 export class RegionStart {
@@ -44,11 +44,11 @@ export class RegionStart {
 
   constructor(deps: RegionStartDeps) {
     this.#deps = deps
-    const { links, server, topology, flush, followers } = deps
+    const { links, server, topology, waits, followers } = deps
     for (const follower of followers) this.#untold.set(follower, Number.POSITIVE_INFINITY)
     server.handle('regionStarted', (peer, { sinceMs }, respond) => {
       const region = links.regionOf(peer) ?? ''
-      void flush.missing([{ region, sinceMs }], TELL_MS_MAX).then(missing => {
+      void waits.missing([{ region, sinceMs }], TELL_MS_MAX).then(missing => {
         const isTold = missing.length === 0 && topology.dataMembers().length > 0
         respond({ type: 'regionTold', isTold, sinceMs: topology.servesSinceMs() })
       })
@@ -107,11 +107,11 @@ export class RegionStart {
   }
 
   /** A region that may still tell this one a missing value, and for how long a write has to wait for that at most. */
-  untold(): MessageOf<'regionUntold'> | undefined {
+  untold(): MessageOf<'regionNotSynced'> | undefined {
     if (this.#untold.size === 0) return undefined
     const { clock, meshClock, topology } = this.#deps
-    const leftMs = Math.min(UNTOLD_MS_MAX, topology.servesSinceMs() + UNTOLD_MS_MAX - meshClock.now())
+    const leftMs = Math.min(SYNC_WAIT_MS_MAX, topology.servesSinceMs() + SYNC_WAIT_MS_MAX - meshClock.now())
     const reachable = [...this.#untold].find(([, reachedMs]) => clock.monotonic() - reachedMs < ALONE_MS)
-    return reachable && leftMs > 0 ? { type: 'regionUntold', region: reachable[0].region, leftMs } : undefined
+    return reachable && leftMs > 0 ? { type: 'regionNotSynced', region: reachable[0].region, leftMs } : undefined
   }
 }

@@ -9,7 +9,7 @@ import { BackupsError } from '../../base/errors.ts'
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MessageOf } from '../../cluster/rpc/messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
-import { FLUSH_MS_MAX } from '../../replication/backup-waits.ts'
+import { WAIT_MS_MAX } from '../../replication/backup-waits.ts'
 import type { Partitions } from '../../replication/partitions.ts'
 import type { Store } from '../../store/store.ts'
 import type { RegionFollower } from './region-follower.ts'
@@ -19,9 +19,9 @@ const RETRY_MS = 100
 const RETURN_MS_MAX = 200
 
 /** The regions that must have heard of all changes, and since when each one serves. A member without keys names none, for all. */
-type Regions = MessageOf<'regionFlush'>['regions']
+type Regions = MessageOf<'waitForRegions'>['regions']
 
-export interface RegionFlushDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
+export interface RegionWaitsDeps extends Pick<Context, 'clock' | 'meshClock' | 'client' | 'server' | 'topology'> {
   readonly store: Pick<Store, 'lastPosition'>
   readonly partitions: Pick<Partitions, 'syncing'>
   readonly followers: readonly RegionFollower[]
@@ -29,13 +29,13 @@ export interface RegionFlushDeps extends Pick<Context, 'clock' | 'meshClock' | '
   readonly others: readonly string[]
 }
 
-export class RegionFlush {
-  readonly #deps: RegionFlushDeps
+export class RegionWaits {
+  readonly #deps: RegionWaitsDeps
 
-  constructor(deps: RegionFlushDeps) {
+  constructor(deps: RegionWaitsDeps) {
     this.#deps = deps
-    deps.server.handle('regionFlush', (_, request, respond) => {
-      void this.#untold(request).then(missing => respond({ type: 'regionFlushed', missing }))
+    deps.server.handle('waitForRegions', (_, request, respond) => {
+      void this.#untold(request).then(missing => respond({ type: 'regionsConfirmed', missing }))
       return undefined
     })
   }
@@ -67,21 +67,21 @@ export class RegionFlush {
   async #ask(member: PeerId, regions: Regions, leftMs: number): Promise<readonly string[]> {
     const { client, meshClock, topology } = this.#deps
     const untilMs = meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)
-    const request = { type: 'regionFlush', viewHash: topology.viewHash(), untilMs, regions } as const
+    const request = { type: 'waitForRegions', viewHash: topology.viewHash(), untilMs, regions } as const
     if (member === topology.self) return this.#untold(request)
     // A member that cannot answer does not know. It is asked again until the deadline.
     const reply = await client.ask(member, request, { timeoutMs: leftMs })
-    return reply.type === 'regionFlushed' ? reply.missing : [member]
+    return reply.type === 'regionsConfirmed' ? reply.missing : [member]
   }
 
-  async #untold({ viewHash, untilMs, regions }: MessageOf<'regionFlush'>): Promise<readonly string[]> {
+  async #untold({ viewHash, untilMs, regions }: MessageOf<'waitForRegions'>): Promise<readonly string[]> {
     const { clock, meshClock, topology, store, partitions } = this.#deps
     const followers = this.#deps.followers.filter(follower => {
       const asked = regions.find(({ region }) => region === follower.region)
       if (asked !== undefined) follower.servesSince(asked.sinceMs)
       return asked !== undefined || regions.length === 0
     })
-    const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), FLUSH_MS_MAX)
+    const endMs = clock.monotonic() + Math.min(untilMs - meshClock.now(), WAIT_MS_MAX)
     const isMoved = (): boolean => topology.viewHash() !== viewHash
     await waitUntil(clock, endMs, () => partitions.syncing === 0 || isMoved())
     const atMs = clock.monotonic()

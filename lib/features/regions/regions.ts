@@ -18,7 +18,7 @@ import { CHANGES_MAX } from '../../cluster/rpc/region-messages.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Life } from '../../member/feature.ts'
 import type { Partitions } from '../../replication/partitions.ts'
-import type { NewsReader } from '../../store/memory-limit.ts'
+import type { ChangeFeed } from '../../store/memory-limit.ts'
 import { type RangeTombstone, RangeTombstones, type TombstoneTarget } from '../../store/range-tombstones.ts'
 import { ASIDE, type StoredRecord } from '../../store/record.ts'
 import { asksFirst, sendsValues } from '../../store/region-mode.ts'
@@ -26,14 +26,14 @@ import type { RecordKey } from '../../store/scan.ts'
 import type { Store } from '../../store/store.ts'
 import { CLOCKS_APART_STAMPS, stampMs, stampOf } from '../../store/version.ts'
 import { askInTurn, type ForeignValue, mustLoadAlone } from './ask.ts'
-import { Bookmarks, CURSORS_MAX } from './checkpoints.ts'
+import { Checkpoints, CURSORS_MAX } from './checkpoints.ts'
 import { Contacts, type ContactsDeps } from './contacts.ts'
 import type { Progress } from './cursors.ts'
 import { ForeignChanges, REPLICA_MS_MAX } from './foreign-changes.ts'
 import { Gateway, type GatewayDeps } from './gateway.ts'
 import { changedIn, modeOf, RegionFollower, withFirstStamp } from './region-follower.ts'
 import { RegionStart } from './region-start.ts'
-import { RegionFlush } from './region-waits.ts'
+import { RegionWaits } from './region-waits.ts'
 
 const TICK_MS = 1_000
 /** After a crash, the next primary tells the changes of this time again. */
@@ -61,13 +61,13 @@ export interface RegionsDeps
   readonly clears: Pick<Clears, 'softened'>
 }
 
-export class Regions implements NewsReader, Life {
+export class Regions implements ChangeFeed, Life {
   readonly #deps: RegionsDeps
   readonly contacts: Contacts
   readonly #followers: readonly RegionFollower[]
-  readonly flush: RegionFlush
+  readonly waits: RegionWaits
   readonly #start: RegionStart
-  readonly bookmarks: Bookmarks
+  readonly checkpoints: Checkpoints
   /** Other regions may have keys that this one lacks. So a soft clear is a plain one for their values (PROTOCOL R4). */
   readonly #softClears: RangeTombstones
   /** Regions that have lagged behind for so long that a warning was logged. */
@@ -97,9 +97,9 @@ export class Regions implements NewsReader, Life {
     this.#followers = [...deps.sources.keys()].map(
       region => new RegionFollower({ ...deps, contacts, ownRegion: deps.region, region })
     )
-    this.flush = new RegionFlush({ ...deps, followers: this.#followers })
-    this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, flush: this.flush })
-    this.bookmarks = new Bookmarks({ ...deps, followers: this.#followers })
+    this.waits = new RegionWaits({ ...deps, followers: this.#followers })
+    this.#start = new RegionStart({ ...deps, contacts, followers: this.#followers, waits: this.waits })
+    this.checkpoints = new Checkpoints({ ...deps, followers: this.#followers })
     if (this.#followers.length > 0) this.#follow()
   }
 
@@ -139,24 +139,25 @@ export class Regions implements NewsReader, Life {
   #cleared(tombstone: RangeTombstone): void {
     const { namespace, atMs, foreignStamp } = tombstone
     const lateMs = this.#deps.tombstoneTtlMs / 2
-    // A region would take a forgotten clear for a new one. Bookmarks and peers name the old clears that it lacks.
+    // A region would take a forgotten clear for a new one. Checkpoints and peers name the old clears that it lacks.
     if (this.#deps.meshClock.now() - atMs > Math.min(lateMs, NEW_CLEAR_MS_MAX)) return
     // A third region may have forgotten a late clear, and taken older copies from this one since (PROTOCOL R4).
-    const isNews = foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
+    const isForRegions =
+      foreignStamp === undefined || (this.#followers.length > 1 && atMs - stampMs(foreignStamp) > lateMs)
     // A folded tombstone covers more than was cleared. The followers keep the exact ones (PROTOCOL R4).
-    if (!isNews || tombstone.isFolded || modeOf(this.#deps, namespace) === 'none') return
+    if (!isForRegions || tombstone.isFolded || modeOf(this.#deps, namespace) === 'none') return
     for (const follower of this.#followers) follower.cleared(withFirstStamp(tombstone))
   }
 
-  isUntold(namespace: string, partition: number, position: number): boolean {
+  isUnacknowledged(namespace: string, partition: number, position: number): boolean {
     if (modeOf(this.#deps, namespace) === 'none') return false
-    return this.#followers.some(follower => follower.cursors.isUntold(partition, position))
+    return this.#followers.some(follower => follower.cursors.isUnacknowledged(partition, position))
   }
 
   forgotten(namespace: string, partition: number, position: number): void {
-    if (!this.#hasStarted) return this.bookmarks.dropped({ namespace, partition, position })
+    if (!this.#hasStarted) return this.checkpoints.dropped({ namespace, partition, position })
     for (const follower of this.#followers)
-      if (follower.cursors.isUntold(partition, position)) follower.forgotten(partition, [namespace])
+      if (follower.cursors.isUnacknowledged(partition, position)) follower.forgotten(partition, [namespace])
     // Only this member knows of it, so the others hear the positions with the next tick.
     this.#ticks = 0
   }
@@ -173,10 +174,10 @@ export class Regions implements NewsReader, Life {
     await this.#start.start()
   }
 
-  /** Goes on from the bookmarks, if the files count. The other members hear them too, because they may have no files. */
+  /** Goes on from the checkpoints, if the files count. The other members hear them too, because they may have no files. */
   #resume(): void {
     const { self, links, meshClock } = this.#deps
-    const { regions, dropped } = this.bookmarks.take()
+    const { regions, dropped } = this.checkpoints.take()
     this.#hasStarted = true
     if (!meshClock.isFromFiles) return
     for (const progress of regions) {
@@ -221,7 +222,7 @@ export class Regions implements NewsReader, Life {
   }
 
   /** Another region may still have to tell this value, because this one has started a moment ago. */
-  refusal(namespace: string): MessageOf<'regionUntold'> | undefined {
+  refusal(namespace: string): MessageOf<'regionNotSynced'> | undefined {
     return sendsValues(this.#deps.versions.regionsOf(namespace)) ? this.#start.untold() : undefined
   }
 

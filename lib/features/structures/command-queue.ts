@@ -94,7 +94,7 @@ export class CommandQueue implements ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean {
     if (this.#queues.size > 0 && this.#queues.get(peer)?.has(change)) return true
     if (change.type !== 'apply') return false
-    return (this.#isTurnOver || !this.#deps.outbox.hasRoomForAnswer(peer)) && this.#isHeavy(change)
+    return (this.#isTurnOver || !this.#deps.outbox.hasCapacityForAnswer(peer)) && this.#isHeavy(change)
   }
 
   #isHeavy({ namespace, key, command }: ChangeOf<'apply'>): boolean {
@@ -124,7 +124,7 @@ export class CommandQueue implements ChangeQueue {
     for (const [peer, queue] of this.#queues) {
       // After a stall, another member may be primary (PROTOCOL M6).
       if (this.#isTurnOver || !topology.isCertain()) break
-      if (!outbox.hasRoomForAnswer(peer)) continue
+      if (!outbox.hasCapacityForAnswer(peer)) continue
       this.#queues.delete(peer)
       const bytes = queue.makeFirst()
       this.#workedBytes += bytes

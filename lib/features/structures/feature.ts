@@ -27,7 +27,7 @@ export function structures(modules: Modules): Feature {
     const { refusal, reply, effect } = await work
     if (refusal !== '') throw refusedCommand(definition, key, command, refusal)
     if (effect !== 'none') definition.counters.writes++
-    // An encoded reply is never empty, so the write log has dropped its bytes.
+    // An encoded reply is never empty, so the deduplication table has dropped its bytes.
     if (reply.length === 0) throw lostReply(definition, key, command)
     return defaultCodec.decode(reply)
   }

@@ -54,9 +54,9 @@ export function applyOf(
   }
 }
 
-export function checkTakesCommands({ name, codec, store, tagsOf }: CacheDefinition): void {
-  if (codec === defaultCodec && store === undefined && tagsOf === undefined) return
-  const option = store !== undefined ? 'store' : tagsOf !== undefined ? 'tags' : 'codec'
+export function checkTakesCommands({ name, codec, writer, tagsOf }: CacheDefinition): void {
+  if (codec === defaultCodec && writer === undefined && tagsOf === undefined) return
+  const option = writer !== undefined ? 'writer' : tagsOf !== undefined ? 'tags' : 'codec'
   throw new MeshError(
     'ERR_MESH_OPTION',
     `The cache '${name}' has the option ${option}, so it does not take this command. Read the whole value with get, and write it with set or update.`,

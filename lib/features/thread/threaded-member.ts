@@ -8,11 +8,11 @@
  * Both are ordinary members, and the mesh does not know that they belong together. This file only adds what the
  * application expects of its process as a whole: it starts and leaves with its keys, and its health is that of both.
  */
-import { type Health, healthOfBoth, type Verdict } from '../../api/health.ts'
+import { type Health, type HealthCheck, healthOfBoth } from '../../api/health.ts'
 import type { Mesh, ReadyOptions } from '../../api/mesh.ts'
 import type { MeshSettings } from '../../api/mesh-options.ts'
 import { unlessAborted, waitUntil } from '../../base/async.ts'
-import type { Rebalanced, Remaining } from '../../base/observe/stats.ts'
+import type { LeaveResult, Rebalanced } from '../../base/observe/stats.ts'
 import type { DiscoverySource, Remake } from '../../base/ports/discovery.ts'
 import type { Thread } from '../../base/ports/thread.ts'
 import type { Address, PeerId } from '../../base/ports/transport.ts'
@@ -30,8 +30,8 @@ const CLOSE_MS_MAX = 3_000
 const SILENT_CHECKS_MAX = 5
 const CHECK_EVERY_MS = 1_000
 const NOTHING: Rebalanced = { partitions: 0, records: 0, bytes: 0 }
-const FINE: Verdict = { ok: true, reasons: [] }
-const HANGS: Verdict = {
+const FINE: HealthCheck = { ok: true, reasons: [] }
+const HANGS: HealthCheck = {
   ok: false,
   reasons: ['The thread with the keys does not answer. Restart this process if that lasts.']
 }
@@ -51,10 +51,10 @@ export type ThreadAnswers = {
   }): Promise<PeerId>
   join(options: undefined): Promise<Health>
   ready(options: ReadyOptions): Promise<void>
-  leave(time: LeaveTime): Promise<Remaining>
+  leave(time: LeaveTime): Promise<LeaveResult>
 }
 
-export interface ThreadNews {
+export interface ThreadMessage {
   readonly health?: Health
   readonly held?: Rebalanced
   readonly line?: { readonly level: 'warn' | 'error'; readonly fields: object; readonly message: string }
@@ -103,7 +103,7 @@ export class ThreadedMember extends LocalMember {
     })
   }
 
-  hear({ health = this.#threadHealth, held = this.#threadHeld, line }: ThreadNews): void {
+  hear({ health = this.#threadHealth, held = this.#threadHeld, line }: ThreadMessage): void {
     this.#silentChecks = 0
     this.#threadHealth = health
     this.#threadHeld = held
@@ -143,7 +143,7 @@ export class ThreadedMember extends LocalMember {
    * The thread leaves first, and this member still serves its callers through the others. If there are none, its last
    * calls need the thread.
    */
-  override async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<Remaining> {
+  override async leaveWithin({ deadlineMs, extraMs }: LeaveTime): Promise<LeaveResult> {
     const { clock, topology } = this.modules
     const untilMs = clock.monotonic() + deadlineMs
     const left = (): LeaveTime => {
@@ -159,7 +159,7 @@ export class ThreadedMember extends LocalMember {
     return handedOver ?? { ...own, remaining: this.#reportLoss() }
   }
 
-  #reportLoss(): Remaining['remaining'] {
+  #reportLoss(): LeaveResult['remaining'] {
     const { partitions, records } = this.#threadHeld
     if (records > 0)
       this.warn(
@@ -170,7 +170,7 @@ export class ThreadedMember extends LocalMember {
   }
 
   /** Undefined if the thread has crashed, or hangs. Then it hands nothing over. */
-  async #threadLeaves(time: LeaveTime): Promise<Remaining | undefined> {
+  async #threadLeaves(time: LeaveTime): Promise<LeaveResult | undefined> {
     const { clock, log } = this.modules
     const leaving = this.#thread.ask('leave', time).catch((err: unknown) => {
       log.warn({ code: 'CACHEMESH_THREAD', err }, `the thread with the keys has failed to leave: ${errorText(err)}`)

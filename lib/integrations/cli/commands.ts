@@ -8,7 +8,7 @@ import { hot, members } from './members.ts'
 import type { OptionName } from './options.ts'
 import { postgres } from './postgres.ts'
 import { memcached, redis } from './servers.ts'
-import { page } from './token.ts'
+import { token } from './token.ts'
 import { top } from './top.ts'
 
 export interface Command {
@@ -62,7 +62,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: ['<cache>', '<key>'],
     options: ASKING,
     details: KEYS,
-    json: 'the result of cache.explain(key): { primary, replicas, entry, deletedAt, fill, backOff, origin, mayExist, storePending, lastEvents }. Times are milliseconds since 1970, and null means never.',
+    json: 'the result of cache.explain(key): { primary, replicas, entry, deletedAt, load, backOff, origin, mayExist, originWritePending, lastEvents }. Times are milliseconds since 1970, and null means never.',
     examples: ['cachemesh explain products lamp --mesh shop', `cachemesh explain carts '["user",42]' --mesh shop`],
     run: explain
   },
@@ -132,15 +132,15 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     examples: ['cachemesh hot --mesh shop'],
     run: hot
   },
-  page: {
-    summary: 'Print the word that opens the live page.',
+  token: {
+    summary: 'Print the word that opens the dashboard.',
     arguments: [],
     options: ['json', 'mesh', 'secret-file'],
     details:
       'The word comes from the name and the secret of the mesh, so no process needs to run. It does not open a page with a rule of its own (authorize).',
     json: '{ word }',
-    examples: ['cachemesh page --mesh shop'],
-    run: page
+    examples: ['cachemesh token --mesh shop'],
+    run: token
   },
   join: {
     summary: 'Run a member by itself, which holds keys until Ctrl-C.',
@@ -158,19 +158,19 @@ export const COMMANDS: { readonly [name: string]: Command } = {
   redis: {
     summary: 'Run a member by itself that Redis clients can use.',
     arguments: [],
-    options: ['door', 'min-members', ...JOINING],
+    options: ['bind', 'min-members', ...JOINING],
     details:
       "Programs in other languages share the cache 'redis' with your application. A port needs a password in CACHEMESH_REDIS_PASSWORD.",
-    examples: ['cachemesh redis --mesh shop', 'cachemesh redis --mesh shop --door 127.0.0.1:6379'],
+    examples: ['cachemesh redis --mesh shop', 'cachemesh redis --mesh shop --bind 127.0.0.1:6379'],
     run: redis
   },
   memcached: {
     summary: 'Run a member by itself that Memcached clients can use.',
     arguments: [],
-    options: ['door', 'min-members', ...JOINING],
+    options: ['bind', 'min-members', ...JOINING],
     details:
       "Programs in other languages share the cache 'memcached' with your application. The door is a socket file, because Memcached has no password.",
-    examples: ['cachemesh memcached --mesh shop', 'cachemesh memcached --mesh shop --door /srv/shop/memcached.sock'],
+    examples: ['cachemesh memcached --mesh shop', 'cachemesh memcached --mesh shop --bind /srv/shop/memcached.sock'],
     run: memcached
   },
   postgres: {

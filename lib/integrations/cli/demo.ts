@@ -1,5 +1,5 @@
 /**
- * `demo`: a small shop in several processes, with a live page.
+ * `demo`: a small shop in several processes, with a dashboard.
  *
  * The demo is an application that uses this package. So it has its own folder beside `lib`, and nothing here imports it
  * before somebody asks for it.
@@ -13,7 +13,7 @@ const PROGRAM = new URL('../demo/main.js', import.meta.url).href
 export interface DemoOptions {
   /** The processes of the shop. */
   readonly members: number
-  /** The port of the live page. If it is taken, the next free one is used. */
+  /** The port of the dashboard. If it is taken, the next free one is used. */
   readonly port: number
   /** Infinity: the demo runs until it is interrupted. */
   readonly seconds: number

@@ -1,6 +1,6 @@
 /** `explain`: why a key is as it is, in plain sentences. The primary of the key knows the answer. */
 import { timeText } from '../shared/amounts.ts'
-import { storyOf } from '../shared/key-report.ts'
+import { keyReportOf } from '../shared/key-report.ts'
 import { parseKey } from './arguments.ts'
 import { type Call, textLines } from './call.ts'
 import { withMesh } from './connect.ts'
@@ -14,7 +14,7 @@ export function explain(call: Call, cacheName: string, keyArgument: string): Pro
     const explanation = await cache.explain(key, { timeout: call.timeoutMs })
     const names = new Map(mesh.members.map(({ id, name }) => [id, name]))
     const nowMs = Date.now()
-    const { answer, details, events } = storyOf(explanation, names, nowMs)
+    const { answer, details, events } = keyReportOf(explanation, names, nowMs)
     const lastEvents = events.map(({ at, text }) => `  ${timeText(nowMs - at)} ago: ${text}`)
     const heading = events.length === 0 ? [] : ['', 'Its last events:']
     const texts = [`${cacheName}: ${keyText(key)}`, '', answer, ...details, ...heading, ...lastEvents]

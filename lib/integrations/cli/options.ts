@@ -64,7 +64,7 @@ export const OPTIONS = {
     value: '<us=host:port>',
     help: 'Where a member of each other region listens, such as us=10.1.0.5:7700,ap=10.2.0.5:7700.'
   },
-  door: {
+  bind: {
     type: 'string',
     value: '<path or host:port>',
     help: 'Where clients connect. Default: a socket file in this folder, named after the mesh.'
@@ -72,7 +72,7 @@ export const OPTIONS = {
   rows: { type: 'boolean', help: 'Keep the old and the new row of each change, for the options keys and tags.' },
   apply: { type: 'boolean', help: 'Run the SQL in the database of DATABASE_URL.' },
   members: { type: 'string', value: '<number>', help: 'The processes of the shop, from 2 to 9. Default: 5.' },
-  port: { type: 'string', value: '<port>', help: 'The port of the live page, or the next free one. Default: 4100.' },
+  port: { type: 'string', value: '<port>', help: 'The port of the dashboard, or the next free one. Default: 4100.' },
   seconds: { type: 'string', value: '<number>', help: 'End after this time. Default: at Ctrl-C.' },
   'no-load': { type: 'boolean', help: 'The shop has no visitors.' },
   help: { type: 'boolean', short: 'h', help: 'Explain the command.' },

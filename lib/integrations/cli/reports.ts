@@ -12,7 +12,7 @@ export function othersIn({ members }: Mesh): readonly Member[] {
 
 /** The numbers of the other members, by id. Members that do not answer in time are missing. */
 export async function reportsOf(mesh: Mesh, { timeoutMs }: Call): Promise<ReadonlyMap<string, MemberStats>> {
-  const reports = await mesh.statsOfAll({ timeout: Math.min(timeoutMs, REPORT_MS_MAX) })
+  const reports = await mesh.allMemberStats({ timeout: Math.min(timeoutMs, REPORT_MS_MAX) })
   return new Map(reports.filter(({ member }) => member !== mesh.id).map(report => [report.member, report]))
 }
 

@@ -1,5 +1,5 @@
 /**
- * `page`: the word that opens the live page of an application.
+ * `page`: the word that opens the dashboard of an application.
  *
  * All processes with the secret of the mesh compute the same word. So this one asks nobody, and it works for a mesh of
  * one process too.
@@ -8,14 +8,14 @@ import { Lock } from '../dashboard/token.ts'
 import { type Call, textLines } from './call.ts'
 import { joinMesh } from './connect.ts'
 
-export async function page(call: Call): Promise<void> {
+export async function token(call: Call): Promise<void> {
   const mesh = await joinMesh(call, { listen: false, discovery: [] })
   const word = await new Lock(mesh).word()
   await mesh.leave()
   call.show({
     json: { word },
     lines: [
-      ...textLines([`The live page of the mesh '${mesh.name}' opens with this word:`, '']),
+      ...textLines([`The dashboard of the mesh '${mesh.name}' opens with this word:`, '']),
       { text: `  ${word}`, style: 'bold' },
       ...textLines([
         '',

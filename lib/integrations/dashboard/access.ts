@@ -33,7 +33,7 @@ function hostOf(headers: Visitor['headers']): string {
 async function inTime(answer: boolean | Promise<boolean>): Promise<boolean> {
   let timer: NodeJS.Timeout | undefined
   const late = new Promise<never>((_, reject) => {
-    const error = new Error(`The authorize function of the live page did not answer within ${AUTHORIZE_MS_MAX} ms.`)
+    const error = new Error(`The authorize function of the dashboard did not answer within ${AUTHORIZE_MS_MAX} ms.`)
     timer = setTimeout(() => reject(error), AUTHORIZE_MS_MAX)
   })
   try {

@@ -1,5 +1,5 @@
 /**
- * `cachemesh/dashboard`: a live page of the mesh, served by the application itself. One line mounts it:
+ * `cachemesh/dashboard`: a dashboard of the mesh, served by the application itself. One line mounts it:
  * `server.on('request', dashboard(mesh))`.
  *
  *   request ─▶ is it for the page? ─ no ─▶ left to the application
@@ -12,7 +12,7 @@ import { EventEmitter } from 'node:events'
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { isMeshError, type Key, type Mesh, MeshError } from '../../index.ts'
 import { checkMesh } from '../shared/check-mesh.ts'
-import { type KeyStory, storyOf } from '../shared/key-report.ts'
+import { type KeyReport, keyReportOf } from '../shared/key-report.ts'
 import { type Authorize, isFromElsewhere, isSameOrigin, refusalOf } from './access.ts'
 import { type Action, Actions } from './actions.ts'
 import { type Listener, originOf, TerminalLine } from './address.ts'
@@ -33,7 +33,7 @@ export interface DashboardOptions {
   /** The address of the page. Default '/cachemesh'. */
   readonly path?: string | undefined
   /**
-   * Decides who may see the page and press its buttons. Without it, a visitor needs the word that `npx cachemesh page`
+   * Decides who may see the page and press its buttons. Without it, a visitor needs the word that `npx cachemesh token`
    * prints. A refused browser asks for a name and a password, which arrive in `headers.authorization`.
    */
   readonly authorize?: Authorize | undefined
@@ -68,7 +68,7 @@ export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard
 
   const terminal = new TerminalLine(
     handle,
-    async (...place) => `The live page of the mesh '${mesh.name}': ${await addressAt(...place)}`
+    async (...place) => `The dashboard of the mesh '${mesh.name}': ${await addressAt(...place)}`
   )
 
   async function addressAt(server: Listener, mountedAt = ''): Promise<string> {
@@ -188,10 +188,10 @@ class LivePage {
   }
 }
 
-async function explainKey(mesh: Mesh, cache: string, typed: string): Promise<KeyStory> {
+async function explainKey(mesh: Mesh, cache: string, typed: string): Promise<KeyReport> {
   const explanation = await mesh.cache<unknown, Key>(cache).explain(keyOf(typed), { timeout: '2s' })
   const names = new Map(mesh.members.map(member => [member.id, member.name]))
-  return storyOf(explanation, names, Date.now())
+  return keyReportOf(explanation, names, Date.now())
 }
 
 /**
@@ -225,7 +225,7 @@ function isOnlyListener(server: unknown): boolean {
 
 /** The answer to a request that nobody else answers. */
 function elsewhere(url: string | undefined, path: string): Response {
-  return url === '/' ? redirect(`${path}/`) : text(404, `The live page of the mesh is at ${path}/`)
+  return url === '/' ? redirect(`${path}/`) : text(404, `The dashboard of the mesh is at ${path}/`)
 }
 
 /** Returns the path without a slash at its end. */

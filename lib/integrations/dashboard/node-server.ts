@@ -14,14 +14,14 @@ export async function serve(
   } catch (error) {
     process.emitWarning(error instanceof Error ? error : String(error))
     if (response.headersSent) response.destroy()
-    else response.writeHead(500).end('The live page has failed. The log of the process says why.\n')
+    else response.writeHead(500).end('The dashboard has failed. The log of the process says why.\n')
   }
 }
 
 function send({ status, headers, body }: Response, request: IncomingMessage, response: ServerResponse): void {
   if (response.headersSent) {
     throw new Error(
-      'Another handler has answered a request for the live page. Mount the page before it, or let it skip this path.'
+      'Another handler has answered a request for the dashboard. Mount the page before it, or let it skip this path.'
     )
   }
   for (const [name, value] of headers) response.setHeader(name, value)

@@ -57,7 +57,7 @@ export async function lockedPage(): Promise<Response> {
 
 /** The address may be relative, so that it holds under any mount point. */
 export function redirect(location: string): Response {
-  return text(302, `The live page of the mesh is at ${location}`, { location })
+  return text(302, `The dashboard of the mesh is at ${location}`, { location })
 }
 
 /** An endless answer of server-sent events. */
@@ -97,5 +97,5 @@ function pathOf(file: string): string {
 }
 
 function notFound(name: string): Response {
-  return text(404, `The live page has no '${name.slice(0, 100)}'.`)
+  return text(404, `The dashboard has no '${name.slice(0, 100)}'.`)
 }

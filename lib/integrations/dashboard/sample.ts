@@ -6,12 +6,12 @@
  */
 import {
   type CacheStats,
+  type HealthCheck,
   type HotKey,
   type Member,
   type MemberStats,
   type Mesh,
-  quantileMs,
-  type Verdict
+  quantileMs
 } from '../../index.ts'
 
 type Reads = CacheStats['reads']
@@ -39,7 +39,7 @@ export interface MemberSample {
   readonly diskLagMs: number
   /** Values that it still fetches from other members, because the keys were shared out anew. */
   readonly arriving: number
-  readonly safeToStop: Verdict
+  readonly safeToStop: HealthCheck
 }
 
 interface Lag {

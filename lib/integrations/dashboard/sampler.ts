@@ -80,7 +80,7 @@ export class Sampler {
   }
 
   async #lookAtMesh(): Promise<Sample> {
-    const reports = await this.#mesh.statsOfAll({ timeout: '500ms' })
+    const reports = await this.#mesh.allMemberStats({ timeout: '500ms' })
     this.#last = this.#tallies.sample(this.#mesh, reports, Date.now(), performance.now())
     this.#journal.noteWarnings(this.#mesh.members, reports)
     this.#noteMoves(this.#tallies.moved)

@@ -3,7 +3,7 @@
  * the page asks for something that only the operator has.
  *
  * The word comes from the secret of the mesh. So all processes accept it, whichever of them a load balancer asks, and
- * `npx cachemesh page` computes it.
+ * `npx cachemesh token` computes it.
  *
  *   address with #word ─▶ script of `locked.html` ─▶ header `cachemesh-word` ─▶ cookie ─▶ all other requests
  *
@@ -37,11 +37,11 @@ export class Lock {
     if (typeof given === 'string' && isOneOf(words, given)) return entrance(`${this.#cookieName()}=${given}${secure}`)
     if (wordsInCookies(headers).some(word => isOneOf(words, word))) return undefined
     if (method === 'GET' && !name) return lockedPage()
-    return text(403, 'The live page opens only with its word. This command prints the word: npx cachemesh page')
+    return text(403, 'The dashboard opens only with its word. This command prints the word: npx cachemesh token')
   }
 
   #accepted(): Promise<readonly string[]> {
-    this.#words ??= this.#mesh.secretsFor('live page')
+    this.#words ??= this.#mesh.secretsFor('dashboard')
     return this.#words
   }
 

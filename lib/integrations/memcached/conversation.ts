@@ -30,7 +30,7 @@ interface Request {
 export class MemcachedConversation implements Conversation<Request, string> {
   readonly hasQuietCommands = true
   isOver = false
-  isGone = false
+  isDisconnected = false
   readonly #cache: Database
   readonly #input = new Input()
   /** Its line is read, and its value is not here yet. */
@@ -85,7 +85,7 @@ export class MemcachedConversation implements Conversation<Request, string> {
   async run({ line, data, refusal, isQuiet }: Request): Promise<string> {
     const cache = this.#cache
     const command = COMMANDS.get(line[0] as string)
-    if (this.isGone && command?.kind === 'read') return ''
+    if (this.isDisconnected && command?.kind === 'read') return ''
     let reply = refusal ?? (await command?.run(cache, line, data).catch(refused))
     if (reply === TOO_LARGE && line[0] === 'set') reply = await withoutOldValue(cache, line)
     return isQuiet ? '' : `${reply}\r\n`

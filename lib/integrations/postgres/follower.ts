@@ -51,7 +51,7 @@ interface Shared {
   /** The newest place comes first. */
   readonly places: readonly Place[]
   /** The print of the triggers. */
-  readonly print: string
+  readonly digest: string
 }
 
 export interface FollowerOptions {
@@ -65,7 +65,7 @@ interface Database {
   readonly connection: Connection
   /** In the order of the followed tables. */
   readonly triggers: readonly Trigger[]
-  readonly print: string
+  readonly digest: string
 }
 
 export class Follower {
@@ -204,7 +204,7 @@ export class Follower {
       this.#round = shared?.round ?? 0
       // The first save is due at once, so that the others need not try too.
       this.#roundMs = Number.NEGATIVE_INFINITY
-      let places: readonly Place[] = shared?.print === database.print ? shared.places : []
+      let places: readonly Place[] = shared?.digest === database.digest ? shared.places : []
       let place = places[1] ?? places[0]
       const drop = async (changes: readonly Change[]): Promise<void> => {
         await this.#drop(changes, database)
@@ -244,7 +244,7 @@ export class Follower {
     for (const [i, [table, targets]] of [...tables].entries()) {
       if (targets.some(needsRows) && !triggers[i]?.hasRows) throw withoutRows(table)
     }
-    return { connection, triggers, print: triggers.map(({ print }) => print).join() }
+    return { connection, triggers, digest: triggers.map(({ digest }) => digest).join() }
   }
 
   /** Nobody knows which changes are missing. A load that has begun before is not stored. */
@@ -273,8 +273,8 @@ export class Follower {
   }
 
   /** Returns false if another member has saved since this one has looked, or if the triggers have changed. */
-  async #save(places: readonly Place[], { connection, print }: Database): Promise<boolean> {
-    if ((await this.#lookAt(connection)).print !== print) return false
+  async #save(places: readonly Place[], { connection, digest }: Database): Promise<boolean> {
+    if ((await this.#lookAt(connection)).digest !== digest) return false
     const shared = await this.#shared.get(this.#key)
     if (shared !== undefined && shared.round !== this.#round) return false
     this.#seen(this.#round + 1)
@@ -284,7 +284,7 @@ export class Follower {
       lagMs: this.lagMs,
       savedAtMs: Date.now(),
       places,
-      print
+      digest
     })
     return true
   }

@@ -49,7 +49,7 @@ const KEYS_AT_ONCE = 500
 const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
 /**
- * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `flush` would
+ * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `waitForBackups` would
  * add nothing, and would fail for as long as a backup has no room.
  */
 export async function dropChanged(

@@ -11,14 +11,14 @@ export interface Trigger {
   /** The types of the columns of the primary key. A domain counts as its base type, as it does for clients. */
   readonly keyTypes: readonly string[]
   /** It changes when the triggers are made anew, disabled or enabled. Changes may be missing then. */
-  readonly print: string
+  readonly digest: string
 }
 
 interface Found {
   readonly table: string
   readonly exists: boolean
   readonly release: string | null
-  readonly print: string
+  readonly digest: string
   readonly args: readonly string[]
   readonly types: Readonly<Record<string, string>> | null
 }
@@ -26,7 +26,7 @@ interface Found {
 // A trigger has its arguments as bytes, each with a zero byte at its end.
 const LOOK_UP = String.raw`SELECT json_agg(json_build_object(
   'table', name, 'exists', relation IS NOT NULL, 'release', proname,
-  'print', concat_ws(' ', of_rows.oid, of_rows.xmin, of_truncate.xmin),
+  'digest', concat_ws(' ', of_rows.oid, of_rows.xmin, of_truncate.xmin),
   'args', ARRAY(SELECT convert_from(decode(arg, 'escape'), getdatabaseencoding())
     FROM unnest((string_to_array(encode(of_rows.tgargs, 'escape'), E'\\000'))[:of_rows.tgnargs]) arg),
   'types', (SELECT json_object_agg(attname, coalesce(nullif(typbasetype, 0), atttypid)::regtype::text)
@@ -55,7 +55,7 @@ export async function triggersOf(connection: Connection, tables: readonly string
   return triggers
 }
 
-function triggerOf({ table, exists, release, print, args, types }: Found): Trigger {
+function triggerOf({ table, exists, release, digest, args, types }: Found): Trigger {
   if (!exists)
     throw wrong(
       `There is no table '${table}' in this database. Check its name, and add its schema if it has one: 'shop.products'.`
@@ -70,7 +70,7 @@ function triggerOf({ table, exists, release, print, args, types }: Found): Trigg
       `The trigger of the table '${table}' comes from another release of cachemesh: expected ${NOTE_CHANGE}, got ${release}. ${setup}`
     )
   const [source = '', kept, ...columns] = args
-  return { source, hasRows: kept === 'rows', keyTypes: columns.map(column => types?.[column] ?? 'text'), print }
+  return { source, hasRows: kept === 'rows', keyTypes: columns.map(column => types?.[column] ?? 'text'), digest }
 }
 
 function explainDenial(error: { readonly code?: unknown }): never {

@@ -125,9 +125,9 @@ export async function wait({ cache, databases, unconfirmed }: Session, [, count,
   const [wanted, ms] = [integerOf(count), integerOf(timeoutMs, 'ERR timeout is not an integer or out of range')]
   if (ms < 0) throw new Refusal('ERR timeout is negative')
   if (wanted <= 0) return 0
-  const { acked } = await cache.flush(ms > 0 ? { timeout: ms } : {}).catch((error: unknown) => {
+  const { acked } = await cache.waitForBackups(ms > 0 ? { timeout: ms } : {}).catch((error: unknown) => {
     if (!isMeshError(error, 'ERR_MESH_BACKUPS')) throw error
-    // `flush` reports a crashed primary only once, and each client may have written to it.
+    // `waitForBackups` reports a crashed primary only once, and each client may have written to it.
     if (error.outcome === 'unknown') for (const client of databases.clients) client.unconfirmed.add(cache)
     return error as BackupsError
   })

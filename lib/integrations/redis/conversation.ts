@@ -32,7 +32,7 @@ class RedisConversation implements Conversation<Request, Reply> {
   readonly hasQuietCommands = false
   readonly refusalOf = refusalOf
   readonly bytesIn = memoryOf
-  isGone = false
+  isDisconnected = false
   readonly #session: Session
   readonly #admit: () => void
   readonly #requests: RequestReader
@@ -73,7 +73,7 @@ class RedisConversation implements Conversation<Request, Reply> {
 
   run(request: Request): Answer {
     // In a batch, a wrong read keeps the writes from running.
-    if (this.isGone && this.#session.batch === undefined && isRead(request)) return null
+    if (this.isDisconnected && this.#session.batch === undefined && isRead(request)) return null
     const answer = this.#session.execute(request)
     if (this.#requests.limits === STRANGER && this.#session.isAuthenticated) {
       this.#requests.limits = KNOWN

@@ -9,7 +9,7 @@ export type StoredKey = string | readonly [kind: 'bytes', latin1: string]
 export type Database = Cache<unknown, StoredKey>
 
 /** The options of each cache behind a door. */
-export const DOOR_CACHE = {
+export const SERVER_CACHE = {
   // No region could load these values.
   regions: 'copy',
   ttl: 'forever',

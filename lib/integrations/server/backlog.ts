@@ -39,7 +39,7 @@ export class Backlog {
     return this.#fullSinceMs !== undefined
   }
 
-  untilRoom(): Promise<void> {
+  untilCapacity(): Promise<void> {
     return new Promise(resolve => (this.isFull ? this.#waiting.push(resolve) : resolve()))
   }
 

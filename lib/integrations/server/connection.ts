@@ -33,7 +33,7 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
   /** Clients may send without reading. They notice that a door has closed only when a write fails. */
   readonly hasQuietCommands: boolean
   /** The connection sets it when no reply can reach the client any more. Then reads need not run. */
-  isGone?: boolean
+  isDisconnected?: boolean
   /** The client has not given the password yet. */
   readonly isStranger?: boolean
   /** Messages of channels wait for a later turn, and some may be for this client. */
@@ -62,7 +62,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #hasNewBytes = false
   #isFlushing = false
   #isUnreadable = false
-  #isDoorClosing = false
+  #isServerClosing = false
   #unsent = ''
   /** Bytes that have come since `serve` began. */
   #aheadBytes = 0
@@ -91,7 +91,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     })
     socket.on('end', () => this.#flushSoon())
     socket.on('close', () => {
-      conversation.isGone = true
+      conversation.isDisconnected = true
       this.#countHeld()
       this.#pipeline.advance()
     })
@@ -102,7 +102,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   }
 
   end(): void {
-    this.#isDoorClosing = true
+    this.#isServerClosing = true
     this.#flushSoon()
   }
 
@@ -116,7 +116,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   /** No more commands are read. */
   get #isEnding(): boolean {
-    return this.#isDoorClosing || this.#isUnreadable || this.#conversation.isOver
+    return this.#isServerClosing || this.#isUnreadable || this.#conversation.isOver
   }
 
   /** The client does not read as fast as it asks. One that is cut off stays behind, because it repeats its commands elsewhere. */
@@ -144,7 +144,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     try {
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
-        if (this.#backlog.isFull) await this.#backlog.untilRoom()
+        if (this.#backlog.isFull) await this.#backlog.untilCapacity()
         // A stranger would lose its connection while its password waits in line (`unauthenticated.ts`).
         if (!this.#conversation.isStranger && !admission.enter()) await admission.wait()
         this.#hasNewBytes = false
@@ -210,7 +210,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     const mustWait = typeof part === 'string' && this.#socket.writableLength > 0
     this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
     // The event `close` comes only after the work of this turn.
-    if (this.#socket.errored) this.#conversation.isGone = true
+    if (this.#socket.errored) this.#conversation.isDisconnected = true
     if (this.#socket.writableLength > 0) this.#backlog.grew(this, part.length)
   }
 
@@ -237,10 +237,10 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   #closeIfDone(): void {
     const isOver = this.#isEnding || this.#socket.readableEnded
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
-    if (this.#isDoorClosing && this.#conversation.awaitsMessages) return this.#flushSoon()
+    if (this.#isServerClosing && this.#conversation.awaitsMessages) return this.#flushSoon()
     this.#flush()
     // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
-    if (this.#isDoorClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
+    if (this.#isServerClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()
   }
 }

@@ -11,7 +11,7 @@ import { Backlog } from './backlog.ts'
 import { Strangers } from './unauthenticated.ts'
 import { warnOfTroubles } from './warnings.ts'
 
-export interface DoorAddress {
+export interface ServerAddress {
   /** A socket file. Only processes of this user can open it. */
   readonly path?: string | undefined
   /** A TCP port instead of `path`. It needs a password. 0 is any free port. */
@@ -40,7 +40,7 @@ const KEEP_ALIVE_MS = 60_000
 const CLOSE_MS_MAX = 2_000
 
 /** Throws for an address that would be open to others. */
-export function checkAddress({ path, port, host = '127.0.0.1', password, tls, insecure }: DoorAddress): void {
+export function checkAddress({ path, port, host = '127.0.0.1', password, tls, insecure }: ServerAddress): void {
   if ((path === undefined) === (port === undefined))
     throw refusal("either path or port. Write { path: './cache.sock' }, or { port: 6379, password }")
   if (password !== undefined && password.length < PASSWORD_LENGTH_MIN)
@@ -64,7 +64,7 @@ function refusal(expected: string): MeshError {
   return new MeshError('ERR_MESH_OPTION', `Expected the Redis door to have ${expected}.`)
 }
 
-export interface Door extends AsyncDisposable {
+export interface ProtocolServer extends AsyncDisposable {
   /** The path of the socket file, or host and port. */
   readonly address: string
   /**
@@ -85,11 +85,11 @@ export interface Client {
 }
 
 /** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
-export async function openDoor(
+export async function startServer(
   mesh: Pick<Mesh, 'warn'>,
-  address: DoorAddress,
+  address: ServerAddress,
   onSocket: (socket: Socket, backlog: Backlog, admit: () => void) => Client
-): Promise<Door> {
+): Promise<ProtocolServer> {
   const sockets = new Set<Socket>()
   const clients = new Set<Client>()
   const backlog = new Backlog()
@@ -139,13 +139,13 @@ export async function openDoor(
   return { address: addressOf(server), close, [Symbol.asyncDispose]: close }
 }
 
-function createServerFor({ tls }: DoorAddress): Server {
+function createServerFor({ tls }: ServerAddress): Server {
   const server = tls === undefined ? createServer() : createTlsServer(tls)
   server.maxConnections = CLIENTS_MAX
   return server
 }
 
-async function listen(server: Server, { path, port, host = '127.0.0.1' }: DoorAddress): Promise<void> {
+async function listen(server: Server, { path, port, host = '127.0.0.1' }: ServerAddress): Promise<void> {
   try {
     await listenAt(server, path === undefined ? { port: port as number, host } : { path })
   } catch (error) {

@@ -144,7 +144,7 @@ export class Pipeline<Command, Reply> {
 
   /** False if the command cannot run together with those under way. */
   #join(command: Command): boolean {
-    if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasRoomFor(0)) return false
+    if (this.#openGroup === undefined || this.#receiver.isBehind || !this.#hasCapacityFor(0)) return false
     if ((this.#order?.size ?? 0) * runningClients >= RUNNING_KEYS_MAX) return false
     const use = this.#runner.useOf(command)
     if (use?.group !== this.#openGroup) return false
@@ -204,10 +204,10 @@ export class Pipeline<Command, Reply> {
   }
 
   #mayHold(bytes: number): boolean {
-    return this.#hasRoomFor(bytes) && this.#receiver.mayHold?.(bytes) !== false
+    return this.#hasCapacityFor(bytes) && this.#receiver.mayHold?.(bytes) !== false
   }
 
-  #hasRoomFor(bytes: number): boolean {
+  #hasCapacityFor(bytes: number): boolean {
     return this.#replyBytes + bytes <= REPLIES_BYTES_MAX
   }
 
@@ -235,7 +235,7 @@ export class Pipeline<Command, Reply> {
   /** The first step needs no room, because its reply waits for no other one. */
   #takeDue(): Step<Command, Reply> | undefined {
     if (this.#isResting || this.#receiver.isBehind) return undefined
-    while (this.#due.length > 0 && this.#hasRoomFor(0)) {
+    while (this.#due.length > 0 && this.#hasCapacityFor(0)) {
       const step = this.#due.shift()
       if (step?.state === 'due') return step
     }

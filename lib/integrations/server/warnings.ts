@@ -28,7 +28,7 @@ export class CutOff extends Error {
 export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
   const warn = (trouble: Trouble, detail: string | undefined): void => {
     const message = `The door at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
-    mesh.warn('CACHEMESH_DOOR', message, `${trouble} at ${address}`)
+    mesh.warn('CACHEMESH_SERVER', message, `${trouble} at ${address}`)
   }
   const watch = (socket: Socket): void => {
     // A closed socket has no address.

@@ -1,11 +1,11 @@
 /**
- * Explains a key to people: who has it, until when it is fresh, why it is missing, and its last events. The live page and
+ * Explains a key to people: who has it, until when it is fresh, why it is missing, and its last events. The dashboard and
  * the command line show the same sentences.
  */
 import type { Explanation } from '../../index.ts'
 import { sizeText, timeText } from './amounts.ts'
 
-export interface KeyStory {
+export interface KeyReport {
   /** Is there a value? */
   readonly answer: string
   readonly details: readonly string[]
@@ -16,7 +16,7 @@ export interface KeyStory {
 /** Names of members for people, by id. */
 export type Names = ReadonlyMap<string, string>
 
-export function storyOf(explanation: Explanation, names: Names, nowMs: number): KeyStory {
+export function keyReportOf(explanation: Explanation, names: Names, nowMs: number): KeyReport {
   const name = (id: string): string => names.get(id) ?? id
   return {
     answer: answerOf(explanation, nowMs),
@@ -47,30 +47,30 @@ function placeOf({ primary, replicas, relay }: Explanation, name: (id: string) =
   ]
 }
 
-function contentOf({ entry, storePending }: Explanation, nowMs: number): string[] {
+function contentOf({ entry, originWritePending }: Explanation, nowMs: number): string[] {
   const isValue = entry !== undefined && !entry.negative
   return [
     ...(isValue ? [`It takes ${sizeText(entry.bytes)}, and is ${timeText(nowMs - entry.writtenAt)} old.`] : []),
     ...(entry === undefined || entry.tags.length === 0 ? [] : [`Its tags are ${entry.tags.join(', ')}.`]),
-    ...(storePending ? ['The latest write still waits for the database.'] : [])
+    ...(originWritePending ? ['The latest write still waits for the database.'] : [])
   ]
 }
 
 /** Why there is no value, or no newer one. */
 function reasonsOf(
-  { entry, fill, backOff, origin, mayExist, deletedAt }: Explanation,
+  { entry, load, backOff, origin, mayExist, deletedAt }: Explanation,
   name: (id: string) => string
 ): string[] {
   const reasons: string[] = []
-  if (fill !== undefined) {
-    const callers = fill.waiters === 1 ? '1 caller waits' : `${fill.waiters} callers wait`
-    reasons.push(`${name(fill.member)} has been loading it for ${timeText(fill.ms)}, and ${callers}.`)
+  if (load !== undefined) {
+    const callers = load.waiters === 1 ? '1 caller waits' : `${load.waiters} callers wait`
+    reasons.push(`${name(load.member)} has been loading it for ${timeText(load.ms)}, and ${callers}.`)
   }
   if (backOff !== undefined) {
     const loads = backOff.failures === 1 ? 'The last load has' : `The last ${backOff.failures} loads have`
     reasons.push(`${loads} failed. The next one may begin in ${timeText(backOff.leftMs)}. ${backOff.why}`)
   }
-  if (!mayExist) reasons.push('The exists filter denies the key, so it is not loaded.')
+  if (!mayExist) reasons.push('The key filter denies the key, so it is not loaded.')
   if (origin.retryAfterMs > 0) {
     reasons.push(`The database of this cache fails, so it is left alone for ${timeText(origin.retryAfterMs)}.`)
   }

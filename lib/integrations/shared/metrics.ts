@@ -3,7 +3,7 @@
  * text.
  *
  * The first ones matter most. They say what to do when they move, and the reference shows them first. A number of
- * `mesh.stats()` keeps its name: `storesLostTotal` is `cachemesh_stores_lost_total`. Times are in seconds, as Prometheus
+ * `mesh.stats()` keeps its name: `originWritesLostTotal` is `cachemesh_origin_writes_lost_total`. Times are in seconds, as Prometheus
  * wants them.
  */
 import type { CacheStats, Durations, MemberStats, MeshStats } from '../../index.ts'
@@ -128,9 +128,9 @@ export const METRICS: readonly Metric[] = [
     'Above 10: a crash of all processes would lose the changes of that time. Check whether the disk is slow or full.'
   ),
   ofMember(
-    'storesLostTotal',
+    'originWritesLostTotal',
     'Values of `writeBehind` caches that the database never got.',
-    'Above 0: writes are lost. `CACHEMESH_STORES_LOST` in the logs says why.'
+    'Above 0: writes are lost. `CACHEMESH_ORIGIN_WRITES_LOST` in the logs says why.'
   ),
 
   ofCaches('writes_total', 'Values written.', undefined, ({ writes }) => writes),
@@ -141,7 +141,7 @@ export const METRICS: readonly Metric[] = [
   ofMember('primaryPartitions', 'Partitions of this member, of 4,096.'),
   ofMember('partitionsSyncing', 'Partitions that other members still hand over.'),
   ofMember('memoryLimitBytes', 'Bytes that the stored records may take.'),
-  ofMember('storesPending', 'Written values that wait for the database.'),
+  ofMember('originWritesPending', 'Written values that wait for the database.'),
   ofMember('topicMessagesDroppedTotal', 'Published messages that were dropped, because too many waited to be sent.'),
   ofMember('transferBytesTotal', 'Bytes of records that have moved between members.'),
   {

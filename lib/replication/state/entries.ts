@@ -1,8 +1,8 @@
 /** Entries of a log, and what members tell each other about them. `partition.ts` explains how they are used. */
 
-import { namesBytes, PRINT_BYTES, writesBytes } from '../../cluster/rpc/frame.ts'
+import { DIGEST_BYTES, namesBytes, writesBytes } from '../../cluster/rpc/frame.ts'
 import type { LoggedWrite } from '../../cluster/rpc/partition-messages.ts'
-import type { Loss } from '../../store/memory-limit.ts'
+import type { Purge } from '../../store/memory-limit.ts'
 import { type Copy, entryBytes, type StoredRecord } from '../../store/record.ts'
 import type { RecordKey } from '../../store/scan.ts'
 import type { Course, Epoch, History } from './history.ts'
@@ -28,19 +28,19 @@ export interface LogState extends Course {
   readonly last: number
   /** The log has the records with at least this many backups. */
   readonly depth: number
-  readonly gone: Gone
+  readonly purged: PurgeMark
   /** The highest version that the log has had. */
   readonly stamp: number
 }
 
-export type LostRecord = EvictedRecord & Loss
+export type LostRecord = EvictedRecord & Purge
 
 /** The records that were evicted or cleared, or whose tombstones have ended (`purge-marks.ts`). */
-export interface Gone {
+export interface PurgeMark {
   /** The position of the last loss. */
   readonly position: number
   /** The highest version of them in each of a few caches, and the position of its last loss. */
-  readonly caches: readonly (Omit<Loss, 'backups'> & { readonly position: number })[]
+  readonly caches: readonly (Omit<Purge, 'backups'> & { readonly position: number })[]
   /** The highest version in all other caches together. */
   readonly stamp: number
   /** The most backups that one of them had. So many followers must know of the losses, even without any record. */
@@ -58,8 +58,8 @@ export interface EntryPage {
   readonly isComplete: boolean
 }
 
-/** For a new primary. Since the member has told its state, more may be `gone`. With the last page come the `prints`. */
-export interface LogPage extends EntryPage, Pick<Part, 'prints'>, Pick<LogState, 'gone'> {}
+/** For a new primary. Since the member has told its state, more may be `purged`. With the last page come the `digests`. */
+export interface LogPage extends EntryPage, Pick<Part, 'digests'>, Pick<LogState, 'purged'> {}
 
 /** Changes on their way from the primary to one follower. */
 export interface Part {
@@ -68,7 +68,7 @@ export interface Part {
   /** The follower begins to follow: it drops what lies behind the fork, and takes over the history. */
   readonly start: Start | undefined
   /** The follower drops all records that have none of these prints. */
-  readonly prints: readonly number[] | undefined
+  readonly digests: readonly number[] | undefined
   readonly evicted: readonly EvictedRecord[]
   readonly entries: readonly Entry[]
   /** The position of the last entry, or of the whole log if the part is complete. */
@@ -76,11 +76,11 @@ export interface Part {
   readonly isComplete: boolean
   readonly stamp: number
   /** Undefined if it has not changed. The follower must know it even for records that it has never had. */
-  readonly gone: Gone | undefined
+  readonly purged: PurgeMark | undefined
 }
 
-export function bytesOfPart({ entries, prints, evicted }: Part): number {
-  let bytes = PRINT_BYTES * (prints?.length ?? 0) + namesBytes(evicted)
+export function bytesOfPart({ entries, digests, evicted }: Part): number {
+  let bytes = DIGEST_BYTES * (digests?.length ?? 0) + namesBytes(evicted)
   for (const entry of entries) bytes += bytesOfEntry(entry)
   return bytes
 }
@@ -94,8 +94,8 @@ export interface Start {
 /** The part that makes a follower drop its copy. */
 export function releaseOf(partition: number, epoch: Epoch): Part {
   const start = { fork: 0, depth: 0, history: [] }
-  const nothing = { prints: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
-  return { partition, epoch, start, ...nothing, gone: undefined }
+  const nothing = { digests: undefined, evicted: [], entries: [], position: 0, isComplete: true, stamp: 0 }
+  return { partition, epoch, start, ...nothing, purged: undefined }
 }
 
 export function isRelease({ start }: Pick<Part, 'start'>): boolean {
@@ -114,20 +114,20 @@ export interface MergeTerms {
   /** The same of this side. */
   readonly ownSinceStamp: number
   /** Since then, records up to these versions were evicted here, or have ended. */
-  readonly gone: Gone
+  readonly purged: PurgeMark
   /** The prints of records that are certainly not gone. */
   readonly held?: ReadonlySet<number> | undefined
 }
 
 /** The records of another log. It may have replaced or deleted each record that it has no print of. */
 export interface OtherRecords {
-  readonly prints: readonly number[]
+  readonly digests: readonly number[]
   /** Its member gets only the changes behind this position. */
   readonly fork: number
   /** It should have only the records with at least this many backups. */
   readonly depth: number
   /** It has never had a record above these versions, so that one counts as changed. */
-  readonly gone: Gone
+  readonly purged: PurgeMark
 }
 
 export interface PageOptions {
@@ -150,16 +150,16 @@ export interface Log {
   dropBelow(partition: number, backups: number, only?: 'values'): void
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
   /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
-  printsIn(partition: number, rank: number): readonly number[]
+  digestsIn(partition: number, rank: number): readonly number[]
   /** Removes the records that another log no longer has. */
   dropOthers(partition: number, other: OtherRecords): readonly LostRecord[]
   /** Takes in an entry as the primary. If it has an effect, the result is the next change. */
   merge(partition: number, entry: Entry, terms: MergeTerms): StoredRecord | undefined
 }
 
-export const NOTHING_GONE: Gone = { position: 0, caches: [], stamp: 0, backups: 0 }
+export const NOTHING_PURGED: PurgeMark = { position: 0, caches: [], stamp: 0, backups: 0 }
 /** The log of a member that has never had the partition. */
-export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, gone: NOTHING_GONE, stamp: 0 }
+export const EMPTY_LOG: LogState = { history: [], upTo: 0, last: 0, depth: 0, purged: NOTHING_PURGED, stamp: 0 }
 
 type Writable<T> = { -readonly [K in keyof T]: T[K] }
 

@@ -14,12 +14,12 @@ import type { Store } from '../../store/store.ts'
 import {
   EMPTY_LOG,
   type Entry,
-  type Gone,
   type Lack,
   type Log,
   type LogState,
-  NOTHING_GONE,
+  NOTHING_PURGED,
   type Part,
+  type PurgeMark,
   type Receipt,
   releaseOf,
   type Start
@@ -83,19 +83,19 @@ export class Other {
   /** The entries of the log with which this primary begins, until all of them are here. */
   copied: readonly Entry[] = NONE
   /** Until its log is merged: the records and the losses with which this primary began, if it has dropped some records. */
-  beforeDrop: { readonly held: ReadonlySet<number>; readonly gone: Gone } | undefined
+  beforeDrop: { readonly held: ReadonlySet<number>; readonly purged: PurgeMark } | undefined
   start: Start | undefined
   sent = 0
   /** The losses that it was told last. */
-  goneSent = NOTHING_GONE
+  purgedSent = NOTHING_PURGED
   /** While it gets the log in several parts: the last position when the first one left. */
   end = NO_END
   held = 0
   /** The position of the last loss that it has to confirm. */
-  lastLoss = 0
+  lastPurge = 0
   /** It has everything except for changes under way. */
-  isLevel = false
-  hasNoRoom = false
+  isInSync = false
+  isFull = false
 
   constructor(id: PeerId, mayBeNewer: boolean) {
     this.id = id
@@ -181,7 +181,7 @@ export class Followers<P extends Primary> {
     const isReplica = rank >= 0 && this.has(rank)
     if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)
     // A log without records may still know of losses. Unless it is released, they would end old records many epochs later.
-    else if (state.last === 0 && state.gone.position === 0) this.remove(one => one === other)
+    else if (state.last === 0 && state.purged.position === 0) this.remove(one => one === other)
     else {
       other.phase = 'surplus'
       other.rank = rank
@@ -198,7 +198,7 @@ export class Followers<P extends Primary> {
     other.start = { fork: other.since, depth: rank, history: this.#primary.log.history }
     other.sent = hasAll ? other.since : 0
     other.held = 0
-    other.isLevel = false
+    other.isInSync = false
     this.#deps.follow(this.#primary, other.id, isWrite || this.#lacksNothing(other, state))
   }
 
@@ -212,7 +212,7 @@ export class Followers<P extends Primary> {
 
   /** The log has changes or losses that a member of this rank needs (PROTOCOL P7). */
   has(rank: number): boolean {
-    const { position, backups } = this.#primary.log.gone.last
+    const { position, backups } = this.#primary.log.purged.last
     return (position > 0 && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, 0)
   }
 
@@ -238,7 +238,7 @@ export class Followers<P extends Primary> {
       this.all = [...this.all, other]
       this.#lead(other, rank, EMPTY_LOG, isWrite)
       // With the first record of a partition, the follower lacks only a change under way.
-      other.isLevel = isWrite && this.#deps.store.countOf(this.#number, rank) === 1
+      other.isInSync = isWrite && this.#deps.store.countOf(this.#number, rank) === 1
     } else if (known.phase === 'following' && (isWrite || this.#hasPartFor(known)))
       this.#deps.follow(this.#primary, id, isWrite)
   }
@@ -253,14 +253,14 @@ export class Followers<P extends Primary> {
   }
 
   /** A record with so many backups is gone. These backups may have an older one until they confirm this position. */
-  noteLoss(position: number, backups: number): void {
+  notePurge(position: number, backups: number): void {
     for (const other of this.all)
-      if (other.phase === 'following' && other.rank <= backups) other.lastLoss = Math.max(other.lastLoss, position)
+      if (other.phase === 'following' && other.rank <= backups) other.lastPurge = Math.max(other.lastPurge, position)
   }
 
   /** A record is gone, and each follower has to hear of it. */
   tellAll(): void {
-    this.noteLoss(this.#last, this.#primary.log.gone.last.backups)
+    this.notePurge(this.#last, this.#primary.log.purged.last.backups)
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
   }
 
@@ -278,33 +278,33 @@ export class Followers<P extends Primary> {
   partFor(id: PeerId, bytesMax: number, copy?: Copy): Part | undefined {
     const other = this.find(id)
     if (other?.phase === 'released') return releaseOf(this.#number, this.#primary.epoch)
-    if (other?.phase !== 'following' || other.hasNoRoom || !this.#hasPartFor(other)) return undefined
-    const prints = this.#printsFor(other)
+    if (other?.phase !== 'following' || other.isFull || !this.#hasPartFor(other)) return undefined
+    const digests = this.#digestsFor(other)
     const { start, rank, lack, sent, end } = other
     const { number: partition, epoch } = this.#primary
-    const { stamp, gone } = this.#primary.log
+    const { stamp, purged } = this.#primary.log
     const page = { rank, from: sent, bytesMax: pageBytesMax(sent, end, bytesMax), copy }
     const { entries, isComplete } = this.#deps.log.read(this.#number, lack, page)
-    const evicted = gone.listedSince(sent)
+    const evicted = purged.listedSince(sent)
     const position = isComplete ? this.#last : (entries.at(-1) as Entry).position
     other.start = undefined
     other.sent = position
     other.end = isComplete ? NO_END : Math.min(end, this.#last)
     // Otherwise each change of a key would bring the ids of all its open writes again.
     if (isComplete) other.lack = { after: position, below: 0 }
-    const losses = start === undefined && gone.last === other.goneSent ? undefined : gone.last
-    other.goneSent = gone.last
-    return { partition, epoch, start, prints, evicted, entries, position, isComplete, stamp, gone: losses }
+    const losses = start === undefined && purged.last === other.purgedSent ? undefined : purged.last
+    other.purgedSent = purged.last
+    return { partition, epoch, start, digests, evicted, entries, position, isComplete, stamp, purged: losses }
   }
 
   /** The last entries may have ended meanwhile. Then the follower still has to confirm their positions. */
   #hasPartFor({ start, sent, end }: Other): boolean {
-    return start !== undefined || this.#last > sent || this.#primary.log.gone.last.position > sent || end !== NO_END
+    return start !== undefined || this.#last > sent || this.#primary.log.purged.last.position > sent || end !== NO_END
   }
 
   /** The follower may have records that are gone here, and whose eviction is no longer listed. */
-  #printsFor({ sent, rank }: Other): readonly number[] | undefined {
-    return this.#primary.log.gone.isListedSince(sent) ? undefined : this.#deps.log.printsIn(this.#number, rank)
+  #digestsFor({ sent, rank }: Other): readonly number[] | undefined {
+    return this.#primary.log.purged.isListedSince(sent) ? undefined : this.#deps.log.digestsIn(this.#number, rank)
   }
 
   /** The answer of a follower to a part. */
@@ -318,13 +318,13 @@ export class Followers<P extends Primary> {
       // A record may have been written meanwhile that needs this member again.
       this.callReplicas()
     } else if (receipt === 'behind') this.askAgain(id, false)
-    // The answer is outdated if the follower begins anew. It may have sent `roomAgain` since, and sends that only once.
-    else if (receipt === 'room') other.hasNoRoom = other.phase === 'following' && other.start === undefined
+    // The answer is outdated if the follower begins anew. It may have sent `capacityFreed` since, and sends that only once.
+    else if (receipt === 'room') other.isFull = other.phase === 'following' && other.start === undefined
     else if (other.phase === 'following') {
       // An entry that the follower still lacks may have been at a lower position before its last change.
       if (isComplete) other.held = position
       else this.#deps.follow(this.#primary, id)
-      other.isLevel = isComplete
+      other.isInSync = isComplete
       this.#releaseSurplus()
       return this.#deps.confirmed(this.#primary)
     }
@@ -355,16 +355,16 @@ export class Followers<P extends Primary> {
     const replicas = this.#deps.replicasOf(this.#number)
     for (let rank = 1; rank < end && rank < replicas.length && this.has(rank); rank++) {
       const id = replicas[rank] as PeerId
-      if (!this.#isHeldBy(id, rank, position) && this.find(id)?.hasNoRoom !== true) return false
+      if (!this.#isHeldBy(id, rank, position) && this.find(id)?.isFull !== true) return false
     }
     return true
   }
 
   #isHeldBy(id: PeerId, rank: number, position: number): boolean {
     const other = this.find(id)
-    if (other?.phase !== 'following' || !other.isLevel) return false
-    const { held, lastLoss } = other
-    return held >= position || (held >= lastLoss && !this.#deps.store.hasChanges(this.#number, rank, held))
+    if (other?.phase !== 'following' || !other.isInSync) return false
+    const { held, lastPurge } = other
+    return held >= position || (held >= lastPurge && !this.#deps.store.hasChanges(this.#number, rank, held))
   }
 
   /** The position that this follower has confirmed. Undefined if it does not follow now. */
@@ -372,13 +372,13 @@ export class Followers<P extends Primary> {
     const other = this.find(id)
     // The records may have ended. Then an empty replica lacks nothing, and is never called.
     if (other === undefined && !this.has(this.#rankOf(id))) return this.#last
-    if (other?.hasNoRoom === true) return 'room'
+    if (other?.isFull === true) return 'room'
     return other?.phase === 'following' ? other.held : undefined
   }
 
-  isLevelAt(id: PeerId): boolean {
+  isInSyncAt(id: PeerId): boolean {
     const other = this.find(id)
-    return other?.phase === 'following' && other.isLevel
+    return other?.phase === 'following' && other.isInSync
   }
 
   /** Each needed follower has the records, or has no room. Changes under way count as held, unless one is late. */
@@ -390,7 +390,7 @@ export class Followers<P extends Primary> {
   /** The members that get a higher rank soon have the records for it, or have no room. */
   isPrepared(): boolean {
     const isReady = ({ id, rank }: Ranked): boolean =>
-      !this.has(rank) || this.isLevelAt(id) || this.find(id)?.hasNoRoom === true
+      !this.has(rank) || this.isInSyncAt(id) || this.find(id)?.isFull === true
     return this.#primary.role === 'primary' && this.#deps.nextReplicasOf(this.#number).every(isReady)
   }
 
@@ -407,12 +407,12 @@ export class Followers<P extends Primary> {
   }
 
   /** The follower had no room a minute ago. */
-  tryRoomAgain(id: PeerId): void {
-    if (this.#primary.role === 'primary' && this.find(id)?.hasNoRoom === true) this.askAgain(id, false)
+  retryFullBackup(id: PeerId): void {
+    if (this.#primary.role === 'primary' && this.find(id)?.isFull === true) this.askAgain(id, false)
   }
 
   /** The follower has given its copy up, and has room for it now. */
-  foundRoom(id: PeerId): void {
+  capacityFreed(id: PeerId): void {
     if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.askAgain(id, false)
   }
 

@@ -12,14 +12,14 @@ import type { PeerId } from '../../base/ports/transport.ts'
 import {
   EMPTY_LOG,
   type Entry,
-  type Gone,
   type Lack,
   type Log,
   type LogPage,
   type LogState,
   type LostRecord,
   type MergeTerms,
-  NOTHING_GONE
+  NOTHING_PURGED,
+  type PurgeMark
 } from './entries.ts'
 import type { Followers, Other, Primary } from './followers.ts'
 import {
@@ -38,7 +38,7 @@ import {
   reached
 } from './history.ts'
 import type { OwnLog } from './own-log.ts'
-import { goneSince, joined } from './purge-marks.ts'
+import { joined, purgedSince } from './purge-marks.ts'
 
 /** The parts of `Partition` that this file uses. An import of that class would be a cycle. */
 export interface NewPrimary extends Primary {
@@ -47,7 +47,7 @@ export interface NewPrimary extends Primary {
   begin(lacked: number): number
   changed(record: Entry['record']): void
   evicted(record: LostRecord): void
-  noteGone(gone: Gone, from?: LogState): void
+  notePurged(purged: PurgeMark, from?: LogState): void
 }
 
 export interface OtherLogsDeps<P> {
@@ -56,14 +56,14 @@ export interface OtherLogsDeps<P> {
 }
 
 /** The losses are left out, because they may change during a merge. */
-type Terms = Omit<MergeTerms, 'gone'>
+type Terms = Omit<MergeTerms, 'purged'>
 
 /** The rest of the own log, after the primary has copied another one. */
 interface Leftover {
   readonly entries: readonly Entry[]
   readonly terms: Terms
   /** The losses that the copied log does not know. */
-  readonly gone: Gone
+  readonly purged: PurgeMark
   /** The own log lacked the records before the fork with fewer backups than this. */
   readonly lacked: number
 }
@@ -72,7 +72,7 @@ const NONE: readonly never[] = []
 const NO_LEFTOVER: Leftover = {
   entries: NONE,
   terms: { since: 0, sinceStamp: 0, ownSinceStamp: 0 },
-  gone: NOTHING_GONE,
+  purged: NOTHING_PURGED,
   lacked: 0
 }
 
@@ -116,15 +116,15 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** Entries that this member has fetched. */
-  fetched(id: PeerId, { entries, isComplete, gone, prints }: LogPage): void {
+  fetched(id: PeerId, { entries, isComplete, purged, digests }: LogPage): void {
     const other = this.#followers.find(id)
-    if (other?.state !== undefined) other.state = { ...other.state, gone }
+    if (other?.state !== undefined) other.state = { ...other.state, purged }
     if (other?.phase === 'copying') {
       other.copied = [...other.copied, ...entries]
-      if (isComplete) this.#copied(other, prints)
+      if (isComplete) this.#copied(other, digests)
     } else if (other?.phase === 'merging') {
       this.#merge(other, entries)
-      if (isComplete) this.#merged(other, prints)
+      if (isComplete) this.#merged(other, digests)
     }
   }
 
@@ -150,7 +150,7 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   /** Takes over the other log in one turn. If its member is lost before the last page, nothing has changed here. */
-  #copied(other: Other, prints: readonly number[] | undefined): void {
+  #copied(other: Other, digests: readonly number[] | undefined): void {
     const { since, copied } = other
     const state = other.state as LogState
     const before = this.#own.state()
@@ -160,17 +160,17 @@ export class OtherLogs<P extends NewPrimary> {
     const { log } = this.#deps
     const { number, epoch } = this.#primary
     // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
-    const gone = goneSince(this.#own.gone.against(state), knownUpTo(state, before))
-    const ownPrints = gone.position > 0 ? log.printsIn(number, 0) : undefined
+    const purged = purgedSince(this.#own.purged.against(state), knownUpTo(state, before))
+    const ownDigests = purged.position > 0 ? log.digestsIn(number, 0) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
     // The losses of both logs count, as in a merge.
-    if (ownPrints !== undefined)
-      log.dropOthers(number, { prints: ownPrints, fork: 0, depth: changesFrom(epoch.member, before), gone })
-    if (prints !== undefined) this.#dropMissing(other, prints, goneSince(state.gone, since))
-    const terms = { since, ...apart(state, before), held: prints && new Set(prints) }
-    this.#begin({ entries, terms, gone, lacked: lackedAtFork(before, state) })
+    if (ownDigests !== undefined)
+      log.dropOthers(number, { digests: ownDigests, fork: 0, depth: changesFrom(epoch.member, before), purged })
+    if (digests !== undefined) this.#dropMissing(other, digests, purgedSince(state.purged, since))
+    const terms = { since, ...apart(state, before), held: digests && new Set(digests) }
+    this.#begin({ entries, terms, purged, lacked: lackedAtFork(before, state) })
   }
 
   #begin(leftover: Leftover): void {
@@ -184,10 +184,10 @@ export class OtherLogs<P extends NewPrimary> {
     const lacksBelow = this.#primary.begin(leftover.lacked)
     this.#mergeAll(leftover.entries, leftover.terms)
     // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
-    const gone = joined(leftover.gone, own.gone.takeCleared())
-    if (lacksBelow > 0 || gone.caches.length > 0 || gone.stamp > 0) this.#primary.noteGone(gone)
-    own.gone.unlist()
-    if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, gone: own.gone.last }
+    const purged = joined(leftover.purged, own.purged.takeCleared())
+    if (lacksBelow > 0 || purged.caches.length > 0 || purged.stamp > 0) this.#primary.notePurged(purged)
+    own.purged.unlist()
+    if (held !== undefined) for (const other of followers.all) other.beforeDrop = { held, purged: own.purged.last }
     // Most partitions are empty everywhere. Then there is nothing to bring in, and nobody has to follow.
     if (!followers.has(1)) followers.remove(({ state }) => state === EMPTY_LOG)
     for (const other of followers.all) if (other.phase === 'heard') this.#bringIn(other)
@@ -213,7 +213,8 @@ export class OtherLogs<P extends NewPrimary> {
     const isLast = this.#isFromLastPrimary(state)
     const lacked = Math.max(lackedAtFork(own, state), isLast ? own.lacksBelow : 0)
     const below = (isLast ? changesFrom(other.id, state) : state.depth) < lacked ? lacked : 0
-    if (Math.max(state.last, state.gone.position) <= other.known && below === 0) return this.#followers.giveRole(other)
+    if (Math.max(state.last, state.purged.position) <= other.known && below === 0)
+      return this.#followers.giveRole(other)
     other.phase = 'merging'
     this.#deps.fetch(this.#primary, other.id, { after: other.known, below })
   }
@@ -224,7 +225,7 @@ export class OtherLogs<P extends NewPrimary> {
 
   #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
     // A later loss may be one of these keys.
-    const held = beforeDrop?.gone === this.#own.gone.last ? beforeDrop.held : undefined
+    const held = beforeDrop?.purged === this.#own.purged.last ? beforeDrop.held : undefined
     // A later primary may have changed an older record without backups (PROTOCOL P6).
     const isLast = this.#isFromLastPrimary(state as LogState)
     const current = isLast ? entries : entries.filter(({ position, record }) => position > since || record.backups > 0)
@@ -233,39 +234,39 @@ export class OtherLogs<P extends NewPrimary> {
 
   #mergeAll(entries: readonly Entry[], terms: Terms, from?: LogState): void {
     if (entries.length === 0) return
-    const { gone } = this.#own
-    const withLosses = {
+    const { purged } = this.#own
+    const withPurges = {
       ...terms,
       // A record whose tag is dead may go only when the merge looks for it.
-      get gone() {
-        return goneSince(from === undefined ? gone.last : gone.against(from), terms.since)
+      get purged() {
+        return purgedSince(from === undefined ? purged.last : purged.against(from), terms.since)
       }
     }
     for (const entry of entries) {
-      const changed = this.#deps.log.merge(this.#primary.number, entry, withLosses)
+      const changed = this.#deps.log.merge(this.#primary.number, entry, withPurges)
       if (changed !== undefined) this.#primary.changed(changed)
     }
   }
 
   /** The other side has dropped records since the fork. They must not live on here. */
-  #merged(other: Other, prints: readonly number[] | undefined): void {
+  #merged(other: Other, digests: readonly number[] | undefined): void {
     const state = other.state as LogState
     if (this.#isFromLastPrimary(state)) this.#own.filledFrom(state.depth)
     this.#own.raiseStamp(state.stamp)
-    if (prints !== undefined) {
-      const gone = goneSince(state.gone, other.known)
-      for (const evicted of this.#dropMissing(other, prints, gone)) this.#primary.evicted(evicted)
+    if (digests !== undefined) {
+      const purged = purgedSince(state.purged, other.known)
+      for (const evicted of this.#dropMissing(other, digests, purged)) this.#primary.evicted(evicted)
       // A third log may have records that this one lacks, and the other log is about to be cut.
-      this.#primary.noteGone(gone, state)
+      this.#primary.notePurged(purged, state)
     }
     this.#followers.callReplicas()
     this.#followers.giveRole(other)
   }
 
   /** Drops the records that the other log should have, and may have lost. */
-  #dropMissing({ id, since, state }: Other, prints: readonly number[], gone: Gone): readonly LostRecord[] {
+  #dropMissing({ id, since, state }: Other, digests: readonly number[], purged: PurgeMark): readonly LostRecord[] {
     const depth = changesFrom(id, state as LogState)
-    return this.#deps.log.dropOthers(this.#primary.number, { prints, fork: since, depth, gone })
+    return this.#deps.log.dropOthers(this.#primary.number, { digests, fork: since, depth, purged })
   }
 }
 

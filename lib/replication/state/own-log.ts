@@ -7,13 +7,13 @@
 import type { Store } from '../../store/store.ts'
 import {
   type Entry,
-  type Gone,
   type Lack,
   type Log,
   type LogPage,
   type LogState,
-  NOTHING_GONE,
+  NOTHING_PURGED,
   type Part,
+  type PurgeMark,
   type Receipt,
   releaseOf,
   type Start
@@ -29,7 +29,7 @@ import {
   type NewEpoch,
   withEpoch
 } from './history.ts'
-import { GoneRecords, goneUpTo, joined } from './purge-marks.ts'
+import { joined, PurgeMarks, purgedUpTo } from './purge-marks.ts'
 
 export interface OwnLogDeps {
   readonly store: Pick<Store, 'lastPosition' | 'lastEntry' | 'raisePosition'>
@@ -38,13 +38,13 @@ export interface OwnLogDeps {
 }
 
 const NO_HISTORY: History = []
-const ALL_GONE: Gone = { ...NOTHING_GONE, stamp: Number.POSITIVE_INFINITY }
+const ALL_PURGED: PurgeMark = { ...NOTHING_PURGED, stamp: Number.POSITIVE_INFINITY }
 const ALL_BYTES = Number.POSITIVE_INFINITY
 
 export class OwnLog implements Course {
-  readonly gone = new GoneRecords()
+  readonly purged = new PurgeMarks()
   /** This member has given its copy up, and the primary has not begun again. */
-  hasNoRoom = false
+  isFull = false
   #stamp = 0
   #history = NO_HISTORY
   /** Undefined while the log leads. */
@@ -85,7 +85,7 @@ export class OwnLog implements Course {
 
   /** There are no records, and none that a new primary must know to be gone. */
   get isEmpty(): boolean {
-    return this.gone.last.position === 0 && this.#deps.store.lastEntry(this.#number) === 0
+    return this.purged.last.position === 0 && this.#deps.store.lastEntry(this.#number) === 0
   }
 
   /** The log has no epoch, and no position. */
@@ -96,7 +96,7 @@ export class OwnLog implements Course {
   state(): LogState {
     const depth = Math.max(this.#lackedWithBackups, this.#depth)
     const last = this.#deps.store.lastEntry(this.#number)
-    return { history: this.#history, upTo: this.upTo, last, depth, gone: this.gone.last, stamp: this.#stamp }
+    return { history: this.#history, upTo: this.upTo, last, depth, purged: this.purged.last, stamp: this.#stamp }
   }
 
   /** `lacksBelow`, or 0 if the log lacks only records without backups. All logs but that of the last primary lack those. */
@@ -105,14 +105,14 @@ export class OwnLog implements Course {
   }
 
   /** This member had the log when its process ended. It has not led since it started. */
-  restore({ history, upTo, depth, gone, stamp }: LogState): void {
+  restore({ history, upTo, depth, purged, stamp }: LogState): void {
     const { store } = this.#deps
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
     // The files also tell of partitions that were given away. Records that their replay has cleared would end those of others.
-    if (history.length === 0 && store.lastEntry(this.#number) === 0) this.gone.forgetCleared()
-    this.gone.adopt(gone)
+    if (history.length === 0 && store.lastEntry(this.#number) === 0) this.purged.forgetCleared()
+    this.purged.adopt(purged)
     this.#stamp = stamp
     store.raisePosition(this.#number, upTo)
   }
@@ -125,8 +125,8 @@ export class OwnLog implements Course {
     if (this.isEmpty) return undefined
     const { log } = this.#deps
     const page = log.read(this.#number, lack, { rank: 0, from, bytesMax })
-    const hasPrints = page.isComplete && this.gone.last.position > lack.after
-    return { ...page, gone: this.gone.last, prints: hasPrints ? log.printsIn(this.#number, 0) : undefined }
+    const hasDigests = page.isComplete && this.purged.last.position > lack.after
+    return { ...page, purged: this.purged.last, digests: hasDigests ? log.digestsIn(this.#number, 0) : undefined }
   }
 
   /**
@@ -135,20 +135,20 @@ export class OwnLog implements Course {
    */
   lastPartFor(other: LogState, epoch: Epoch, bytesMax: number): Part | undefined {
     // An eviction after the end of the other log is no change of its own. Its member drops that log at this part.
-    if (Math.max(other.last, Math.min(other.gone.position, other.upTo)) > knownUpTo(this, other)) return undefined
+    if (Math.max(other.last, Math.min(other.purged.position, other.upTo)) > knownUpTo(this, other)) return undefined
     const { log } = this.#deps
     const [partition, fork, { depth }] = [this.#number, forkOf(this, other), other]
-    const { history, upTo, gone, stamp } = this.state()
+    const { history, upTo, purged, stamp } = this.state()
     const { entries, isComplete } = log.read(
       partition,
       { after: fork, below: 0 },
       { rank: depth, from: fork, bytesMax }
     )
     if (!isComplete) return releaseOf(partition, epoch)
-    const prints = gone.position > fork ? log.printsIn(partition, depth) : undefined
-    if (entries.length === 0 && prints === undefined) return undefined
+    const digests = purged.position > fork ? log.digestsIn(partition, depth) : undefined
+    if (entries.length === 0 && digests === undefined) return undefined
     const start = { fork, depth, history }
-    return { partition, epoch, start, prints, evicted: [], entries, position: upTo, isComplete, stamp, gone }
+    return { partition, epoch, start, digests, evicted: [], entries, position: upTo, isComplete, stamp, purged }
   }
 
   // ── leading ──
@@ -157,14 +157,14 @@ export class OwnLog implements Course {
    * Goes on with the log of another member, whose `entries` lie behind the fork. Returns the entries that have to be merged
    * into it: those that only this log had, and those that are outdated here.
    */
-  adopt({ history, upTo, last, depth, gone, stamp }: LogState, fork: number, entries: readonly Entry[]): Entry[] {
+  adopt({ history, upTo, last, depth, purged, stamp }: LogState, fork: number, entries: readonly Entry[]): Entry[] {
     const { log, store } = this.#deps
     const apart = this.#entriesAfter(fork)
     log.cut(this.#number, fork)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.#number, depth)
     // A backup may not have heard that a tombstone before the fork has ended, if it has never had that tombstone.
-    this.gone.adopt(joined(gone, goneUpTo(this.gone.last, fork)))
+    this.purged.adopt(joined(purged, purgedUpTo(this.purged.last, fork)))
     // A merge gives followers the newer record of this member, or a tombstone.
     const outdated = entries.filter(entry => !log.adopt(this.#number, entry))
     this.#history = history
@@ -192,11 +192,11 @@ export class OwnLog implements Course {
    */
   dropWithoutBackups(): ReadonlySet<number> {
     const { log } = this.#deps
-    const prints = new Set(log.printsIn(this.#number, 0))
+    const digests = new Set(log.digestsIn(this.#number, 0))
     // Tombstones stay. An outdated one does no harm, and without it the other primary could bring a deleted value back.
     log.dropBelow(this.#number, 1, 'values')
     this.#lacksBelow = Math.max(1, this.#lacksBelow)
-    return prints
+    return digests
   }
 
   /** An own epoch begins. Returns its `lacksBelow` (`history.ts`), which is at least `lacked`. */
@@ -207,7 +207,7 @@ export class OwnLog implements Course {
     this.#history = withEpoch(this, epoch, lacksBelow)
     this.#upTo = undefined
     // A loss may lie behind the end of the log: in a half copy, or after the time of its primary. Followers must get past it.
-    this.#deps.store.raisePosition(this.#number, this.gone.last.position)
+    this.#deps.store.raisePosition(this.#number, this.purged.last.position)
     return lacksBelow
   }
 
@@ -228,22 +228,22 @@ export class OwnLog implements Course {
   }
 
   /** The loss of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
-  noteGone(gone: Gone, from?: LogState): void {
+  notePurged(purged: PurgeMark, from?: LogState): void {
     const position = this.lastPosition + 1
     this.#deps.store.raisePosition(this.#number, position)
-    this.gone.note(gone, position, from)
+    this.purged.note(purged, position, from)
   }
 
   // ── following ──
 
   /** Takes in the changes of the primary. */
-  follow({ epoch, start, prints, evicted, entries, position, isComplete, stamp, gone }: Part): Receipt {
+  follow({ epoch, start, digests, evicted, entries, position, isComplete, stamp, purged }: Part): Receipt {
     const { log, store } = this.#deps
     // This member has told what it has, and has given the partition up since.
     if (start !== undefined && start.fork > this.upTo) return 'behind'
     if (start !== undefined) this.#followFrom(start)
-    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.hasNoRoom ? 'room' : 'behind'
-    if (prints !== undefined) log.dropOthers(this.#number, { prints, fork: 0, depth: 0, gone: ALL_GONE })
+    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.isFull ? 'room' : 'behind'
+    if (digests !== undefined) log.dropOthers(this.#number, { digests, fork: 0, depth: 0, purged: ALL_PURGED })
     log.dropNamed(this.#number, evicted)
     for (const entry of entries)
       if (!log.follow(this.#number, entry)) {
@@ -251,9 +251,9 @@ export class OwnLog implements Course {
         this.giveUp()
         return 'room'
       }
-    if (gone !== undefined) this.gone.followed(gone, this.upTo)
+    if (purged !== undefined) this.purged.followed(purged, this.upTo)
     if (isComplete) {
-      this.gone.partCompleted()
+      this.purged.partCompleted()
       this.#upTo = position
       this.#lacksBelow = 0
       this.#stamp = stamp
@@ -265,23 +265,23 @@ export class OwnLog implements Course {
   #followFrom({ fork, depth, history }: Start): void {
     const { log } = this.#deps
     log.cut(this.#number, fork)
-    this.gone.cut(fork)
+    this.purged.cut(fork)
     // A second backup forgets what it has cleared ahead of the primary, which has the range tombstones by now. If it
     // noted these losses after a takeover, the older values that it lacks would count as gone.
-    if (depth > 1) this.gone.forgetCleared()
+    if (depth > 1) this.purged.forgetCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
     this.#lacksBelow = fork === 0 ? 0 : Math.max(this.#depth, this.#lacksBelow)
     this.#depth = depth
     this.#history = history
-    this.hasNoRoom = false
+    this.isFull = false
     // The primary needs this member no more.
-    if (history.length === 0) this.gone.forget()
+    if (history.length === 0) this.purged.forget()
   }
 
   /** This member has no room for its copy. The store never gives up the log of a primary. */
   giveUp(): void {
     this.#followFrom({ fork: 0, depth: 0, history: NO_HISTORY })
-    this.hasNoRoom = true
+    this.isFull = true
   }
 }

@@ -22,13 +22,13 @@
  * `test/property/partition.test.ts` plays random crashes, pauses, splits and joins against them.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
-import type { Loss } from '../../store/memory-limit.ts'
-import type { Entry, Gone, LogState, LostRecord, Part, Receipt } from './entries.ts'
+import type { Purge } from '../../store/memory-limit.ts'
+import type { Entry, LogState, LostRecord, Part, PurgeMark, Receipt } from './entries.ts'
 import { Followers, type FollowersDeps, type Other } from './followers.ts'
 import { type Epoch, isBefore, isSameEpoch, lastEpoch, type NewEpoch, NO_EPOCH } from './history.ts'
 import { OtherLogs, type OtherLogsDeps } from './other-logs.ts'
 import { OwnLog, type OwnLogDeps } from './own-log.ts'
-import { goneOf } from './purge-marks.ts'
+import { purgeMarkOf } from './purge-marks.ts'
 
 export type PartitionDeps = FollowersDeps<Partition> & OtherLogsDeps<Partition> & OwnLogDeps & { readonly self: PeerId }
 
@@ -39,7 +39,7 @@ export class Partition {
   readonly number: number
   role: 'follower' | 'taking' | 'primary' = 'follower'
   /** As a follower, this member has everything that the primary has, except for changes under way. */
-  isLevel = false
+  isInSync = false
   /** Others may have gone on without this member, and have not told it yet. */
   isDoubted = false
   /** This member got its copy while it joined. No write has waited for it, so only the backups may have the last ones. */
@@ -80,7 +80,7 @@ export class Partition {
   }
 
   /** This member was primary, and the next one may not have its entries yet. */
-  get isUntold(): boolean {
+  get isUnacknowledged(): boolean {
     return this.role === 'follower' && this.followers.has(1) && lastEpoch(this.log.history).member === this.#deps.self
   }
 
@@ -127,7 +127,7 @@ export class Partition {
 
   /** False while the previous primary is among `others`, even if it leaves. Its last writes may still be on their way. */
   #mayAnswerAlone(others: readonly PeerId[]): boolean {
-    const hasAll = (this.isLevel && !this.wasUnawaited) || this.role === 'primary'
+    const hasAll = (this.isInSync && !this.wasUnawaited) || this.role === 'primary'
     return hasAll && !this.isDoubted && !others.includes(this.promised.member)
   }
 
@@ -145,14 +145,14 @@ export class Partition {
     if (this.role === 'follower') return
     this.log.stopLeading()
     this.role = 'follower'
-    this.isLevel = false
+    this.isInSync = false
     this.followers.reset(NONE)
     this.#deps.progressed(this)
   }
 
   /** Another member is first in rank now. After a split it is no follower, and may have later changes. */
   handOver(next: PeerId | undefined): void {
-    if (next !== undefined && this.isComplete && this.followers.isLevelAt(next)) this.#handedOver = this.promised
+    if (next !== undefined && this.isComplete && this.followers.isInSyncAt(next)) this.#handedOver = this.promised
     this.wasUnawaited = false
     this.resign()
   }
@@ -174,13 +174,13 @@ export class Partition {
     departed: readonly PeerId[] = NONE,
     placed: readonly PeerId[] = newcomers
   ): void {
-    const gone: readonly Other[] =
+    const purged: readonly Other[] =
       departed.length === 0 ? NONE : this.followers.all.filter(({ id }) => departed.includes(id))
-    if (gone.length > 0) this.followers.remove(other => gone.includes(other))
+    if (purged.length > 0) this.followers.remove(other => purged.includes(other))
     for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))
     for (const other of this.followers.all) if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
     if (this.role === 'taking') this.otherLogs.chooseIfHeard()
-    const isUnchanged = gone.length + this.followers.all.length === 0 && !this.followers.has(0)
+    const isUnchanged = purged.length + this.followers.all.length === 0 && !this.followers.has(0)
     if (this.role === 'primary' && !isUnchanged) this.followers.ranksChanged()
   }
 
@@ -194,34 +194,34 @@ export class Partition {
 
   /** A record of this primary has made room, or one of its unread log. */
   evicted(record: LostRecord): void {
-    this.log.noteGone(goneOf(record))
+    this.log.notePurged(purgeMarkOf(record))
     const positions = this.followers.all.map(({ sent }) => sent)
-    this.log.gone.list(record, positions)
+    this.log.purged.list(record, positions)
     this.followers.tellAll()
   }
 
   /** Records of this primary are gone without a tombstone. `from`: the merged log that has lost them. */
-  noteGone(gone: Gone, from?: LogState): void {
-    this.log.noteGone(gone, from)
+  notePurged(purged: PurgeMark, from?: LogState): void {
+    this.log.notePurged(purged, from)
     this.followers.tellAll()
   }
 
   /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
-  cleared(position: number, loss: Loss, isLate: boolean): void {
+  cleared(position: number, purge: Purge, isLate: boolean): void {
     const { log } = this
-    this.recordEnded(position, loss)
-    if (this.role !== 'primary') return log.gone.clearedAhead(loss)
-    this.noteGone(goneOf(loss))
+    this.recordEnded(position, purge)
+    if (this.role !== 'primary') return log.purged.clearedAhead(purge)
+    this.notePurged(purgeMarkOf(purge))
     // A follower may have got the record without the tombstone, so it needs the prints.
-    if (isLate) log.gone.unlist()
+    if (isLate) log.purged.unlist()
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
-  recordEnded(position: number, loss: Loss): void {
+  recordEnded(position: number, purge: Purge): void {
     // A follower that still catches up cannot tell which of the later records are gone.
-    if (this.role !== 'follower' || position <= this.log.upTo) this.log.gone.ended(position, loss)
-    else this.log.gone.endedAhead(position, loss)
-    this.followers.noteLoss(position, loss.backups)
+    if (this.role !== 'follower' || position <= this.log.upTo) this.log.purged.ended(position, purge)
+    else this.log.purged.endedAhead(position, purge)
+    this.followers.notePurge(position, purge.backups)
   }
 
   // ── following ──
@@ -235,7 +235,7 @@ export class Partition {
   /** Another member begins an epoch. False if this one has heard of a higher one. */
   promise(epoch: Epoch): boolean {
     if (!this.#accept(epoch)) return false
-    this.isLevel = false
+    this.isInSync = false
     return true
   }
 
@@ -243,11 +243,11 @@ export class Partition {
   followed(part: Part): Receipt {
     if (!this.#accept(part.epoch)) return 'refused'
     // The primary has read this log, and may not know of the records that have made room since.
-    if (part.start !== undefined && this.isUnread && this.log.gone.last.position > this.log.upTo) this.dropped()
+    if (part.start !== undefined && this.isUnread && this.log.purged.last.position > this.log.upTo) this.dropped()
     const receipt = this.log.follow(part)
     if (receipt === 'behind') return receipt
-    this.isLevel = receipt === 'held' && part.isComplete
-    if (this.isLevel) this.isDoubted = false
+    this.isInSync = receipt === 'held' && part.isComplete
+    if (this.isInSync) this.isDoubted = false
     return receipt
   }
 
@@ -262,6 +262,6 @@ export class Partition {
   /** This member has no copy any more, because it has no room. */
   dropped(): void {
     this.log.giveUp()
-    this.isLevel = false
+    this.isInSync = false
   }
 }

@@ -1,14 +1,14 @@
 /**
  * The records of one log that are gone without a tombstone: evicted, ended or cleared (PROTOCOL P7).
  *
- * A loss has no key. Its position says which logs have not heard of it (`goneSince`). Its version says which of their
- * records it may be (`mayBeGone`). Each cache has both numbers. Otherwise the evictions of a full cache would end the values
+ * A loss has no key. Its position says which logs have not heard of it (`purgedSince`). Its version says which of their
+ * records it may be (`mayBePurged`). Each cache has both numbers. Otherwise the evictions of a full cache would end the values
  * of the others after each split.
  *
  * Followers hear of the last evictions by name. One that lags further gets the prints of all records, and drops the others.
  */
-import type { Loss } from '../../store/memory-limit.ts'
-import { type EvictedRecord, type Gone, type LogState, NOTHING_GONE } from './entries.ts'
+import type { Purge } from '../../store/memory-limit.ts'
+import { type EvictedRecord, type LogState, NOTHING_PURGED, type PurgeMark } from './entries.ts'
 import { knownUpTo } from './history.ts'
 
 const LISTED_MAX = 64
@@ -20,17 +20,17 @@ interface Evicted extends EvictedRecord {
   readonly position: number
 }
 
-export class GoneRecords {
-  last = NOTHING_GONE
+export class PurgeMarks {
+  last = NOTHING_PURGED
   /**
    * The records that a follower has cleared ahead of its primary. They have no position yet: the log may grow, and change
    * hands, before the primary sweeps.
    */
-  #cleared = NOTHING_GONE
+  #cleared = NOTHING_PURGED
   /** The records that have ended behind the last complete part of a follower. They count from the next one on. */
-  #endedAhead = NOTHING_GONE
+  #endedAhead = NOTHING_PURGED
   /** The last log whose losses a merge has noted, and what `last` would be without them. */
-  #merged: { readonly log: LogState; without: Gone } | undefined
+  #merged: { readonly log: LogState; without: PurgeMark } | undefined
   #listed: readonly Evicted[] = NONE
   /** All losses behind this position are listed. */
   #listedFrom = 0
@@ -49,15 +49,15 @@ export class GoneRecords {
    * The losses that may count against the records of this log. Those of a merged log do not, if it has them too. The merged
    * one may be its backup, which hears of all losses, and lacks the records with fewer backups.
    */
-  against(other: LogState): Gone {
+  against(other: LogState): PurgeMark {
     if (this.#merged === undefined) return this.last
     const { log, without } = this.#merged
     // A follower that has cleared a record ahead of its primary notes the loss at a position that both logs have.
-    return log.gone.position <= knownUpTo(other, log) && covers(other.gone, log.gone) ? without : this.last
+    return log.purged.position <= knownUpTo(other, log) && covers(other.purged, log.purged) ? without : this.last
   }
 
   /** These losses happen at this position, even if the log that they come `from` has had them at an earlier one. */
-  note({ caches, stamp, backups }: Gone, position: number, from?: LogState): void {
+  note({ caches, stamp, backups }: PurgeMark, position: number, from?: LogState): void {
     const moved = {
       position,
       caches: caches.map(({ namespace, stamp }) => ({ namespace, stamp, position })),
@@ -66,19 +66,19 @@ export class GoneRecords {
     }
     if (from === undefined) return this.#add(moved)
     // Only the noted losses matter. A backup may have cleared older records of another cache ahead of its primary.
-    this.#merged = { log: { ...from, gone: { ...from.gone, caches } }, without: this.against(from) }
+    this.#merged = { log: { ...from, purged: { ...from.purged, caches } }, without: this.against(from) }
     this.last = joined(this.last, moved)
   }
 
-  #add(gone: Gone): void {
-    this.last = joined(this.last, gone)
-    if (this.#merged !== undefined) this.#merged.without = joined(this.#merged.without, gone)
+  #add(purged: PurgeMark): void {
+    this.last = joined(this.last, purged)
+    if (this.#merged !== undefined) this.#merged.without = joined(this.#merged.without, purged)
   }
 
   /** This member goes on with another log, which has these losses. */
-  adopt(gone: Gone): void {
-    this.last = gone
-    this.#endedAhead = NOTHING_GONE
+  adopt(purged: PurgeMark): void {
+    this.last = purged
+    this.#endedAhead = NOTHING_PURGED
     this.#merged = undefined
   }
 
@@ -101,94 +101,94 @@ export class GoneRecords {
   }
 
   /** The record at this position is gone, and is not listed. */
-  ended(position: number, loss: Loss): void {
-    this.#add(goneOf(loss, position))
+  ended(position: number, purge: Purge): void {
+    this.#add(purgeMarkOf(purge, position))
     this.#listedFrom = Math.max(position, this.#listedFrom)
   }
 
-  endedAhead(position: number, loss: Loss): void {
-    this.#endedAhead = joined(this.#endedAhead, goneOf(loss, position))
+  endedAhead(position: number, purge: Purge): void {
+    this.#endedAhead = joined(this.#endedAhead, purgeMarkOf(purge, position))
   }
 
   /** A follower has got a complete part. Its primary would tell of these losses only with the next change. */
   partCompleted(): void {
     if (this.#endedAhead.position > 0) this.#add(this.#endedAhead)
-    this.#endedAhead = NOTHING_GONE
+    this.#endedAhead = NOTHING_PURGED
   }
 
-  clearedAhead(loss: Loss): void {
-    this.#cleared = joined(this.#cleared, goneOf(loss))
+  clearedAhead(purge: Purge): void {
+    this.#cleared = joined(this.#cleared, purgeMarkOf(purge))
   }
 
   /** A follower that becomes primary notes these losses. */
-  takeCleared(): Gone {
+  takeCleared(): PurgeMark {
     const cleared = this.#cleared
     this.forgetCleared()
     return cleared
   }
 
   forgetCleared(): void {
-    this.#cleared = NOTHING_GONE
+    this.#cleared = NOTHING_PURGED
   }
 
   /** The primary has told what is gone. This log had followed it up to `upTo`. */
-  followed(gone: Gone, upTo: number): void {
-    if (gone.position > upTo && covers(gone, this.#cleared)) this.forgetCleared()
-    if (gone.position > 0) this.#add(gone)
+  followed(purged: PurgeMark, upTo: number): void {
+    if (purged.position > upTo && covers(purged, this.#cleared)) this.forgetCleared()
+    if (purged.position > 0) this.#add(purged)
   }
 
   /** Another log goes on from this fork, and uses the later positions anew. Its primary has heard of these losses. */
   cut(fork: number): void {
-    this.#endedAhead = NOTHING_GONE
+    this.#endedAhead = NOTHING_PURGED
     this.#merged = undefined
     if (this.last.position <= fork) return
-    const caches = this.last.caches.map(loss => ({ ...loss, position: Math.min(loss.position, fork) }))
+    const caches = this.last.caches.map(purge => ({ ...purge, position: Math.min(purge.position, fork) }))
     this.last = { ...this.last, position: fork, caches }
   }
 
   forget(): void {
-    this.adopt(NOTHING_GONE)
+    this.adopt(NOTHING_PURGED)
     this.forgetCleared()
   }
 }
 
-export function goneOf({ namespace, stamp, backups }: Loss, position = 0): Gone {
+export function purgeMarkOf({ namespace, stamp, backups }: Purge, position = 0): PurgeMark {
   return { position, caches: [{ namespace, stamp, position }], stamp: 0, backups }
 }
 
 /** The losses that a log with this fork has not heard of. It has dropped the records of all earlier ones. */
-export function goneSince(gone: Gone, fork: number): Gone {
-  if (gone.position <= fork) return NOTHING_GONE
-  return { ...gone, caches: gone.caches.filter(({ position }) => position > fork) }
+export function purgedSince(purged: PurgeMark, fork: number): PurgeMark {
+  if (purged.position <= fork) return NOTHING_PURGED
+  return { ...purged, caches: purged.caches.filter(({ position }) => position > fork) }
 }
 
 /** The losses in the part that a log with this fork shares. */
-export function goneUpTo(gone: Gone, fork: number): Gone {
-  if (fork === 0) return NOTHING_GONE
-  if (gone.position <= fork) return gone
-  const caches = gone.caches.filter(({ position }) => position <= fork)
-  return { ...gone, position: Math.max(0, ...caches.map(({ position }) => position)), caches, stamp: 0 }
+export function purgedUpTo(purged: PurgeMark, fork: number): PurgeMark {
+  if (fork === 0) return NOTHING_PURGED
+  if (purged.position <= fork) return purged
+  const caches = purged.caches.filter(({ position }) => position <= fork)
+  return { ...purged, position: Math.max(0, ...caches.map(({ position }) => position)), caches, stamp: 0 }
 }
 
 /** False if the record is newer than all that are gone from its cache. */
-export function mayBeGone(gone: Gone, { namespace, stamp }: Omit<Loss, 'backups'>): boolean {
-  return stamp <= gone.stamp || gone.caches.some(loss => loss.namespace === namespace && stamp <= loss.stamp)
+export function mayBePurged(purged: PurgeMark, { namespace, stamp }: Omit<Purge, 'backups'>): boolean {
+  return stamp <= purged.stamp || purged.caches.some(purge => purge.namespace === namespace && stamp <= purge.stamp)
 }
 
-function covers(gone: Gone, { caches, stamp }: Gone): boolean {
-  return gone.stamp >= stamp && caches.every(loss => mayBeGone(gone, loss))
+function covers(purged: PurgeMark, { caches, stamp }: PurgeMark): boolean {
+  return purged.stamp >= stamp && caches.every(purge => mayBePurged(purged, purge))
 }
 
 /** The losses of both, at the later position. */
-export function joined(a: Gone, b: Gone): Gone {
+export function joined(a: PurgeMark, b: PurgeMark): PurgeMark {
   const caches = a.caches.slice()
-  for (const loss of b.caches) {
-    const place = caches.findIndex(({ namespace }) => namespace === loss.namespace)
+  for (const purge of b.caches) {
+    const place = caches.findIndex(({ namespace }) => namespace === purge.namespace)
     const known = caches[place]
-    if (known === undefined) caches.push(loss)
+    if (known === undefined) caches.push(purge)
     else {
-      const [stamp, position] = [Math.max(known.stamp, loss.stamp), Math.max(known.position, loss.position)]
-      caches[place] = { namespace: loss.namespace, stamp, position }
+      const [stamp, position] = [Math.max(known.stamp, purge.stamp), Math.max(known.position, purge.position)]
+      caches[place] = { namespace: purge.namespace, stamp, position }
     }
   }
   const latestOther =

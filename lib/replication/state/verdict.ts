@@ -4,7 +4,7 @@
  * The later version wins. If both logs have changed the key since their fork, the cache may merge both values instead.
  */
 import type { Entry, MergeTerms } from './entries.ts'
-import { mayBeGone } from './purge-marks.ts'
+import { mayBePurged } from './purge-marks.ts'
 
 /**
  * - `take`: the other record takes the place of the own one.
@@ -20,9 +20,9 @@ export function verdictOf(
   terms: MergeTerms,
   isHeld = false
 ): Verdict {
-  const { since, gone } = terms
+  const { since, purged } = terms
   const { stamp, kind, expiresAtMs } = other.record
-  if (own === undefined) return !isHeld && mayBeGone(gone, other.record) ? 'keep' : 'take'
+  if (own === undefined) return !isHeld && mayBePurged(purged, other.record) ? 'keep' : 'take'
   if (stamp === own.record.stamp) {
     // A tombstone with the version of a value only stands for its end, and a `touch` may have put that off.
     if (kind === own.record.kind ? expiresAtMs > own.record.expiresAtMs : kind === 'value') return 'take'

@@ -12,7 +12,7 @@ import { FrameBuilder, readFrame } from '../../../lib/cluster/rpc/frame.ts'
 import { changesGossip, topicGossip } from '../../../lib/cluster/rpc/gossip-messages.ts'
 import { LAYOUTS, MESSAGE_TYPES, type Message, memberGossip } from '../../../lib/cluster/rpc/messages.ts'
 import { readDiskFrame, writeDiskFrame } from '../../../lib/features/persist/frame.ts'
-import { readBookmark, writeBookmark } from '../../../lib/features/regions/checkpoints.ts'
+import { readCheckpoint, writeCheckpoint } from '../../../lib/features/regions/checkpoints.ts'
 import { run } from '../../../lib/features/structures/run.ts'
 import { Dice } from '../../property/fuzz/dice.ts'
 import { randomFrom, randomMessage } from '../../property/fuzz/messages.ts'
@@ -47,7 +47,7 @@ const FORMATS: Readonly<Record<string, Format>> = {
   topic: formatOf(topicGossip),
   greeting: { read: decodeGreeting, write: encodeGreeting },
   file: { read: readDiskFrame, write: frame => writeDiskFrame(frame, new Uint8Array(1_024)) },
-  bookmark: { read: readBookmark, write: writeBookmark },
+  checkpoint: { read: readCheckpoint, write: writeCheckpoint },
   value: {
     read: bytes => defaultCodec.decode(bytes),
     write: value => defaultCodec.encode(value, { cache: 'c', key: 'k' })
@@ -118,7 +118,7 @@ function fullMessage(type: Message['type']): object {
 function gossip(): Sample[] {
   const dice = new Dice('gossip')
   return [
-    ['members', { teller: 'a', records: [record('b', { zone: 'z', seat: 's' })] }],
+    ['members', { teller: 'a', records: [record('b', { zone: 'z', placementId: 's' })] }],
     ['changes', randomFrom(dice, changesGossip.read)],
     ['topic', { publisher: 'a', instanceId: 5, number: 6, messages: [Uint8Array.of(1, 2), Uint8Array.of(3)] }],
     ['greeting', { kind: 'accept', offer: 258 }]
@@ -134,16 +134,16 @@ function files(): Sample[] {
       ...part,
       log: {
         ...log,
-        gone: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6, backups: 2 },
+        purged: { position: 5, caches: [{ namespace: 'n', stamp: 8, position: 4 }], stamp: 6, backups: 2 },
         stamp: 7
       }
     }
   ]
-  const facts = { placement: 1, atMs: 2, servesSinceMs: 3, seat: 'a', members: 4 }
+  const facts = { placement: 1, atMs: 2, servesSinceMs: 3, placementId: 'a', members: 4 }
   const { type: _, ...progress } = fullMessage('regionPositions') as Message
   return [
-    ['file', { ...facts, bookmarks: [Uint8Array.of(5)], tombstones: [], parts }],
-    ['bookmark', { ...progress, replacesClears: true }]
+    ['file', { ...facts, checkpoints: [Uint8Array.of(5)], tombstones: [], parts }],
+    ['checkpoint', { ...progress, replacesClears: true }]
   ]
 }
 

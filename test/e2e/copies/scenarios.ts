@@ -28,7 +28,7 @@ export interface Try extends Losses {
   readonly atRest: Latency
   readonly after: Latency
   /** The time until the mesh is in sync. It begins when the replacement has joined, or when the stall ends. */
-  readonly levelMs: number
+  readonly inSyncAtMs: number
 }
 
 export interface LoadPlan {
@@ -51,8 +51,8 @@ export async function killed(crew: Crew, { keys, readsPerSecond, restMs }: LoadP
   const lost = await lostOf(crew, keys)
   await crew.waitForMembers(crew.members.length)
   await crew.add()
-  const levelMs = await crew.level()
-  return { ...measured(crew, began, calls, killMs), lost, levelMs }
+  const inSyncAtMs = await crew.level()
+  return { ...measured(crew, began, calls, killMs), lost, inSyncAtMs }
 }
 
 export interface StoodStill extends Try {
@@ -76,7 +76,7 @@ export async function stoodStill(
   await sleep(stopMs + stallMs - machineMs())
   stalled.resume()
   const resumeMs = machineMs()
-  const levelMs = await crew.level()
+  const inSyncAtMs = await crew.level()
   await sleep(Math.max(0, resumeMs + AFTER_MS - machineMs()))
   const own = await stalled.ask('stopReading')
   const calls = await crew.stopReading(others)
@@ -89,7 +89,7 @@ export async function stoodStill(
     others: latencyOf(calls, stopMs),
     own: { failures: failuresOf([own]), originCalls: result.originCalls.filter(isOwn) },
     lost,
-    levelMs
+    inSyncAtMs
   }
 }
 
@@ -102,14 +102,14 @@ export async function restarted(crew: Crew, { keys, readsPerSecond }: LoadPlan, 
   const load = (members: readonly CopyMember[]): Promise<unknown> =>
     Promise.all(members.map(member => member.ask('startReading', keys, readsPerSecond)))
   await load(crew.members)
-  const levelMs: number[] = []
+  const inSyncAtMs: number[] = []
   for (let i = 0; i < kills; i++) {
     await crew.remove(crew.members[0] as CopyMember)
     const next = await crew.add()
     // A server takes requests only after `ready`. An earlier read may call the origin.
     await next.ask('ready', crew.members.length)
     await load([next])
-    levelMs.push(await crew.level())
+    inSyncAtMs.push(await crew.level())
   }
   const calls = await crew.stopReading()
   const lost = await lostOf(crew, keys)
@@ -118,13 +118,13 @@ export async function restarted(crew: Crew, { keys, readsPerSecond }: LoadPlan, 
     failures: failuresOf(calls),
     originCalls: crew.originCalls.slice(began),
     lost,
-    levelMs
+    inSyncAtMs
   }
 }
 
 export interface Restarted extends Losses {
   readonly reads: Latency
-  readonly levelMs: readonly number[]
+  readonly inSyncAtMs: readonly number[]
 }
 
 export interface Rolled extends Losses {
@@ -134,7 +134,7 @@ export interface Rolled extends Losses {
   /** A text for each key whose last acknowledged write was lost. */
   readonly lostWrites: readonly string[]
   readonly drainMs: readonly number[]
-  readonly levelMs: readonly number[]
+  readonly inSyncAtMs: readonly number[]
 }
 
 /** Each member leaves and is replaced, oldest first. Meanwhile the others and a member with weight 0 read and write. */
@@ -148,7 +148,7 @@ export async function rolled(
   await weightless.ask('create', { ...crew.plan, weight: 0 })
   await crew.waitForMembers(crew.members.length + 1)
   const [reads, written]: [Calls[], Written[]] = [[], []]
-  const [drainMs, levelMs]: [number[], number[]] = [[], []]
+  const [drainMs, inSyncAtMs]: [number[], number[]] = [[], []]
   const load = async (member: CopyMember): Promise<void> => {
     await member.ask('startReading', keys, readsPerSecond)
     await member.ask('startWriting', ownKeysOf(member), writesPerSecond)
@@ -168,7 +168,7 @@ export async function rolled(
     drainMs.push(performance.now() - beganMs)
     await crew.remove(leaver)
     const next = await crew.add()
-    levelMs.push(await crew.level(crew.members.length + 1))
+    inSyncAtMs.push(await crew.level(crew.members.length + 1))
     await load(next)
   }
   await Promise.all([...crew.members, weightless].map(stopLoad))
@@ -186,7 +186,7 @@ export async function rolled(
     lostWrites,
     originCalls,
     drainMs,
-    levelMs
+    inSyncAtMs
   }
 }
 
@@ -201,7 +201,7 @@ export interface Grown extends Losses {
   readonly highest: number
   /** The records that the others have sent. */
   readonly sent: number
-  readonly levelMs: number
+  readonly inSyncAtMs: number
 }
 
 /** A new member joins while all members read. */
@@ -218,7 +218,7 @@ export async function grown(crew: Crew, { keys, readsPerSecond, restMs }: LoadPl
   const joinMs = machineMs()
   await joiner.ask('create', crew.plan)
   crew.members.push(joiner)
-  const levelMs = await crew.level()
+  const inSyncAtMs = await crew.level()
   const overMs = machineMs()
   const calls = await crew.stopReading(oldMembers)
   const after = await primariesOf(crew, keys)
@@ -236,7 +236,7 @@ export async function grown(crew: Crew, { keys, readsPerSecond, restMs }: LoadPl
     originCalls: crew.originCalls.slice(began),
     sent: sent - sentBefore,
     lost,
-    levelMs
+    inSyncAtMs
   }
 }
 
@@ -245,7 +245,7 @@ async function pushedBy(members: readonly CopyMember[]): Promise<number> {
   return states.reduce((sum, { pushed }) => sum + pushed, 0)
 }
 
-function measured(crew: Crew, began: number, calls: readonly Calls[], atMs: number): Omit<Try, 'lost' | 'levelMs'> {
+function measured(crew: Crew, began: number, calls: readonly Calls[], atMs: number): Omit<Try, 'lost' | 'inSyncAtMs'> {
   return {
     atRest: latencyOf(calls, atMs - REST_MS_MAX, atMs),
     after: latencyOf(calls, atMs, atMs + AFTER_MS),

@@ -1,4 +1,4 @@
-/** A sample of the live page for 100 members on five hosts. Three of them differ from the rest. */
+/** A sample of the dashboard for 100 members on five hosts. Three of them differ from the rest. */
 import type { MemberSample, Sample } from '../../../lib/integrations/dashboard/sample.ts'
 
 const MEMBERS = 100

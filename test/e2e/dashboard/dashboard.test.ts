@@ -1,5 +1,5 @@
 /**
- * The live page in a real browser, with three real processes. The pictures that the test takes are in
+ * The dashboard in a real browser, with three real processes. The pictures that the test takes are in
  * `.artifacts/dashboard`, for people to look at.
  *
  * @module-tag long
@@ -22,9 +22,9 @@ const PICTURES = resolve(import.meta.dirname, '../../../.artifacts/dashboard')
 const READERS = '1,000 readers want one missing key'
 
 const isMissing = !existsSync(CHROMIUM)
-if (isMissing) console.warn(`The live page is not tested: there is no ${CHROMIUM}. Install the package chromium.`)
+if (isMissing) console.warn(`The dashboard is not tested: there is no ${CHROMIUM}. Install the package chromium.`)
 
-describe.skipIf(isMissing)('the live page', () => {
+describe.skipIf(isMissing)('the dashboard', () => {
   const dir = mkdtempSync(join(tmpdir(), 'cachemesh-e2e-'))
   const shops: AskedProcess<ShopCommands>[] = []
   /** Errors in the console, and requests to other hosts. */
@@ -91,7 +91,7 @@ describe.skipIf(isMissing)('the live page', () => {
       await opened.getByLabel('Word').fill('wrong')
       await opened.getByRole('button', { name: 'Open' }).click()
       await opened.getByText('This is not the word of this page.').waitFor()
-      const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'page', '--mesh', 'shop', '--json']
+      const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'token', '--mesh', 'shop', '--json']
       const { stdout } = await promisify(execFile)(process.execPath, args, { env: plainEnv(dir) })
       await opened.getByLabel('Word').fill(JSON.parse(stdout).word)
       await opened.keyboard.press('Enter')

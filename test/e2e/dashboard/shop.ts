@@ -1,5 +1,5 @@
 /**
- * The program of a process in the test of the live page: a member, a loader that takes a few milliseconds, and readers
+ * The program of a process in the test of the dashboard: a member, a loader that takes a few milliseconds, and readers
  * who like some products more than others. One of the processes also serves the page.
  */
 import { createServer } from 'node:http'

@@ -1,5 +1,5 @@
 /**
- * The exists filter with the real number of partitions. That number decides the size of each record, and how long the
+ * The key filter with the real number of partitions. That number decides the size of each record, and how long the
  * records take to move.
  *
  * @module-tag long
@@ -19,10 +19,10 @@ import {
   withoutValue
 } from './origin-mesh.ts'
 
-describe('an exists filter', () => {
+describe('a key filter', () => {
   it('lets at most 1.5 % of the missing keys through to the origin, and all existing keys', async () => {
     const setup = await startMesh(4)
-    await setup.t.until(products(setup.t, 1).exists.fill(times(KEY_COUNT, existingKey)))
+    await setup.t.until(products(setup.t, 1).keyFilter.fill(times(KEY_COUNT, existingKey)))
     let reached = 0
     for (const index of [0, 1, 2, 3]) {
       const missing = times(1_250, i => missingKey(i * 4 + index))
@@ -35,16 +35,16 @@ describe('an exists filter', () => {
   })
 
   it('is copied to a member that joins, with the keys that are added meanwhile', async () => {
-    const setup = await startMesh(4, { cache: { exists: { keys: 400_000 } } })
+    const setup = await startMesh(4, { cache: { keyFilter: { keys: 400_000 } } })
     const { t } = setup
-    await t.until(products(t, 0).exists.fill(times(2_000, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(2_000, existingKey)))
     t.crash(3)
     await t.run('20s')
     t.restart(3)
     const added: string[] = []
     for (let i = 0; i < 200; i++) {
       added.push(`fresh:${i}`)
-      const add = watch(t, products(t, i % 3).exists.add(`fresh:${i}`))
+      const add = watch(t, products(t, i % 3).keyFilter.add(`fresh:${i}`))
       await t.run('5ms')
       if (i % 20 === 0) await t.until(add.promise)
     }
@@ -56,8 +56,8 @@ describe('an exists filter', () => {
   })
 
   it('reaches all members although links are lost again and again', async () => {
-    const { t } = await startMesh(3, { cache: { exists: { keys: 1_000_000 } }, seed: 77 })
-    const rebuild = watch(t, products(t, 0).exists.fill(times(3_000, existingKey)))
+    const { t } = await startMesh(3, { cache: { keyFilter: { keys: 1_000_000 } }, seed: 77 })
+    const rebuild = watch(t, products(t, 0).keyFilter.fill(times(3_000, existingKey)))
     for (let i = 0; rebuild.state === 'pending' && i < 2_000; i++) {
       if (i < 40) t.disconnect(0, 1 + (i % 2))
       await t.run('7ms')
@@ -71,12 +71,12 @@ describe('an exists filter', () => {
   it('denies no key that is confirmed to exist in a random history', () => expectNoWrongDenial(5_000))
 })
 
-it('an exists filter in a split denies no key whose `add` is confirmed, during the split and after it', async () => {
+it('a key filter in a split denies no key whose `add` is confirmed, during the split and after it', async () => {
   const setup = await startMesh(5, { seed: 1362 })
   const { t } = setup
   const [inMinority, inMajority] = [0, 2]
   const allMembers = [0, 1, 2, 3, 4]
-  await t.until(products(t, 0).exists.fill(times(500, existingKey)))
+  await t.until(products(t, 0).keyFilter.fill(times(500, existingKey)))
   t.cut([0, 1], [2, 3, 4])
   // Both sides add keys from the first moment on, before any member knows of the split.
   const adds: { key: string; add: ReturnType<typeof watch<void>> }[] = []
@@ -84,7 +84,7 @@ it('an exists filter in a split denies no key whose `add` is confirmed, during t
   for (let i = 0; i < 60; i++) {
     for (const by of [inMajority, inMinority]) {
       const key = `fresh:${i}:${by}`
-      adds.push({ key, add: watch(t, products(t, by).exists.add(key)) })
+      adds.push({ key, add: watch(t, products(t, by).keyFilter.add(key)) })
     }
     await t.run('250ms')
     for (const { key, add } of adds.slice(-10)) {
@@ -107,7 +107,7 @@ it('an exists filter in a split denies no key whose `add` is confirmed, during t
   function* counted(): Generator<string> {
     while (taken < 10) yield existingKey(taken++)
   }
-  const rebuild = products(t, inMinority).exists.fill(counted(), { timeout: '2s' })
+  const rebuild = products(t, inMinority).keyFilter.fill(counted(), { timeout: '2s' })
   expect(await errorOf(t, rebuild)).toMatchObject({
     code: 'ERR_MESH_UNAVAILABLE',
     retryable: true,
@@ -137,11 +137,11 @@ it('two meshes that meet use the later `fill`, and deny no key that was added in
   const t = cluster(4, { seed: 1370, start: declare(loaded) })
   t.cut([0, 1], [2, 3])
   await t.run('10s')
-  await t.until(products(t, 0).exists.fill(times(500, existingKey)))
+  await t.until(products(t, 0).keyFilter.fill(times(500, existingKey)))
   await t.run('2s')
-  await t.until(products(t, 3).exists.fill(times(500, existingKey)))
-  await t.until(products(t, 1).exists.add('only:here'))
-  await t.until(products(t, 2).exists.add('only:there'))
+  await t.until(products(t, 3).keyFilter.fill(times(500, existingKey)))
+  await t.until(products(t, 1).keyFilter.add('only:here'))
+  await t.until(products(t, 2).keyFilter.add('only:there'))
   t.heal()
   while (t.meshes.some(({ members }) => members.length < 4)) await t.run('1ms')
   for (let i = 0; i < 60; i++) {

@@ -1,9 +1,9 @@
-/** Random histories of the exists filter, in the project `few-partitions`. */
+/** Random histories of the key filter, in the project `few-partitions`. */
 import { describe, expect } from 'vitest'
 import { withSeeds } from '../../support/seeds.ts'
 import { expectNoWrongDenial, history } from './history.ts'
 
-describe('an exists filter in a random history', () => {
+describe('a key filter in a random history', () => {
   withSeeds('denies no key that is confirmed to exist', { from: 5_000, count: 6 }, expectNoWrongDenial)
 
   withSeeds('denies none either while members are starved', { from: 6_000, count: 2 }, async seed => {

@@ -1,5 +1,5 @@
 /**
- * Random histories of the exists filter. Members crash, stall, join and are split, while keys are added and filters are
+ * Random histories of the key filter. Members crash, stall, join and are split, while keys are added and filters are
  * filled and cleared. After an `add` or `fill` is confirmed, no member may deny its keys. Loaded values are not stored,
  * so each `get` asks the filter.
  */
@@ -28,7 +28,7 @@ export async function history(seed: number, isStarved = false): Promise<Counts> 
     start: member =>
       void member.cache('ids', {
         ttl: '1h',
-        exists: { keys: 20_000 },
+        keyFilter: { keys: 20_000 },
         load: (key: string, { store }) => {
           store(false)
           return `row of ${key}`
@@ -60,7 +60,7 @@ export async function history(seed: number, isStarved = false): Promise<Counts> 
     if (dice < 0.4) {
       const fresh = times(1 + random.integer(3), () => `fresh:${next++}`)
       rows.push(...fresh)
-      const adding = ids(by).exists.add(fresh)
+      const adding = ids(by).keyFilter.add(fresh)
       begin(adding.then(() => confirmed.push(...fresh)))
     } else if (dice < 0.47) {
       const allRows = [...rows]
@@ -70,9 +70,9 @@ export async function history(seed: number, isStarved = false): Promise<Counts> 
           yield key
         }
       }
-      const filling = ids(by).exists.fill(keys(), { timeout: '15s' })
+      const filling = ids(by).keyFilter.fill(keys(), { timeout: '15s' })
       begin(filling.then(() => confirmed.push(...allRows)))
-    } else if (dice < 0.48) begin(ids(by).exists.clear())
+    } else if (dice < 0.48) begin(ids(by).keyFilter.clear())
     else if (dice < 0.56 && t.now > healAt) {
       if (fault !== '') {
         if (sides.length > 0) t.heal()

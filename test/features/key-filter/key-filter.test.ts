@@ -1,5 +1,5 @@
 /**
- * The exists filter. It keeps missing keys from the origin, and never denies a key that exists. These stories run in the
+ * The key filter. It keeps missing keys from the origin, and never denies a key that exists. These stories run in the
  * project `few-partitions`. Those that depend on the number of records are in `all-partitions.test.ts`.
  */
 import { createInterface } from 'node:readline'
@@ -11,28 +11,28 @@ import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { errorOf, formed, keyOf, mesh, replicasOf, times, watch } from '../../support/scenario.ts'
 import { countLoaded, declare, existingKey, missingKey, products, startMesh, withoutValue } from './origin-mesh.ts'
 
-describe('an exists filter', () => {
+describe('a key filter', () => {
   it('denies no key once no member declares it, and can still be cleared', async () => {
-    const start = (member: Mesh, index: number) => declare([], index === 1 ? {} : { exists: undefined })(member)
+    const start = (member: Mesh, index: number) => declare([], index === 1 ? {} : { keyFilter: undefined })(member)
     const t = await formed(2, { seed: 1391, start })
-    await t.until(products(t, 1).exists.fill(['known']))
+    await t.until(products(t, 1).keyFilter.fill(['known']))
     await t.until(mesh(t, 1).leave())
     await t.run('6s')
     expect(await withoutValue(t, 0, ['new'])).toEqual([])
-    await t.until(products(t, 0).exists.clear())
+    await t.until(products(t, 0).keyFilter.clear())
   })
 
   it('is the same for all versions of its cache', async () => {
     const t = await formed(2, { seed: 1390, start: (member, index) => declare([], { version: index + 1 })(member) })
-    await t.until(products(t, 1).exists.fill(['known']))
-    await t.until(products(t, 0).exists.add('new'))
+    await t.until(products(t, 1).keyFilter.fill(['known']))
+    await t.until(products(t, 0).keyFilter.add('new'))
     expect(await withoutValue(t, 1, ['known', 'new', 'other'])).toEqual(['other'])
   })
 
   it('stops only the declared loader, not `getOrSet` or reads of stored values', async () => {
     const setup = await startMesh(3)
     const { t, loaded } = setup
-    await t.until(products(t, 0).exists.fill(['known']))
+    await t.until(products(t, 0).keyFilter.fill(['known']))
     expect(await t.until(products(t, 1).get('nowhere'))).toBeUndefined()
     expect(await t.until(products(t, 1).getEntry('nowhere'))).toBeUndefined()
     expect(await t.until(products(t, 1).getOrSet('made', () => 'here'))).toBe('here')
@@ -41,26 +41,26 @@ describe('an exists filter', () => {
     expect(loaded).toEqual([])
   })
 
-  it('denies nothing before it is filled or after it is cleared, and needs the option `exists`', async () => {
+  it('denies nothing before it is filled or after it is cleared, and needs the option `keyFilter`', async () => {
     const setup = await startMesh(3)
     expect(await countLoaded(setup, 0, times(50, missingKey))).toBe(50)
-    await setup.t.until(products(setup.t, 0).exists.fill(['known']))
+    await setup.t.until(products(setup.t, 0).keyFilter.fill(['known']))
     expect(await countLoaded(setup, 1, times(50, missingKey))).toBeLessThan(5)
-    await setup.t.until(products(setup.t, 2).exists.clear())
+    await setup.t.until(products(setup.t, 2).keyFilter.clear())
     expect(await countLoaded(setup, 1, times(50, missingKey))).toBe(50)
-    const bare = await startMesh(2, { cache: { exists: undefined } })
-    const error = await errorOf(bare.t, products(bare.t, 0).exists.add('k'))
+    const bare = await startMesh(2, { cache: { keyFilter: undefined } })
+    const error = await errorOf(bare.t, products(bare.t, 0).keyFilter.add('k'))
     expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('without exists') })
   })
 
   it('has an added key in every member as soon as the `add` is confirmed', { tags: ['long'] }, async () => {
     const setup = await startMesh(5)
     const { t } = setup
-    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
     for (const [round, by] of [3, 0, 4].entries()) {
       const fresh = times(200, i => `fresh:${round}:${i}`)
       expect(await countLoaded(setup, 1, fresh)).toBeLessThan(10)
-      await t.until(products(t, by).exists.add(fresh))
+      await t.until(products(t, by).keyFilter.add(fresh))
       for (const index of times(5, i => i)) expect(await withoutValue(t, index, fresh)).toEqual([])
     }
   })
@@ -69,8 +69,8 @@ describe('an exists filter', () => {
     const setup = await startMesh(4)
     const { t } = setup
     const [oldKeys, newKeys] = [times(1_000, existingKey), times(1_000, i => existingKey(i + 500))]
-    await t.until(products(t, 0).exists.fill(oldKeys))
-    await t.until(products(t, 3).exists.fill(newKeys))
+    await t.until(products(t, 0).keyFilter.fill(oldKeys))
+    await t.until(products(t, 3).keyFilter.fill(newKeys))
     for (const index of [0, 1, 2, 3]) {
       expect((await withoutValue(t, index, oldKeys.slice(0, 500))).length).toBeGreaterThan(480)
       expect(await withoutValue(t, index, newKeys)).toEqual([])
@@ -80,17 +80,17 @@ describe('an exists filter', () => {
   it('takes in keys that are added during a `fill`, and the old filter counts until its end', async () => {
     const setup = await startMesh(3)
     const { t } = setup
-    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
     async function* slowly(): AsyncGenerator<string> {
       for (let i = 0; i < 10; i++) {
         yield existingKey(i)
         await t.sleep('1s')
       }
     }
-    const rebuild = watch(t, products(t, 1).exists.fill(slowly()))
+    const rebuild = watch(t, products(t, 1).keyFilter.fill(slowly()))
     await t.run('5s')
     expect((await withoutValue(t, 2, times(100, missingKey))).length).toBeGreaterThan(90)
-    await t.until(products(t, 2).exists.add(['late']))
+    await t.until(products(t, 2).keyFilter.add(['late']))
     await t.run('10s')
     expect(rebuild.state).toBe('fulfilled')
     for (const index of [0, 1, 2]) expect(await withoutValue(t, index, ['late', existingKey(9)])).toEqual([])
@@ -104,9 +104,9 @@ describe('an exists filter', () => {
       yield 'first'
       await t.sleep('5s')
     }
-    const first = watch(t, products(t, 0).exists.fill(slowly()))
+    const first = watch(t, products(t, 0).keyFilter.fill(slowly()))
     await t.run('1s')
-    await t.until(products(t, 1).exists.fill(['second']))
+    await t.until(products(t, 1).keyFilter.fill(['second']))
     await t.run('10s')
     expect(first.state).toBe('fulfilled')
     expect(await withoutValue(t, 2, ['first', 'second'])).toEqual(['first'])
@@ -115,7 +115,7 @@ describe('an exists filter', () => {
   it('denies nothing for five seconds after a machine was lost, and then goes on', async () => {
     const setup = await startMesh(4)
     const { t } = setup
-    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
     const uncachedKey = missingKey(replicasOf(t, times(100, missingKey)).findIndex(primary => primary !== 3))
     t.losePower(3)
     await t.run('6s')
@@ -130,7 +130,7 @@ describe('an exists filter', () => {
   ] as const)('goes on after $what', { tags: ['long'] }, async ({ fault, pause }) => {
     const setup = await startMesh(4, { newIds: true })
     const { t } = setup
-    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
     for (let round = 0; round < 5; round++) {
       t[fault](3)
       await t.run(pause)
@@ -138,40 +138,40 @@ describe('an exists filter', () => {
       await t.run('2s')
     }
     await t.run('6s')
-    await t.until(products(t, 0).exists.add(existingKey(100)))
+    await t.until(products(t, 0).keyFilter.add(existingKey(100)))
     expect(await countLoaded(setup, 0, times(200, missingKey))).toBeLessThan(10)
   })
 })
 
-describe('`exists.add`', () => {
+describe('`keyFilter.add`', () => {
   it('fails if a member does not answer, and succeeds when the member is back', async () => {
     const { t } = await startMesh(3)
-    await t.until(products(t, 0).exists.fill(['known']))
+    await t.until(products(t, 0).keyFilter.fill(['known']))
     t.pause(2)
     const key = keyOf(t, 2)
-    const error = await errorOf(t, products(t, 0).exists.add(key, { timeout: '500ms' }))
+    const error = await errorOf(t, products(t, 0).keyFilter.add(key, { timeout: '500ms' }))
     expect(error).toMatchObject({ retryable: true })
     t.resume(2)
     await t.run('3s')
-    await t.until(products(t, 0).exists.add(key))
+    await t.until(products(t, 0).keyFilter.add(key))
     await t.run('3s')
     for (const index of [0, 1, 2]) expect(await withoutValue(t, index, [key])).toEqual([])
   })
 
   it('refuses invalid keys and options, as `fill` and `clear` do', async () => {
     const { t } = await startMesh(1)
-    expect(await errorOf(t, products(t, 0).exists.add(['fine', 7 as never]))).toMatchObject({ code: 'ERR_MESH_KEY' })
-    expect(await errorOf(t, products(t, 0).exists.add('k', 5 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
-    expect(await errorOf(t, products(t, 0).exists.fill(7 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
-    const misspelt = products(t, 0).exists.clear({ prefix: 'a' } as never)
+    expect(await errorOf(t, products(t, 0).keyFilter.add(['fine', 7 as never]))).toMatchObject({ code: 'ERR_MESH_KEY' })
+    expect(await errorOf(t, products(t, 0).keyFilter.add('k', 5 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
+    expect(await errorOf(t, products(t, 0).keyFilter.fill(7 as never))).toMatchObject({ code: 'ERR_MESH_OPTION' })
+    const misspelt = products(t, 0).keyFilter.clear({ prefix: 'a' } as never)
     expect(await errorOf(t, misspelt)).toMatchObject({ code: 'ERR_MESH_OPTION' })
   })
 })
 
-describe('`exists.fill`', () => {
+describe('`keyFilter.fill`', () => {
   it('changes nothing and frees its memory if it is aborted or cannot read the keys', async () => {
     const { t } = await startMesh(2)
-    await t.until(products(t, 0).exists.fill(['known']))
+    await t.until(products(t, 0).keyFilter.fill(['known']))
     const stop = new AbortController()
     async function* endless(): AsyncGenerator<string> {
       for (let i = 0; ; i++) {
@@ -179,7 +179,7 @@ describe('`exists.fill`', () => {
         await t.sleep('100ms')
       }
     }
-    const aborted = watch(t, products(t, 0).exists.fill(endless(), { signal: stop.signal }))
+    const aborted = watch(t, products(t, 0).keyFilter.fill(endless(), { signal: stop.signal }))
     await t.run('1s')
     stop.abort(new Error('enough'))
     await t.run('1s')
@@ -188,7 +188,7 @@ describe('`exists.fill`', () => {
       yield existingKey(1)
       throw new Error('the table is locked')
     }
-    const failed = products(t, 0).exists.fill(failing())
+    const failed = products(t, 0).keyFilter.fill(failing())
     expect(await errorOf(t, failed)).toMatchObject({ message: 'the table is locked' })
     expect(await withoutValue(t, 1, ['known', existingKey(1)])).toEqual([existingKey(1)])
   })
@@ -197,19 +197,19 @@ describe('`exists.fill`', () => {
     const { t } = await startMesh(1)
     async function* rows(): AsyncGenerator<string> {
       yield 'known'
-      await products(t, 0).exists.add(['late', 'later'])
+      await products(t, 0).keyFilter.add(['late', 'later'])
       // Two crashes or a full memory remove records too.
-      await products(t, 0).exists.clear()
-      await products(t, 0).exists.add('later')
+      await products(t, 0).keyFilter.clear()
+      await products(t, 0).keyFilter.add('later')
     }
-    await t.until(products(t, 0).exists.fill(rows()))
+    await t.until(products(t, 0).keyFilter.fill(rows()))
     expect(await withoutValue(t, 0, ['known', 'late', 'later'])).toEqual([])
   })
 
   it('misses no line of a stream that flows already', async () => {
     const { t } = await startMesh(2)
     const lines = createInterface({ input: Readable.from(['first\nsecond\n']) })
-    await t.until(products(t, 0).exists.fill(lines))
+    await t.until(products(t, 0).keyFilter.fill(lines))
     expect(await withoutValue(t, 1, ['first', 'second', 'unknown'])).toEqual(['unknown'])
   })
 
@@ -221,10 +221,10 @@ describe('`exists.fill`', () => {
       options: index => ({ weight: index === 0 ? 0 : 1 })
     })
     await t.run('10s')
-    await t.until(products(t, 0).exists.fill(['known']))
-    await t.until(products(t, 0).exists.add('added'))
+    await t.until(products(t, 0).keyFilter.fill(['known']))
+    await t.until(products(t, 0).keyFilter.add('added'))
     expect(await withoutValue(t, 0, ['known', 'added', 'unknown'])).toEqual(['unknown'])
-    await t.until(products(t, 0).exists.clear())
+    await t.until(products(t, 0).keyFilter.clear())
     expect(await withoutValue(t, 0, ['known', 'added'])).toEqual([])
   })
 
@@ -233,11 +233,11 @@ describe('`exists.fill`', () => {
     const t = await formed(2, {
       seed: 1351,
       start: member => {
-        declare([], { exists: { keys: 1_000 } })(member)
+        declare([], { keyFilter: { keys: 1_000 } })(member)
         member.on('warning', ({ code }) => warnings.push(code))
       }
     })
-    await t.until(products(t, 0).exists.fill(times(2_000, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(2_000, existingKey)))
     expect(warnings).toEqual(['CACHEMESH_FILTER_FULL'])
   })
 })
@@ -247,7 +247,7 @@ describe('a member that is cut off alone denies no key that the others add', () 
 
   async function filled(): Promise<Cluster> {
     const { t } = await startMesh(3, { seed: 1363 })
-    await t.until(products(t, 0).exists.fill(times(100, existingKey)))
+    await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
     return t
   }
 
@@ -261,7 +261,7 @@ describe('a member that is cut off alone denies no key that the others add', () 
     t.pause(0)
     await t.run('6s')
     t.resume(0)
-    await t.until(products(t, 1).exists.add(fresh))
+    await t.until(products(t, 1).keyFilter.add(fresh))
     await t.run('15s')
     expect(await t.until(products(t, 0).getMany(fresh))).not.toContain(undefined)
   })
@@ -271,7 +271,7 @@ describe('a member that is cut off alone denies no key that the others add', () 
     t.slow(0, 2_400, { isStarved: true })
     await t.run(3 * 2_400 - (t.now % 2_400) + 100)
     t.cut([0], [1, 2])
-    await t.until(products(t, 1).exists.add(fresh))
+    await t.until(products(t, 1).keyFilter.add(fresh))
     // A caller runs in a turn of its process.
     const { clock } = (mesh(t, 0) as LocalMember).modules
     const read = () => Promise.all(fresh.map(key => products(t, 0).get(key)))
@@ -289,8 +289,8 @@ describe('a member that starts cut off, and meets the mesh later', () => {
     t.cut([0], [1])
     t.restart(0, { clockAheadMs: 0 })
     await t.run('10s')
-    await t.until(products(t, 0).exists.fill(['known']))
-    await t.until(products(t, 0).exists.add(addedBefore))
+    await t.until(products(t, 0).keyFilter.fill(['known']))
+    await t.until(products(t, 0).keyFilter.add(addedBefore))
     t.restart(1, { clockAheadMs })
     await t.run('10s')
     return t
@@ -298,8 +298,8 @@ describe('a member that starts cut off, and meets the mesh later', () => {
 
   it('denies no key that the mesh has added, although its clock is ahead', async () => {
     const t = await apart(first, 30_000)
-    await t.until(products(t, 1).exists.fill(['known']))
-    await t.until(products(t, 0).exists.add(second))
+    await t.until(products(t, 1).keyFilter.fill(['known']))
+    await t.until(products(t, 0).keyFilter.add(second))
     t.heal()
     await t.run('30s')
     expect(await withoutValue(t, 1, [...first, ...second, 'unknown'])).toEqual(['unknown'])
@@ -307,11 +307,11 @@ describe('a member that starts cut off, and meets the mesh later', () => {
 
   it('denies no key that it has added to a record that is lost', async () => {
     const t = await apart([], 0)
-    await t.until(products(t, 1).exists.add(first))
+    await t.until(products(t, 1).keyFilter.add(first))
     // A full memory removes records too.
-    await t.until(products(t, 1).exists.clear())
+    await t.until(products(t, 1).keyFilter.clear())
     await t.run('15s')
-    await t.until(products(t, 1).exists.add(second))
+    await t.until(products(t, 1).keyFilter.add(second))
     t.heal()
     await t.run('30s')
     expect(mesh(t, 0).members).toHaveLength(2)

@@ -1,4 +1,4 @@
-/** A mesh whose cache has an exists filter, and ways to see which keys it denies. */
+/** A mesh whose cache has a key filter, and ways to see which keys it denies. */
 import type { LoadingCache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
@@ -21,7 +21,7 @@ export function declare(loaded: string[], options: object = {}): (member: Mesh) 
   }
   // A missing key is not remembered, so each `get` asks the filter again.
   return member =>
-    void member.cache('products', { ttl: '1h', negativeTtl: 0, exists: { keys: KEY_COUNT }, load, ...options })
+    void member.cache('products', { ttl: '1h', negativeTtl: 0, keyFilter: { keys: KEY_COUNT }, load, ...options })
 }
 
 export async function startMesh(

@@ -19,7 +19,7 @@ let stamp: number
 const nextTurn = async (): Promise<void> => new Promise(resolve => setImmediate(resolve))
 
 function declare(terms: WriteBehindOptions = {}): void {
-  const store = (key: string, value: unknown) =>
+  const writer = (key: string, value: unknown) =>
     new Promise<void>((resolve, reject) => {
       const end = (error?: Error): Promise<void> => {
         if (error === undefined) resolve()
@@ -29,7 +29,7 @@ function declare(terms: WriteBehindOptions = {}): void {
       calls.push({ key, value, end })
     })
   const catalog = new CacheCatalog()
-  catalog.declare(cacheDefinition('c', { ttl: '1h', writeBehind: { delay: 100, ...terms }, store } as never))
+  catalog.declare(cacheDefinition('c', { ttl: '1h', writeBehind: { delay: 100, ...terms }, writer } as never))
   const random = seededRandom(1)
   const stats = new Stats()
   const throttledLog = new ThrottledLog({ clock, log: noLog, stats })
@@ -83,15 +83,15 @@ it('a write waits while as many calls run as `concurrency` allows', async () => 
 
 it('the queue has room for `maxPendingBytes`, and always for a single value', async () => {
   declare({ maxPendingBytes: 1_000 })
-  const hasRoom = (key: string, bytes: number): boolean => behind.hasRoom(namespace, `s${key}`, bytes)
-  expect(hasRoom('a', 5_000)).toBe(true)
+  const hasCapacity = (key: string, bytes: number): boolean => behind.hasCapacity(namespace, `s${key}`, bytes)
+  expect(hasCapacity('a', 5_000)).toBe(true)
   take('a', encode('x'.repeat(5_000)))
-  expect([hasRoom('b', 1), hasRoom('a', 6_000)]).toEqual([false, true])
+  expect([hasCapacity('b', 1), hasCapacity('a', 6_000)]).toEqual([false, true])
   take('a', encode('x'.repeat(500)))
-  expect([hasRoom('b', 400), hasRoom('b', 600)]).toEqual([true, false])
+  expect([hasCapacity('b', 400), hasCapacity('b', 600)]).toEqual([true, false])
   await pass(100)
   await calls[0]?.end()
-  expect(hasRoom('b', 600)).toBe(true)
+  expect(hasCapacity('b', 600)).toBe(true)
 })
 
 it('the pause doubles with each failure in a row, less a random share', async () => {

@@ -24,10 +24,10 @@ import {
 import { withSeeds } from '../../support/seeds.ts'
 
 interface StartOptions
-  extends Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists' | 'writeBehind'>> {
+  extends Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'keyFilter' | 'writeBehind'>> {
   members?: number
   /** Members that have declared the cache without a store. */
-  withoutStore?: readonly number[]
+  withoutWriter?: readonly number[]
   writeBehind?: WriteBehindOptions
   faults?: ClusterOptions['faults']
 }
@@ -36,7 +36,7 @@ async function startMesh(
   seed: number,
   options: StartOptions = {}
 ): Promise<{ t: Cluster; origin: Rows; warnings: string[] }> {
-  const { members = 3, withoutStore = [], writeBehind = {}, faults = {}, ...rest } = options
+  const { members = 3, withoutWriter = [], writeBehind = {}, faults = {}, ...rest } = options
   const origin = new Rows()
   const warnings: string[] = []
   const t = await formed(members, {
@@ -44,8 +44,8 @@ async function startMesh(
     faults,
     start: (member, index) => {
       member.on('warning', ({ code }) => warnings.push(`${index} ${code}`))
-      const store = { store: origin.store(index), writeBehind: { delay: '300ms', ...writeBehind } } as const
-      const declared = withoutStore.includes(index) ? {} : store
+      const store = { writer: origin.writer(index), writeBehind: { delay: '300ms', ...writeBehind } } as const
+      const declared = withoutWriter.includes(index) ? {} : store
       member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), ...declared, ...rest })
     }
   })
@@ -62,10 +62,10 @@ describe('write-behind', () => {
     for (const value of [1, 2, 3]) await t.until(products(t, 1 + (value % 2)).set(key, value))
     expect(origin.calls).toBe(0)
     expect(await t.until(products(t, 2).get(key))).toBe(3)
-    expect([0, 1, 2].map(index => stats(t, index).storesPending)).toEqual([1, 0, 0])
+    expect([0, 1, 2].map(index => stats(t, index).originWritesPending)).toEqual([1, 0, 0])
     await t.run('400ms')
     expect(origin.stored).toMatchObject([{ key, value: 3, member: 0 }])
-    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesTotal: 1, storesLostTotal: 0 })
+    expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesTotal: 1, originWritesLostTotal: 0 })
   })
 
   it('stores each kind of write, and undefined for a delete', async () => {
@@ -91,7 +91,7 @@ describe('write-behind', () => {
     const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(3002, {
-      store: (_key, _value, { version }) => void seen.push(requests.getStore(), version)
+      writer: (_key, _value, { version }) => void seen.push(requests.getStore(), version)
     })
     const key = keyOf(t, 1)
     const versions: string[] = []
@@ -106,7 +106,7 @@ describe('write-behind', () => {
   it('calls the store outside the async context of a read that waits for it', async () => {
     const requests = asyncContext()
     const seen: unknown[] = []
-    const { t } = await startMesh(3007, { store: () => void seen.push(requests.getStore()) })
+    const { t } = await startMesh(3007, { writer: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 1)
     await t.until(products(t, 1).delete(key))
     await t.until(requests.run('reader', () => products(t, 1).get(key)))
@@ -177,7 +177,7 @@ describe('write-behind', () => {
   })
 
   it('stores a write whose primary has died, if no primary has a queue', async () => {
-    const { t, origin } = await startMesh(3095, { withoutStore: [1, 2] })
+    const { t, origin } = await startMesh(3095, { withoutWriter: [1, 2] })
     const key = keysHeldBy(t, 1, 1, 2)[0] as string
     t.cutOneWay([1], [0])
     const writing = products(t, 0).set(key, 1)
@@ -201,7 +201,7 @@ describe('write-behind', () => {
   })
 
   it('says why the outcome is unknown, if only the dead primary had a queue', async () => {
-    const { t, origin } = await startMesh(3097, { withoutStore: [2] })
+    const { t, origin } = await startMesh(3097, { withoutWriter: [2] })
     t.pause(1)
     const writing = products(t, 0).set(keysHeldBy(t, 1, 1, 2)[0] as string, 1)
     await t.run('50ms')
@@ -235,7 +235,7 @@ describe('write-behind', () => {
       await t.run('30s')
       expect(keys.map(key => origin.valuesOf(key))).toEqual([['new'], [undefined], ['old'], ['old'], ['old']])
       expect(await t.until(products(t, 2).getMany(keys))).toEqual(['new', undefined, 'old', 'old', 'old'])
-      expect(t.partsOf(0).stats.storesLostTotal).toBe(2)
+      expect(t.partsOf(0).stats.originWritesLostTotal).toBe(2)
     }
   )
 
@@ -248,7 +248,7 @@ describe('write-behind', () => {
     const t = await formed(3, {
       seed: 3097,
       start: (member, index) => {
-        const store = index === 0 || has === 'with' ? { store: origin.store(index), writeBehind: true } : {}
+        const store = index === 0 || has === 'with' ? { writer: origin.writer(index), writeBehind: true } : {}
         member.cache('products', { ...terms, ...store, version: index === 0 ? 1 : 2 })
       }
     })
@@ -278,7 +278,7 @@ describe('write-behind', () => {
     origin.fails = (_key, value) => value === 'new'
     await t.run('8s')
     expect(await t.until(products(t, 1).compareAndSet(taken, null, 'new'))).toBe(false)
-    expect((await errorOf(t, products(t, 1).compareAndSet(failed, null, 'new'))).code).toBe('ERR_MESH_STORE')
+    expect((await errorOf(t, products(t, 1).compareAndSet(failed, null, 'new'))).code).toBe('ERR_MESH_WRITER')
     t.resume(0)
     await t.run('30s')
     expect(keys.map(key => origin.rows.get(key))).toEqual(['confirmed', 'confirmed'])
@@ -310,7 +310,7 @@ describe('write-behind', () => {
   })
 
   it('writes through if the primary has not declared the store, so the writes of a key keep their order', async () => {
-    const { t, origin } = await startMesh(3004, { withoutStore: [0] })
+    const { t, origin } = await startMesh(3004, { withoutWriter: [0] })
     const key = keyOf(t, 0)
     for (const [value, by] of [1, 2, 1].entries()) await t.until(products(t, by).set(key, value))
     await t.run('1s')
@@ -331,7 +331,7 @@ describe('write-behind', () => {
         member.cache('products', {
           ttl: '1h',
           load: origin.load(),
-          store: origin.store(index),
+          writer: origin.writer(index),
           writeBehind: index === 0
         })
     })
@@ -352,7 +352,7 @@ describe('write-behind', () => {
     const error = (await errorOf(t, cache.set('d', 1))) as MeshError
     expect(error).toMatchObject({ code: 'ERR_MESH_OVERLOADED', retryable: true })
     expect(await t.until(cache.has('d'))).toBe(false)
-    expect(stats(t, 0).storesRefusedTotal).toBe(1)
+    expect(stats(t, 0).originWritesRefusedTotal).toBe(1)
     await t.run('1s')
     await t.until(cache.set('d', 1))
     await t.run('1s')
@@ -394,7 +394,7 @@ describe('a read of a pending write', () => {
     await t.until(products(t, 0).set('k', 'new'))
     for (let i = 0; i < 60; i++) await t.until(products(t, 0).set(`other ${i}`, 'x'.repeat(100)))
     expect(await t.until(products(t, 0).get('k', { load: false }))).toBeUndefined()
-    expect(stats(t, 0).storesPending).toBe(61)
+    expect(stats(t, 0).originWritesPending).toBe(61)
     origin.beforeMs = () => 50
     expect(await t.until(products(t, 0).get('k'))).toBe('new')
     expect(origin.valuesOf('k')).toEqual(['new'])
@@ -464,12 +464,12 @@ describe('an origin that is down', () => {
       await t.run('5s')
     }
     expect(origin.rows.size).toBe(0)
-    expect(stats(t, 0).storesPending).toBe(1)
+    expect(stats(t, 0).originWritesPending).toBe(1)
     origin.fails = () => false
     await t.run('31s')
     expect(origin.valuesOf(key)).toEqual([5])
-    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 0 })
-    expect(warnings).toEqual(['0 CACHEMESH_STORE'])
+    expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesLostTotal: 0 })
+    expect(warnings).toEqual(['0 CACHEMESH_WRITER'])
   })
 
   it('gets no values after retryFor, and a warning reports the loss', { tags: ['long'] }, async () => {
@@ -478,8 +478,8 @@ describe('an origin that is down', () => {
     origin.fails = () => true
     await t.until(products(t, 1).setMany(keys.map(key => [key, 1] as const)))
     await t.run('60s')
-    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 20 })
-    expect(warnings).toContain('0 CACHEMESH_STORES_LOST')
+    expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesLostTotal: 20 })
+    expect(warnings).toContain('0 CACHEMESH_ORIGIN_WRITES_LOST')
     expect(warnings.length).toBeLessThan(12)
   })
 })
@@ -491,10 +491,10 @@ describe('a member with pending writes', () => {
     await t.until(products(t, 1).setMany(keys.map(key => [key, `of ${key}`] as const)))
     origin.beforeMs = () => 20
     origin.fails = () => t.random.float() < 0.1
-    const pending = stats(t, 0).storesPending
+    const pending = stats(t, 0).originWritesPending
     expect(pending).toBeGreaterThan(20)
     await t.until(mesh(t, 0).leave())
-    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: 0 })
+    expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesLostTotal: 0 })
     expect(origin.rows.size).toBe(pending)
     // Each read now returns the written value.
     origin.fails = () => false
@@ -523,7 +523,7 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('late', 2, { timeout: '100ms' }))).code).toBe('ERR_MESH_UNAVAILABLE')
     await t.until(leaving)
     expect(Object.fromEntries(origin.rows)).toEqual({ k: 1 })
-    expect(warnings).not.toContain('0 CACHEMESH_STORED_UNTOLD')
+    expect(warnings).not.toContain('0 CACHEMESH_LATE_ORIGIN_WRITE')
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
@@ -550,8 +550,9 @@ describe('a member with pending writes', () => {
   })
 
   it('lets no read wait for the pause of a refused value that was deleted since', async () => {
-    const store = (_: string, value: unknown) => (value === 'bad' ? Promise.reject(new Error('constraint')) : undefined)
-    const { t } = await startMesh(3061, { members: 1, store })
+    const writer = (_: string, value: unknown) =>
+      value === 'bad' ? Promise.reject(new Error('constraint')) : undefined
+    const { t } = await startMesh(3061, { members: 1, writer })
     await t.until(products(t, 0).set('lamp', 'bad'))
     await t.run('65s')
     await t.until(products(t, 0).delete('lamp'))
@@ -588,14 +589,14 @@ describe('a member with pending writes', () => {
   })
 
   it('spares an origin that is down, although reads wait for ever new values', async () => {
-    const store = vi.fn(() => Promise.reject(new Error('down')))
-    const { t } = await startMesh(3064, { members: 1, store })
+    const writer = vi.fn(() => Promise.reject(new Error('down')))
+    const { t } = await startMesh(3064, { members: 1, writer })
     for (let i = 0; i < 100; i++) {
       await t.until(products(t, 0).delete('lamp'))
       watch(t, products(t, 0).get('lamp'))
       await t.run(50)
     }
-    expect(store.mock.calls.length).toBeLessThan(10)
+    expect(writer.mock.calls.length).toBeLessThan(10)
   })
 
   it('counts no stored value as lost, and warns once, if the next primary hangs', async () => {
@@ -607,7 +608,7 @@ describe('a member with pending writes', () => {
     t.pause(1)
     await t.until(leaving)
     expect(origin.rows.size).toBe(150)
-    expect(warnings).not.toContain('0 CACHEMESH_STORES_LOST')
+    expect(warnings).not.toContain('0 CACHEMESH_ORIGIN_WRITES_LOST')
     expect(warnings).toEqual([...new Set(warnings)])
   })
 
@@ -630,8 +631,8 @@ describe('a member with pending writes', () => {
     const beganMs = t.now
     await t.until(mesh(t, 0).leave({ deadline: '2s' }))
     expect(t.now - beganMs).toBeLessThan(3_000)
-    expect(stats(t, 0)).toMatchObject({ storesPending: 0, storesLostTotal: keys.length })
-    expect(warnings).toContain('0 CACHEMESH_STORES_LOST')
+    expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesLostTotal: keys.length })
+    expect(warnings).toContain('0 CACHEMESH_ORIGIN_WRITES_LOST')
   })
 
   it('loses only these writes in a crash', async () => {
@@ -803,7 +804,7 @@ describe('a key that moves with a pending write', () => {
     await t.run('6s')
     origin.fails = () => false
     await t.run('30s')
-    expect([origin.valuesOf(key), stats(t, primary).storesLostTotal]).toEqual([[2], 0])
+    expect([origin.valuesOf(key), stats(t, primary).originWritesLostTotal]).toEqual([[2], 0])
   })
 
   it.each(['stays', 'moves'])('is loaded soon after an outage of the origin if it %s', async way => {
@@ -874,7 +875,7 @@ async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
     const value = await t.until(products(t, 0).get(key, { load: false }))
     if (value !== undefined && value !== origin.rows.get(key)) wrong.push(`${key} is ${value}`)
   }
-  if (t.meshes.some(member => member.stats().storesPending > 0)) wrong.push('a write is still pending')
+  if (t.meshes.some(member => member.stats().originWritesPending > 0)) wrong.push('a write is still pending')
   return wrong
 }
 
@@ -920,11 +921,11 @@ it('a primary that stores a write after a stall keeps the value if others have o
 })
 
 it('a value gets its own try, even if the call for the value before it outlasts retryFor', async () => {
-  const store = vi.fn((_: string, value: unknown) => (value === 1 ? new Promise<void>(() => {}) : undefined))
-  const { t } = await startMesh(3091, { members: 1, store, writeBehind: { retryFor: '5s' } })
+  const writer = vi.fn((_: string, value: unknown) => (value === 1 ? new Promise<void>(() => {}) : undefined))
+  const { t } = await startMesh(3091, { members: 1, writer, writeBehind: { retryFor: '5s' } })
   await t.until(products(t, 0).set('lamp', 1))
   await t.run('1s')
   await t.until(products(t, 0).set('lamp', 2))
   await t.run('1m')
-  expect([store.mock.calls.map(([, value]) => value), stats(t, 0).storesLostTotal]).toEqual([[1, 2], 0])
+  expect([writer.mock.calls.map(([, value]) => value), stats(t, 0).originWritesLostTotal]).toEqual([[1, 2], 0])
 })

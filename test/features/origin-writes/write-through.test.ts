@@ -27,18 +27,18 @@ import { withSeeds } from '../../support/seeds.ts'
 
 async function startMesh(
   seed: number,
-  options: Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists'>> & {
+  options: Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'keyFilter'>> & {
     members?: number
-    withoutStore?: readonly number[]
+    withoutWriter?: readonly number[]
   } = {}
 ): Promise<{ t: Cluster; origin: Rows }> {
-  const { members = 3, withoutStore = [], ...rest } = options
+  const { members = 3, withoutWriter = [], ...rest } = options
   const origin = new Rows()
   const t = await formed(members, {
     seed,
     start: (member, index) => {
-      const store = withoutStore.includes(index) ? undefined : origin.store(index)
-      member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), store, ...rest })
+      const writer = withoutWriter.includes(index) ? undefined : origin.writer(index)
+      member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), writer, ...rest })
     }
   })
   origin.within(t)
@@ -46,8 +46,8 @@ async function startMesh(
 }
 
 const cached = (t: Cluster, key: string) => t.until(products(t, 0).get(key, { load: false }))
-const contestedStores = (t: Cluster): number =>
-  t.meshes.reduce((sum, member) => sum + member.stats().storesContestedTotal, 0)
+const contestedWrites = (t: Cluster): number =>
+  t.meshes.reduce((sum, member) => sum + member.stats().originWritesContestedTotal, 0)
 
 describe('a write that waits for a busy key', () => {
   async function withBusyKey() {
@@ -82,7 +82,7 @@ describe('a write that waits for a busy key', () => {
 
 describe('write-through', () => {
   it('lets a set in between the updates of a loop at the primary', async () => {
-    const t: Cluster = await withProducts(2, 1997, { load: () => 0, store: () => t.sleep(10) })
+    const t: Cluster = await withProducts(2, 1997, { load: () => 0, writer: () => t.sleep(10) })
     const key = keyOf(t, 0)
     const loop = async (): Promise<void> => {
       for (let i = 0; i < 100; i++) await products<number>(t, 0).update(key, (now = 0) => now + 1)
@@ -96,10 +96,10 @@ describe('write-through', () => {
 
   it('does not make a row that another program has made since it was cached as missing', async () => {
     let row: unknown
-    const store = async (_: string, value: unknown): Promise<void> => {
+    const writer = async (_: string, value: unknown): Promise<void> => {
       row = value
     }
-    const t = await withProducts(2, 1998, { load: () => row, store })
+    const t = await withProducts(2, 1998, { load: () => row, writer })
     await t.until(products(t, 0).get('key'))
     row = 'theirs'
     expect([await t.until(products(t, 0).compareAndSet('key', null, 'mine')), row]).toEqual([false, 'theirs'])
@@ -127,7 +127,11 @@ describe('write-through', () => {
       expect(await t.until(products(t, 2).getEntry(key, { load: false }))).toMatchObject({ value: { n: 1 }, version })
     }
     expect(origin.stored.map(({ member }) => member)).toEqual([1, 1])
-    expect(mesh(t, 1).stats()).toMatchObject({ storesTotal: 2, storesFailedTotal: 0, storesContestedTotal: 0 })
+    expect(mesh(t, 1).stats()).toMatchObject({
+      originWritesTotal: 2,
+      originWritesFailedTotal: 0,
+      originWritesContestedTotal: 0
+    })
   })
 
   it('stores each kind of write, but not touch, getOrSet and clear', async () => {
@@ -168,14 +172,14 @@ describe('write-through', () => {
   it('calls the store in the async context of the write', async () => {
     const requests = asyncContext()
     const seen: unknown[] = []
-    const { t } = await startMesh(2003, { store: () => void seen.push(requests.getStore()) })
+    const { t } = await startMesh(2003, { writer: () => void seen.push(requests.getStore()) })
     const key = keyOf(t, 0)
     await t.until(requests.run('request 7', () => products(t, 1).set(key, 1)))
     expect(seen).toEqual(['request 7'])
   })
 
   it('does not apply to a member that has not declared the store', async () => {
-    const { t, origin } = await startMesh(2004, { withoutStore: [2] })
+    const { t, origin } = await startMesh(2004, { withoutWriter: [2] })
     await t.until(products(t, 2).set('k', 1))
     expect(origin.calls).toBe(0)
     expect(await cached(t, 'k')).toBe(1)
@@ -226,33 +230,33 @@ describe('a store that fails', () => {
       await t.until(products(t, 1).set(key, 'old'))
       origin.fails = (_key, _value, at) => at === when
       const error = (await errorOf(t, products(t, 1).set(key, 'new'))) as MeshError
-      expect(error).toMatchObject({ code: 'ERR_MESH_STORE', retryable: true, cache: 'products' })
+      expect(error).toMatchObject({ code: 'ERR_MESH_WRITER', retryable: true, cache: 'products' })
       expect((error.cause as Error).message).toContain('connection')
       expect(error.outcome).toBeUndefined()
       expect(await cached(t, key)).toBeUndefined()
       expect(await t.until(products(t, 2).get(key))).toBe(when === 'before' ? 'old' : 'new')
-      expect(mesh(t, 1).stats()).toMatchObject({ storesTotal: 2, storesFailedTotal: 1 })
+      expect(mesh(t, 1).stats()).toMatchObject({ originWritesTotal: 2, originWritesFailedTotal: 1 })
     }
   )
 
-  it('is aborted after storeTimeout, and the outcome is unknown', async () => {
+  it('is aborted after writerTimeout, and the outcome is unknown', async () => {
     const signals: AbortSignal[] = []
     const { t } = await startMesh(2011, {
-      storeTimeout: '300ms',
-      store: (_key, _value, { signal }) => new Promise<void>(() => void signals.push(signal))
+      writerTimeout: '300ms',
+      writer: (_key, _value, { signal }) => new Promise<void>(() => void signals.push(signal))
     })
     const beganMs = t.now
     const error = (await errorOf(t, products(t, 1).set('k', 1))) as MeshError
-    expect(error).toMatchObject({ code: 'ERR_MESH_STORE', outcome: 'unknown', retryable: true })
+    expect(error).toMatchObject({ code: 'ERR_MESH_WRITER', outcome: 'unknown', retryable: true })
     expect(error.message).toContain('300 ms')
     expect(t.now - beganMs).toBeLessThan(400)
     expect(signals[0]?.aborted).toBe(true)
   })
 
   it('is not awaited longer than the timeout of the call', async () => {
-    const { t } = await startMesh(2012, { store: () => new Promise<void>(() => {}) })
+    const { t } = await startMesh(2012, { writer: () => new Promise<void>(() => {}) })
     const beganMs = t.now
-    expect((await errorOf(t, products(t, 1).set('k', 1, { timeout: '200ms' }))).code).toBe('ERR_MESH_STORE')
+    expect((await errorOf(t, products(t, 1).set('k', 1, { timeout: '200ms' }))).code).toBe('ERR_MESH_WRITER')
     expect(t.now - beganMs).toBeLessThan(300)
   })
 
@@ -263,7 +267,7 @@ describe('a store that fails', () => {
     origin.beforeMs = () => 2_000
     origin.fails = (_key, _value, at) => at === 'after' && end === 'rejects'
     const error = await errorOf(t, products(t, 1).set(key, 'new', { timeout: '500ms' }))
-    expect(error).toMatchObject({ code: 'ERR_MESH_STORE', outcome: 'unknown' })
+    expect(error).toMatchObject({ code: 'ERR_MESH_WRITER', outcome: 'unknown' })
     await t.run('100ms')
     expect(await t.until(products(t, 2).get(key))).toBe('old')
     await t.run('2s')
@@ -276,7 +280,7 @@ describe('a store that fails', () => {
     ['an error with only a code', Object.assign(new AggregateError([]), { code: 'ECONNREFUSED' }), 'ECONNREFUSED'],
     ['a whole page', new Error('x'.repeat(100_000)), 'x'.repeat(1_000)]
   ])('with %s gets a short message that says why', async (_, thrown: unknown, why) => {
-    const { t } = await startMesh(2015, { store: () => Promise.reject(thrown) })
+    const { t } = await startMesh(2015, { writer: () => Promise.reject(thrown) })
     const { message, cause } = await errorOf(t, products(t, 1).set('k', 1))
     expect(message).toContain(`failed: ${why}`)
     expect(message.length).toBeLessThan(3_000)
@@ -286,7 +290,7 @@ describe('a store that fails', () => {
   it('in a compareAndSet does not block the next one', async () => {
     const { t, origin } = await startMesh(2013)
     origin.fails = () => true
-    expect((await errorOf(t, products(t, 1).compareAndSet('k', null, 1))).code).toBe('ERR_MESH_STORE')
+    expect((await errorOf(t, products(t, 1).compareAndSet('k', null, 1))).code).toBe('ERR_MESH_WRITER')
     origin.fails = () => false
     expect(await t.until(products(t, 2).compareAndSet('k', null, 2))).not.toBe(false)
     expect(origin.rows.get('k')).toBe(2)
@@ -304,7 +308,7 @@ describe('two writes of one key', () => {
     await t.until(Promise.all([products(t, 1).set(key, 'A'), products(t, 2).set(key, 'B')]))
     expect(origin.rows.get(key)).toBe('B')
     expect(await cached(t, key)).toBeUndefined()
-    expect(contestedStores(t)).toBe(2)
+    expect(contestedWrites(t)).toBe(2)
     expect(await t.until(products(t, 1).get(key))).toBe('B')
   })
 
@@ -331,7 +335,7 @@ describe('two writes of one key', () => {
   })
 
   it('keep the stored value if the other writer has no store', async () => {
-    const { t, origin } = await startMesh(2024, { withoutStore: [2] })
+    const { t, origin } = await startMesh(2024, { withoutWriter: [2] })
     const key = keyOf(t, 0)
     origin.beforeMs = () => 50
     const writing = products(t, 1).set(key, 'stored')
@@ -428,7 +432,7 @@ describe('compareAndSet or update', () => {
     'is refused without load if it could replace a row, with writeBehind: %s',
     async writeBehind => {
       const { t, origin } = await startMesh(2036, { members: 1 })
-      const cache = mesh(t, 0).cache<number>('unloaded', { ttl: '1h', store: origin.store(0), writeBehind })
+      const cache = mesh(t, 0).cache<number>('unloaded', { ttl: '1h', writer: origin.writer(0), writeBehind })
       origin.rows.set('k', 100)
       const refusal = { code: 'ERR_MESH_OPTION', message: expect.stringContaining('Declare it with load') }
       const addOne = (now = 0): number => now + 1
@@ -456,7 +460,7 @@ describe('compareAndSet or update', () => {
     expect(set.state).toBe('fulfilled')
     expect(origin.valuesOf(key)).toEqual(['before', 'slow', 'set'])
     expect(await cached(t, key)).toBe('set')
-    expect(contestedStores(t)).toBe(0)
+    expect(contestedWrites(t)).toBe(0)
   })
 
   it('rejects with ERR_MESH_CONFLICT if another write blocks the key, and stores nothing', async () => {
@@ -533,7 +537,7 @@ describe('compareAndSet or update', () => {
 
 describe('during a write-through', () => {
   it('a crash of the writer after the commit leaves no old value in the cache', async () => {
-    const { t, origin } = await startMesh(2040, { storeTimeout: '2s' })
+    const { t, origin } = await startMesh(2040, { writerTimeout: '2s' })
     const key = keyOf(t, 0)
     await t.until(products(t, 1).set(key, 'old'))
     origin.beforeMs = () => 10
@@ -544,7 +548,7 @@ describe('during a write-through', () => {
     await t.run('13s')
     expect(origin.rows.get(key)).toBe('new')
     expect(await t.until(products(t, 2).get(key))).toBe('new')
-    expect(mesh(t, 0).stats().storesContestedTotal).toBe(1)
+    expect(mesh(t, 0).stats().originWritesContestedTotal).toBe(1)
   })
 
   it('a new primary does not know the fencing token, and stores no value', async () => {
@@ -616,7 +620,7 @@ describe('during a write-through', () => {
       seed: 2045,
       options: { weight: 0 },
       start: (member, index) =>
-        member.cache<unknown>('products', { ttl: '1h', load: origin.load(), store: origin.store(index) })
+        member.cache<unknown>('products', { ttl: '1h', load: origin.load(), writer: origin.writer(index) })
     })
     origin.within(t)
     const error = (await errorOf(t, products(t, 1).set('k', 1, { timeout: '1s' }))) as MeshError
@@ -764,7 +768,7 @@ describe('a member that leaves during a write-through', () => {
 
 /** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
 async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
-  const { t, origin } = await startMesh(seed, { members: 4, storeTimeout: '1s' })
+  const { t, origin } = await startMesh(seed, { members: 4, writerTimeout: '1s' })
   const dice = t.random.fork('writers')
   const keys = [0, 1, 2].map(primary => keyOf(t, primary))
   origin.beforeMs = () => dice.float() * 60
@@ -851,16 +855,16 @@ it('the last member waits for a write whose token has moved to it', async () => 
 })
 
 it.each([
-  { minMembers: 1, storeMs: 6_000 },
-  { minMembers: 2, storeMs: 300 }
-])('the files keep no old value if all members leave during a write: %o', async ({ minMembers, storeMs }) => {
+  { minMembers: 1, writerMs: 6_000 },
+  { minMembers: 2, writerMs: 300 }
+])('the files keep no old value if all members leave during a write: %o', async ({ minMembers, writerMs }) => {
   const origin = new Rows()
   const start = (member: Mesh, index: number): unknown =>
-    member.cache('products', { ttl: '1h', load: origin.load(), store: origin.store(index) })
+    member.cache('products', { ttl: '1h', load: origin.load(), writer: origin.writer(index) })
   const t = await formed(3, { seed: 2092, start, options: { persist: 'cache', minMembers } })
   origin.within(t)
   await t.until(products(t, 0).set('lamp', 'old'))
-  origin.afterMs = () => storeMs
+  origin.afterMs = () => writerMs
   watch(t, products(t, 0).set('lamp', 'new'))
   await t.run(20)
   await t.until(Promise.all(t.meshes.map(member => member.leave())))
@@ -871,11 +875,11 @@ it.each([
 
 it('a primary that leaves waits for a slow call of store, so that the next update builds on its row', async () => {
   let row = 0
-  const store = async (_: string, value: number | undefined): Promise<void> => {
+  const writer = async (_: string, value: number | undefined): Promise<void> => {
     await t.sleep('9s')
     row = value ?? 0
   }
-  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, store })
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, writer })
   const t: Cluster = await formed(3, { seed: 9730, start })
   const key = keyOf(t, 0)
   const updates = [1, 2].map(index => products<number>(t, index).update(key, (count = 0) => count + 1))
@@ -886,11 +890,11 @@ it('a primary that leaves waits for a slow call of store, so that the next updat
 
 it('too many updates of one key time out in their queue, and not in the middle of store', async () => {
   let row = 0
-  const store = async (_: string, value = 0): Promise<void> => {
+  const writer = async (_: string, value = 0): Promise<void> => {
     await t.sleep('30ms')
     row = value
   }
-  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, store })
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', load: (_: string) => row, writer })
   const t: Cluster = await formed(1, { seed: 9731, start })
   const updates: Promise<unknown>[] = []
   for (let i = 0; i < 300; i++) {
@@ -902,7 +906,7 @@ it('too many updates of one key time out in their queue, and not in the middle o
 })
 
 it('the last member leaves soon, although its application goes on writing', async () => {
-  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', store: () => t.sleep('200ms') })
+  const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', writer: () => t.sleep('200ms') })
   const t: Cluster = await formed(1, { seed: 9732, start })
   const cache = products(t, 0)
   for (let i = 0; i < 50; i++) {

@@ -1,4 +1,4 @@
-/** The processes of one host share a folder, so a deploy leaves spare files there (PROTOCOL D3, D5). */
+/** The processes of one host share a folder, so a deploy leaves orphaned files there (PROTOCOL D3, D5). */
 import { expect, it, vi } from 'vitest'
 import type { Disk } from '../../../lib/base/ports/disk.ts'
 import { SimDisk } from '../../../lib/sim/disk.ts'
@@ -48,7 +48,7 @@ it('a successor that misses the latest files brings no old values back', async (
   expect(await read(t, 1)).not.toContain('old')
 })
 
-it('more members start than have ended, and the one with spare files waits while the other blocks', async () => {
+it('more members start than have ended, and the one with orphaned files waits while the other blocks', async () => {
   const t = await sharingFolder()
   await t.until(mesh(t, 1).leave())
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'new'])))
@@ -82,7 +82,7 @@ it('the files of a member stay for five minutes, because the others may end too'
   const t = await sharingFolder()
   t.crash(1)
   await serve(t, 5)
-  expect(t.diskOf(0).spareCount).toBe(1)
+  expect(t.diskOf(0).orphanedCount).toBe(1)
 })
 
 it('a member that comes back late from a restart of all finds its files', async () => {
@@ -98,7 +98,7 @@ it('files from before a restart of all go after tombstoneTtl', async () => {
   const t = await sharingFolder({ tombstoneTtl: '6m' })
   await restartAll(t, [0])
   await serve(t, 7)
-  expect(t.diskOf(0).spareCount).toBe(0)
+  expect(t.diskOf(0).orphanedCount).toBe(0)
 })
 
 it('newer files do not go before older ones, which the next process would take instead', async () => {
@@ -107,7 +107,7 @@ it('newer files do not go before older ones, which the next process would take i
   await restartAll(t)
   t.crash(1)
   await serve(t, 7)
-  expect(t.diskOf(0).spareCount).toBe(2)
+  expect(t.diskOf(0).orphanedCount).toBe(2)
 })
 
 it('a mesh that waits for minMembers removes no files', async () => {
@@ -118,12 +118,12 @@ it('a mesh that waits for minMembers removes no files', async () => {
   expect(await read(t)).toEqual(ALL_OLD)
 })
 
-it('a member whose disk is full removes spare files too', async () => {
+it('a member whose disk is full removes orphaned files too', async () => {
   const t = await sharingFolder()
   t.crash(1)
   t.diskOf(0).bytesMax = 0
   await serve(t, 8)
-  expect(t.diskOf(0).spareCount).toBe(0)
+  expect(t.diskOf(0).orphanedCount).toBe(0)
 })
 
 it.each([
@@ -132,8 +132,8 @@ it.each([
 ])('a member goes on writing if the removal %s', async (_, removal, calls) => {
   const usedBy = vi.spyOn(SimDisk.prototype, 'usedBy')
   const t = await sharingFolder()
-  const dropSpare = vi.spyOn(usedBy.mock.results.at(-1)?.value as Disk, 'dropSpare').mockImplementation(removal)
+  const dropOrphaned = vi.spyOn(usedBy.mock.results.at(-1)?.value as Disk, 'dropOrphaned').mockImplementation(removal)
   await serve(t, 2.5)
-  expect(dropSpare).toHaveBeenCalledTimes(calls)
+  expect(dropOrphaned).toHaveBeenCalledTimes(calls)
   expect(mesh(t, 1).stats().diskLagMs).toBeLessThan(1_000)
 })

@@ -4,14 +4,14 @@ import { Stats } from '../../../lib/base/observe/stats.ts'
 import { Signal } from '../../../lib/base/signal.ts'
 import type { DiskFrame } from '../../../lib/features/persist/frame.ts'
 import { Replay, type ReplayDeps } from '../../../lib/features/persist/replay.ts'
-import { WriteLog } from '../../../lib/replication/dedup-table.ts'
+import { DedupTable } from '../../../lib/replication/dedup-table.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { Store } from '../../../lib/store/store.ts'
 
 const RECORDS = 30_000
 const CLEARS = 20
 const frameOf = (tombstones: DiskFrame['tombstones']) =>
-  ({ atMs: 100, bookmarks: [], tombstones, parts: [] }) as unknown as DiskFrame
+  ({ atMs: 100, checkpoints: [], tombstones, parts: [] }) as unknown as DiskFrame
 
 /** Each clear covers one record. */
 function afterClears(): { store: Store; replay: Replay } {
@@ -25,12 +25,12 @@ function afterClears(): { store: Store; replay: Replay } {
     backups: 0
   } as const
   for (let i = 0; i < RECORDS; i++)
-    store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isNews: false, regions: 'none' })
-  const partitions = { removals: { emptied: new Signal(), gone: new Signal() } }
+    store.put({ ...record, key: `s${i}.`, expiresAtMs: 1e9, negative: false, isForRegions: false, regions: 'none' })
+  const partitions = { removals: { emptied: new Signal(), purged: new Signal() } }
   const clock = { after: (_: number, fn: () => void) => fn(), wall: () => Date.now() }
   const replay = new Replay({
     isVoid: () => false,
-    writeLog: new WriteLog(),
+    dedupTable: new DedupTable(),
     store,
     partitions,
     clock,
@@ -76,12 +76,12 @@ it('no cleared record is left at the end of the files', { tags: ['long'] }, asyn
 it('no deleted value comes back from a partition that has found no room', () => {
   const store = new Store({ bytesMax: 100_000, stats: new Stats(), random: seededRandom(1) })
   store.setRole(0, false)
-  const partitions = { removals: { emptied: new Signal(), gone: new Signal() } }
+  const partitions = { removals: { emptied: new Signal(), purged: new Signal() } }
   const replay = new Replay({
     isVoid: () => false,
     store,
     partitions,
-    writeLog: new WriteLog()
+    dedupTable: new DedupTable()
   } as unknown as ReplayDeps)
   let position = 0
   const entryOf = (key: string, length: number, kind = 'value') => {

@@ -545,7 +545,7 @@ it('a member gives up its open file if that was removed just before it leaves', 
   expect(discard).toHaveBeenCalled()
 })
 
-/** The last member has new values. A process with old values in its spare files starts while it leaves. */
+/** The last member has new values. A process with old values in its orphaned files starts while it leaves. */
 async function replaceLast(
   filesAge: '1m' | '6m',
   { diskMs = 0, runMs = 8_000, ...options }: { diskMs?: number; runMs?: number; deadline?: '5s' }
@@ -578,7 +578,7 @@ async function expectNothingOldDuringBlock(t: Cluster): Promise<void> {
   expect(await countOf(t, 'new')).toBe(KEYS.length)
 }
 
-it('a process with spare files of an earlier mesh serves no old values while the previous primary blocks', async () => {
+it('a process with orphaned files of an earlier mesh serves no old values while the previous primary blocks', async () => {
   const t = await onDisks(2, 9485)
   await write(t, 'old')
   await t.run('2s')
@@ -632,7 +632,7 @@ describe('the last member', () => {
   })
 })
 
-it('a process with spare files begins no value anew that is on the disks of members that have just left', {
+it('a process with orphaned files begins no value anew that is on the disks of members that have just left', {
   tags: ['long']
 }, async () => {
   const t = await onDisks(5, 9486)
@@ -655,7 +655,7 @@ it('a process with spare files begins no value anew that is on the disks of memb
   expect(updates.filter(one => one.status === 'fulfilled' && one.value === 'anew')).toHaveLength(0)
 })
 
-it('spare files bring no deleted value back after a newcomer has replaced a member with empty partitions', {
+it('orphaned files bring no deleted value back after a newcomer has replaced a member with empty partitions', {
   tags: ['long']
 }, async () => {
   const t = await withProducts(3, 9483, {}, { newIds: true, options: { persist: 'cache', tombstoneTtl: '20s' } })
@@ -674,7 +674,7 @@ it('spare files bring no deleted value back after a newcomer has replaced a memb
   expect(await countOf(t, 'old', keys)).toBe(0)
 })
 
-it('spare files bring no deleted value back after a rolling deploy, even into an empty partition', {
+it('orphaned files bring no deleted value back after a rolling deploy, even into an empty partition', {
   tags: ['long']
 }, async () => {
   const t = await onDisks(3, 9480, {}, { tombstoneTtl: '20s' })
@@ -964,7 +964,7 @@ it('files from before persist: false bring no deleted value into a mesh that ser
   expect(await countOf(t, undefined)).toBe(KEYS.length)
 })
 
-it('spare files bring no deleted value back when a deploy returns to their version', async () => {
+it('orphaned files bring no deleted value back when a deploy returns to their version', async () => {
   let version = 1
   const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', version })
   const t = await formed(3, { seed: 9490, start, options: { persist: 'cache' } })
@@ -1390,7 +1390,7 @@ it.each([false, true])('deletes reach a replaced version after a start one by on
   expect(await countOf(t, 'old', keys)).toBe(0)
 })
 
-it.each(['write', 'delete'])('spare files undo no %s in a cache beside a replaced version', async change => {
+it.each(['write', 'delete'])('orphaned files undo no %s in a cache beside a replaced version', async change => {
   let version = 1
   const start = (member: Mesh): void => {
     member.cache<string>('products', { ttl: '1h', backups: 2, merge: (a, b) => a.value + b.value })

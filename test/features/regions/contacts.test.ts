@@ -10,21 +10,21 @@ async function started(us: readonly Discovery[]) {
   const warnings: string[] = []
   member.on('warning', ({ message }) => warnings.push(message))
   await t.until(member.start())
-  const flush = () => t.until(member.cache('products', { ttl: '1h' }).flush({ regions: true }))
+  const waitForBackups = () => t.until(member.cache('products', { ttl: '1h' }).waitForBackups({ regions: true }))
   await t.until(member.cache('products', { ttl: '1h' }).set('k', 1))
-  return { t, warnings, flush }
+  return { t, warnings, waitForBackups }
 }
 
 it('a member finds the one port of a range at which another region listens', async () => {
-  const { flush } = await started([() => ['member-0:7700-7731']])
-  await expect(flush()).resolves.toBeDefined()
+  const { waitForBackups } = await started([() => ['member-0:7700-7731']])
+  await expect(waitForBackups()).resolves.toBeDefined()
 })
 
 it('a source of a region that fails or hangs is logged, and the other sources still count', async () => {
   const broken = () => Promise.reject(new Error('no such service'))
   const hanging = () => new Promise<never>(() => {})
-  const { warnings, flush } = await started([broken, hanging, () => ['member-0:7700']])
-  await expect(flush()).resolves.toBeDefined()
+  const { warnings, waitForBackups } = await started([broken, hanging, () => ['member-0:7700']])
+  await expect(waitForBackups()).resolves.toBeDefined()
   expect(warnings).toEqual([
     expect.stringMatching(/'broken' of the region 'us' .*no such service/),
     expect.stringMatching(/'hanging' of the region 'us' .*no answer/)
@@ -32,18 +32,20 @@ it('a source of a region that fails or hangs is logged, and the other sources st
 })
 
 it('a wrong address of a region is logged, and the other addresses of its source still count', async () => {
-  const { warnings, flush } = await started([() => ['no-port', 'member-0:7700']])
-  await expect(flush()).resolves.toBeDefined()
+  const { warnings, waitForBackups } = await started([() => ['no-port', 'member-0:7700']])
+  await expect(waitForBackups()).resolves.toBeDefined()
   expect(warnings).toEqual([expect.stringContaining("got 'no-port'")])
 })
 
 it('a member finds a new contact by the last answer of a source that fails now', async () => {
   let isBroken = false
-  const { t, flush } = await started([() => (isBroken ? Promise.reject(new Error('ESERVFAIL')) : ['member-0:7700'])])
+  const { t, waitForBackups } = await started([
+    () => (isBroken ? Promise.reject(new Error('ESERVFAIL')) : ['member-0:7700'])
+  ])
   isBroken = true
   t.restart(0)
   await t.run('1m')
-  await expect(flush()).resolves.toBeDefined()
+  await expect(waitForBackups()).resolves.toBeDefined()
 })
 
 it.each(times(6, i => i))('a region that starts has a contact if only machine %i of six answers', async alive => {

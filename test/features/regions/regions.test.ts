@@ -2,7 +2,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import type { Cache, LoadingCache } from '../../../lib/api/cache.ts'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
-import type { Exists } from '../../../lib/api/key-filter.ts'
+import type { KeyFilter } from '../../../lib/api/key-filter.ts'
 import type { MeshEvents } from '../../../lib/api/mesh.ts'
 import { namespaceOf } from '../../../lib/cluster/topology/cache-definition.ts'
 import { RegionFollower } from '../../../lib/features/regions/region-follower.ts'
@@ -132,8 +132,8 @@ describe('two regions', () => {
   })
 
   it('hear of a write-behind again when the database has it late, also after touch and invalidate', async () => {
-    const store = (key: string, row: number) => void story.rows.set(key, row)
-    const story: Story = await twoRegions(42, { store, writeBehind: { delay: '30s' } } as never)
+    const writer = (key: string, row: number) => void story.rows.set(key, row)
+    const story: Story = await twoRegions(42, { writer, writeBehind: { delay: '30s' } } as never)
     const { t, read } = story
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
     await t.run('1s')
@@ -197,7 +197,7 @@ describe('two regions', () => {
         await t.until(clear())
         expect(await read(1)).toEqual([i + 2])
         t.heal()
-        await t.until(products(t, 0).flush({ regions: true }))
+        await t.until(products(t, 0).waitForBackups({ regions: true }))
         expect(await read(5)).toEqual([i + 2])
       }
     }
@@ -215,11 +215,11 @@ describe('two regions', () => {
     [0, 3],
     [3, 0]
   ])('keep no value that member %i has stored before member %i', async (first, second) => {
-    const store = async (key: string, row: number) => {
+    const writer = async (key: string, row: number) => {
       story.rows.set(key, row)
       if (row === 2) await story.t.sleep('60ms')
     }
-    const story: Story = await twoRegions(45, { store } as never)
+    const story: Story = await twoRegions(45, { writer } as never)
     const { t, read } = story
     const slow = KEYS.map(key => products(t, first).set(key, 2))
     await t.run('10ms')
@@ -251,7 +251,7 @@ it('a region with another version of a cache hears of a clear and of an invalida
     await t.until(there.get('p1'))
     row++
     await t.until(clear())
-    await t.until(here.flush({ regions: true }))
+    await t.until(here.waitForBackups({ regions: true }))
     expect(await t.until(there.get('p1'))).toBe(row)
   }
 })
@@ -263,7 +263,7 @@ it('a clear does not teach a version to another region, or old versions would ou
     options: index => ({ region: `r${index}` })
   })
   await t.until(products(t, 0).clear())
-  await t.until(products(t, 0).flush({ regions: true }))
+  await t.until(products(t, 0).waitForBackups({ regions: true }))
   const own = namespaceOf('products', 2)
   expect(t.partsOf(1).topology.versionsOf(own)).toEqual([own])
 })
@@ -646,7 +646,7 @@ describe('a region that asks another one', () => {
   it('keeps few calls open after softTimeout, and not for long', { tags: ['long'] }, async () => {
     const { t } = await twoRegions(65, { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' })
     const key = keyOf(t, 0)
-    const waiters = async () => (await t.until(products(t, 1).explain(key))).fill?.waiters
+    const waiters = async () => (await t.until(products(t, 1).explain(key))).load?.waiters
     const hangs = () => t.sleep('9s')
     await t.until(products(t, 1).getOrSet(key, () => 1))
     await t.run('3s')
@@ -838,7 +838,7 @@ describe('flush with regions', () => {
       write(KEYS, i + 2)
       await t.until<unknown>(change())
       const beganMs = t.now
-      await t.until(products(t, 1).flush({ regions: true }))
+      await t.until(products(t, 1).waitForBackups({ regions: true }))
       expect(t.now - beganMs).toBeLessThan(250)
       expect(await read(3)).toEqual([i + 2])
     }
@@ -851,10 +851,10 @@ describe('flush with regions', () => {
     const others = US.filter(index => index !== late)
     t.cut([late], others)
     await t.until(products(t, 1).clear())
-    const flush = products(t, 1).flush({ regions: true, timeout: '600ms' })
-    await expect(t.until(flush)).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', missing: ['us'] })
+    const waitForBackups = products(t, 1).waitForBackups({ regions: true, timeout: '600ms' })
+    await expect(t.until(waitForBackups)).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', missing: ['us'] })
     t.heal()
-    await t.until(products(t, 1).flush({ regions: true }))
+    await t.until(products(t, 1).waitForBackups({ regions: true }))
     expect(await read(late)).toEqual([2])
   })
 
@@ -874,7 +874,7 @@ describe('flush with regions', () => {
     await t.run('1s')
     t.crash(2)
     t.heal()
-    await t.until(products(t, 0).flush({ regions: true, timeout: '10s' }))
+    await t.until(products(t, 0).waitForBackups({ regions: true, timeout: '10s' }))
     expect(await t.until(products(t, 1).get('k'))).toBe(2)
   })
 
@@ -884,10 +884,10 @@ describe('flush with regions', () => {
     const write = () => t.until(products(t, 0).setMany(keys.map(key => [key, new Uint8Array(40_000)])))
     await write()
     await write()
-    const flush = products(t, 0).flush({ regions: true })
+    const waitForBackups = products(t, 0).waitForBackups({ regions: true })
     const found = watch(
       t,
-      flush.then(() => products(t, 3).size())
+      waitForBackups.then(() => products(t, 3).size())
     )
     for (let round = 0; round < 50; round++) await write().then(() => t.run(20))
     expect(found.value).toBe(2)
@@ -901,9 +901,9 @@ describe('flush with regions', () => {
     })
     t.cut([0, 1], [2])
     await t.until(products(t, 0).set('k', 1))
-    await t.until(products(t, 0).flush())
+    await t.until(products(t, 0).waitForBackups())
     await t.until(mesh(t, 1).leave())
-    await expect(t.until(products(t, 0).flush({ regions: true }))).rejects.toMatchObject({ missing: ['us'] })
+    await expect(t.until(products(t, 0).waitForBackups({ regions: true }))).rejects.toMatchObject({ missing: ['us'] })
   })
 
   it('waits in a member without keys too', async () => {
@@ -914,11 +914,11 @@ describe('flush with regions', () => {
       faults: { betweenRegionsMs: 80 }
     })
     await t.until(products(t, 0).set('p1', 2))
-    await t.until(products(t, 0).flush({ regions: true }))
+    await t.until(products(t, 0).waitForBackups({ regions: true }))
     expect(await t.until(products(t, 2).size())).toBe(1)
     t.cut([0, 1], [2])
     await t.until(products(t, 0).delete('p1'))
-    const failed = t.until(products(t, 0).flush({ regions: true, timeout: '2s' }))
+    const failed = t.until(products(t, 0).waitForBackups({ regions: true, timeout: '2s' }))
     await expect(failed).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', missing: ['us'] })
   })
 
@@ -926,10 +926,10 @@ describe('flush with regions', () => {
     const { t } = await twoRegions(20)
     t.cut(EU, US)
     await t.until(products(t, 0).set('p1', 2))
-    const failed = t.until(products(t, 0).flush({ regions: true, timeout: '2s' }))
+    const failed = t.until(products(t, 0).waitForBackups({ regions: true, timeout: '2s' }))
     await expect(failed).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS', written: true, missing: ['us'] })
     t.heal()
-    await t.until(products(t, 0).flush({ regions: true }))
+    await t.until(products(t, 0).waitForBackups({ regions: true }))
     expect(await t.until(products(t, 3).get('p1'))).toBe(2)
   })
 
@@ -943,8 +943,8 @@ describe('flush with regions', () => {
     t.heal()
     await t.until(
       products(t, 0)
-        .flush({ regions: true, timeout: '20s' })
-        .catch(() => products(t, 0).flush({ regions: true }))
+        .waitForBackups({ regions: true, timeout: '20s' })
+        .catch(() => products(t, 0).waitForBackups({ regions: true }))
     )
     expect(await read(3)).toEqual([2])
   })
@@ -952,20 +952,20 @@ describe('flush with regions', () => {
   it('has nothing to wait for in a mesh without regions', async () => {
     const t = await formed(3, { seed: 22, start: member => member.cache('products', { ttl: '1h' }) })
     await t.until(products(t, 0).set('a', 1))
-    expect(await t.until(products(t, 0).flush({ regions: true }))).toEqual({ acked: 1 })
+    expect(await t.until(products(t, 0).waitForBackups({ regions: true }))).toEqual({ acked: 1 })
   })
 })
 
-function filterOf(t: Cluster, index: number): Exists {
-  return (products(t, index) as LoadingCache<unknown>).exists
+function filterOf(t: Cluster, index: number): KeyFilter {
+  return (products(t, index) as LoadingCache<unknown>).keyFilter
 }
 
-describe('an exists filter', () => {
+describe('a key filter', () => {
   const deniedIn = (t: Cluster, region: readonly number[]): number =>
     region.reduce((sum, index) => sum + mesh(t, index).stats().loadsDeniedTotal, 0)
 
   it('is shared by two regions, and so are the keys that either adds', { tags: ['long'] }, async () => {
-    const { t, rows } = await twoRegions(16, { exists: { keys: 100 }, negativeTtl: 0 })
+    const { t, rows } = await twoRegions(16, { keyFilter: { keys: 100 }, negativeTtl: 0 })
     await t.run('10s')
     await t.until(filterOf(t, 0).fill(KEYS))
     await t.run('1s')
@@ -979,7 +979,7 @@ describe('an exists filter', () => {
   })
 
   it('denies no key while the other region may have added it', { tags: ['long'] }, async () => {
-    const { t, rows } = await twoRegions(24, { exists: { keys: 100 }, negativeTtl: 0 })
+    const { t, rows } = await twoRegions(24, { keyFilter: { keys: 100 }, negativeTtl: 0 })
     await t.until(filterOf(t, 0).fill(KEYS))
     await t.run('10s')
     t.cut(EU, US)
@@ -1316,7 +1316,7 @@ describe('a region whose processes all ended', () => {
     const late = (t: Cluster, index: number): Cache<string> => mesh(t, index).cache('late')
 
     /** The files of the second region have changes of which the first one has not heard. */
-    async function withUntoldChanges(ttl: '1d' | '9s'): Promise<Cluster> {
+    async function withUnacknowledgedChanges(ttl: '1d' | '9s'): Promise<Cluster> {
       const t = await withCarts(37, twoAndTwo, { persist: 'cache' })
       for (const index of [0, 1, 2, 3]) declare(t, index)
       row = 'old'
@@ -1340,14 +1340,14 @@ describe('a region whose processes all ended', () => {
     }
 
     it('tells the changes whose values have expired meanwhile', async () => {
-      const t = await withUntoldChanges('9s')
+      const t = await withUnacknowledgedChanges('9s')
       await t.run('4s')
       declare(t, 2)
       expect(await leftInFirstRegion(t)).toEqual([])
     })
 
     it('tells the changes of partitions that have others under way', async () => {
-      const t = await withUntoldChanges('1d')
+      const t = await withUnacknowledgedChanges('1d')
       await t.run('1s')
       await t.until(products(t, 2).setMany(times(1_000, i => [`other${i}`, i])))
       await t.run('30ms')
@@ -1356,7 +1356,7 @@ describe('a region whose processes all ended', () => {
     })
 
     it('tells the changes of partitions that have moved meanwhile', async () => {
-      const t = await withUntoldChanges('1d')
+      const t = await withUnacknowledgedChanges('1d')
       await t.until(mesh(t, 3).leave())
       t.restart(3)
       await started(t, [3])

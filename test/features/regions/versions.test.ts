@@ -16,7 +16,7 @@ describe('regions with two versions of a cache', () => {
     ['both versions', [1, 2, 1, 2], undefined],
     ['one version', [1, 2, 1, 1], 'new']
   ])('copy a value with a store to a region with %s', async (_, versions, other) => {
-    const t = await withVersions(versions, { regions: 'copy', store: () => {} })
+    const t = await withVersions(versions, { regions: 'copy', writer: () => {} })
     await t.until(products(t, 3).set('k', 'old'))
     await t.run('1s')
     await t.until(products(t, 0).set('k', 'new'))
@@ -26,7 +26,7 @@ describe('regions with two versions of a cache', () => {
   })
 
   it('keep the copy of a queued write whose key moves', async () => {
-    const t = await withVersions([1, 2, 1, 2], { regions: 'copy', store: () => {}, writeBehind: { delay: '1m' } })
+    const t = await withVersions([1, 2, 1, 2], { regions: 'copy', writer: () => {}, writeBehind: { delay: '1m' } })
     const key = keyOf(t, 0)
     await t.until(products(t, 0).set(key, 'new'))
     await t.until(mesh(t, 0).leave())
@@ -35,7 +35,7 @@ describe('regions with two versions of a cache', () => {
   })
 
   it('keep the later of two writes in different versions', async () => {
-    const t = await withVersions([1, 1, 2, 2], { regions: 'copy', store: () => {} })
+    const t = await withVersions([1, 1, 2, 2], { regions: 'copy', writer: () => {} })
     t.cut([0, 1], [2, 3])
     await t.until(products(t, 0).set('k', 'earlier'))
     await t.run('1s')
@@ -58,10 +58,10 @@ describe('regions with two versions of a cache', () => {
 
   it('hear of a late write-behind in the other version', async () => {
     let row = 'old'
-    const store = (_: string, value: string) => {
+    const writer = (_: string, value: string) => {
       row = value
     }
-    const t = await withVersions([1, 1, 2, 2], { load: () => row, store, writeBehind: { delay: '30s' } })
+    const t = await withVersions([1, 1, 2, 2], { load: () => row, writer, writeBehind: { delay: '30s' } })
     await t.until(products(t, 0).set('k', 'new'))
     await t.run('15s')
     expect(await t.until(products(t, 2).get('k'))).toBe('old')

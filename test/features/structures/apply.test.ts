@@ -212,8 +212,8 @@ describe('apply', () => {
 
   it('refuses caches whose values it cannot make', async () => {
     const t = await formed(1, { seed: 1407 })
-    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
-    expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/has the option store.*set or update/)
+    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', writer: () => {} })
+    expect((await errorOf(t, stored.apply('k', 'INCR'))).message).toMatch(/has the option writer.*set or update/)
   })
 
   it('counts as a write only if it has changed the value, as a comparison does', async () => {
@@ -226,7 +226,7 @@ describe('apply', () => {
 
   it('tells the type and the time left in such a cache too', async () => {
     const t = await formed(1, { seed: 1408 })
-    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', store: () => {} })
+    const stored = mesh(t, 0).cache<unknown>('stored', { ttl: '1h', writer: () => {} })
     await t.until(stored.set('k', 'row'))
     expect(await t.until(Promise.all([stored.apply('k', 'TYPE'), stored.apply('k', 'TTL')]))).toEqual(['string', 3_600])
   })

@@ -1,7 +1,7 @@
 /** Many commands on large values of another member (PROTOCOL Q10). */
 import { afterEach, expect, it, vi } from 'vitest'
 import { CommandRunner } from '../../../lib/features/structures/command-runner.ts'
-import { WriteLog } from '../../../lib/replication/dedup-table.ts'
+import { DedupTable } from '../../../lib/replication/dedup-table.ts'
 import { keysOf, products, times, watch, withProducts } from '../../support/scenario.ts'
 
 const LARGE = Buffer.alloc(600_000, 'x')
@@ -77,9 +77,9 @@ it('a command that waits when its link is lost is made once', { tags: ['long'] }
   expect(await t.until(cache.apply(large, 'APPEND', ''))).toBe(LARGE.length + 1)
 })
 
-it('the write log keeps a large reply only if its command might write when it runs again', async () => {
+it('the deduplication table keeps a large reply only if its command might write when it runs again', async () => {
   const { t, cache, large } = await start()
-  const remember = vi.spyOn(WriteLog.prototype, 'remember')
+  const remember = vi.spyOn(DedupTable.prototype, 'remember')
   await t.until(cache.apply(large, 'GET'))
   expect(remember.mock.calls.length).toBe(0)
   await t.until(cache.apply(large, 'SET', 'new', 'NX', 'GET'))

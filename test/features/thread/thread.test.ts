@@ -29,14 +29,14 @@ async function startMesh(
     calls.loads.push(`${by} ${key}`)
     return `loaded ${key}`
   }
-  const store = (key: string, value: unknown): void => void calls.stores.push([key, value])
+  const writer = (key: string, value: unknown): void => void calls.stores.push([key, value])
   const declare = (member: Mesh, index: number): unknown =>
     index % 2 === APPLICATION &&
     member.cache('products', {
       ttl: '1h',
       load: (key: string) => load(index, key),
       ...cache,
-      ...(cache.writeBehind && { store })
+      ...(cache.writeBehind && { writer })
     } as never)
   const t = await formed(PROCESSES * 2, {
     seed,
@@ -59,9 +59,9 @@ describe('an application whose keys have a thread', () => {
     expect(await t.until(products(t, 2).getEntry('k0'))).toMatchObject({ from: 'primary' })
   })
 
-  it('loads only keys that exist, if the cache has `exists`', async () => {
-    const { t, calls } = await startMesh(7, { exists: { keys: 100 } })
-    await t.until(products(t, 0).exists.fill(['known']))
+  it('loads only keys that exist, if the cache has `keyFilter`', async () => {
+    const { t, calls } = await startMesh(7, { keyFilter: { keys: 100 } })
+    await t.until(products(t, 0).keyFilter.fill(['known']))
     expect(await t.until(products(t, 1).getMany(['known', 'unknown']))).toEqual(['loaded known', undefined])
     expect(calls.loads).toHaveLength(1)
   })
@@ -113,8 +113,8 @@ describe('a thread with keys', () => {
   })
 
   it('reports the records of a cache that only applications have declared', async () => {
-    const { t } = await startMesh(8, { backups: 0, exists: { keys: 100 } })
-    await t.until(products(t, 1).exists.add('known'))
+    const { t } = await startMesh(8, { backups: 0, keyFilter: { keys: 100 } })
+    await t.until(products(t, 1).keyFilter.add('known'))
     await t.until(mesh(t, APPLICATION).counter('hits', { ttl: '1h' }).add('a'))
     await t.until(products(t, 1).setMany(keysOf(t, THREAD, 7).map(key => [key, 'value'] as const)))
     const sizes = t.meshes.flatMap(member => Object.entries(member.memberStats().caches))

@@ -27,7 +27,7 @@ function linesOn(isTerminal: boolean): () => unknown[] {
 }
 
 const newPage = () => dashboard(new FakeMesh().asMesh())
-const lineAt = (address: string): RegExp => new RegExp(`^The live page of the mesh 'shop': ${address}/#new\\d+\\n$`)
+const lineAt = (address: string): RegExp => new RegExp(`^The dashboard of the mesh 'shop': ${address}/#new\\d+\\n$`)
 
 it('a terminal gets the address when a server of the page listens', async () => {
   const lines = linesOn(true)

@@ -1,4 +1,4 @@
-/** The handler of the live page on real servers of Node, with a mesh that is made up. */
+/** The handler of the dashboard on real servers of Node, with a mesh that is made up. */
 import { createServer, type IncomingMessage, type RequestListener, type Server, type ServerResponse } from 'node:http'
 import http2 from 'node:http2'
 import type { AddressInfo } from 'node:net'

@@ -1,4 +1,4 @@
-/** A mesh that answers with made-up numbers, so that the live page can be tested without one. */
+/** A mesh that answers with made-up numbers, so that the dashboard can be tested without one. */
 import type { Member, MemberStats, Mesh, MeshEvents } from '../../../lib/index.ts'
 
 export const NO_READS = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, load: 0, miss: 0, failed: 0 }
@@ -61,7 +61,7 @@ export class FakeMesh {
     return [`new${purpose.length}`, `old${purpose.length}`]
   }
 
-  async statsOfAll(): Promise<readonly MemberStats[]> {
+  async allMemberStats(): Promise<readonly MemberStats[]> {
     this.asked++
     return this.reports
   }

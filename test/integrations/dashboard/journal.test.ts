@@ -1,4 +1,4 @@
-/** The events of the live page. */
+/** The events of the dashboard. */
 import { expect, it } from 'vitest'
 import { Journal } from '../../../lib/integrations/dashboard/journal.ts'
 import { FakeMesh, memberOf, reportOf } from './fake-mesh.ts'

@@ -1,4 +1,4 @@
-/** The word that opens the live page, also behind a proxy that adds no header. */
+/** The word that opens the dashboard, also behind a proxy that adds no header. */
 import { createServer, type IncomingHttpHeaders, request, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { afterEach, expect, it, vi } from 'vitest'
@@ -67,7 +67,7 @@ it('each path of the page is closed without the word, also behind a proxy that a
         const response = await fetch(place + path, { method, headers })
         expect([response.status, await response.text()], `${method} ${place}${path}`).toEqual([
           403,
-          expect.stringContaining('npx cachemesh page')
+          expect.stringContaining('npx cachemesh token')
         ])
       }
   expect(wipe).not.toHaveBeenCalled()
@@ -97,6 +97,6 @@ it('the cookie of a page with HTTPS is never sent without it', async () => {
 it('the word of the old secret counts until the secret is replaced', async () => {
   const mesh = new FakeMesh()
   const { address } = await pageOf(mesh)
-  const [, old] = await mesh.secretsFor('live page')
+  const [, old] = await mesh.secretsFor('dashboard')
   expect((await fetch(`${address}/stats`, { headers: { cookie: `cachemesh=${old}` } })).status).toBe(200)
 })

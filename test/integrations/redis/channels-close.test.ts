@@ -2,14 +2,14 @@ import { once } from 'node:events'
 import { connect } from 'node:net'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 
 it('a closing door passes on the messages that wait', async () => {
   const mesh = await createMesh({ name: 'channels-close', listen: false, log: false })
   onTestFinished(async () => void (await mesh.leave()))
   const password = 'p'.repeat(16)
-  const door = await redisDoor(mesh, { port: 0, password })
+  const door = await serveRedis(mesh, { port: 0, password })
   const socket = connect(Number(door.address.split(':')[1]), '127.0.0.1')
   let text = ''
   socket.on('data', piece => {

@@ -6,11 +6,11 @@ import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, expect, it, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-channels-'))
 const mesh = await createMesh({ name: 'redis-channels', listen: false, log: false })
-const doors = await Promise.all(['a', 'b'].map(name => redisDoor(mesh, { path: join(folder, name) })))
+const doors = await Promise.all(['a', 'b'].map(name => serveRedis(mesh, { path: join(folder, name) })))
 const [listener, publisher] = doors.map(({ address }) => new Redis(address)) as [Redis, Redis]
 
 afterAll(async () => {

@@ -2,7 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { ClientSession } from '../../../lib/integrations/redis/execute.ts'
 import { NO_LIST, OK, Refusal, refusalOf } from '../../../lib/integrations/redis/replies.ts'
-import { type Databases, DOOR_CACHE } from '../../../lib/integrations/redis/session.ts'
+import { type Databases, SERVER_CACHE } from '../../../lib/integrations/redis/session.ts'
 import type { Cluster } from '../../../lib/testing.ts'
 import { keysHeldBy } from '../../support/copied.ts'
 import { formed, mesh, times } from '../../support/scenario.ts'
@@ -11,7 +11,7 @@ const PAIRS = times(30, i => `k${i} ${i}`).join(' ')
 
 /** Returns a function that connects a client to the door of this member. */
 function doorAt(t: Cluster, member: number, options?: { backupAcks: number }) {
-  const cache = mesh(t, member).cache('products', { ...DOOR_CACHE, ...options })
+  const cache = mesh(t, member).cache('products', { ...SERVER_CACHE, ...options })
   const databases = { count: 1, at: () => cache, clients: new Set() } as unknown as Databases
   return () => {
     const session = new ClientSession(databases, 'client', () => {})

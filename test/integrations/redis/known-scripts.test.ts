@@ -8,7 +8,7 @@ import { RedisStore } from 'rate-limit-redis'
 import { RateLimiterRedis } from 'rate-limiter-flexible'
 import { afterAll, expect, it } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 /** `redlock` has no types. */
 interface Lock {
@@ -19,7 +19,7 @@ const Redlock: new (clients: Redis[], options: object) => { lock(name: string, t
   createRequire(import.meta.url)('redlock')
 
 const mesh = await createMesh({ name: 'known-scripts', listen: false, log: false })
-const door = await redisDoor(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-scripts-')), 'door.sock') })
+const door = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-scripts-')), 'door.sock') })
 const redis = new Redis(door.address)
 
 afterAll(async () => {

@@ -3,7 +3,7 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { valuesOf } from '../../../lib/integrations/redis/keys.ts'
 import { largeReads } from '../../../lib/integrations/redis/large-reads.ts'
-import { DOOR_CACHE, type StoredKey } from '../../../lib/integrations/redis/session.ts'
+import { SERVER_CACHE, type StoredKey } from '../../../lib/integrations/redis/session.ts'
 
 const MB = 1024 ** 2
 
@@ -15,7 +15,7 @@ function stopTimers(): void {
 it('few large reads of several keys run at a time, and refused ones block no others', async () => {
   const mesh = await createMesh({ name: 'large-reads', listen: false, log: false })
   onTestFinished(async () => void (await mesh.leave()))
-  const cache = mesh.cache<unknown, StoredKey>('redis', DOOR_CACHE)
+  const cache = mesh.cache<unknown, StoredKey>('redis', SERVER_CACHE)
   await cache.set('k', Buffer.alloc(600_000))
   stopTimers()
   const getMany = cache.getMany.bind(cache)

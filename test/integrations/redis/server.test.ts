@@ -11,12 +11,12 @@ import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { createMesh } from '../../../lib/index.ts'
 import { ScriptThread } from '../../../lib/integrations/redis/scripts/script-thread.ts'
-import { type RedisDoorOptions, redisDoor } from '../../../lib/integrations/redis.ts'
+import { type RedisServerOptions, serveRedis } from '../../../lib/integrations/redis.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-door-'))
 const mesh = await createMesh({ name: 'redis-door', listen: false, log: false })
-const door = await redisDoor(mesh, { path: join(folder, 'shared.sock') })
+const door = await serveRedis(mesh, { path: join(folder, 'shared.sock') })
 const redis = new Redis(door.address)
 const PASSWORD = 'a password for tests only'
 
@@ -26,8 +26,8 @@ afterAll(async () => {
   await mesh.leave()
 })
 
-async function opened(options: RedisDoorOptions) {
-  const own = await redisDoor(mesh, options)
+async function opened(options: RedisServerOptions) {
+  const own = await serveRedis(mesh, options)
   onTestFinished(() => own.close())
   return own
 }
@@ -290,7 +290,7 @@ describe('the door', () => {
     expect(statSync(door.address).mode & 0o777).toBe(0o600)
     const [path, stale] = [join(folder, 'first.sock'), join(folder, 'stale.sock')]
     const first = await opened({ path })
-    await expect(redisDoor(mesh, { path })).rejects.toThrow(/cannot listen on .*first\.sock: .*EADDRINUSE/)
+    await expect(serveRedis(mesh, { path })).rejects.toThrow(/cannot listen on .*first\.sock: .*EADDRINUSE/)
     // The second name of the file stays when the first door closes.
     linkSync(path, stale)
     await first.close()
@@ -300,7 +300,7 @@ describe('the door', () => {
   it('never replaces another file', async () => {
     const path = join(folder, 'notes.txt')
     writeFileSync(path, 'important')
-    await expect(redisDoor(mesh, { path })).rejects.toThrow(/EADDRINUSE/)
+    await expect(serveRedis(mesh, { path })).rejects.toThrow(/EADDRINUSE/)
     expect(readFileSync(path, 'utf8')).toBe('important')
   })
 
@@ -313,13 +313,13 @@ describe('the door', () => {
     [{ port: 0, password: PASSWORD, host: '127.example.invalid' }, /tls for the host/],
     [{ port: 0, password: PASSWORD, host: '0.0.0.0' }, /tls for the host 0\.0\.0\.0.*insecure: true/]
   ])('refuses to be open to others: %j', async (options, why) => {
-    await expect(redisDoor(mesh, options)).rejects.toThrow(why)
+    await expect(serveRedis(mesh, options)).rejects.toThrow(why)
   })
 
   it('refuses tls in Deno', async ({ onTestFinished }) => {
     process.versions.deno = '2.9.10'
     onTestFinished(() => void delete process.versions.deno)
-    await expect(redisDoor(mesh, { port: 0, password: PASSWORD, tls: {} })).rejects.toThrow(/no tls in Deno/)
+    await expect(serveRedis(mesh, { port: 0, password: PASSWORD, tls: {} })).rejects.toThrow(/no tls in Deno/)
   })
 
   it('asks strangers for the password first, and listens to little else', async () => {
@@ -371,7 +371,7 @@ describe('the door', () => {
   })
 
   it('ends all connections when it closes', async () => {
-    const own = await redisDoor(mesh, { path: join(folder, 'closing.sock') })
+    const own = await serveRedis(mesh, { path: join(folder, 'closing.sock') })
     const socket = connect(own.address)
     await once(socket, 'connect')
     await Promise.all([own.close(), once(socket, 'close')])

@@ -6,10 +6,10 @@ import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { subtract } from '../../../lib/integrations/redis/combined-sets.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 const mesh = await createMesh({ name: 'redis-keys', listen: false, log: false })
-const door = await redisDoor(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-keys-')), 'door.sock') })
+const door = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-keys-')), 'door.sock') })
 const redis = new Redis(door.address)
 
 afterAll(async () => {

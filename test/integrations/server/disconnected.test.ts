@@ -3,12 +3,12 @@ import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { memcachedDoor } from '../../../lib/integrations/memcached.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveMemcached } from '../../../lib/integrations/memcached.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 it('refuses new clients while the commands of many gone ones wait, and runs all of those', async () => {
   const mesh = await createMesh({ name: 'gone', listen: false, log: false })
-  const door = await memcachedDoor(mesh, { port: 0, insecure: true })
+  const door = await serveMemcached(mesh, { port: 0, insecure: true })
   onTestFinished(async () => {
     await door.close()
     await mesh.leave()
@@ -43,7 +43,7 @@ it.each([
 ])('runs the writes of a gone client of %s, and skips its reads', async (name, lines) => {
   const mesh = await createMesh({ name: 'gone', listen: false, log: false })
   const options = { name, port: 0, insecure: true }
-  const door = await (name === 'redis' ? redisDoor(mesh, { ...options, password }) : memcachedDoor(mesh, options))
+  const door = await (name === 'redis' ? serveRedis(mesh, { ...options, password }) : serveMemcached(mesh, options))
   onTestFinished(async () => {
     await door.close()
     await mesh.leave()

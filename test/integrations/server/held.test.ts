@@ -5,14 +5,14 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 import { Backlog } from '../../../lib/integrations/server/backlog.ts'
 
 const MB = 1024 ** 2
 const PATIENT = { timeout: 10_000 }
 const path = join(mkdtempSync(join(tmpdir(), 'cachemesh-held-')), 'redis.sock')
 const mesh = await createMesh({ name: 'held', listen: false, log: false })
-const door = await redisDoor(mesh, { path })
+const door = await serveRedis(mesh, { path })
 
 afterAll(async () => {
   await door.close()

@@ -7,17 +7,17 @@ import { Duplex } from 'node:stream'
 import { afterAll, afterEach, expect, it, vi } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
 import { MemcachedConversation } from '../../../lib/integrations/memcached/conversation.ts'
-import { memcachedDoor } from '../../../lib/integrations/memcached.ts'
+import { serveMemcached } from '../../../lib/integrations/memcached.ts'
 import type { StoredKey } from '../../../lib/integrations/redis/session.ts'
-import { redisDoor } from '../../../lib/integrations/redis.ts'
+import { serveRedis } from '../../../lib/integrations/redis.ts'
 import { Backlog } from '../../../lib/integrations/server/backlog.ts'
 import { Connection } from '../../../lib/integrations/server/connection.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-rounds-'))
 const mesh = await createMesh({ name: 'rounds', listen: false, log: false })
-const redis = await redisDoor(mesh, { path: join(folder, 'redis.sock') })
-const memcached = await memcachedDoor(mesh, { path: join(folder, 'memcached.sock'), name: 'redis' })
+const redis = await serveRedis(mesh, { path: join(folder, 'redis.sock') })
+const memcached = await serveMemcached(mesh, { path: join(folder, 'memcached.sock'), name: 'redis' })
 
 afterEach(() => vi.restoreAllMocks())
 afterAll(async () => {

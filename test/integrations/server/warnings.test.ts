@@ -6,7 +6,7 @@ import type { Mesh } from '../../../lib/index.ts'
 import { MemcachedConversation } from '../../../lib/integrations/memcached/conversation.ts'
 import type { Backlog, Reader } from '../../../lib/integrations/server/backlog.ts'
 import { Connection } from '../../../lib/integrations/server/connection.ts'
-import { openDoor } from '../../../lib/integrations/server/listen.ts'
+import { startServer } from '../../../lib/integrations/server/listen.ts'
 import { cluster } from '../../../lib/testing.ts'
 
 type Trouble = (client: Reader, backlog: Backlog) => void
@@ -17,7 +17,7 @@ async function doorWith(trouble: Trouble = () => {}) {
   const warnings: string[] = []
   mesh.on('warning', ({ code, message }) => warnings.push(`${code} ${message}`))
   const listen = vi.spyOn(Server.prototype, 'listen')
-  const door = await openDoor(mesh, { port: 0 }, (socket, backlog) => {
+  const door = await startServer(mesh, { port: 0 }, (socket, backlog) => {
     const client = new Connection(socket, new MemcachedConversation({} as never), backlog)
     setImmediate(() => trouble(client, backlog))
     return client
@@ -37,7 +37,7 @@ it.each<[string, Trouble]>([
   const { warnings, visit } = await doorWith(trouble)
   await visit()
   await visit()
-  expect(warnings).toEqual([expect.stringMatching(`^CACHEMESH_DOOR .*${reason}.*127.0.0.1`)])
+  expect(warnings).toEqual([expect.stringMatching(`^CACHEMESH_SERVER .*${reason}.*127.0.0.1`)])
 })
 
 it('warns if it refuses a client, because too many are connected', async () => {

@@ -27,8 +27,8 @@ it.each<[string, () => unknown]>([
   ['unstorage', () => meshDriver({ mesh, name: 'items', ttl: 0.5 }).setItem?.('tea', '1', { ttl: 0.3 })],
   ['Drizzle', () => drizzleCache(mesh, { ttl: '1m' }).put('select', [], ['teas'], false, { px: 300 })],
   ['a rate limiter', () => limiter.increment('ann')]
-])('%s may give a TTL below a second without a warning', async (_, store) => {
-  await store()
+])('%s may give a TTL below a second without a warning', async (_, writer) => {
+  await writer()
   expect(warnings).toEqual([])
 })
 

@@ -1,13 +1,13 @@
 import { describe, expect, it } from 'vitest'
 import type { Explanation } from '../../../lib/index.ts'
 import { keyOf } from '../../../lib/integrations/dashboard/dashboard.ts'
-import { storyOf } from '../../../lib/integrations/shared/key-report.ts'
+import { keyReportOf } from '../../../lib/integrations/shared/key-report.ts'
 
 const NOW = 1_000_000
 const NAMES = new Map(Object.entries({ id1: 'web[1]', id2: 'web[2]' }))
 const NOTHING: Explanation = {
-  ...{ primary: 'id1', replicas: ['id1', 'id2'], entry: undefined, deletedAt: undefined, fill: undefined },
-  ...{ relay: undefined, backOff: undefined, mayExist: true, storePending: false, lastEvents: [] },
+  ...{ primary: 'id1', replicas: ['id1', 'id2'], entry: undefined, deletedAt: undefined, load: undefined },
+  ...{ relay: undefined, backOff: undefined, mayExist: true, originWritePending: false, lastEvents: [] },
   origin: { running: 0, queued: 0, retryAfterMs: 0 }
 }
 const ENTRY = {
@@ -16,7 +16,7 @@ const ENTRY = {
 }
 
 function story(facts: Partial<Explanation>): string[] {
-  const { answer, details } = storyOf({ ...NOTHING, ...facts }, NAMES, NOW)
+  const { answer, details } = keyReportOf({ ...NOTHING, ...facts }, NAMES, NOW)
   return [answer, ...details]
 }
 
@@ -46,13 +46,13 @@ describe('the story of a key', () => {
     ['was deleted 3 s ago, or written then', { deletedAt: NOW - 3_000 }],
     [
       'web[2] has been loading it for 40 ms, and 9 callers wait',
-      { fill: { member: 'id2', waiters: 9, ms: 40, reason: 'miss' } }
+      { load: { member: 'id2', waiters: 9, ms: 40, reason: 'miss' } }
     ],
     [
       'The last 2 loads have failed. The next one may begin in 800 ms',
       { backOff: { failures: 2, leftMs: 800, why: '' } }
     ],
-    ['The exists filter denies the key', { mayExist: false }],
+    ['The key filter denies the key', { mayExist: false }],
     ['left alone for 2 s', { origin: { ...NOTHING.origin, retryAfterMs: 2_000 } }],
     ['Nobody has written or loaded it', {}]
   ] as const)('says why a value is missing: %s', (reason, facts) => {
@@ -61,7 +61,7 @@ describe('the story of a key', () => {
 
   it('tells the events with names and times for people', () => {
     const lastEvents = [{ at: 5, what: 'loaded by id2, kept for 3599123 ms' }]
-    const [event] = storyOf({ ...NOTHING, lastEvents }, NAMES, NOW).events
+    const [event] = keyReportOf({ ...NOTHING, lastEvents }, NAMES, NOW).events
     expect(event).toEqual({ at: 5, text: 'loaded by web[2], kept for 59 min' })
   })
 })

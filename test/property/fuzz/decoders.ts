@@ -33,7 +33,7 @@ import { assemble, type Draft, draftOf, type Part, partOf, randomFrom, randomMes
 import { concat, mutated } from './mutate.ts'
 import { hostileMessagePack, randomValue } from './values.ts'
 
-export type Verdict = 'accepted' | 'refused'
+export type HealthCheck = 'accepted' | 'refused'
 
 export interface Decoder {
   readonly name: string
@@ -47,7 +47,7 @@ export interface Decoder {
   /** Whether the documentation promises this error for invalid input. */
   isRefusal(error: unknown): boolean
   /** Checks the result. It throws if the decoder should have refused the input. */
-  judge(outcome: unknown, input: Uint8Array): Verdict
+  judge(outcome: unknown, input: Uint8Array): HealthCheck
   /** Checks what many inputs have left behind. It is called from time to time. */
   settle?(): Promise<void>
 }
@@ -206,7 +206,7 @@ function checkNextValue(): void {
 }
 
 /** The application gets this error, and a primary may encode it again. */
-function judgeFailure(error: unknown): Verdict {
+function judgeFailure(error: unknown): HealthCheck {
   if (!(error instanceof Error)) throw new Error('the failure is not an Error')
   const { name, message, stack } = error
   if (typeof name !== 'string' || typeof message !== 'string' || typeof stack !== 'string')
@@ -240,7 +240,7 @@ function longFrame(dice: Dice, header: { clockMs: number; viewHash: number }): U
   return assemble(new Array<Part>(dice.pick([2_000, 10_000, 70_000])).fill({ ...part, spots: [] }), header).bytes
 }
 
-const ABOUT_MEMBERS: readonly MessageType[] = ['hello', 'ping', 'pong', 'digest', 'swap', 'swapped', 'news']
+const ABOUT_MEMBERS: readonly MessageType[] = ['hello', 'ping', 'pong', 'digest', 'swap', 'swapped', 'updates']
 const LARGE = new Set<MessageType>([...ABOUT_MEMBERS, 'hit', 'change', 'finishLoad', 'loaded'])
 
 function encodedFrame({ clockMs, viewHash, messages }: Frame): Uint8Array {
@@ -250,7 +250,7 @@ function encodedFrame({ clockMs, viewHash, messages }: Frame): Uint8Array {
 }
 
 export function randomGossip(dice: Dice): Draft {
-  const { records } = randomMessage(dice, 'news') as MessageOf<'news'>
+  const { records } = randomMessage(dice, 'updates') as MessageOf<'updates'>
   return draftOf(to => memberGossip.write(to, { teller: randomFrom(dice, from => from.text(256, 'teller')), records }))
 }
 
@@ -446,7 +446,7 @@ function readStream(input: Uint8Array): StreamResult {
 }
 
 /** The reader must deliver the same frames, wherever the stream is divided. A frame over the limit ends the stream. */
-function judgeStream(outcome: unknown, input: Uint8Array): Verdict {
+function judgeStream(outcome: unknown, input: Uint8Array): HealthCheck {
   const actual = outcome as StreamResult
   const expected = framesOf(input.subarray(2), limitOf(input))
   if (actual.isAccepted !== expected.isAccepted)

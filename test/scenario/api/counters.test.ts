@@ -217,7 +217,7 @@ it('a counter refuses the options that only a cache has', async () => {
   const t = await formed(1, { seed: 1310 })
   const counter = hits(t, 0)
   const calls: (() => Promise<unknown>)[] = [
-    () => counter.flush({ regions: true } as never),
+    () => counter.waitForBackups({ regions: true } as never),
     () => counter.clear({ soft: true } as never),
     () => counter.get('k', { load: false } as never),
     () => counter.getEntry('k', { from: 'near' } as never)

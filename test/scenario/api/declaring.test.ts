@@ -120,8 +120,8 @@ describe('a cache', () => {
   })
 
   it('can be declared again with equal options of `writeBehind`, but not with others', async () => {
-    const store = (): void => {}
-    const terms = { ttl: '1h', store, writeBehind: { delay: '1s' } } as const
+    const writer = (): void => {}
+    const terms = { ttl: '1h', writer, writeBehind: { delay: '1s' } } as const
     const t = await withProducts(1, 709, terms)
     mesh(t, 0).cache('products', { ...terms, writeBehind: { delay: 1_000 } })
     const error = refusal(() => mesh(t, 0).cache('products', { ...terms, writeBehind: { delay: '2s' } }))
@@ -135,8 +135,8 @@ describe('a cache', () => {
     ['negativeTtl', { ttl: '1h', negativeTtl: 0 }],
     ['loadTimeout', { ttl: '1h', loadTimeout: '1s' }],
     ['maxValueBytes', { ttl: '1h', maxValueBytes: '2mb' }],
-    ['storeTimeout', { ttl: '1h', storeTimeout: '1s' }],
-    ['writeBehind', { ttl: '1h', writeBehind: true, store: () => {} }],
+    ['writerTimeout', { ttl: '1h', writerTimeout: '1s' }],
+    ['writeBehind', { ttl: '1h', writeBehind: true, writer: () => {} }],
     ['version', { ttl: '1h', version: 2 }]
   ] as const)('cannot be declared again with another %s, and stays as it was', async (option, options) => {
     const t = await withProducts(1, 704)

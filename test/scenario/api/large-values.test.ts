@@ -49,7 +49,7 @@ it.each([0, 1])('a write to member %i frees its encoded value', async primary =>
 it('write-behind has the value after its caller has gone on', async () => {
   const stored: unknown[] = []
   const t = await withProducts(1, 1, {
-    store: async (_: string, value: unknown) => void stored.push(value),
+    writer: async (_: string, value: unknown) => void stored.push(value),
     writeBehind: {}
   })
   await t.until(products(t, 0).set('key', PAGE))

@@ -104,7 +104,7 @@ it('warm begins no more loads than the origin takes', async () => {
 
 describe('the later batches of a write', () => {
   it('end their values at expiresAt', async () => {
-    const t: Cluster = await withProducts(3, 9720, { store: () => t.sleep('100ms') })
+    const t: Cluster = await withProducts(3, 9720, { writer: () => t.sleep('100ms') })
     const cache = products(t, 0)
     await t.until(cache.set('first', 'v', { ttl: '1m' }))
     const expiresAt = (await t.until(cache.getEntry('first')))?.expiresAt as number
@@ -120,7 +120,7 @@ describe('the later batches of a write', () => {
   })
 
   it('are refused at once below minMembers', async () => {
-    const t = await withProducts(3, 9722, { store: async () => {} }, { options: { minMembers: 2 } })
+    const t = await withProducts(3, 9722, { writer: async () => {} }, { options: { minMembers: 2 } })
     t.cut([0], [1, 2])
     const cache = products(t, 0)
     const calls = [watch(t, cache.setMany(entries(keys(200)))), watch(t, cache.deleteMany(keys(200, 'other')))]

@@ -30,7 +30,7 @@ describe('a mesh of one', () => {
     const t = await withProducts(1, 8801)
     await t.until(products(t, 0).set('k', 1))
     const beganMs = t.now
-    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 0 })
+    expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 0 })
     expect(t.now - beganMs).toBeLessThan(SOON_MS)
   })
 

@@ -304,7 +304,7 @@ describe('update', () => {
   it('names its whole timeout if the read of a later try is late', async () => {
     const t: Cluster = await withProducts(1, 1026, {
       load: () => t.sleep('600ms').then(() => 1),
-      store: async () => {}
+      writer: async () => {}
     })
     const losing = () => products(t, 0).delete('k')
     const error = await errorOf(t, products(t, 0).update('k', losing, { timeout: '1s' }))
@@ -315,7 +315,7 @@ describe('update', () => {
     let loads = 0
     const t: Cluster = await withProducts(2, 1027, {
       load: () => t.sleep(loads++ === 0 ? '1ms' : '10s').then(() => 1),
-      store: async () => {}
+      writer: async () => {}
     })
     const key = keyOf(t, 1)
     const beganMs = t.now

@@ -223,7 +223,7 @@ describe('with two versions of a cache with a store', () => {
   async function storing(seed: number, writeBehind: boolean): Promise<{ t: Cluster; origin: Rows }> {
     const origin = new Rows()
     const start = (member: Mesh, index: number): void => {
-      const functions = { load: origin.load(), store: origin.store(index) }
+      const functions = { load: origin.load(), writer: origin.writer(index) }
       member.cache('products', { ttl: '1h', version: versionOf(index), writeBehind, ...functions })
     }
     const t = await formed(2, { seed, start })
@@ -260,7 +260,7 @@ describe('with two versions of a cache with a store', () => {
     const slow = products(t, NEW).compareAndSet(key, null, 'first')
     await t.run('5ms')
     await t.until(Promise.all([slow, products(t, OLD).set(key, 'second')]))
-    expect(mesh(t, OLD).stats().storesPending).toBe(1)
+    expect(mesh(t, OLD).stats().originWritesPending).toBe(1)
   })
 
   it.each([false, true])('no update is lost, with writeBehind: %s', async writeBehind => {

@@ -16,7 +16,7 @@ const READS_PER_SECOND = 250
 
 interface ScenarioOptions {
   readonly seed: number
-  readonly cache?: Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'exists'>>
+  readonly cache?: Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'keyFilter'>>
   readonly faults?: ClusterOptions['faults']
 }
 

@@ -169,8 +169,8 @@ describe('an invalidation with a row version', () => {
 
 it('an invalidation without a version drops the value each time, and does not call `store`', async () => {
   const stored: unknown[] = []
-  const store = async (key: unknown, value: unknown) => void stored.push([key, value])
-  const { t, cache, get, invalidate, key } = await meshWithOrigin(1211, { store })
+  const writer = async (key: unknown, value: unknown) => void stored.push([key, value])
+  const { t, cache, get, invalidate, key } = await meshWithOrigin(1211, { writer })
   await t.until(cache(1).set(key, 9))
   expect([await invalidate(key), await invalidate(key), await get(key)]).toEqual([true, false, 0])
   expect(await invalidate(key)).toBe(true)

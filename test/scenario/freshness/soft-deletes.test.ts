@@ -183,17 +183,17 @@ describe('a soft delete', () => {
 
 it('a soft delete with a store does not call the store, and a running write leaves no fresh value', async () => {
   const stored: unknown[] = []
-  let storeMs = 0
-  const store = async (key: Key, value: unknown) => {
-    if (storeMs > 0) await t.sleep(storeMs)
+  let writerMs = 0
+  const writer = async (key: Key, value: unknown) => {
+    if (writerMs > 0) await t.sleep(writerMs)
     stored.push([key, value])
   }
-  const { t, cache, softDelete, get, key } = await startMesh(1115, { staleWhileRevalidate: '30s', store } as never)
+  const { t, cache, softDelete, get, key } = await startMesh(1115, { staleWhileRevalidate: '30s', writer } as never)
   await t.until(cache(1).set(key, 50))
   await softDelete(key)
   expect(stored).toEqual([[key, 50]])
   expect(await t.until(cache(1).getEntry(key, { load: false }))).toMatchObject({ value: 50, stale: true })
-  storeMs = 500
+  writerMs = 500
   const writing = watch(t, cache(1).set(key, 51))
   await t.run('200ms')
   await softDelete(key)
@@ -423,7 +423,7 @@ describe('a stale value', () => {
   })
 
   it('is not the base of an update that goes to the origin', async () => {
-    const { t, cache, get, softDelete, key } = await startMesh(1132, { staleWhileRevalidate: '1h', store: () => {} })
+    const { t, cache, get, softDelete, key } = await startMesh(1132, { staleWhileRevalidate: '1h', writer: () => {} })
     await get(key)
     await softDelete(key)
     expect(await t.until(cache(1).update(key, row => 10 * (row as number)))).toBe(20)

@@ -250,7 +250,7 @@ describe('softTimeout', () => {
     origin.ms = 5_000
     expect([await get(key), await get(key, 2)]).toEqual([1, 1])
     await t.run('10ms')
-    expect(await t.until(products(t, 1).explain(key))).toMatchObject({ fill: { waiters: 0 } })
+    expect(await t.until(products(t, 1).explain(key))).toMatchObject({ load: { waiters: 0 } })
   })
 
   it('has no effect if there is no stale value', async () => {

@@ -164,15 +164,15 @@ it('a lease that is granted again stays urgent for the callers that waited alrea
 })
 
 it.each([
-  ['store', { writeBehind: true }, { loadMs: 0, storeMs: 8_000 }],
-  ['loader', { loadTimeout: '60s' }, { loadMs: 25_000, storeMs: 0 }]
-] as const)('an update that makes a row waits for a slow %s', async (_, options, { loadMs, storeMs }) => {
+  ['writer', { writeBehind: true }, { loadMs: 0, writerMs: 8_000 }],
+  ['loader', { loadTimeout: '60s' }, { loadMs: 25_000, writerMs: 0 }]
+] as const)('an update that makes a row waits for a slow %s', async (_, options, { loadMs, writerMs }) => {
   const rows = new Map<string, unknown>()
   const load = (id: string) => t.sleep(loadMs).then(() => rows.get(id))
-  const store = (id: string, row: unknown) => t.sleep(storeMs).then(() => void rows.set(id, row))
+  const writer = (id: string, row: unknown) => t.sleep(writerMs).then(() => void rows.set(id, row))
   const t: Cluster = await formed(2, {
     seed: 9713,
-    start: m => void m.cache('products', { ttl: '1h', ...options, load, store })
+    start: m => void m.cache('products', { ttl: '1h', ...options, load, writer })
   })
   await t.until(products(t, 1).update('lamp', () => 'new'))
   expect(rows.get('lamp')).toBe('new')

@@ -35,7 +35,7 @@ describe('a wrong call', () => {
     ['ERR_MESH_OPTION', "Unknown option 'backupAcks'", 'delete', 'k', { backupAcks: 1 }],
     ['ERR_MESH_OPTION', 'or write the value with set', 'getOrSet', 'k', LOAD, { backupAcks: 1 }],
     ['ERR_MESH_OPTION', 'backupAcks is for writes', 'getOrSetMany', ['k'], LOAD, { backupAcks: 0 }],
-    ['ERR_MESH_OPTION', 'at most 1', 'flush', { backupAcks: 2 }],
+    ['ERR_MESH_OPTION', 'at most 1', 'waitForBackups', { backupAcks: 2 }],
     ['ERR_MESH_OPTION', "Unknown option 'tll'", 'set', 'k', 'v', { tll: 1 }],
     ['ERR_MESH_OPTION', 'to be an object, got 5', 'get', 'k', 5],
     ['ERR_MESH_OPTION', 'to be an AbortSignal', 'get', 'k', { signal: {} }],
@@ -112,7 +112,7 @@ describe('a wrong call', () => {
     ['ERR_MESH_KEY', "write '5'", 'get', 5],
     ['ERR_MESH_KEY', 'missing', 'reset'],
     ['ERR_MESH_OPTION', "of counter 'hits' to be at most", 'add', 'k', 1, { backupAcks: 2 }],
-    ['ERR_MESH_OPTION', "of counter 'hits' to be at most 1", 'flush', { backupAcks: 2 }],
+    ['ERR_MESH_OPTION', "of counter 'hits' to be at most 1", 'waitForBackups', { backupAcks: 2 }],
     ['ERR_MESH_OPTION', 'a duration above 0', 'add', 'k', 1, { ttl: 0 }],
     ['ERR_MESH_OPTION', "Did you mean 'ttl'?", 'add', 'k', 1, { tll: 1 }]
   ])(

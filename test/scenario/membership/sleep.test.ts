@@ -55,7 +55,7 @@ describe.each(['asleep', 'awake'] as const)('an hour of a calm mesh, %s', way =>
       start: member =>
         void member.cache('plain', {
           ttl: '1h',
-          store: () => void stored.push(Math.round((t.now - beganMs) / 60_000)),
+          writer: () => void stored.push(Math.round((t.now - beganMs) / 60_000)),
           writeBehind: { delay: '10m' }
         })
     })

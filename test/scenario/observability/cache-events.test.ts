@@ -9,8 +9,8 @@ import type { LoadContext } from '../../../lib/cluster/topology/cache-definition
 import type { Cluster } from '../../../lib/testing.ts'
 import { formed, keyOf, mesh, orOurError, times, withProducts } from '../../support/scenario.ts'
 
-type Name = 'fill' | 'invalidate' | 'evict'
-type Options = Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'ttl' | 'exists'>
+type Name = 'load' | 'invalidate' | 'evict'
+type Options = Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'ttl' | 'keyFilter'>
 
 const products = (t: Cluster, by: number) => mesh(t, by).cache<unknown, Key>('products')
 
@@ -50,10 +50,10 @@ async function keepNear(t: Cluster, key: string, ...readers: readonly number[]):
   for (const by of readers) expect(mesh(t, by).stats().nearEntries).toBe(1)
 }
 
-describe('the fill event', () => {
+describe('the load event', () => {
   it('comes once, in the member that ran the load, with the time that the loader took', async () => {
     const { t, key } = await startWithLoader(7101)
-    const events = collectEvents(t, 'fill')
+    const events = collectEvents(t, 'load')
     await t.until(Promise.all(times(9, i => products(t, i % 3).get(key))))
     await t.run(50)
     expect(events).toEqual([[0, { key, ms: expect.any(Number) }]])
@@ -67,7 +67,7 @@ describe('the fill event', () => {
 
   it('comes in a member that loads under a lease, with the key as the caller wrote it', async () => {
     const { t } = await startWithLoader(7102)
-    const events = collectEvents(t, 'fill')
+    const events = collectEvents(t, 'load')
     const key = ['berlin', 42, true]
     for (const by of [0, 1, 2]) await t.until(products(t, by).getOrSet([...key, by], () => 'made here'))
     await t.run(50)
@@ -78,7 +78,7 @@ describe('the fill event', () => {
 
   it('comes for each key of a `getOrSetMany`', async () => {
     const { t } = await startWithLoader(7103)
-    const events = collectEvents(t, 'fill')
+    const events = collectEvents(t, 'load')
     const keys = times(5, i => `key ${i}`)
     await t.until(products(t, 1).getOrSetMany(keys, async missing => missing.map(key => `made of ${String(key)}`)))
     await t.run(50)
@@ -93,7 +93,7 @@ describe('the fill event', () => {
       nothing: () => undefined
     }
     const { t, key } = await startWithLoader(7104, { load: loadedKey => (answers[loadedKey] ?? (() => 'there'))() })
-    const events = collectEvents(t, 'fill')
+    const events = collectEvents(t, 'load')
     for (const loadedKey of ['failing', 'nothing']) await t.until(orOurError(products(t, 1).get(loadedKey)))
     const loadUnstored = ({ store }: LoadContext): string => {
       store(false)
@@ -261,9 +261,9 @@ describe('a listener', () => {
 
   it('is refused for an unknown event, or if it is no function', async () => {
     const t = await formed(1, { seed: 7115 })
-    expect(() => products(t, 0).on('fills' as never, () => {})).toThrow(
-      /the event of cache 'products' to be one of fill, invalidate, evict, hot, loadError, warm, got 'fills'/
+    expect(() => products(t, 0).on('loads' as never, () => {})).toThrow(
+      /the event of cache 'products' to be one of load, invalidate, evict, hot, loadError, warm, got 'loads'/
     )
-    expect(() => products(t, 0).on('fill', 7 as never)).toThrow(/the listener of cache 'products' to be a function/)
+    expect(() => products(t, 0).on('load', 7 as never)).toThrow(/the listener of cache 'products' to be a function/)
   })
 })

@@ -42,7 +42,7 @@ it('counts loads where they ran, by reason and result', async () => {
   await t.until(cache.getMany([...KEYS, 'none']))
   await t.until(cache.set('written', 'here'))
   await t.until(cache.delete('written'))
-  const all = await t.until(mesh(t, 2).statsOfAll())
+  const all = await t.until(mesh(t, 2).allMemberStats())
   const ofProducts = all.map(({ caches }) => caches.products)
   const loaded = ofProducts.reduce((sum, stats) => sum + (stats?.loads.miss.value ?? 0), 0)
   expect(loaded).toBe(KEYS.length)
@@ -55,13 +55,13 @@ it('lets each member answer for all, and leaves out those that do not answer', a
   const t = await formed(3, { seed: 9603, start })
   await t.until(products<string>(t, 0).setMany(KEYS.map(key => [key, 'value'] as const)))
   await t.run('5s')
-  const all = await t.until(mesh(t, 1).statsOfAll())
+  const all = await t.until(mesh(t, 1).allMemberStats())
   expect(all.map(({ member }) => member).sort()).toEqual(t.meshes.map(({ id }) => id).sort())
   expect(all.every(({ health, stats }) => health.safeToStop.ok && stats.members === 3)).toBe(true)
   const reader = all.find(({ member }) => member === mesh(t, 0).id)
   expect(reader?.calls.change?.count).toBeGreaterThan(0)
   t.crash(2)
-  expect(await t.until(mesh(t, 1).statsOfAll())).toHaveLength(2)
+  expect(await t.until(mesh(t, 1).allMemberStats())).toHaveLength(2)
 })
 
 it('stays safe to stop while partitions get their first values', async () => {
@@ -119,12 +119,12 @@ it('warns once of a listener that throws for each key, even if the listener for 
   const broken = (): never => {
     throw new Error('no such field')
   }
-  products(t, 0).on('fill', broken)
+  products(t, 0).on('load', broken)
   mesh(t, 0).on('warning', broken)
   await t.until(products(t, 0).getMany(KEYS))
   await t.run('1s')
   expect(mesh(t, 0).memberStats().warnings).toMatchObject([
-    { message: "a listener for the event 'fill' of cache 'products' threw: no such field" },
+    { message: "a listener for the event 'load' of cache 'products' threw: no such field" },
     { message: "a listener for the event 'warning' threw: no such field" }
   ])
 })

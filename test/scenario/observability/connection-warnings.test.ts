@@ -91,11 +91,11 @@ it('a member refuses a stranger, warns once with the reason, and counts each att
     await expect(t.until(stranger.connect('member-0:7700'))).rejects.toThrow(/another secret, or none/)
   expect(warnings).toMatchObject([
     {
-      code: 'CACHEMESH_STRANGER',
+      code: 'CACHEMESH_AUTH_FAILED',
       message: expect.stringMatching(/refused a process at stranger .*another secret.*mesh "sim".*same name and secret/)
     }
   ])
-  expect(mesh(t, 0).stats().strangersRefusedTotal).toBe(5)
+  expect(mesh(t, 0).stats().authFailuresTotal).toBe(5)
 })
 
 describe('a member whose event loop runs late again and again', () => {

@@ -25,15 +25,15 @@ describe('explain', () => {
       primary,
       replicas: [primary, expect.any(String)],
       entry: undefined,
-      fill: undefined,
+      load: undefined,
       lastEvents: []
     })
 
     const first = watch(t, cache.get(key))
     await t.run('100ms')
     const during = await explain()
-    expect(during.fill).toMatchObject({ member: primary, waiters: 1, reason: 'miss' })
-    expect(during.fill?.ms).toBeGreaterThan(80)
+    expect(during.load).toMatchObject({ member: primary, waiters: 1, reason: 'miss' })
+    expect(during.load?.ms).toBeGreaterThan(80)
     expect(during.origin).toMatchObject({ running: 1, queued: 0, retryAfterMs: 0 })
     await t.run('1s')
     expect(first.value).toEqual({ id: key })
@@ -59,7 +59,7 @@ describe('explain', () => {
       entry: { stale: true },
       backOff: { failures: 1 },
       mayExist: true,
-      storePending: false
+      originWritePending: false
     })
     expect(failed.backOff?.why).toMatch(/down/)
     expect(failed.lastEvents.map(({ what }) => what.replace(/\d+ ms left/, 'some left')).slice(2)).toEqual([

@@ -10,7 +10,7 @@ it.each([
   ['set with a backup', (t: Cluster) => products(t, 0).set(keyOf(t, 0), 'lamp', { timeout: 200, backupAcks: 1 })],
   ['size', (t: Cluster) => products(t, 0).size({ timeout: 200 })],
   ['clear', (t: Cluster) => products(t, 0).clear({ timeout: 200 })],
-  ['flush', (t: Cluster) => products(t, 0).flush({ timeout: 200 })]
+  ['waitForBackups', (t: Cluster) => products(t, 0).waitForBackups({ timeout: 200 })]
 ])('the error of %s names a member as mesh.members does', async (_, call) => {
   const t = await formed(2, { seed: 9471, start: member => void member.cache('products', { ttl: '1h' }) })
   await t.until(products(t, 0).set(keyOf(t, 1), 'desk'))

@@ -81,7 +81,7 @@ it('an integration adds how far the mesh is behind its database, and its warning
   const forget = mesh(t, 0).trackOrigin('orders', () => 1_200.4)
   mesh(t, 0).trackOrigin('stock', () => 30)
   mesh(t, 0).warn('ORDERS_LATE', 'The orders are late.')
-  const [report] = (await t.until(mesh(t, 1).statsOfAll())).filter(({ member }) => member === mesh(t, 0).id)
+  const [report] = (await t.until(mesh(t, 1).allMemberStats())).filter(({ member }) => member === mesh(t, 0).id)
   expect(report?.origins).toEqual({ orders: { lagMs: 1_200 }, stock: { lagMs: 30 } })
   expect(report?.stats.originLagMs).toBe(1_200)
   expect(report?.warnings.map(({ code }) => code)).toEqual(['ORDERS_LATE'])
@@ -93,7 +93,7 @@ it('an integration adds how far the mesh is behind its database, and its warning
 it('a member with thousands of caches gives its report to the others', { tags: ['long'] }, async () => {
   const t = await formed(2, { seed: 906 })
   for (let i = 0; i < 4_000; i++) mesh(t, 1).cache(`tenant-${i}`, { ttl: '1h' })
-  const reports = await t.until(mesh(t, 0).statsOfAll())
+  const reports = await t.until(mesh(t, 0).allMemberStats())
   expect(reports.map(({ caches }) => Object.keys(caches).length)).toEqual([0, 4_000])
 })
 

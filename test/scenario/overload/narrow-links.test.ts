@@ -51,7 +51,7 @@ it('a backup gets a value once, although pings wait for 5 s behind it', async ()
   const t = await withProducts(2, 2)
   const sent = narrow(t, 0.1)
   await t.until(products(t, 0).set(keyOf(t, 0), MEGABYTE))
-  await t.until(products(t, 0).flush({ timeout: '11s' }))
+  await t.until(products(t, 0).waitForBackups({ timeout: '11s' }))
   expect(sent()).toBe(1)
   expect(t.meshes.map(member => member.stats().linksSilentTotal)).toEqual([0, 0])
 })
@@ -87,7 +87,7 @@ it('another region keeps its contact while a value takes 16 s to arrive', async 
   await t.run('1s')
   // The reply to this change waits behind the value.
   await t.until(products(t, 1).set('small', 1))
-  await t.until(products(t, 0).flush({ regions: true, timeout: '20s' }))
+  await t.until(products(t, 0).waitForBackups({ regions: true, timeout: '20s' }))
   expect(sent()).toBe(1)
 })
 

@@ -58,11 +58,11 @@ it('writes that wait for a frozen backup leave their room to others', async () =
 
 it('a write that the origin has already passes the waiting ones', async () => {
   let ended = 0
-  const store = (): void => {
+  const writer = (): void => {
     const others = mesh(t, 0).cache('others', { ttl: '1h' })
     for (let i = 0; i < 60; i++) void others.set(`k${i}`, MEGABYTE).then(() => ended++)
   }
-  const t: Cluster = await withProducts(2, 9305, { store }, { options })
+  const t: Cluster = await withProducts(2, 9305, { writer }, { options })
   expect(
     await t.until(
       products(t, 0)

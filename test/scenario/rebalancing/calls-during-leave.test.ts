@@ -16,9 +16,9 @@ describe.each([1, 3])('a write of several steps that began before leave(), with 
     ['update with a store', true, (cache, key) => cache.update(key, () => 'new')],
     ['setMany with a store', true, cache => cache.setMany(KEYS.map(key => [key, 'new']))],
     ['deleteMany with a store', true, cache => cache.deleteMany(KEYS)]
-  ])('is finished: %s', async (_, hasStore, call) => {
-    const origin = { load: () => t.sleep('200ms').then(() => 'row'), store: () => t.sleep('200ms') }
-    const t: Cluster = await withProducts(members, 7010, hasStore ? origin : {})
+  ])('is finished: %s', async (_, hasWriter, call) => {
+    const origin = { load: () => t.sleep('200ms').then(() => 'row'), writer: () => t.sleep('200ms') }
+    const t: Cluster = await withProducts(members, 7010, hasWriter ? origin : {})
     await t.until(Promise.all([call(products(t, 0), keyOf(t, members - 1)), mesh(t, 0).leave()]))
   })
 
@@ -40,10 +40,10 @@ describe.each([
   it.each<[string, Call]>([
     ['size', cache => cache.size()],
     ['scan', cache => cache.scan(0)],
-    ['flush', cache => cache.flush()],
-    ['exists.add', cache => (cache as LoadingCache<unknown>).exists.add('new')]
+    ['waitForBackups', cache => cache.waitForBackups()],
+    ['keyFilter.add', cache => (cache as LoadingCache<unknown>).keyFilter.add('new')]
   ])('is finished: %s', async (_, call) => {
-    const filtered = { load: () => 'row', exists: { keys: 100 } }
+    const filtered = { load: () => 'row', keyFilter: { keys: 100 } }
     const t = await withProducts(weights.length, 7012, filtered, { options: weighing(weights) })
     await t.until(products(t, 0).set('key', 'value'))
     await t.until(Promise.all([call(products(t, 0), 'key'), mesh(t, 0).leave()]))
@@ -53,7 +53,7 @@ describe.each([
     const t = await withProducts(weights.length, 7013, {}, { options: weighing(weights) })
     const hits = mesh(t, 0).counter('hits', { ttl: '1h' })
     await t.until(hits.add('key'))
-    await t.until(Promise.all([hits.flush(), mesh(t, 0).leave()]))
+    await t.until(Promise.all([hits.waitForBackups(), mesh(t, 0).leave()]))
   })
 })
 
@@ -73,7 +73,7 @@ describe('a call that still waits when its member has left', () => {
     ['update', (cache, key) => cache.update(key, () => 'new')],
     ['explain', (cache, key) => cache.explain(key)],
     ['size', cache => cache.size()],
-    ['flush', cache => cache.flush()]
+    ['waitForBackups', cache => cache.waitForBackups()]
   ])('fails at once with ERR_MESH_LEFT: %s', async (_, call) => {
     const { t, key } = await withoutLink(7001)
     const waiting = watch(t, call(products(t, 1), key))
@@ -105,10 +105,10 @@ describe('a call that still waits when its member has left', () => {
   })
 
   it('is not worth another try if it adds to the filter of existing keys', async () => {
-    const t = await withProducts(2, 7004, { load: () => 'row', exists: { keys: 100 } })
+    const t = await withProducts(2, 7004, { load: () => 'row', keyFilter: { keys: 100 } })
     t.pause(0)
-    const { exists } = mesh(t, 1).cache('products', { ttl: '1h', load: () => 'row', exists: { keys: 100 } })
-    const adding = errorOf(t, exists.add(keyOf(t, 0)))
+    const { keyFilter } = mesh(t, 1).cache('products', { ttl: '1h', load: () => 'row', keyFilter: { keys: 100 } })
+    const adding = errorOf(t, keyFilter.add(keyOf(t, 0)))
     void mesh(t, 1).leave({ deadline: 0 })
     expect(await adding).toMatchObject({ code: 'ERR_MESH_LEFT', retryable: false })
   })

@@ -4,30 +4,30 @@ import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../support/placed.ts'
 import { keyOf, mesh, primaryOfKey, products, times, withProducts } from '../../support/scenario.ts'
 
-/** The last member has left already. Member 0 has a write that is stored only after `finishStore`. */
-async function withSlowStore(size: number, options: Partial<ClusterOptions> = {}, backups = 1) {
+/** The last member has left already. Member 0 has a write that is stored only after `finishWriter`. */
+async function withSlowWriter(size: number, options: Partial<ClusterOptions> = {}, backups = 1) {
   const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb', backups }, options)
   await t.until(mesh(t, size - 1).leave())
-  let finishStore = (): void => {}
-  const store = () => new Promise<void>(resolve => (finishStore = resolve))
-  const visits = mesh(t, 0).cache('visits', { ttl: '1h', writeBehind: true, store })
+  let finishWriter = (): void => {}
+  const writer = () => new Promise<void>(resolve => (finishWriter = resolve))
+  const visits = mesh(t, 0).cache('visits', { ttl: '1h', writeBehind: true, writer })
   await t.until(visits.set(keyOf(t, 0, { cache: 'visits' }), 1))
-  return { t, finishStore: () => finishStore() }
+  return { t, finishWriter: () => finishWriter() }
 }
 
 it('gets the values of the last member, even if its store ends just then', async () => {
-  const { t, finishStore } = await withSlowStore(2)
+  const { t, finishWriter } = await withSlowWriter(2)
   await t.until(products(t, 0).setMany(times(100, i => [`key-${i}`, i])))
   const leaving = mesh(t, 0).leave()
   await t.run('1s')
-  mesh(t, 0).on('join', finishStore)
+  mesh(t, 0).on('join', finishWriter)
   t.restart(1)
   await t.until(leaving)
   expect(await t.until(products(t, 1).size())).toBe(100)
 })
 
 it('gets the last write of a primary that has ended', async () => {
-  const { t } = await withSlowStore(3)
+  const { t } = await withSlowWriter(3)
   const key = keyOf(t, 1)
   await t.until(products(t, 1).set(key, 'old', { backupAcks: 1 }))
   void mesh(t, 0).leave()
@@ -44,7 +44,7 @@ it('gets the last write of a primary that has ended', async () => {
 })
 
 it('a member of weight 0 has no last changes, and ends before the slow member', async () => {
-  const { t } = await withSlowStore(3, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
+  const { t } = await withSlowWriter(3, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
   void mesh(t, 0).leave()
   await t.run('1s')
   await t.until(mesh(t, 1).leave({ deadline: '50s' }))
@@ -52,7 +52,7 @@ it('a member of weight 0 has no last changes, and ends before the slow member', 
 })
 
 it('gets no old value from a slow member that has made room for the last changes of another one', async () => {
-  const { t } = await withSlowStore(4, { options: index => (index === 0 ? { memory: '1mb' } : {}) }, 0)
+  const { t } = await withSlowWriter(4, { options: index => (index === 0 ? { memory: '1mb' } : {}) }, 0)
   const keys = times(2_400, i => `key-${i}`).filter(key => primaryOfKey(t, key) === 0)
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'.padEnd(1_000)])))
   const changed = keys.filter((_, i) => i % 4 === 0)
@@ -74,7 +74,7 @@ describe('after the last primary has changed keys of which the slow member still
 
   /** Member 0 resigns, member 1 makes the change and ends, and member 2 gets the copies of member 0. */
   async function successorAfter(change: (t: Cluster) => Promise<unknown>, keys = KEYS): Promise<unknown[]> {
-    const { t } = await withSlowStore(3)
+    const { t } = await withSlowWriter(3)
     await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))
     await t.run('1s')
     void mesh(t, 0).leave()

@@ -113,7 +113,7 @@ describe('a write that finds too few backups', () => {
     const error = await errorOf(t, products(t, 2).set(key, 1, { backupAcks: 1, timeout: '500ms' }))
     expect(error).toMatchObject({ code: 'ERR_MESH_BACKUPS', written: true, acked: 0, wanted: 1, missing: ['member-1'] })
     t.resume(1)
-    expect(await t.until(products(t, 2).flush())).toEqual({ acked: 1 })
+    expect(await t.until(products(t, 2).waitForBackups())).toEqual({ acked: 1 })
     t.crash(0)
     expect(await t.until(products(t, 2).get(key))).toBe(1)
   })
@@ -133,7 +133,7 @@ describe('a write that finds too few backups', () => {
   })
 })
 
-describe('flush', () => {
+describe('waitForBackups', () => {
   it('also waits for partitions that the caller has just lost, until the new primary has their records', {
     tags: ['long']
   }, async () => {
@@ -145,7 +145,7 @@ describe('flush', () => {
       await t.until(products(t, 3).setMany(keys.map(key => [key, 1] as const)))
       t.heal()
       while (mesh(t, 3).members.length < 4) await t.run('10ms')
-      await t.until(products(t, 3).flush({ backupAcks: 1 }))
+      await t.until(products(t, 3).waitForBackups({ backupAcks: 1 }))
       t.crash(3)
       await t.run('8s')
       expect(await t.until(products(t, 0).getMany(keys)), `seed ${seed}`).toEqual(keys.map(() => 1))
@@ -158,7 +158,7 @@ describe('flush', () => {
     for (let seed = 8230; seed < 8234; seed++) {
       const t = await startCluster(seed, 4)
       await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
-      expect(await t.until(products(t, 0).flush())).toEqual({ acked: 1 })
+      expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 1 })
       t.crash(1 + (seed % 3))
       expect(await t.until(products(t, 0).getMany(KEYS)), `seed ${seed}`).toEqual(times(KEYS.length, i => i))
     }
@@ -168,9 +168,9 @@ describe('flush', () => {
     const t = await startCluster(8235, 4, { backups: 2 })
     const counter = hits(t, 0, { backups: 2 })
     for (const key of KEYS.slice(0, 20)) await t.until(counter.add(key))
-    expect(await t.until(counter.flush({ backupAcks: 1 }))).toMatchObject({ acked: 1 })
+    expect(await t.until(counter.waitForBackups({ backupAcks: 1 }))).toMatchObject({ acked: 1 })
     for (const key of KEYS.slice(0, 20)) await t.until(counter.add(key))
-    expect(await t.until(counter.flush())).toEqual({ acked: 2 })
+    expect(await t.until(counter.waitForBackups())).toEqual({ acked: 2 })
     t.crash(1)
     t.crash(2)
     for (const key of KEYS.slice(0, 20)) expect(await t.until(counter.get(key))).toBe(2)
@@ -185,7 +185,7 @@ describe('flush', () => {
       await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
       await t.until(mesh(t, leaver).leave())
       await t.run('1s')
-      expect(await t.until(products(t, 0).flush())).toEqual({ acked })
+      expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked })
     }
   })
 
@@ -197,7 +197,7 @@ describe('flush', () => {
     t.cut([0], [1])
     await t.until(left)
     await t.run('1s')
-    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 1 })
+    expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 1 })
   })
 
   it('asks the remaining members if a primary hands its records over while it waits', async () => {
@@ -207,7 +207,7 @@ describe('flush', () => {
     while (t.partsOf(1).store.size > 0) await t.run(1)
     t.pause(0)
     await t.until(left.promise)
-    const flushed = products(t, 0).flush()
+    const flushed = products(t, 0).waitForBackups()
     t.resume(0)
     expect(await t.until(flushed)).toEqual({ acked: 0 })
   })
@@ -217,7 +217,7 @@ describe('flush', () => {
     const others = mesh(t, 0).cache('others', { ttl: '1h', backups: 1 })
     await t.until(others.setMany(times(20, i => [`key-${i}`, i])))
     await t.until(products(t, 0).set('lamp', 1))
-    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 2 })
+    expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 2 })
   })
 
   it('does not fail if a later flush is confirmed first, and the primary then leaves', async () => {
@@ -226,7 +226,7 @@ describe('flush', () => {
     const left = watch(t, mesh(t, 1).leave())
     while (t.partsOf(1).membership.self.status !== 'leaving') await t.run(1)
     const flushes: Promise<unknown>[] = []
-    for (; left.state === 'pending'; await t.run(2)) flushes.push(products(t, 0).flush())
+    for (; left.state === 'pending'; await t.run(2)) flushes.push(products(t, 0).waitForBackups())
     await t.until(Promise.all(flushes))
   })
 
@@ -249,7 +249,7 @@ describe('flush', () => {
     for (const cache of [copied, single]) await t.until(cache.deleteMany(keys))
     await t.run('30s')
     await t.until(copied.set('last', 1))
-    expect(await t.until(copied.flush())).toEqual({ acked: 1 })
+    expect(await t.until(copied.waitForBackups())).toEqual({ acked: 1 })
   })
 
   /** Two members have confirmed two keys of one partition. */
@@ -274,9 +274,9 @@ describe('flush', () => {
     await t.run(50)
     await expect(t.until(cache.delete(deleted))).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS' })
     await t.run('8s')
-    await expect(t.until(cache.flush({ timeout: '1s' }))).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS' })
+    await expect(t.until(cache.waitForBackups({ timeout: '1s' }))).rejects.toMatchObject({ code: 'ERR_MESH_BACKUPS' })
     expect(mesh(t, primary).stats().partitionsWithoutBackup).toBe(1)
-    expect(await t.until(cache.flush({ timeout: '20s' }))).toEqual({ acked: 1 })
+    expect(await t.until(cache.waitForBackups({ timeout: '20s' }))).toEqual({ acked: 1 })
   })
 
   it('does not wait for the evictions of a cache without backups', async () => {
@@ -284,21 +284,21 @@ describe('flush', () => {
     const single = mesh(t, primary).cache('single')
     t.pause(1 - primary)
     for (const key of keysOfOnePartition('sim', 'single', 9)) await t.until(single.set(key, 'x'.repeat(2_000)))
-    expect(await t.until(cache.flush({ timeout: '1s' }))).toEqual({ acked: 1 })
+    expect(await t.until(cache.waitForBackups({ timeout: '1s' }))).toEqual({ acked: 1 })
   })
 
   it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8238)
-    await t.until(cache.flush({ backupAcks: 1 }))
-    expect(await errorOf(t, cache.flush({ timeout: '300ms' }))).toMatchObject({ acked: 1, wanted: 2 })
+    await t.until(cache.waitForBackups({ backupAcks: 1 }))
+    expect(await errorOf(t, cache.waitForBackups({ timeout: '300ms' }))).toMatchObject({ acked: 1, wanted: 2 })
     t.crash(primary)
-    expect(await t.until(cache.flush({ backupAcks: 1 }))).toEqual({ acked: 1 })
+    expect(await t.until(cache.waitForBackups({ backupAcks: 1 }))).toEqual({ acked: 1 })
   })
 
   it('reports an unknown outcome after a crash, although a later flush has confirmed fewer backups', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8237)
-    const flushed = cache.flush({ backupAcks: 2 })
-    await t.until(cache.flush({ backupAcks: 1 }), '100ms')
+    const flushed = cache.waitForBackups({ backupAcks: 2 })
+    await t.until(cache.waitForBackups({ backupAcks: 1 }), '100ms')
     t.crash(primary)
     expect(await errorOf(t, flushed)).toMatchObject({ code: 'ERR_MESH_BACKUPS', outcome: 'unknown' })
   })
@@ -307,7 +307,7 @@ describe('flush', () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     await t.until(mesh(t, 1).leave({ deadline: 1 }))
-    expect(await errorOf(t, products(t, 0).flush())).toMatchObject({
+    expect(await errorOf(t, products(t, 0).waitForBackups())).toMatchObject({
       outcome: 'unknown',
       acked: 0,
       missing: ['member-1']
@@ -319,10 +319,10 @@ describe('flush', () => {
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     t.crash(1)
     await t.run('8s')
-    const error = await errorOf(t, products(t, 0).flush())
+    const error = await errorOf(t, products(t, 0).waitForBackups())
     expect(error).toMatchObject({ written: false, outcome: 'unknown', missing: ['member-1'], retryable: false })
     await t.until(products(t, 0).set('k', 1))
-    expect(await t.until(products(t, 0).flush())).toEqual({ acked: 1 })
+    expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 1 })
   })
 
   it('waits for new copies if a backup crashes after it has confirmed its part', async () => {
@@ -336,7 +336,7 @@ describe('flush', () => {
     )
     t.pause(2)
     await t.until(products(t, 0).setMany(late.map(key => [key, 1])))
-    const flushed = watch(t, products(t, 0).flush())
+    const flushed = watch(t, products(t, 0).waitForBackups())
     await t.run('50ms')
     t.crash(1)
     await t.run('1s')
@@ -353,7 +353,7 @@ describe('flush', () => {
     t.pause(1)
     await t.until(products(t, 0).set(keysHeldBy(t, 1, 0, 1)[0] as string, 1))
     const looks = vi.spyOn(Followers.prototype, 'copiesOf')
-    const flushed = watch(t, Promise.all(times(50, () => products(t, 0).flush())))
+    const flushed = watch(t, Promise.all(times(50, () => products(t, 0).waitForBackups())))
     await t.run('50ms')
     t.resume(1)
     await t.until(flushed.promise)
@@ -365,10 +365,10 @@ describe('flush', () => {
     t.pause(1)
     const [key] = keysHeldBy(t, 1, 0, 1) as [string]
     await t.until(products(t, 0).set(key, 1))
-    const flushed = watch(t, products(t, 0).flush())
+    const flushed = watch(t, products(t, 0).waitForBackups())
     await t.run('200ms')
     expect(flushed.state).toBe('pending')
-    expect(await errorOf(t, products(t, 0).flush({ timeout: '300ms' }))).toMatchObject({ acked: 0, wanted: 1 })
+    expect(await errorOf(t, products(t, 0).waitForBackups({ timeout: '300ms' }))).toMatchObject({ acked: 0, wanted: 1 })
     t.resume(1)
     expect(await t.until(flushed.promise)).toEqual({ acked: 1 })
   })
@@ -476,7 +476,7 @@ it('a backup gets a large batch that takes longer than the timeout to arrive', a
   const t = await withProducts(2, 8291, { maxValueBytes: '9mb' }, { options: { timeout: '30ms' } })
   const cache = mesh(t, 0).cache('products')
   await t.until(cache.set(keyOf(t, 0), new Uint8Array(8_000_000)))
-  await t.until(cache.flush({ timeout: '500ms' }))
+  await t.until(cache.waitForBackups({ timeout: '500ms' }))
 })
 
 it('an update that would write nothing does not trust a backup that lags behind', async () => {

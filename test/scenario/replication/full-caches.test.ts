@@ -159,7 +159,7 @@ it('a member with far too little memory warns, and does not empty the other one'
   const t = await overfilled(2, 1, index => (index === 1 ? { memory: '256kb' } : {}))
   await t.world.run(130_000)
   expect(mesh(t, 0).stats().memoryBytes).toBeGreaterThan(900_000)
-  expect(mesh(t, 1).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_NO_ROOM' }])
+  expect(mesh(t, 1).memberStats().warnings).toMatchObject([{ code: 'CACHEMESH_BACKUP_MEMORY_FULL' }])
 })
 
 it('primaries evict for the last member of a host only if its neighbour stays away', { tags: ['long'] }, async () => {

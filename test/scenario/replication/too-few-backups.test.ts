@@ -35,15 +35,15 @@ function reportTooFewBackups(): void {
 
 async function startMesh(
   seed: number,
-  o: { behind?: boolean; withoutStore?: number } = {}
+  o: { behind?: boolean; withoutWriter?: number } = {}
 ): Promise<{ t: Cluster; origin: Rows }> {
   const origin = new Rows()
   const t = await formed(2, {
     seed,
     start: (member, index) => {
-      const store = index === o.withoutStore ? undefined : origin.store(index)
-      const writeBehind = o.behind && store !== undefined
-      member.cache<unknown, string>('products', { ttl: '1h', load: origin.load(), store, writeBehind })
+      const writer = index === o.withoutWriter ? undefined : origin.writer(index)
+      const writeBehind = o.behind && writer !== undefined
+      member.cache<unknown, string>('products', { ttl: '1h', load: origin.load(), writer, writeBehind })
       member.cache('plain', { ttl: '1h' })
     }
   })
@@ -98,10 +98,10 @@ describe('with too few backups', () => {
   it.each([
     ['the primary', undefined, 1],
     ['the writer if the primary has no store', 1, 0]
-  ])('a write-behind value is stored once by %s', async (_, withoutStore, stores) => {
+  ])('a write-behind value is stored once by %s', async (_, withoutWriter, stores) => {
     const { t, origin } = await startMesh(8103, {
       behind: true,
-      ...(withoutStore === undefined ? {} : { withoutStore })
+      ...(withoutWriter === undefined ? {} : { withoutWriter })
     })
     const cache = products(t, 0)
     const key = keyOf(t, 1)

@@ -15,7 +15,7 @@ function startFive(seed: number): Promise<Cluster> {
     options: { minMembers: 3 },
     start: member => {
       member.cache('products', { ttl: '1h' })
-      member.cache('loaded', { ttl: '1h', exists: { keys: 10 }, load })
+      member.cache('loaded', { ttl: '1h', keyFilter: { keys: 10 }, load })
     }
   })
 }
@@ -36,21 +36,21 @@ const OPERATIONS: readonly [string, (member: Mesh) => Promise<unknown>][] = [
   ['delete', m => m.cache('products').delete('k')],
   ['deleteMany', m => m.cache('products').deleteMany(['k'])],
   ['clear', m => m.cache('products').clear()],
-  ['flush', m => m.cache('products').flush()],
+  ['waitForBackups', m => m.cache('products').waitForBackups()],
   ['explain', m => m.cache('products').explain('k')],
   ['keys', async m => m.cache('products').keys()],
   ['refresh', m => loadedCache(m).refresh('k')],
   ['warm', m => loadedCache(m).warm(['k'])],
-  ['exists.add', m => loadedCache(m).exists.add('k')],
+  ['keyFilter.add', m => loadedCache(m).keyFilter.add('k')],
   ['add', m => m.counter('hits', { ttl: '1m' }).add('k')],
   ['get of a counter', m => m.counter('hits', { ttl: '1m' }).get('k')],
   ['set of a counter', m => m.counter('hits', { ttl: '1m' }).set('k', 1)],
   ['reset', m => m.counter('hits', { ttl: '1m' }).reset('k')],
-  ['flush of a counter', m => m.counter('hits', { ttl: '1m' }).flush()]
+  ['flush of a counter', m => m.counter('hits', { ttl: '1m' }).waitForBackups()]
 ]
 
 const loadedCache = (member: Mesh) =>
-  member.cache('loaded', { ttl: '1h', exists: { keys: 10 }, load: async (id: string) => `${id}!` })
+  member.cache('loaded', { ttl: '1h', keyFilter: { keys: 10 }, load: async (id: string) => `${id}!` })
 
 describe('minMembers', () => {
   it('makes the smaller side of a split refuse every operation, while the larger side serves', async () => {

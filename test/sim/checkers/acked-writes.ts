@@ -64,7 +64,7 @@ export function ackedWritesSurvive(
       for (const write of [...writes.values()].flat()) if (write.member === member) write.isPastFlushes = true
     },
     callFailed: (error, { kind, cache, member }) => {
-      if (kind !== 'flush' || (error as { outcome?: string }).outcome !== 'unknown') return
+      if (kind !== 'waitForBackups' || (error as { outcome?: string }).outcome !== 'unknown') return
       for (const [name, writesOfKey] of writes)
         for (const write of writesOfKey) write.isPastFlushes ||= write.member === member && name.startsWith(`${cache}/`)
     },
@@ -73,7 +73,7 @@ export function ackedWritesSurvive(
       const name = nameOf(call)
       deletes.ended(call)
       newcomers.callEnded(call)
-      if (call.kind === 'flush' && call.failed === undefined) flushed(writes, call)
+      if (call.kind === 'waitForBackups' && call.failed === undefined) flushed(writes, call)
       else if (isWrite(call) && call.version !== undefined && call.backups !== undefined && isJudged(call)) {
         const { member, beganMs, endedMs, version, backups } = call
         // A member that is alone confirms its writes alone.
@@ -127,12 +127,12 @@ interface Acked extends Pick<ClientCall, 'member' | 'beganMs' | 'endedMs'> {
 }
 
 /** All earlier writes of a member are at as many backups as its flush waited for. */
-function flushed(writes: ReadonlyMap<string, Acked[]>, flush: ClientCall): void {
+function flushed(writes: ReadonlyMap<string, Acked[]>, waitForBackups: ClientCall): void {
   for (const [name, writesOfKey] of writes) {
-    if (!name.startsWith(`${flush.cache}/`)) continue
+    if (!name.startsWith(`${waitForBackups.cache}/`)) continue
     for (const write of writesOfKey)
-      if (write.member === flush.member && !write.isPastFlushes && write.endedMs < flush.beganMs)
-        write.acked = Math.max(write.acked, Math.min(write.backups, Number(flush.acks)))
+      if (write.member === waitForBackups.member && !write.isPastFlushes && write.endedMs < waitForBackups.beganMs)
+        write.acked = Math.max(write.acked, Math.min(write.backups, Number(waitForBackups.acks)))
   }
 }
 

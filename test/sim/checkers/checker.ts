@@ -52,7 +52,7 @@ export interface ClientCall extends Span {
     | 'add'
     | 'count'
     | 'keys'
-    | 'flush'
+    | 'waitForBackups'
     | 'update'
     | 'touch'
   readonly cache: CacheName

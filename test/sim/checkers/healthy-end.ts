@@ -29,7 +29,9 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
       fail(index, { partitionsSyncing, diskLagMs, regionLagMs })
   }
   const isExcused = (error: unknown): boolean => pressure === true && isMeshError(error, 'ERR_MESH_BACKUPS')
-  const flushes = live.map(index => flush(t, index).catch(error => isExcused(error) || fail(index, `${error}`)))
+  const flushes = live.map(index =>
+    waitForBackups(t, index).catch(error => isExcused(error) || fail(index, `${error}`))
+  )
   await t.until(Promise.all(flushes))
   const [leaver, beganMs] = [live[t.random.fork('end').integer(live.length)] as number, t.now]
   if (live.length < 2) return
@@ -39,10 +41,10 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
 }
 
 /** The primary of the key answers for all its partitions and caches. A new cache has no writes at departed members. */
-async function flush(t: Cluster, index: number): Promise<void> {
+async function waitForBackups(t: Cluster, index: number): Promise<void> {
   const cache = mesh(t, index).cache('end', { ttl: '1h', backups: 2 })
   await cache.setMany(keysOf(t, index, 1, { cache: 'end', by: index }).map(key => [key, 1]))
-  await cache.flush({ backupAcks: 2 })
+  await cache.waitForBackups({ backupAcks: 2 })
 }
 
 function fail(index: number, what: unknown): never {

@@ -3,7 +3,7 @@ import { type HealthFacts, healthOf } from '../../../lib/api/health.ts'
 
 const WELL: HealthFacts = {
   ...{ state: 'ready', members: 3, dataMembers: 3, minMembers: 2, refusedBy: 0, clockRefusal: undefined },
-  ...{ partitionsWithoutBackup: 0, viewUncertain: 0, storesPending: 0, records: 10, diskBytes: 0, diskLagMs: 0 },
+  ...{ partitionsWithoutBackup: 0, viewUncertain: 0, originWritesPending: 0, records: 10, diskBytes: 0, diskLagMs: 0 },
   isAnyJoiningOrCutOff: false
 }
 const OK = { ok: true, reasons: [] }
@@ -20,7 +20,7 @@ it.each([
   ['ready', { viewUncertain: 1 }, 'was away'],
   ['safeToStop', { partitionsWithoutBackup: 4 }, 'Some of its values'],
   ['safeToStop', { dataMembers: 1, diskBytes: 1, diskLagMs: 9_000 }, 'changes of the last 9 s'],
-  ['safeToStop', { storesPending: 2 }, '2 written values'],
+  ['safeToStop', { originWritesPending: 2 }, '2 written values'],
   ['safeToStop', { dataMembers: 1 }, 'No other member can hold its 10 values']
 ] as const)('objects to %s with %j, and says why', (verdict, facts, reason) => {
   const { ok, reasons } = healthOf({ ...WELL, ...facts })[verdict]

@@ -172,7 +172,7 @@ describe('meshSettings', () => {
 })
 
 describe('cacheDefinition', () => {
-  const store = (): void => {}
+  const writer = (): void => {}
 
   it('fills in the defaults, and freezes the result', () => {
     const definition = cache({ ttl: '1h' })
@@ -180,12 +180,12 @@ describe('cacheDefinition', () => {
     expect(definition).toMatchObject({ loadConcurrency: 100, breakerFailures: 0, breakerOpenMs: 0 })
     expect(definition).toMatchObject({ valueBytesMax: 1024 ** 2, bytesMax: Number.POSITIVE_INFINITY })
     expect(definition).toMatchObject({ backups: 1, backupAcks: 0, merge: undefined, load: undefined })
-    expect(definition).toMatchObject({ store: undefined, storeTimeoutMs: 10_000, writeBehind: undefined })
-    expect(cache({ ttl: 1, store, writeBehind: false }).writeBehind).toBeUndefined()
+    expect(definition).toMatchObject({ writer: undefined, writerTimeoutMs: 10_000, writeBehind: undefined })
+    expect(cache({ ttl: 1, writer, writeBehind: false }).writeBehind).toBeUndefined()
     const queue = { pendingMax: 10_000, pendingBytesMax: 64 * 1024 ** 2, atOnce: 8 }
-    const { writeBehind } = cache({ ttl: 1, store, writeBehind: true })
+    const { writeBehind } = cache({ ttl: 1, writer, writeBehind: true })
     expect(writeBehind).toEqual({ delayMs: 500, ...queue, retryForMs: 300_000 })
-    const hasty = cache({ ttl: 1, store, writeBehind: { delay: 0, retryFor: 0 } })
+    const hasty = cache({ ttl: 1, writer, writeBehind: { delay: 0, retryFor: 0 } })
     expect(hasty.writeBehind).toMatchObject({ delayMs: 0, retryForMs: 0 })
     expect(Object.isFrozen(definition)).toBe(true)
     expect(cache({ ttl: 1, maxBytes: '1mb' })).toMatchObject({ bytesMax: 1024 ** 2 })
@@ -238,18 +238,18 @@ describe('cacheDefinition', () => {
     [{ ttl: 1, tags: async () => [] }, 'to be a function without async'],
     [{ ttl: 1, codec: 'json' }, 'Expected codec'],
     [{ ttl: 1, load: 'SELECT' }, 'Expected load of cache'],
-    [{ ttl: 1, store: 'UPDATE' }, "Expected store of cache 'products' to be a function"],
-    [{ ttl: 1, store, storeTimeout: 0 }, 'Expected storeTimeout'],
-    [{ ttl: 1, writeBehind: true }, 'to be given together with store'],
+    [{ ttl: 1, writer: 'UPDATE' }, "Expected writer of cache 'products' to be a function"],
+    [{ ttl: 1, writer, writerTimeout: 0 }, 'Expected writerTimeout'],
+    [{ ttl: 1, writeBehind: true }, 'to be given together with writer'],
     [{ ttl: 1, regions: 'none' }, "to be 'invalidate', 'fetch', 'copy' or false"],
     [{ ttl: 1, regions: 'copy', load: () => 1 }, "to be 'invalidate', 'fetch' or false with a loader"],
-    [{ ttl: 1, store, writeBehind: '1s' }, 'to be true, false or an object'],
-    [{ ttl: 1, store, writeBehind: { every: '1s' } }, "Unknown option 'every' of writeBehind"],
-    [{ ttl: 1, store, writeBehind: { delay: -1 } }, 'Expected delay of writeBehind'],
-    [{ ttl: 1, store, writeBehind: { maxPending: 0 } }, 'Expected maxPending of writeBehind'],
-    [{ ttl: 1, store, writeBehind: { maxPendingBytes: 0 } }, 'Expected maxPendingBytes'],
-    [{ ttl: 1, store, writeBehind: { concurrency: 0.5 } }, 'a whole number from 1 to'],
-    [{ ttl: 1, store, writeBehind: { retryFor: 'ever' } }, 'Expected retryFor']
+    [{ ttl: 1, writer, writeBehind: '1s' }, 'to be true, false or an object'],
+    [{ ttl: 1, writer, writeBehind: { every: '1s' } }, "Unknown option 'every' of writeBehind"],
+    [{ ttl: 1, writer, writeBehind: { delay: -1 } }, 'Expected delay of writeBehind'],
+    [{ ttl: 1, writer, writeBehind: { maxPending: 0 } }, 'Expected maxPending of writeBehind'],
+    [{ ttl: 1, writer, writeBehind: { maxPendingBytes: 0 } }, 'Expected maxPendingBytes'],
+    [{ ttl: 1, writer, writeBehind: { concurrency: 0.5 } }, 'a whole number from 1 to'],
+    [{ ttl: 1, writer, writeBehind: { retryFor: 'ever' } }, 'Expected retryFor']
   ])('refuses %j, and says what to do', (options, text) => {
     const error = refusalOf(() => cache(options))
     expect(error.code).toBe('ERR_MESH_OPTION')

@@ -19,7 +19,7 @@ const MISTAKES = [
   ["mesh.cache('a', { backups: 2 })", "Property 'ttl' is missing"],
   ["mesh.cache('a', { ttl: '1m', staleIfEror: '1h', load: product })", "Did you mean to write 'staleIfError'?"],
   ["mesh.cache('a', { ttl: '1m', jiter: 0 })", "Did you mean to write 'jitter'?"],
-  ["mesh.cache('a', { ttl: '1m', load: product, exists: { key: 9 } })", "Did you mean to write 'keys'?"],
+  ["mesh.cache('a', { ttl: '1m', load: product, keyFilter: { key: 9 } })", "Did you mean to write 'keys'?"],
   ["mesh.cache('a', { ttl: '1x', load: product })", `Type '"1x"' is not assignable`],
   [
     "mesh.cache('a', { ttl: '1m', load: (id: Date) => product('1') })",

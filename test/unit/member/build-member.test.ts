@@ -19,12 +19,12 @@ const REQUESTS = {
   ask: true,
   fetch: true,
   follow: true,
-  flush: true,
+  waitForBackups: true,
   prepare: true,
   regionChanges: true,
   regionRead: true,
   regionStarted: true,
-  regionFlush: true
+  waitForRegions: true
 } satisfies Record<Request['type'], true>
 
 it('a member answers every type of request', () => {

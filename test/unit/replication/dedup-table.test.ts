@@ -3,12 +3,12 @@ import { VALUE_BYTES_MAX } from '../../../lib/base/codec/values.ts'
 import { FRAME_BYTES_MAX } from '../../../lib/base/ports/transport.ts'
 import { writesBytes } from '../../../lib/cluster/rpc/frame.ts'
 import { WRITES_MAX } from '../../../lib/cluster/rpc/partition-messages.ts'
-import { WriteLog } from '../../../lib/replication/dedup-table.ts'
+import { DedupTable } from '../../../lib/replication/dedup-table.ts'
 
 const MB = 1024 ** 2
 
 it('keeps the reply of another member when its frame is overwritten', () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const id = { instanceId: 1, number: 1, openFrom: 1, untilMs: 1_000 }
   const frame = Uint8Array.of(1, 2, 3)
   const reply = { type: 'applied', effect: 'written', stamp: 1, reply: frame, refusal: '' } as const
@@ -18,7 +18,7 @@ it('keeps the reply of another member when its frame is overwritten', () => {
 })
 
 it('keeps the open writes when it drops many others after their deadlines', () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const reply = { type: 'written', stamp: 1 } as const
   let number = 0
   const write = (count: number, partition: number, untilMs: number, nowMs = 0) =>
@@ -37,7 +37,7 @@ it('keeps the open writes when it drops many others after their deadlines', () =
 })
 
 it('finds the latest writes of a record in any order, and does not look at the older ones', () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const name = { partition: 0, namespace: 'n', key: 'k', bytes: new Uint8Array() }
   const seen = new Set<number>()
   for (const number of [1, 2, 3, 9, 4, 8]) {
@@ -56,7 +56,7 @@ it('finds the latest writes of a record in any order, and does not look at the o
 })
 
 it('keeps the writes that one writer has under way to several primaries, up to its limit', () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const idOf = (number: number) => ({ instanceId: 1, number, openFrom: 1, untilMs: 1_000 })
   for (let position = 1; position <= 131_073; position++)
     log.remember(idOf(position), { type: 'written', stamp: 1 }, 0, { partition: 0, namespace: 'n', key: 'k', position })
@@ -67,7 +67,7 @@ it.each([
   ['keeps the bytes of only the latest large replies, and all ids', 100, [0, 0, MB]],
   ['does not count the bytes of closed writes', 20, ['writeExpired', 'writeExpired', MB]]
 ])('%s', (_, open, expected) => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const reply = { type: 'applied', effect: 'written', stamp: 1, reply: new Uint8Array(MB), refusal: '' } as const
   const idOf = (number: number) => ({ instanceId: 1, number, openFrom: number - open, untilMs: 1_000 })
   for (let number = 1; number <= 100; number++)
@@ -77,7 +77,7 @@ it.each([
 })
 
 it('moves few entries for a write that comes out of order', () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const remember = (number: number) => {
     const id = { instanceId: 1, number, openFrom: 1, untilMs: 1_000 }
     log.remember(id, { type: 'written', stamp: 1 }, 0, { partition: 0, namespace: 'n', key: 'k', position: 1 })
@@ -91,7 +91,7 @@ it('moves few entries for a write that comes out of order', () => {
 })
 
 it('gives all writes of a record, or the latest ones that fit into a frame with its value', { tags: ['long'] }, () => {
-  const log = new WriteLog()
+  const log = new DedupTable()
   const name = { partition: 0, namespace: 'n', key: 'k' }
   for (let number = 1; number <= WRITES_MAX; number++) {
     const id = { instanceId: 1, number, openFrom: 1, untilMs: 1_000 }

@@ -19,13 +19,13 @@ function openStream(clock = new ManualClock()): Open {
   const sentMs: number[] = []
   const sent: number[][] = []
   let isAwaited = false
-  const partitionOf = (partition: number, isLevel: boolean) =>
+  const partitionOf = (partition: number, isInSync: boolean) =>
     ({
-      followers: { isLevelAt: () => isLevel, partFor: () => ({ partition, entries: [], evicted: [] }) }
+      followers: { isInSyncAt: () => isInSync, partFor: () => ({ partition, entries: [], evicted: [] }) }
     }) as unknown as Partition
   const stream = new FollowerStream('b', {
     ...{ clock, timeoutMs: 1_000, stats: {}, pace: { waitMs: () => 0, chunkBytes: 0.5, took: () => {} } },
-    tombstoneNews: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },
+    sentTombstones: { unsentTo: () => ({ tombstones: [], laid: 0 }), sent: () => {}, heard: () => {} },
     isAwaited: () => isAwaited,
     restMs: () => 0,
     isNextPrimary: () => false,

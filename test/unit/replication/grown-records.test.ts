@@ -13,7 +13,7 @@ function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
     partition: 7,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 1
   } as const
@@ -21,9 +21,9 @@ function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
 }
 
 function partOf(record: StoredRecord, start?: Part['start']): Part {
-  const rest = { partition: 7, epoch: { stamp: 1, member: 'a' }, prints: undefined, evicted: [], position: 1 }
+  const rest = { partition: 7, epoch: { stamp: 1, member: 'a' }, digests: undefined, evicted: [], position: 1 }
   const entries = [{ position: 1, record, writes: [] }]
-  return { ...rest, start, entries, isComplete: true, stamp: 1, gone: undefined }
+  return { ...rest, start, entries, isComplete: true, stamp: 1, purged: undefined }
 }
 
 const has = (record?: StoredRecord) => ({ record: () => record })

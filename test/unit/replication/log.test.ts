@@ -18,7 +18,7 @@ function logOf(count: number) {
     kind: 'value',
     expiresAtMs: 1e9,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 1
   } as const
@@ -31,21 +31,23 @@ function logOf(count: number) {
   })
   for (let i = 0; i < count; i++) store.put(record(i))
   const [onDropped, onMerged] = [() => {}, () => {}]
-  const log = new StoreLog(fake({ store, meshClock: fake({ now: () => 0 }), writeLog: fake({}), onDropped, onMerged }))
+  const log = new StoreLog(
+    fake({ store, meshClock: fake({ now: () => 0 }), dedupTable: fake({}), onDropped, onMerged })
+  )
   return { store, log, record }
 }
 
 test('a member drops exactly the records that another log no longer has, however many there are', () => {
   const [own, other] = [logOf(RECORDS), logOf(RECORDS)]
-  const gone = ['k7', 'k9999', 'k19999']
-  for (const key of gone) other.store.drop('n', key)
-  const prints = other.log.printsIn(0, 0)
+  const purged = ['k7', 'k9999', 'k19999']
+  for (const key of purged) other.store.drop('n', key)
+  const digests = other.log.digestsIn(0, 0)
   const message = {
     type: 'fetched',
     entries: [],
     isComplete: true,
-    gone: { position: 0, caches: [], stamp: RECORDS, backups: 1 },
-    prints,
+    purged: { position: 0, caches: [], stamp: RECORDS, backups: 1 },
+    digests,
     writers: []
   } as const
   const frame = new FrameBuilder()
@@ -53,13 +55,13 @@ test('a member drops exactly the records that another log no longer has, however
   const [received] = readFrame(frame.finish({ clockMs: 1, viewHash: 2 })).messages
   if (received?.message.type !== 'fetched') throw new Error('another message has arrived')
   const dropped = own.log.dropOthers(0, {
-    prints: received.message.prints ?? [],
+    digests: received.message.digests ?? [],
     fork: RECORDS,
     depth: 0,
-    gone: received.message.gone
+    purged: received.message.purged
   })
-  expect(dropped.map(({ key }) => key)).toEqual(gone)
-  expect(own.store.size).toBe(RECORDS - gone.length)
+  expect(dropped.map(({ key }) => key)).toEqual(purged)
+  expect(own.store.size).toBe(RECORDS - purged.length)
 })
 
 test('a member adopts no record that it has cleared, so that is no new loss', () => {

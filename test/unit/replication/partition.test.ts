@@ -1,5 +1,5 @@
 import { expect, test, vi } from 'vitest'
-import { EMPTY_LOG, isRelease, NOTHING_GONE, type Part } from '../../../lib/replication/state/entries.ts'
+import { EMPTY_LOG, isRelease, NOTHING_PURGED, type Part } from '../../../lib/replication/state/entries.ts'
 import { Partition } from '../../../lib/replication/state/partition.ts'
 import { ModelLog } from '../../property/partition-model.ts'
 
@@ -38,12 +38,12 @@ test('a backup is complete, even if the last records end before they are sent', 
   expect([first.entries.map(({ record }) => record.key), first.isComplete]).toEqual([['k1'], false])
   log.records.delete('k2')
   partition.followers.received('b', first, 'held')
-  expect(partition.followers.isLevelAt('b')).toBe(false)
+  expect(partition.followers.isInSyncAt('b')).toBe(false)
 
   const last = partition.followers.partFor('b', 1) as Part
   expect([last.entries, last.isComplete]).toEqual([[], true])
   partition.followers.received('b', last, 'held')
-  expect([partition.followers.isLevelAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
+  expect([partition.followers.isInSyncAt('b'), partition.followers.partFor('b', 1)]).toEqual([true, undefined])
 })
 
 test('a new table gives the stream of a backup work only if the backup lacks something', () => {
@@ -74,8 +74,8 @@ test('a backup gets the ids of the writes behind its last complete part only', (
 test('a second backup that becomes the first one says what it lacks, until it has all of it', () => {
   const backup = partitionAt('b', emptyLog(), ['a', 'c', 'b'])
   const history = [{ ...EPOCH, from: 0, lacksBelow: 0 }]
-  const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1 }
-  const rest = { ...part, start: undefined, gone: undefined }
+  const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], stamp: 1 }
+  const rest = { ...part, start: undefined, purged: undefined }
   const depthAfter = (change: Partial<Part>): number => {
     backup.followed({ ...rest, position: 12, isComplete: true, ...change })
     return backup.log.state().depth
@@ -99,7 +99,7 @@ test.each([
 
   partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2, stamp: newer.stamp })
   const entries = [{ position: 2, record: older, writes: [] }]
-  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect(log.records.get('k')?.record).toBe(newer)
   expect(partition.followers.partFor('b', 9)?.entries.map(({ record }) => record)).toEqual([newer])
 })
@@ -117,29 +117,29 @@ test('a primary keeps the later value without backups of the log that it begins 
   partition.take({ ...EPOCH, stamp: 9 }, ['b'])
   partition.otherLogs.answered('b', { ...EMPTY_LOG, history, upTo: 2, last: 2, stamp: later.stamp })
   const entries = [{ position: 2, record: later, writes: [] }]
-  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect(log.records.get('k')?.record).toBe(later)
 })
 
 test.each([
   [false, undefined],
   [true, []]
-])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, prints) => {
+])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, digests) => {
   const log = emptyLog()
   const partition = primary(log)
   partition.changed(log.put(log.recordOf('k', ['w']), []))
   partition.followers.received('b', partition.followers.partFor('b', 9) as Part, 'held')
   log.records.delete('k')
   partition.cleared(1, { backups: 1, namespace: '', stamp: 1 }, isLate)
-  expect(partition.followers.partFor('b', 9)).toMatchObject({ prints })
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ digests })
 })
 
 test('a member without a rank is released if its empty log still knows of losses', () => {
   const partition = primary(emptyLog())
   partition.followers.heldBy('c')
-  const gone = { ...NOTHING_GONE, position: 1, stamp: 1 }
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, gone })
-  partition.otherLogs.fetched('c', { entries: [], isComplete: true, gone, prints: undefined })
+  const purged = { ...NOTHING_PURGED, position: 1, stamp: 1 }
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history: partition.log.history, upTo: 1, purged })
+  partition.otherLogs.fetched('c', { entries: [], isComplete: true, purged, digests: undefined })
   expect(isRelease(partition.followers.partFor('c', 9) ?? { start: undefined })).toBe(true)
 })
 
@@ -164,7 +164,7 @@ test('files that end without a partition leave no loss that would end the record
   partition.cleared(3, { backups: 1, namespace: 'n', stamp: 9 }, false)
   partition.restored(EMPTY_LOG)
   partition.take(EPOCH, [])
-  expect(partition.log.state().gone).toEqual(NOTHING_GONE)
+  expect(partition.log.state().purged).toEqual(NOTHING_PURGED)
 })
 
 test.each([
@@ -190,7 +190,7 @@ test.each([
     last: 2
   })
   const entries = [kept, evicted].map((record, i) => ({ position: i + 1, record, writes: [] }))
-  partition.otherLogs.fetched('b', { entries, isComplete: true, gone: NOTHING_GONE, prints: undefined })
+  partition.otherLogs.fetched('b', { entries, isComplete: true, purged: NOTHING_PURGED, digests: undefined })
   expect([...log.records.keys()]).toEqual(keys)
 })
 
@@ -204,7 +204,7 @@ test('a previous primary begins anew as a backup if it has evicted a record sinc
   partition.evicted(record)
 
   const start = { fork: 1, depth: 1, history: [...partition.log.history, { ...epoch, from: 1, lacksBelow: 0 }] }
-  const nothing = { prints: undefined, evicted: [], entries: [], gone: undefined }
+  const nothing = { digests: undefined, evicted: [], entries: [], purged: undefined }
   const part = { partition: 0, epoch, start, ...nothing, position: 1, isComplete: true, stamp: 1 }
   expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
 })
@@ -215,34 +215,34 @@ test('a half copy that takes over goes on behind the losses of its primary, so t
   const epoch = { stamp: 2, member: 'c', apartFrom: 0 }
   const start = { fork: 0, depth: 1, history: [{ ...epoch, from: 0, lacksBelow: 0 }] }
   const entries = [{ position: 1, record: log.recordOf('k', ['w']), writes: [] }]
-  const part = { partition: 0, epoch, start, prints: undefined, evicted: [], entries, position: 1, stamp: 1 }
-  partition.followed({ ...part, isComplete: false, gone: { ...NOTHING_GONE, position: 50, stamp: 2 } })
+  const part = { partition: 0, epoch, start, digests: undefined, evicted: [], entries, position: 1, stamp: 1 }
+  partition.followed({ ...part, isComplete: false, purged: { ...NOTHING_PURGED, position: 50, stamp: 2 } })
   partition.take({ ...EPOCH, stamp: 9 }, [])
-  expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, gone: { position: 50 } })
+  expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, purged: { position: 50 } })
 })
 
 test('a backup gets prints if the primary begins with a log that has lost a record behind its end', () => {
   const partition = partitionAt('a', emptyLog())
   const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
-  const gone = { ...NOTHING_GONE, position: 3, stamp: 2 }
+  const purged = { ...NOTHING_PURGED, position: 3, stamp: 2 }
   partition.take({ ...EPOCH, stamp: 9 }, ['b', 'c'])
   partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, upTo: 2, last: 2 })
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, gone })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 2, last: 1, purged })
   const entries = [{ position: 1, record: emptyLog().recordOf('kept', ['w']), writes: [] }]
-  partition.otherLogs.fetched('c', { entries, isComplete: true, gone, prints: undefined })
-  expect(partition.followers.partFor('b', 9)?.prints).toHaveLength(1)
+  partition.otherLogs.fetched('c', { entries, isComplete: true, purged, digests: undefined })
+  expect(partition.followers.partFor('b', 9)?.digests).toHaveLength(1)
 })
 
 test('a backup that still catches up counts an ended record only when a complete part has reached it', () => {
   const backup = partitionAt('b', emptyLog())
   const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
-  const part = { partition: 0, epoch: EPOCH, prints: undefined, evicted: [], entries: [], stamp: 1, gone: undefined }
+  const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], stamp: 1, purged: undefined }
   backup.followed({ ...part, start, position: 5, isComplete: true })
   backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
   for (const position of [5, 9]) backup.recordEnded(position, { backups: 1, namespace: 'n', stamp: position })
-  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
+  expect(backup.log.state().purged.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
   backup.followed({ ...part, start: undefined, position: 9, isComplete: true })
-  expect(backup.log.state().gone.caches).toEqual([{ namespace: 'n', stamp: 9, position: 9 }])
+  expect(backup.log.state().purged.caches).toEqual([{ namespace: 'n', stamp: 9, position: 9 }])
 })
 
 test('the losses of a half copy do not end a record that its primary brings later', () => {
@@ -250,21 +250,21 @@ test('the losses of a half copy do not end a record that its primary brings late
   const partition = primary(log)
   const record = emptyLog().recordOf('kept', ['w'])
   const history = [{ stamp: 0.5, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
-  const gone = {
+  const purged = {
     position: 3,
     stamp: 0,
     backups: 1,
     caches: [{ namespace: record.namespace, stamp: record.stamp + 1, position: 3 }]
   }
   partition.othersChanged(['b', 'c'])
-  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, gone })
-  partition.otherLogs.fetched('b', { entries: [], isComplete: true, gone, prints: [] })
-  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, gone })
+  partition.otherLogs.answered('b', { ...EMPTY_LOG, depth: 1, history, purged })
+  partition.otherLogs.fetched('b', { entries: [], isComplete: true, purged, digests: [] })
+  partition.otherLogs.answered('c', { ...EMPTY_LOG, history, upTo: 3, last: 1, purged })
   partition.otherLogs.fetched('c', {
     entries: [{ position: 1, record, writes: [] }],
     isComplete: false,
-    gone,
-    prints: undefined
+    purged,
+    digests: undefined
   })
   expect([...log.records.keys()]).toEqual(['kept'])
 })

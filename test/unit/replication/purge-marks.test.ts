@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { NOTHING_GONE } from '../../../lib/replication/state/entries.ts'
-import { GoneRecords, goneOf, joined, mayBeGone } from '../../../lib/replication/state/purge-marks.ts'
+import { NOTHING_PURGED } from '../../../lib/replication/state/entries.ts'
+import { joined, mayBePurged, PurgeMarks, purgeMarkOf } from '../../../lib/replication/state/purge-marks.ts'
 
 it('remembers a version for eight caches, and forgets no loss of further ones', () => {
   const losses = Array.from({ length: 20 }, (_, i) => ({
@@ -8,10 +8,10 @@ it('remembers a version for eight caches, and forgets no loss of further ones', 
     stamp: 1 + ((7 * i) % 20),
     backups: 1
   }))
-  const gone = losses.reduce((all, loss) => joined(all, goneOf(loss)), NOTHING_GONE)
-  expect(gone.caches).toHaveLength(8)
-  expect(losses.filter(loss => !mayBeGone(gone, loss))).toEqual([])
-  expect([12, 13].map(stamp => mayBeGone(gone, { namespace: 'other', stamp }))).toEqual([true, false])
+  const purged = losses.reduce((all, purge) => joined(all, purgeMarkOf(purge)), NOTHING_PURGED)
+  expect(purged.caches).toHaveLength(8)
+  expect(losses.filter(purge => !mayBePurged(purged, purge))).toEqual([])
+  expect([12, 13].map(stamp => mayBePurged(purged, { namespace: 'other', stamp }))).toEqual([true, false])
 })
 
 it.each([
@@ -19,21 +19,21 @@ it.each([
   ['remembers it if the loss is of an older version', { stamp: 4, position: 11 }, [5]],
   ['remembers it if it had followed that loss before', { stamp: 5, position: 10 }, [5]]
 ])('a follower %s', (_, { stamp, position }, remembered) => {
-  const gone = new GoneRecords()
-  gone.clearedAhead({ namespace: 'n', backups: 1, stamp: 5 })
-  gone.followed(goneOf({ namespace: 'n', backups: 1, stamp }, position), 10)
-  expect(gone.takeCleared().caches.map(loss => loss.stamp)).toEqual(remembered)
+  const purged = new PurgeMarks()
+  purged.clearedAhead({ namespace: 'n', backups: 1, stamp: 5 })
+  purged.followed(purgeMarkOf({ namespace: 'n', backups: 1, stamp }, position), 10)
+  expect(purged.takeCleared().caches.map(purge => purge.stamp)).toEqual(remembered)
 })
 
 it('a full list of evictions does not hide a loss that is not listed', () => {
-  const gone = new GoneRecords()
+  const purged = new PurgeMarks()
   const evict = (position: number): void => {
     const record = { namespace: 'n', backups: 1, key: `k${position}`, stamp: position }
-    gone.note(goneOf(record), position)
-    gone.list(record, [0])
+    purged.note(purgeMarkOf(record), position)
+    purged.list(record, [0])
   }
   for (let position = 1; position <= 100; position++) evict(position)
-  gone.ended(101, { namespace: 'n', backups: 1, stamp: 101 })
+  purged.ended(101, { namespace: 'n', backups: 1, stamp: 101 })
   evict(102)
-  expect([100, 101].map(position => gone.isListedSince(position))).toEqual([false, true])
+  expect([100, 101].map(position => purged.isListedSince(position))).toEqual([false, true])
 })

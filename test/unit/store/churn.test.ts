@@ -41,7 +41,7 @@ function churned(seed: number, o: { bytesMax: number; keys: number; steps: numbe
       bytes: new Uint8Array(random.float() < 0.002 ? 9_000 : random.integer(200)).fill(n),
       expiresAtMs: nowMs + random.integer(600_000),
       negative: n % 3 === 0,
-      isNews: n % 5 === 0,
+      isForRegions: n % 5 === 0,
       regions: n % 3 === 0 ? 'copy' : 'invalidate',
       backups: n % 4
     }
@@ -125,7 +125,13 @@ it('a few survivors of many small records keep no free rows, and all stay in the
     const partition = Math.min(n % 1_000, removed)
     const bytes = new Uint8Array(n % 10_000 === 0 ? 9_000 : 4).fill(n)
     const kind = n % 3 === 0 ? 'tombstone' : 'value'
-    const terms = { expiresAtMs: START_MS + 1, negative: false, isNews: false, regions: 'none' as const, backups: 1 }
+    const terms = {
+      expiresAtMs: START_MS + 1,
+      negative: false,
+      isForRegions: false,
+      regions: 'none' as const,
+      backups: 1
+    }
     const record: StoredRecord = { namespace: 'free', key: `s${n}`, partition, stamp: n + 1, kind, bytes, ...terms }
     store.put(record)
     if (partition !== removed) survivors.push(record)

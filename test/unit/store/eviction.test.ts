@@ -15,7 +15,7 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
     stamp: 1,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0
   } as const

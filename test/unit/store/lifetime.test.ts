@@ -10,7 +10,7 @@ import {
   PLAIN_TERMS,
   softened,
   splitLifetime,
-  withShadow,
+  withSupersedesUntil,
   writeLifetime
 } from '../../../lib/store/lifetime.ts'
 
@@ -55,7 +55,7 @@ describe('the lifetime of a value', () => {
     const time = fc.double({ noNaN: true })
     const bytes = fc.uint8Array({ maxLength: 300 })
     const fresh = { freshUntilMs: time, revalidateUntilMs: time, aheadFromMs: time }
-    const lifetime = fc.record({ ...fresh, shadowUntilMs: time, tags: bytes }, { noNullPrototype: true })
+    const lifetime = fc.record({ ...fresh, supersedesUntilMs: time, tags: bytes }, { noNullPrototype: true })
     fc.assert(
       fc.property(lifetime, bytes, (one, value) => {
         expect(splitLifetime(joinLifetime(one, value))).toEqual({ lifetime: one, value })
@@ -73,13 +73,13 @@ it('a refresh ahead begins in the last share of the TTL', () => {
 describe('the shadow of a record', () => {
   it('is stored with the value, and changes nothing else', () => {
     const plain = { expiresAtMs: 900, lifetime: undefined }
-    expect(withShadow(plain, 0)).toBe(plain)
-    const { lifetime } = withShadow(plain, 2_000)
+    expect(withSupersedesUntil(plain, 0)).toBe(plain)
+    const { lifetime } = withSupersedesUntil(plain, 2_000)
     expect(lifetime !== undefined && isPlainlyFresh(lifetime, 899)).toBe(true)
     if (lifetime !== undefined)
       expect(splitLifetime(joinLifetime(lifetime, Uint8Array.of(1))).lifetime).toEqual(lifetime)
     const kept = lifetimeOf({ revalidateMs: 5, tags: Uint8Array.of(1, 65) })
-    expect(withShadow(withShadow(kept, 9_000), 0)).toEqual(kept)
+    expect(withSupersedesUntil(withSupersedesUntil(kept, 9_000), 0)).toEqual(kept)
   })
 })
 

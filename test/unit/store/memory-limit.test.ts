@@ -1,7 +1,7 @@
 import { describe, expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
-import { withShadow } from '../../../lib/store/lifetime.ts'
+import { withSupersedesUntil } from '../../../lib/store/lifetime.ts'
 import { type Evicted, NO_LISTENER, type RemovalListener } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
@@ -13,7 +13,7 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
     stamp: 1,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none' as const,
     backups: 1
   } as const
@@ -21,7 +21,8 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
 }
 
 const stamped = (stamp: number) => ({ stamp })
-const shadowUntil = (expiresAtMs: number, untilMs: number) => withShadow({ expiresAtMs, lifetime: undefined }, untilMs)
+const shadowUntil = (expiresAtMs: number, untilMs: number) =>
+  withSupersedesUntil({ expiresAtMs, lifetime: undefined }, untilMs)
 const ONE = entryBytes(record('k00'))
 /** All keys have the same length, so all records cost the same. */
 const keyOf = (i: number, letter: string | number = 'k'): string => `${letter}${`${i}`.padStart(2, '0')}`
@@ -96,9 +97,9 @@ describe('room in a store with copies', () => {
   it('is made by single records of an unread log, and the reader of news hears that one is missing', () => {
     const [setup, forgotten] = [storeFor(20, { isUnread: () => true }), [] as number[]]
     const { store } = setup
-    store.keepNewsFor({ isUntold: () => true, forgotten: (_, partition) => forgotten.push(partition) })
+    store.retainChangesFor({ isUnacknowledged: () => true, forgotten: (_, partition) => forgotten.push(partition) })
     store.setRole(1, false)
-    for (let i = 0; i < 20; i++) follow(store, record(keyOf(i), { partition: 1, isNews: true }))
+    for (let i = 0; i < 20; i++) follow(store, record(keyOf(i), { partition: 1, isForRegions: true }))
     store.put(record('new'))
     expect([setup.givenUp, setup.evicted.map(({ key }) => key), forgotten]).toEqual([[], ['k00'], [1]])
   })
@@ -198,14 +199,14 @@ describe('room in a store with copies', () => {
 })
 
 describe('a record that goes before a record that it has replaced would have expired', () => {
-  const shadowed = (key: string, over: Partial<StoredRecord> = {}): StoredRecord =>
+  const superseding = (key: string, over: Partial<StoredRecord> = {}): StoredRecord =>
     record(key, { ...over, ...shadowUntil(200, 5_000) })
   const tombstone = {
     kind: 'tombstone',
     bytes: new Uint8Array(0),
     expiresAtMs: 5_000,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none' as const,
     backups: 1
   }
@@ -213,7 +214,7 @@ describe('a record that goes before a record that it has replaced would have exp
   it.each([true, false])('leaves a tombstone when it expires (primary: %s)', isPrimary => {
     const { store, stats } = storeFor(10)
     store.setRole(0, isPrimary)
-    follow(store, shadowed('k', stamped(7)))
+    follow(store, superseding('k', stamped(7)))
     follow(store, record('plain', { ...stamped(7), expiresAtMs: 200 }))
     store.expire(600)
     expect(store.record('n', 'k')).toEqual({ ...record('k', stamped(7)), ...tombstone })
@@ -226,14 +227,14 @@ describe('a record that goes before a record that it has replaced would have exp
 
   it('leaves one when a read finds that it has expired', () => {
     const { store } = storeFor(10)
-    store.put(shadowed('k'))
+    store.put(superseding('k'))
     expect(store.value('n', 'k', 200)).toBeUndefined()
     expect(store.record('n', 'k')).toMatchObject(tombstone)
   })
 
   it('leaves one when it is evicted, within the limit of tombstones', () => {
     const { store, evicted, stats } = storeFor(20)
-    for (let i = 0; i < 40; i++) store.put(shadowed(keyOf(i)))
+    for (let i = 0; i < 40; i++) store.put(superseding(keyOf(i)))
     const kinds = Array.from({ length: 40 }, (_, i) => store.record('n', keyOf(i))?.kind)
     const tombstones = kinds.filter(kind => kind === 'tombstone').length
     expect(tombstones * entryBytes(record('k00', { bytes: new Uint8Array(0) }))).toBeLessThanOrEqual((ONE * 20) / 8)

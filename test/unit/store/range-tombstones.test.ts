@@ -21,7 +21,7 @@ function record(key: string, stamp: number, namespace = 'n'): StoredRecord {
     kind: 'value',
     expiresAtMs: 1e9,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0
   } as const
@@ -58,8 +58,8 @@ describe('a range tombstone', () => {
   it('counts a value as cleared, also if a tombstone stays for another region', () => {
     const cleared = vi.fn()
     store.reportRemovalsTo({ ...NO_LISTENER, cleared })
-    store.keepNewsFor({ isUntold: () => true, forgotten: () => {} })
-    store.put({ ...record('sa', 5), isNews: true })
+    store.retainChangesFor({ isUnacknowledged: () => true, forgotten: () => {} })
+    store.put({ ...record('sa', 5), isForRegions: true })
     store.addRangeTombstone(tombstone('sa', 9))
     for (const _ of [1, 2]) expect(store.record('n', 'sa')?.kind).not.toBe('value')
     expect([store.size, cleared.mock.calls.map(([, , loss]) => loss)]).toEqual([

@@ -11,7 +11,7 @@ function record(namespace: string, key: string, over: Partial<StoredRecord> = {}
     kind: 'value',
     expiresAtMs: 1_000,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 1,
     partition: 3

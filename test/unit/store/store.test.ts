@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { Copies } from '../../../lib/base/memory.ts'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
-import { withShadow } from '../../../lib/store/lifetime.ts'
+import { withSupersedesUntil } from '../../../lib/store/lifetime.ts'
 import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
 import { entryBytes, type StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
@@ -14,7 +14,7 @@ function record(key: string, bytes = 100, over: Partial<StoredRecord> = {}): Sto
     stamp: 1,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0
   } as const
@@ -150,8 +150,8 @@ it('takes an eighth more with headroom, and returns to its limit in steps', () =
 it('knows the shadow over a new record: the latest expiry of those that it replaces', () => {
   const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
   store.put(record('plain', 10, { expiresAtMs: 900 }))
-  store.put(record('shaded', 10, withShadow({ expiresAtMs: 900, lifetime: undefined }, 2_000)))
-  const shadows = (key: string) => [500, 900, 2_000].map(expiresAtMs => store.shadowOver('n', key, expiresAtMs))
+  store.put(record('shaded', 10, withSupersedesUntil({ expiresAtMs: 900, lifetime: undefined }, 2_000)))
+  const shadows = (key: string) => [500, 900, 2_000].map(expiresAtMs => store.supersedesUntilFor('n', key, expiresAtMs))
   expect([shadows('none'), shadows('plain'), shadows('shaded')]).toEqual([
     [0, 0, 0],
     [900, 0, 0],

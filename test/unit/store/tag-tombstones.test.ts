@@ -31,7 +31,7 @@ function record(key: string, stamp: number, tags: string[] = [], namespace = 'n'
     partition: 0,
     kind: 'value',
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0,
     bytes: new Uint8Array(1)

@@ -107,8 +107,8 @@ function filesText({ diskBytes, diskLagMs }) {
 export function showLags(id, lags) {
   byId(id).hidden = lags.length === 0
   const rows = lags.map(({ name, lagMs }) => {
-    const isLevel = lagMs < 1_000
-    const verdict = element('span', isLevel ? 'good' : 'doubt', isLevel ? 'up to date' : `${countText(lagMs / 1_000)} s behind`)
+    const isInSync = lagMs < 1_000
+    const verdict = element('span', isInSync ? 'good' : 'doubt', isInSync ? 'up to date' : `${countText(lagMs / 1_000)} s behind`)
     return element('li', '', element('div', 'row', element('span', '', name), verdict))
   })
   byId(`${id}-list`).replaceChildren(...rows)

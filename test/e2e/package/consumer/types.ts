@@ -12,10 +12,11 @@ import {
   createMesh,
   type Duration,
   type Entry,
-  type Exists,
+  type EntryOptions,
   isMeshError,
-  type KeepOptions,
   type Key,
+  type KeyFilter,
+  type LeaveResult,
   LoadError,
   type LoadingCache,
   local,
@@ -24,13 +25,12 @@ import {
   PartialError,
   type ReadyOptions,
   type Rebalanced,
-  type Remaining,
   type SetOptions,
-  type StoreContext,
   seeds,
   sharedMesh,
   type Version,
-  type WriteBehindOptions
+  type WriteBehindOptions,
+  type WriterContext
 } from 'cachemesh'
 import { metricsText } from 'cachemesh/prometheus'
 import { cluster } from 'cachemesh/testing'
@@ -46,7 +46,7 @@ function same<A, B>(_: Equal<A, B>): void {}
 
 declare const db: {
   product(id: string, o?: { signal: AbortSignal }): Promise<Product>
-  save(id: string, product: Product, o?: StoreContext): Promise<void>
+  save(id: string, product: Product, o?: WriterContext): Promise<void>
   drop(id: string): Promise<void>
 }
 declare function saveNumber(id: string, n: number | undefined): void
@@ -65,7 +65,7 @@ await sharedMesh({
 // `get` returns the type that `load` returns.
 const products = mesh.cache('products', { ttl: '1h', load: (id: string) => db.product(id) })
 same<LoadingCache<Product, string>, typeof products>(true)
-same<Exists<string>, typeof products.exists>(true)
+same<KeyFilter<string>, typeof products.keyFilter>(true)
 const product = await products.get('lamp')
 same<Product, typeof product>(true)
 const many = await products.getMany(['lamp', 'desk'])
@@ -110,35 +110,35 @@ await prices.get('acme')
 const kept = mesh.cache('kept', {
   ttl: '1h',
   load: (id: string) => db.product(id),
-  store: (id, p, context) => (p === undefined ? db.drop(id) : db.save(id, p, context))
+  writer: (id, p, context) => (p === undefined ? db.drop(id) : db.save(id, p, context))
 })
 same<LoadingCache<Product, string>, typeof kept>(true)
 const behind: WriteBehindOptions = { delay: '1s', maxPending: 1_000 }
 const typed = mesh.cache<Product>('typed', {
   ttl: '1h',
-  store: (id, p) => (p === undefined ? db.drop(id) : db.save(id, p)),
+  writer: (id, p) => (p === undefined ? db.drop(id) : db.save(id, p)),
   writeBehind: behind
 })
 same<Cache<Product, string>, typeof typed>(true)
 const inferred = mesh.cache('inferred', {
   ttl: '1h',
-  store: (id: string, p: Product | undefined) => (p === undefined ? db.drop(id) : db.save(id, p)),
+  writer: (id: string, p: Product | undefined) => (p === undefined ? db.drop(id) : db.save(id, p)),
   writeBehind: true
 })
 same<Cache<Product, string>, typeof inferred>(true)
 const counted = mesh.cache('counted', {
   ttl: '5m',
   load: ([tenant, sku]: [string, number]) => tenant.length + sku,
-  store: ([tenant, sku], n) => console.log(tenant.length, sku.toFixed(), n?.toFixed())
+  writer: ([tenant, sku], n) => console.log(tenant.length, sku.toFixed(), n?.toFixed())
 })
 same<LoadingCache<number, [string, number]>, typeof counted>(true)
 // `store` may return the result of its query. A query builder has only a `then`.
 declare function query<Result>(...args: unknown[]): PromiseLike<Result>
-mesh.cache<Product>('queried', { ttl: '1h', store: async (id, p) => query<{ rowCount: number }>(id, p) })
+mesh.cache<Product>('queried', { ttl: '1h', writer: async (id, p) => query<{ rowCount: number }>(id, p) })
 const built = mesh.cache('built', { ttl: '1h', load: (id: string) => query<Product>(id) })
 same<LoadingCache<Product, string>, typeof built>(true)
 // @ts-expect-error `store` must accept the values of the cache
-mesh.cache('other', { ttl: '1h', load: (id: string) => db.product(id), store: saveNumber })
+mesh.cache('other', { ttl: '1h', load: (id: string) => db.product(id), writer: saveNumber })
 
 // Without a loader a value may be missing.
 const sessions = mesh.cache<{ user: string }>('sessions', { ttl: '30m' })
@@ -226,13 +226,13 @@ await carts.set('abc', ['lamp'], { backupAcks: 1, ttl: '1h' })
 await carts.setMany([['abc', [], { backupAcks: 'all' }]], { backupAcks: 'quorum' })
 await carts.touch('abc', '1h', { backupAcks: 'all' })
 await hits.add(['ann', 7], 1, { backupAcks: 1 })
-const held = await carts.flush({ backupAcks: 1, timeout: '1s' })
+const held = await carts.waitForBackups({ backupAcks: 1, timeout: '1s' })
 same<number, typeof held.acked>(true)
-await hits.flush()
-await copied.flush()
+await hits.waitForBackups()
+await copied.waitForBackups()
 const acks: BackupAcks = 'quorum'
 const ack: AckOptions = { backupAcks: acks }
-const keep: KeepOptions = { ttl: '1m' }
+const keep: EntryOptions = { ttl: '1m' }
 const set: SetOptions = { ...ack, ...keep }
 await carts.update('abc', now => now, set)
 await carts.getOrSet('abc', () => [], keep)
@@ -273,7 +273,7 @@ try {
 const off = mesh.on('join', member => same<Member, typeof member>(true))
 off()
 const left = await mesh.leave({ deadline: '2s' })
-same<Remaining, typeof left>(true)
+same<LeaveResult, typeof left>(true)
 
 // Mistakes.
 const ttl: Duration = '90s'

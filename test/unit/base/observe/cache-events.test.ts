@@ -29,7 +29,7 @@ describe('events of keys', () => {
   it('reach all their listeners after the turn, in order and outside any async context', () => {
     listen('evict', ({ key }) => received.push(key))
     listen('evict', ({ reason }) => received.push(reason))
-    listen('fill', () => received.push('not this'))
+    listen('load', () => received.push('not this'))
     evict('a')
     evict('b')
     expect([received, detached]).toEqual([[], 0])
@@ -49,10 +49,10 @@ describe('events of keys', () => {
   })
 
   it('are prepared only while an event has a listener', () => {
-    expect(cacheEvents.isHeard).toEqual({ fill: false, invalidate: false, evict: false, hot: false, loadError: false })
+    expect(cacheEvents.isHeard).toEqual({ load: false, invalidate: false, evict: false, hot: false, loadError: false })
     evict('before')
     const [one, other] = [listen('evict', () => received.push(1)), listen('evict', () => received.push(2))]
-    expect(cacheEvents.isHeard).toEqual({ fill: false, invalidate: false, evict: true, hot: false, loadError: false })
+    expect(cacheEvents.isHeard).toEqual({ load: false, invalidate: false, evict: true, hot: false, loadError: false })
     one()
     one()
     expect(cacheEvents.isHeard.evict).toBe(true)

@@ -1,7 +1,7 @@
 import { expect, it } from 'vitest'
 import { cacheDefinition } from '../../../../lib/api/cache-options.ts'
 import { LongCalls } from '../../../../lib/cache/client/long-calls.ts'
-import { type ManyRequest, ReadMany, ValueRoom } from '../../../../lib/cache/client/read-many.ts'
+import { type ManyRequest, ReadMany, ValueBudget } from '../../../../lib/cache/client/read-many.ts'
 import { STORED } from '../../../../lib/cache/client/read-request.ts'
 import { CallFailed, type CallTerms, type Client } from '../../../../lib/cluster/rpc/client.ts'
 import type { MessageOf, Reply, Request } from '../../../../lib/cluster/rpc/messages.ts'
@@ -45,7 +45,7 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
   })
   const ask: ManyRequest = {
     ...{ definition, signal: undefined, timeoutMs: undefined, beganMs: 0 },
-    ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueRoom() },
+    ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueBudget() },
     ...{ loader, keepsNear: true },
     cacheReads: fake({
       nearEntry: () => undefined,

@@ -22,7 +22,7 @@ function write(key: string, bytes: number, primary = 'a'): Claim {
   const name = { namespace: 'n', key }
   const claim = windows.claim(name, primary, bytes) as Claim
   if (windows.take(claim)) begun.push(key)
-  else windows.wait(name, claim, 1_000, hasRoom => (hasRoom ? begun : refused).push(context.getStore() ?? key))
+  else windows.wait(name, claim, 1_000, hasCapacity => (hasCapacity ? begun : refused).push(context.getStore() ?? key))
   return claim
 }
 

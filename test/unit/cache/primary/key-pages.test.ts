@@ -37,7 +37,7 @@ function put(key: string, partition: number, namespace = 'n'): void {
     bytes,
     expiresAtMs: 10,
     negative: false,
-    isNews: false,
+    isForRegions: false,
     regions: 'none',
     backups: 0
   })

@@ -3,7 +3,7 @@ import { turn } from '../../../../lib/adapters/node-runtime.ts'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
 import { WriteHandler } from '../../../../lib/cache/primary/write-handler.ts'
 import type { Change, SignedChange } from '../../../../lib/cluster/rpc/messages.ts'
-import { WriteLog } from '../../../../lib/replication/dedup-table.ts'
+import { DedupTable } from '../../../../lib/replication/dedup-table.ts'
 import { seededRandom } from '../../../../lib/sim/world.ts'
 import { Store } from '../../../../lib/store/store.ts'
 import { MeshClock } from '../../../../lib/store/version.ts'
@@ -45,7 +45,7 @@ beforeEach(() => {
       }
     }),
     versions: fake({ isPersisted: () => false }),
-    writeLog: new WriteLog(),
+    dedupTable: new DedupTable(),
     store: new Store({ bytesMax: 1e6, stats, random: seededRandom(1) }),
     partitions: fake({
       isSyncing: () => endWait !== undefined,

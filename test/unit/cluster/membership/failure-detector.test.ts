@@ -67,7 +67,7 @@ describe('a ping', () => {
     const t = TestMember.linkedTo('a')
     const { stateHash } = t.protocol.view
     expect(sent(t.pass(600), 'ping', 'a')[0]?.stateHash).toBe(stateHash)
-    expect(sent(t.message('a', { type: 'ping', stateHash, news: [] }), 'pong', 'a')).toMatchObject([{ stateHash }])
+    expect(sent(t.message('a', { type: 'ping', stateHash, updates: [] }), 'pong', 'a')).toMatchObject([{ stateHash }])
   })
 
   it('goes to the other links while one peer owes an answer', () => {

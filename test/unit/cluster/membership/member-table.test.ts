@@ -11,7 +11,7 @@ it('a ping carries no changes of the view, because its hash starts a view sync',
   t.gossip('a', record('z'))
   const pings = sent(t.pass(2_000), 'ping', 'a')
   expect(pings[0]).toMatchObject({ stateHash: t.protocol.view.stateHash })
-  expect(pings.flatMap(({ news }) => news)).toEqual([])
+  expect(pings.flatMap(({ updates }) => updates)).toEqual([])
 })
 
 describe('a record with an incarnation far above the known one', () => {

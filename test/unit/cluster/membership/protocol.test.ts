@@ -111,11 +111,11 @@ describe('a record from another member', () => {
   it('that calls a linked member dead is sent to it, and it has time to refute', () => {
     const t = TestMember.linkedTo('a')
     const effects = t.gossip('b', record('a', { status: 'dead' }))
-    expect(sent(effects, 'news', 'a')[0]?.records).toMatchObject([{ id: 'a', status: 'dead' }])
+    expect(sent(effects, 'updates', 'a')[0]?.records).toMatchObject([{ id: 'a', status: 'dead' }])
     expect(only(effects, 'viewChanged')).toEqual([])
     expect(only(t.gossip('c', record('a', { status: 'dead' })), 'send')).toEqual([])
     expect(t.status('a')).toBe('alive')
-    t.message('a', { type: 'news', records: [record('a', { incarnation: 2 })] })
+    t.message('a', { type: 'updates', records: [record('a', { incarnation: 2 })] })
     t.pass(600, () => t.heard('a'))
     expect([t.status('a'), t.protocol.view.get('a')?.incarnation]).toEqual(['alive', 2])
   })
@@ -142,13 +142,13 @@ describe('a record from another member', () => {
     const t = TestMember.meeting('a')
     t.gossip('a', record('z', { incarnation: 3 }))
     for (const message of [
-      { type: 'news', records: [record('z', { incarnation: 2 })] },
-      { type: 'pong', stateHash: 1, news: [record('z', { incarnation: 2 })] },
+      { type: 'updates', records: [record('z', { incarnation: 2 })] },
+      { type: 'pong', stateHash: 1, updates: [record('z', { incarnation: 2 })] },
       { type: 'swapped', round: 0, records: [record('z', { incarnation: 2 })] }
     ] as const)
-      expect(sent(t.message('a', message), 'news', 'a')).toMatchObject([{ records: [{ id: 'z', incarnation: 3 }] }])
-    const same = { type: 'news', records: [record('z', { incarnation: 3 })] } as const
-    expect(sent(t.message('a', same), 'news')).toEqual([])
+      expect(sent(t.message('a', message), 'updates', 'a')).toMatchObject([{ records: [{ id: 'z', incarnation: 3 }] }])
+    const same = { type: 'updates', records: [record('z', { incarnation: 3 })] } as const
+    expect(sent(t.message('a', same), 'updates')).toEqual([])
   })
 
   it('is answered in the pong if it came with a ping', () => {
@@ -156,15 +156,15 @@ describe('a record from another member', () => {
     t.gossip('a', record('z', { incarnation: 3 }))
     t.pass(9_800)
     const pong = (incarnation: number) =>
-      sent(t.message('a', { type: 'ping', stateHash: 1, news: [record('z', { incarnation })] }), 'pong', 'a')[0]
-    expect(pong(3)?.news).toEqual([])
-    expect(pong(2)?.news).toEqual([record('z', { incarnation: 3, firstHand: false })])
+      sent(t.message('a', { type: 'ping', stateHash: 1, updates: [record('z', { incarnation })] }), 'pong', 'a')[0]
+    expect(pong(3)?.updates).toEqual([])
+    expect(pong(2)?.updates).toEqual([record('z', { incarnation: 3, firstHand: false })])
   })
 
   it('is passed on with a flag that says whether this member is linked to its subject', () => {
     const t = TestMember.linkedTo('a')
     t.gossip('a', record('z'))
-    const wanted = { type: 'digest', round: 1, same: false, certain: true, prints: [] } as const
+    const wanted = { type: 'digest', round: 1, same: false, certain: true, digests: [] } as const
     t.nowMs += 400
     t.heard('a', 99)
     const [swap] = sent(t.message('a', wanted), 'swap', 'a')
@@ -234,9 +234,9 @@ describe('leaving', () => {
   it('is announced over every link, and this member does not refute it', () => {
     const t = TestMember.linkedTo('a', 'z')
     const effects = t.step(LEAVE)
-    expect(receivers(effects, 'news')).toEqual(['a', 'z'])
+    expect(receivers(effects, 'updates')).toEqual(['a', 'z'])
     expect(receivers(effects, 'ping')).toEqual(['a', 'z'])
-    expect(sent(effects, 'news', 'a')).toMatchObject([{ records: [{ id: 'm', status: 'left', incarnation: 2 }] }])
+    expect(sent(effects, 'updates', 'a')).toMatchObject([{ records: [{ id: 'm', status: 'left', incarnation: 2 }] }])
     expect(only(effects, 'gossip')[0]?.records).toMatchObject([{ id: 'm', status: 'left' }])
     expect(t.protocol.view.present().map(({ id }) => id)).toEqual(['a', 'z'])
     expect(t.gossip('a', record('m', { incarnation: 50 }))).toEqual([])
@@ -251,13 +251,13 @@ describe('leaving', () => {
     t.heard('a')
     t.heard('z')
     expect(t.protocol.isLeaveAcknowledged()).toBe(false)
-    t.message('a', { type: 'pong', stateHash: t.protocol.view.stateHash, news: [] })
+    t.message('a', { type: 'pong', stateHash: t.protocol.view.stateHash, updates: [] })
     expect(t.protocol.isLeaveAcknowledged()).toBe(false)
     const effects = t.pass(1_000)
-    expect(receivers(effects, 'news')).toEqual(['z', 'z'])
+    expect(receivers(effects, 'updates')).toEqual(['z', 'z'])
     expect(receivers(effects, 'ping')).toEqual(['z', 'z'])
-    expect(sent(effects, 'news', 'z')[1]).toMatchObject({ records: [{ id: 'm', status: 'left' }] })
-    t.message('z', { type: 'pong', stateHash: t.protocol.view.stateHash, news: [] })
+    expect(sent(effects, 'updates', 'z')[1]).toMatchObject({ records: [{ id: 'm', status: 'left' }] })
+    t.message('z', { type: 'pong', stateHash: t.protocol.view.stateHash, updates: [] })
     expect(t.protocol.isLeaveAcknowledged()).toBe(true)
     expect(t.pass(2_000)).toEqual([])
   })
@@ -304,7 +304,7 @@ describe('a member that has just started', () => {
     expect(t.protocol.view.dataMembers().map(({ id }) => id)).toEqual(['a', 'b'])
     const effects = t.step({ type: 'weighed', change: { weight: 2, servesSinceMs: 5 } })
     for (const peer of ['a', 'b'])
-      expect(sent(effects, 'news', peer)[0]?.records).toMatchObject([{ id: 'm', weight: 2 }])
+      expect(sent(effects, 'updates', peer)[0]?.records).toMatchObject([{ id: 'm', weight: 2 }])
     expect(t.protocol.view.dataMembers()).toHaveLength(3)
   })
 

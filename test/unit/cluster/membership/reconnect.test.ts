@@ -10,7 +10,7 @@ describe('a dial', () => {
   it('follows at once when a stable link goes down, and its failure is gossiped as a death', () => {
     const t = TestMember.linkedTo('a')
     t.pass(2_000, () => t.heard('a'))
-    expect(only(t.linkDown('a'), 'dial')).toEqual([{ type: 'dial', peer: 'a', addresses: ['a:1'], isGone: false }])
+    expect(only(t.linkDown('a'), 'dial')).toEqual([{ type: 'dial', peer: 'a', addresses: ['a:1'], hasDeparted: false }])
     expect(t.status('a')).toBe('alive')
     const effects = t.dialFailed('a', { hasEnded: true })
     expect(t.status('a')).toBe('dead')
@@ -88,7 +88,9 @@ describe('a dial', () => {
     t.pass(200)
     t.gossip('b', record('z', { incarnation: 2, addresses: ['y:5', 'y:6'] }))
     t.dialFailed('z')
-    expect(only(t.pass(1_000), 'dial')).toEqual([{ type: 'dial', peer: 'z', addresses: ['y:5', 'y:6'], isGone: false }])
+    expect(only(t.pass(1_000), 'dial')).toEqual([
+      { type: 'dial', peer: 'z', addresses: ['y:5', 'y:6'], hasDeparted: false }
+    ])
   })
 
   it('is repeated to a dead member, rarely after a minute, and finds it when it is back', () => {
@@ -167,7 +169,9 @@ describe('a dial', () => {
     expect(dialled(t.pass(20_000, heard))).toEqual([])
     expect(t.status('z')).toBe('alive')
     t.gossip('b', record('z', { incarnation: 2, addresses: ['z:2'] }))
-    expect(only(t.pass(400, heard), 'dial')).toEqual([{ type: 'dial', peer: 'z', addresses: ['z:2'], isGone: false }])
+    expect(only(t.pass(400, heard), 'dial')).toEqual([
+      { type: 'dial', peer: 'z', addresses: ['z:2'], hasDeparted: false }
+    ])
   })
 
   it('may fail for 3 s before a member that was never linked is declared dead', () => {

@@ -15,7 +15,7 @@ describe('a member that stalled for 2.5 s', () => {
     return { t, effects: t.tick() }
   }
   const digest = (effects: readonly Effect[], peer: string, certain: boolean) =>
-    ({ type: 'digest', round: sent(effects, 'view', peer)[0]?.round ?? -1, same: true, certain, prints: [] }) as const
+    ({ type: 'digest', round: sent(effects, 'view', peer)[0]?.round ?? -1, same: true, certain, digests: [] }) as const
 
   it('is uncertain even before it notices the stall', () => {
     const t = TestMember.linkedTo('a')
@@ -90,7 +90,7 @@ describe('a member that stalled for 2.5 s', () => {
 
   it('waits for the end of the view sync if the views differ', () => {
     const { t, effects } = asleep(5_000, 'a')
-    const differs = { ...digest(effects, 'a', true), same: false, prints: [9] }
+    const differs = { ...digest(effects, 'a', true), same: false, digests: [9] }
     expect(only(t.message('a', differs), 'certain')).toEqual([])
     expect(t.isCertain).toBe(false)
     const records = [record('m', { status: 'dead' })]
@@ -102,7 +102,7 @@ describe('a member that stalled for 2.5 s', () => {
 
   it('changes its view before it is certain, so that waiting requests use the new view', () => {
     const { t, effects } = asleep(5_000, 'a', 'b')
-    const differs = { ...digest(effects, 'a', true), same: false, prints: [9] }
+    const differs = { ...digest(effects, 'a', true), same: false, digests: [9] }
     t.message('a', differs)
     const records = [record('b', { status: 'left' })]
     const result = t.message('a', { type: 'swapped', round: differs.round, records })
@@ -111,7 +111,7 @@ describe('a member that stalled for 2.5 s', () => {
 
   it('stays uncertain if a link goes down during the view sync', () => {
     const { t, effects } = asleep(5_000, 'a', 'b')
-    t.message('a', { ...digest(effects, 'a', true), same: false, prints: [9] })
+    t.message('a', { ...digest(effects, 'a', true), same: false, digests: [9] })
     expect(only(t.linkDown('a'), 'certain')).toEqual([])
     expect(t.isCertain).toBe(false)
   })
@@ -199,7 +199,7 @@ describe('a member that others declared dead', () => {
     return t
   }
   const died = (over: Partial<MemberFields> = {}): MembershipMessage => ({
-    type: 'news',
+    type: 'updates',
     records: [record('m', { status: 'dead', ...over })]
   })
 
@@ -229,7 +229,7 @@ describe('a member that others declared dead', () => {
     const t = awakeAfter(200, 0)
     expect(only(t.message('a', died()), 'declaredDead')).toHaveLength(1)
     const back = (incarnation: number): MembershipMessage => ({
-      type: 'news',
+      type: 'updates',
       records: [record('m', { status: 'dead' }), record('m', { incarnation })]
     })
     const messages = [back(2), died(), back(2), back(2), back(3)]
@@ -239,28 +239,28 @@ describe('a member that others declared dead', () => {
   it('hears of its death from the members that it has refuted it to', () => {
     const t = TestMember.linkedTo('a')
     declareDead(t, 'a')
-    const back = t.message('a', { type: 'news', records: [record('a', { incarnation: 2 })] })
+    const back = t.message('a', { type: 'updates', records: [record('a', { incarnation: 2 })] })
     const expected = [record('a', { status: 'dead' }), record('a', { incarnation: 2 })]
-    expect(sent(back, 'news', 'a').map(({ records }) => records)).toEqual([expected])
-    const later = t.message('a', { type: 'news', records: [record('a', { incarnation: 3 })] })
-    expect(sent(later, 'news', 'a')).toEqual([])
+    expect(sent(back, 'updates', 'a').map(({ records }) => records)).toEqual([expected])
+    const later = t.message('a', { type: 'updates', records: [record('a', { incarnation: 3 })] })
+    expect(sent(later, 'updates', 'a')).toEqual([])
   })
 
   it('hears of its death when it is linked, if others reported it back before', () => {
     const t = TestMember.linkedTo('a')
     t.linkDown('a')
     t.gossip('b', record('a', { status: 'dead' }))
-    expect(sent(t.gossip('b', record('a', { incarnation: 2 })), 'news')).toEqual([])
+    expect(sent(t.gossip('b', record('a', { incarnation: 2 })), 'updates')).toEqual([])
     const linked = t.linkUp('a', { incarnation: 2 })
-    expect(sent(linked, 'news', 'a')[0]?.records.map(({ status }) => status)).toEqual(['dead', 'alive'])
+    expect(sent(linked, 'updates', 'a')[0]?.records.map(({ status }) => status)).toEqual(['dead', 'alive'])
   })
 
   it('does not hear of it if it is a new process with the same id', () => {
     const t = TestMember.linkedTo('a')
     declareDead(t, 'a')
-    const back = t.message('a', { type: 'news', records: [record('a', { instanceId: 2, incarnation: 2 })] })
+    const back = t.message('a', { type: 'updates', records: [record('a', { instanceId: 2, incarnation: 2 })] })
     t.linkDown('a')
-    expect(sent([...back, ...t.linkUp('a', { instanceId: 2, incarnation: 2 })], 'news', 'a')).toEqual([])
+    expect(sent([...back, ...t.linkUp('a', { instanceId: 2, incarnation: 2 })], 'updates', 'a')).toEqual([])
   })
 })
 

@@ -51,9 +51,9 @@ export class TestMember {
   #answer(peer: string, message: MembershipMessage): Effect[] {
     const { hash, stateHash } = this.protocol.view
     if (message.type === 'ping')
-      return [...this.heard(peer, hash), ...this.message(peer, { type: 'pong', stateHash, news: [] })]
+      return [...this.heard(peer, hash), ...this.message(peer, { type: 'pong', stateHash, updates: [] })]
     if (message.type === 'view')
-      return this.message(peer, { type: 'digest', round: message.round, same: true, certain: true, prints: [] })
+      return this.message(peer, { type: 'digest', round: message.round, same: true, certain: true, digests: [] })
     return []
   }
 
@@ -84,7 +84,7 @@ export class TestMember {
   /** The peer answers the view sync that these effects have begun: both views are equal. */
   agrees(peer: string, effects: readonly Effect[], certain = true): Effect[] {
     return sent(effects, 'view', peer).flatMap(({ round }) =>
-      this.message(peer, { type: 'digest', round, same: true, certain, prints: [] })
+      this.message(peer, { type: 'digest', round, same: true, certain, digests: [] })
     )
   }
 

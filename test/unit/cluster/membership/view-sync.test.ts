@@ -59,7 +59,7 @@ describe('a view sync', () => {
     expect(m.status('a')).toBe('dead')
     const types = exchangeMessages({ m, a }, effects, 'm')
     // The last two messages repeat the death and the refutation, because `m` cannot know that `a` has heard of them.
-    expect(types).toEqual(['view', 'digest', 'swap', 'swapped', 'news', 'news', 'news', 'news'])
+    expect(types).toEqual(['view', 'digest', 'swap', 'swapped', 'updates', 'updates', 'updates', 'updates'])
     expect(m.status('a')).toBe('alive')
     expect(a.protocol.self.incarnation).toBe(2)
     expect(a.stats.deathsRefutedTotal).toBe(1)
@@ -70,8 +70,8 @@ describe('a view sync', () => {
     const [view] = sent(t.linkUp('a'), 'view', 'a')
     expect(view).toEqual({ type: 'view', round: 0, stateHash: t.protocol.view.stateHash })
     const known = t.protocol.view.get('a')
-    const prints = [recordHashOf(known as never), 17]
-    const effects = t.message('a', { type: 'digest', round: 0, same: false, certain: true, prints })
+    const digests = [recordHashOf(known as never), 17]
+    const effects = t.message('a', { type: 'digest', round: 0, same: false, certain: true, digests })
     expect(sent(effects, 'swap', 'a')).toEqual([{ type: 'swap', round: 0, records: [record('m')], wanted: [17] }])
     expect(endedSyncs(effects)).toEqual([])
     const swapped = { type: 'swapped', round: 0, records: [record('z')] } as const
@@ -82,8 +82,8 @@ describe('a view sync', () => {
   it('ends at once if the digest differs in nothing that can be sent', () => {
     const t = new TestMember()
     t.linkUp('a')
-    const prints = t.protocol.view.present().map(recordHashOf)
-    const effects = t.message('a', { type: 'digest', round: 0, same: false, certain: true, prints })
+    const digests = t.protocol.view.present().map(recordHashOf)
+    const effects = t.message('a', { type: 'digest', round: 0, same: false, certain: true, digests })
     expect(sent(effects, 'swap')).toEqual([])
     expect(endedSyncs(effects)).toEqual(['a'])
   })
@@ -94,11 +94,11 @@ describe('a view sync', () => {
     t.gossip('a', record('z', { status: 'dead' }))
     const { view } = t.protocol
     const same = sent(t.message('a', { type: 'view', round: 7, stateHash: view.stateHash }), 'digest', 'a')
-    expect(same).toEqual([{ type: 'digest', round: 7, same: true, certain: true, prints: [] }])
+    expect(same).toEqual([{ type: 'digest', round: 7, same: true, certain: true, digests: [] }])
     const [other] = sent(t.message('a', { type: 'view', round: 8, stateHash: 5 }), 'digest', 'a')
     expect(other).toMatchObject({ round: 8, same: false, certain: true })
-    expect(other?.prints).toEqual(view.present().map(recordHashOf))
-    expect(other?.prints).toHaveLength(3)
+    expect(other?.digests).toEqual(view.present().map(recordHashOf))
+    expect(other?.digests).toHaveLength(3)
   })
 
   it('is answered with the wanted records and those that supersede the received ones', () => {
@@ -122,10 +122,10 @@ describe('a view sync', () => {
     const [view] = sent(t.linkUp('a'), 'view', 'a')
     expect(view?.round).toBe(1)
     for (const same of [true, false])
-      expect(t.message('a', { type: 'digest', round: 0, same, certain: true, prints: [9] })).toEqual([])
+      expect(t.message('a', { type: 'digest', round: 0, same, certain: true, digests: [9] })).toEqual([])
     expect(endedSyncs(t.message('a', { type: 'swapped', round: 0, records: [] }))).toEqual([])
     expect(endedSyncs(t.agrees('a', [{ type: 'send', peer: 'a', message: view as never }]))).toEqual(['a'])
-    expect(t.message('a', { type: 'digest', round: 1, same: false, certain: true, prints: [9] })).toEqual([])
+    expect(t.message('a', { type: 'digest', round: 1, same: false, certain: true, digests: [9] })).toEqual([])
   })
 
   it('ends if it is not answered within 2 s, or if the link is down', () => {
@@ -162,8 +162,8 @@ describe('view syncs', () => {
     t.nowMs += 200
     t.heard('a')
     const { stateHash } = t.protocol.view
-    expect(receivers(t.message('a', { type, stateHash, news: [] }), 'view')).toEqual([])
-    expect(receivers(t.message('a', { type, stateHash: 5, news: [] }), 'view')).toEqual(['a'])
+    expect(receivers(t.message('a', { type, stateHash, updates: [] }), 'view')).toEqual([])
+    expect(receivers(t.message('a', { type, stateHash: 5, updates: [] }), 'view')).toEqual(['a'])
   })
 
   it('do not begin while all views are equal', () => {
@@ -222,7 +222,7 @@ describe('view syncs', () => {
     expect([began(t.heard('a', 99)), began(t.heard('a', 99)), began(t.heard('a', 99))]).toEqual([1, 0, 0])
     expect(began(t.heard('a', 98))).toBe(1)
     expect(began(t.heard('a', 98))).toBe(0)
-    expect(began(t.message('a', { type: 'ping', stateHash: 5, news: [] }))).toBe(1)
+    expect(began(t.message('a', { type: 'ping', stateHash: 5, updates: [] }))).toBe(1)
     expect(began(t.heard('a', 98))).toBe(0)
     t.gossip('b', record('z'))
     expect(began(t.heard('a', 98))).toBe(1)

@@ -39,8 +39,8 @@ describe('frames', () => {
   })
 
   it('refuse a list that claims four billion members', () => {
-    const news = Uint8Array.of(9, 0, 0, 0, MESSAGE_TYPES.indexOf('news'), 0, 0, 0, 0, 255, 255, 255, 255)
-    const claims = Buffer.concat([frameOf([]), news])
+    const updates = Uint8Array.of(9, 0, 0, 0, MESSAGE_TYPES.indexOf('updates'), 0, 0, 0, 0, 255, 255, 255, 255)
+    const claims = Buffer.concat([frameOf([]), updates])
     expect(() => readFrame(claims)).toThrow(/members of 4294967295/)
   })
 
@@ -61,7 +61,7 @@ describe('frames', () => {
   })
 
   it('refuse the highest incarnation, which no member could refute, and a negative or infinite weight', () => {
-    const newsOf = (over: Partial<MemberFields>): Message => ({ type: 'news', records: [record('a', over)] })
+    const newsOf = (over: Partial<MemberFields>): Message => ({ type: 'updates', records: [record('a', over)] })
     for (const over of [{ incarnation: 2 ** 32 - 1 }, { weight: Number.POSITIVE_INFINITY }, { weight: -1 }])
       expect(() => readFrame(frameOf([newsOf(over)]))).toThrow(Malformed)
     expect(readFrame(frameOf([newsOf({})])).messages).toHaveLength(1)
@@ -70,16 +70,16 @@ describe('frames', () => {
   it('refuse too many members in a ping or in news, and too many prints in a digest', { tags: ['long'] }, () => {
     const records = (length: number) => Array(length).fill(record('a'))
     const digest = { type: 'digest', round: 1, same: false, certain: true } as const
-    const ping = (length: number): Message => ({ type: 'ping', stateHash: 1, news: records(length) })
-    const news = (length: number): Message => ({ type: 'news', records: records(length) })
-    const prints = (length: number): Message => ({ ...digest, prints: Array(length).fill(1) })
+    const ping = (length: number): Message => ({ type: 'ping', stateHash: 1, updates: records(length) })
+    const updates = (length: number): Message => ({ type: 'updates', records: records(length) })
+    const digests = (length: number): Message => ({ ...digest, digests: Array(length).fill(1) })
     const expectLimit = (max: number, messageOf: (length: number) => Message): void => {
       expect(readFrame(frameOf([messageOf(max)])).messages).toStrictEqual([{ call: 0, message: messageOf(max) }])
       expect(() => readFrame(frameOf([messageOf(max + 1)]))).toThrow(/(news|members|prints) of \d+, at most/)
     }
     expectLimit(64, ping)
-    expectLimit(4_096, news)
-    expectLimit(4_096, prints)
+    expectLimit(4_096, updates)
+    expectLimit(4_096, digests)
   })
 })
 

@@ -88,7 +88,7 @@ describe('a link', () => {
   it('is up once the peer has also accepted this member, which it says in the bulk lane or by any other message', () => {
     for (const [lane, message] of [
       ['bulk', helloOf('peer')],
-      ['data', { type: 'ping', stateHash: 1, news: [] }]
+      ['data', { type: 'ping', stateHash: 1, updates: [] }]
     ] as const) {
       const { clock, transport, links } = setup()
       links.onUp('peer')
@@ -107,15 +107,15 @@ describe('a link', () => {
     const { links, said } = setup()
     links.onUp('peer')
     const talk = [
-      { type: 'ping', stateHash: 1, news: [] },
-      { type: 'pong', stateHash: 1, news: [] },
+      { type: 'ping', stateHash: 1, updates: [] },
+      { type: 'pong', stateHash: 1, updates: [] },
       { type: 'probe', peer: 'x' },
       { type: 'probed', peer: 'x', heard: true },
       { type: 'view', round: 0, stateHash: 1 },
-      { type: 'digest', round: 0, same: true, certain: true, prints: [] },
+      { type: 'digest', round: 0, same: true, certain: true, digests: [] },
       { type: 'swap', round: 0, records: [], wanted: [] },
       { type: 'swapped', round: 0, records: [] },
-      { type: 'news', records: [] }
+      { type: 'updates', records: [] }
     ] as const satisfies readonly Message[]
     links.onFrame('peer', 'data', frame(...talk))
     expect(said).toEqual([])
@@ -134,7 +134,7 @@ describe('a link', () => {
   ] as const)('%s is refused, and nothing more is read from it', (_, over, reason) => {
     const { transport, stats, links, said, warned } = setup()
     links.onUp('peer')
-    links.onFrame('peer', 'data', frame(helloOf('peer', over), { type: 'ping', stateHash: 1, news: [] }))
+    links.onFrame('peer', 'data', frame(helloOf('peer', over), { type: 'ping', stateHash: 1, updates: [] }))
     expect(links.has('peer')).toBe(false)
     expect(said).toEqual([])
     expect(transport.closed).toMatchObject([{ peer: 'peer', reason: expect.stringMatching(reason) }])
@@ -162,7 +162,7 @@ describe('a link', () => {
   it('to another region is a contact, which can change nothing but values', () => {
     const { links, said } = setup('eu')
     links.onUp('far')
-    links.onFrame('far', 'data', frame(helloOf('far', { region: 'us' }), { type: 'ping', stateHash: 1, news: [] }))
+    links.onFrame('far', 'data', frame(helloOf('far', { region: 'us' }), { type: 'ping', stateHash: 1, updates: [] }))
     expect([links.has('far'), links.peers(), links.regionOf('far')]).toEqual([false, [], 'us'])
     links.onDown('far', 'reset')
     expect(said).toEqual(['contact far in us', 'contact far down'])

@@ -118,11 +118,11 @@ describe('an outbox', () => {
     const { transport, outbox } = setup()
     transport.full.add('peer/data')
     for (const message of [value(50_000), { type: 'absent' } as const]) while (outbox.post('peer', 1, message));
-    expect(outbox.hasRoomForAnswer('peer')).toBe(true)
+    expect(outbox.hasCapacityForAnswer('peer')).toBe(true)
     const reply = { type: 'applied', effect: 'none', stamp: 0, reply: new Uint8Array(50_000), refusal: '' } as const
     for (const replies of [[{ place: 0, reply }], []])
       while (outbox.post('peer', 1, { type: 'changed', last: true, replies }));
-    expect(outbox.hasRoomForAnswer('peer')).toBe(false)
+    expect(outbox.hasCapacityForAnswer('peer')).toBe(false)
     expect(outbox.post('peer', 1, { type: 'overloaded' })).toBeDefined()
   })
 

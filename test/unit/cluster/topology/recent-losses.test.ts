@@ -10,10 +10,10 @@ const sinceStallMs = (): number => Number.POSITIVE_INFINITY
 
 /** Members that are `lost`. The processes of those that have `ended` will not come back. */
 function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
-  const isGone = (id: string): boolean => lost.has(id)
+  const hasDeparted = (id: string): boolean => lost.has(id)
   const isSuspect = (id: string): boolean => suspects.has(id)
   const hasEnded = (id: string): boolean => ended.has(id)
-  const deps = { self: 'us', isGone, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
+  const deps = { self: 'us', hasDeparted, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
   return new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
 }
 
@@ -47,7 +47,7 @@ it('a key is unknown if a member that has got it between two losses is lost, and
 it('a table is dropped when its departure is over, even if no other table follows', () => {
   let nowMs = 0
   const [yes, no] = [() => true, () => false]
-  const deps = { self: 'us', isGone: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
+  const deps = { self: 'us', hasDeparted: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
   const before = held('a', 'b', 'us')
   losses.tableChanged(before, held('us'))
@@ -60,18 +60,18 @@ it('a table is dropped when its departure is over, even if no other table follow
 it('reads of old records share one look at the losses, until a new table comes or 100 ms have passed', () => {
   let nowMs = 1_000
   const [lost, suspects, no] = [new Set(['a']), new Set<string>(), () => false]
-  const isGone = vi.fn((id: string) => lost.has(id))
+  const hasDeparted = vi.fn((id: string) => lost.has(id))
   const isSuspect = (id: string): boolean => suspects.has(id)
-  const deps = { self: 'us', isGone, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
+  const deps = { self: 'us', hasDeparted, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs: () => 0 })
   losses.woke(false)
   expect(losses.mayBeReplaced(WANTED)).toBe(false)
   suspects.add('b')
   losses.tableChanged(held('us', 'a', 'b'), held('us', 'b'))
   expect(losses.mayBeReplaced(WANTED)).toBe(true)
-  isGone.mockClear()
+  hasDeparted.mockClear()
   expect(losses.mayBeReplaced(WANTED)).toBe(true)
-  expect(isGone).not.toHaveBeenCalled()
+  expect(hasDeparted).not.toHaveBeenCalled()
   suspects.clear()
   nowMs += 100
   expect(losses.mayBeReplaced(WANTED)).toBe(false)
