@@ -36,7 +36,7 @@ const KEYS = 2_000
 const plan = JSON.parse(process.argv[2] as string) as ApplicationPlan
 let timer: NodeJS.Timeout | undefined
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 const mesh = await startMember()
 const cache = mesh.cache<Uint8Array>('calls', { ttl: '1h', backups: 0 })

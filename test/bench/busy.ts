@@ -1,5 +1,5 @@
 /**
- * `npm run bench:busy` shows what callers notice when the other processes of a mesh are busy with their own work. A
+ * `npm run bench -- busy` shows what callers notice when the other processes of a mesh are busy with their own work. A
  * fourth process reads and writes the keys of three applications, whose main threads are blocked again and again. Their
  * keys are in the main threads, or in threads of their own. Redis is measured beside the same work.
  *

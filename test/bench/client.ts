@@ -38,7 +38,7 @@ export interface Slice {
   readonly p99Us: number
   readonly p999Us: number
   readonly slowestUs: number
-  /** Processor time of the client for each call. */
+  /** CPU time of the client for each call. */
   readonly cpuUs: number
 }
 
@@ -191,7 +191,7 @@ function sendAnswer(answer: Answer): void {
   process.send?.(answer)
 }
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 const client = new Client(await contender(JSON.parse(process.argv[2] as string) as ContenderPlan))
 process.on('message', (order: Order) => {

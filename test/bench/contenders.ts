@@ -12,7 +12,7 @@ import { defaultCodec } from '../../lib/base/codec/values.ts'
 import { EchoClient } from './echo.ts'
 import { type Copying, cacheOptions, discoveryOf } from './mesh-options.ts'
 
-/** Each load stores a new key, so the values must end soon. */
+/** Each load stores a new key, so the values must expire soon. */
 const LOADED_TTL_S = 2
 const LOADED_TTL = `${LOADED_TTL_S}s` as const
 
@@ -28,7 +28,7 @@ export interface Contender {
   load?(key: string, origin: () => Promise<unknown>): Promise<unknown>
   /** Throws if the calls were not answered in the way that is measured. */
   verify?(): void
-  /** Called before each slice, because a near entry ends after two seconds. */
+  /** Called before each slice, because a near entry expires after two seconds. */
   prepare?(keys: readonly string[]): Promise<void>
   close(): Promise<void>
 }

@@ -1,4 +1,4 @@
-/** The figures of `npm run bench:copies`. */
+/** The figures of `npm run bench -- copies`. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { describe, expect, it } from 'vitest'
 import { failuresOf, latencyOf, rateOf } from '../e2e/copies/figures.ts'

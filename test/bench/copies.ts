@@ -1,10 +1,10 @@
 /**
- * `npm run bench:copies` shows what callers notice when processes are killed, stopped or replaced, or join. The mesh has
+ * `npm run bench -- copies` shows what callers notice when processes are killed, stopped or replaced, or join. The mesh has
  * five real processes with `backups: 1` and 20,000 keys. Each figure is printed with its limit, and the exit code is 1
  * if one is missed. Reads are due at a fixed rate, and their time counts from that moment.
  *
- *     npm run bench:copies                             everything, some minutes
- *     npm run bench:copies -- --only kill --tries 5
+ *     npm run bench -- copies                          everything, some minutes
+ *     npm run bench -- copies --only kill --tries 5
  *
  * All processes share the cores of this machine with each other and with the callers.
  */
@@ -18,9 +18,9 @@ import {
   grown,
   killed,
   type Losses,
+  paused,
   restarted,
-  rolled,
-  stoodStill
+  rolled
 } from '../e2e/copies/scenarios.ts'
 import { commandLine, exitOnSignals, namesOption, numberOption } from '../support/command-line.ts'
 import { checkLimit, reportLimits } from './bounds.ts'
@@ -39,7 +39,7 @@ const SLOW_VALUE_BYTES = 1_000
 const EXAMPLES = 3
 const PLAN = { name: 'copies', backups: 1, backupAcks: 0, valueBytes: 100 } as const
 
-const PARTS = ['kill', 'still', 'restart', 'roll', 'grow'] as const
+const PARTS = ['kill', 'pause', 'restart', 'roll', 'grow'] as const
 const USAGE =
   `Known are --tries N (processes to kill, 20), --reads N (a second in each process, 300) and --only NAME[,NAME] ` +
   `(${PARTS.join(', ')}).`
@@ -100,7 +100,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
         kills.push(kill)
         printLine(
           `  ${String(i).padStart(2)}  at rest p99 ${inMs(kill.atRest.p99Ms)}; after: ${latencyText(kill.after)}; ` +
-            `failed ${kill.failures.length}, lost ${kill.lost.length}, origin calls ${kill.originCalls.length}; in sync after ${inMs(kill.inSyncAtMs)}`
+            `failed ${kill.failures.length}, lost ${kill.lost.length}, origin calls ${kill.originCalls.length}; in sync after ${inMs(kill.syncMs)}`
         )
       }
       checkLosses(sumOf(kills))
@@ -108,10 +108,10 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       checkLimit('slowest read of all', worst(kills, 'maxMs'), 1_000, inMs)
       printLine(`          p99, median of the tries: ${inMs(median(kills.map(each => each.after.p99Ms)))}`)
     }),
-  still: () =>
+  pause: () =>
     withCrew(MEMBERS, {}, async crew => {
       printLine(`\nstill: one of ${MEMBERS} is stopped with SIGSTOP for ${STILL_MS / 1_000} s; the reads of the others`)
-      const stall = await stoodStill(crew, load, STILL_MS)
+      const stall = await paused(crew, load, STILL_MS)
       printLine(`          at rest: ${latencyText(stall.atRest)}`)
       printLine(
         `          in the next 2 s: ${latencyText(stall.after)}; until all were in sync again: ${latencyText(stall.others)}`
@@ -119,7 +119,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       checkLosses(stall)
       checkLimit('p99 in the next 2 s', stall.after.p99Ms, 250, inMs)
       printLine(
-        `          in sync ${inMs(stall.inSyncAtMs)} after it continued; of its own reads ${stall.own.failures.length} failed, and ${stall.own.originCalls.length} called the origin`
+        `          in sync ${inMs(stall.syncMs)} after it continued; of its own reads ${stall.own.failures.length} failed, and ${stall.own.originCalls.length} called the origin`
       )
     }),
   restart: () =>
@@ -129,9 +129,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       )
       const restart = await restarted(crew, load, RESTARTS)
       checkLosses(restart)
-      printLine(
-        `          in sync after ${restart.inSyncAtMs.map(inMs).join(', ')}; reads: ${latencyText(restart.reads)}`
-      )
+      printLine(`          in sync after ${restart.syncMs.map(inMs).join(', ')}; reads: ${latencyText(restart.reads)}`)
     }),
   roll: () =>
     withCrew(MEMBERS, { backupAcks: 1 }, async crew => {
@@ -146,7 +144,7 @@ const measures: Record<(typeof PARTS)[number], () => Promise<void>> = {
       for (const line of roll.lostWrites.slice(0, EXAMPLES)) printLine(`          ${line}`)
       printLine(`          reads: ${latencyText(roll.reads)}; writes: ${latencyText(roll.writes)}`)
       printLine(
-        `          drained in ${roll.drainMs.map(inMs).join(', ')}; in sync after ${roll.inSyncAtMs.map(inMs).join(', ')}`
+        `          drained in ${roll.drainMs.map(inMs).join(', ')}; in sync after ${roll.syncMs.map(inMs).join(', ')}`
       )
     }),
   grow: async () => {
@@ -169,7 +167,7 @@ async function grow(
       growths.push(growth)
       printLine(`          at rest: ${latencyText(growth.atRest)}; during: ${latencyText(growth.during)}`)
       printLine(
-        `          sent ${growth.sent} records; ${growth.rate.bytes} bytes by one member in ${inMs(growth.rate.tookMs)}; in sync after ${inMs(growth.inSyncAtMs)}`
+        `          sent ${growth.sent} records; ${growth.rate.bytes} bytes by one member in ${inMs(growth.rate.tookMs)}; in sync after ${inMs(growth.syncMs)}`
       )
       if (i + 1 < rounds) await shrink(crew)
     }
@@ -191,7 +189,7 @@ async function shrink(crew: Crew): Promise<void> {
   const newest = crew.members.at(-1) as CopyMember
   await newest.ask('leave', DRAIN_MS_MAX)
   await crew.remove(newest)
-  await crew.level()
+  await crew.untilInSync()
 }
 
 function ratio(value: number): string {

@@ -1,4 +1,4 @@
-/** One process of `npm run bench:crowd`. It reports when it has joined, and then after each message. */
+/** One process of `npm run bench -- crowd`. It reports when it has joined, and then after each message. */
 export interface CrowdReport {
   /** For `import` and `createMesh`. */
   readonly joinMs: number

@@ -1,10 +1,10 @@
 /**
- * `npm run bench:crowd` starts real processes on this machine, one after the other. It shows how long a join takes, and
+ * `npm run bench -- crowd` starts real processes on this machine, one after the other. It shows how long a join takes, and
  * what a member costs at rest.
  *
- *     npm run bench:crowd                      10, 30 and 60 processes, some minutes
- *     npm run bench:crowd -- --members 20
- *     npm run bench:crowd -- --stalls          in the end, each stands still for 5 s, and the mesh has to recover
+ *     npm run bench -- crowd                   10, 30 and 60 processes, some minutes
+ *     npm run bench -- crowd --members 20
+ *     npm run bench -- crowd --stalls          in the end, each pauses for 5 s, and the mesh has to recover
  *
  * All members share the cores of this machine, and each of them works for each join. So a join takes longer than in a mesh
  * of many machines.
@@ -25,7 +25,7 @@ const SETTLE_MS = 12_000
 const REST_MS = 10_000
 /** The last joins before each size stand for it. */
 const LAST_JOINS = 5
-/** Each member stands still for so long, and begins at its own moment within twice that time. */
+/** Each member pauses for so long, and begins at its own moment within twice that time. */
 const STALL_MS = 5_000
 const RECOVERY_S_MAX = 120
 
@@ -37,7 +37,7 @@ const sizes = options.members.split(',').map(text => numberOption('members', tex
 const members: ChildProcess[] = []
 const joinsMs: number[] = []
 exitOnSignals()
-// A member that stands still would not notice the end of its channel.
+// A member that pauses would not notice the end of its channel.
 process.on('exit', () => {
   for (const member of members) member.kill('SIGCONT')
 })
@@ -65,7 +65,7 @@ async function stall(member: ChildProcess): Promise<void> {
   member.kill('SIGCONT')
 }
 
-/** The seconds until all views are complete, and the members leave half of the processor time to others. */
+/** The seconds until all views are complete, and the members leave half of the CPU time to others. */
 async function recoveryS(): Promise<number> {
   const beganMs = performance.now()
   for (;;) {
@@ -98,5 +98,5 @@ if (options.stalls) {
   checkLimit('seconds to recover from the stalls', await recoveryS(), RECOVERY_S_MAX)
 }
 reportLimits()
-// Each member ends with its channel.
+// Each member exits with its channel.
 process.exit()

@@ -1,10 +1,10 @@
 /**
- * `npm run bench:days` checks whether a mesh of real processes keeps its promises on an ordinary day. Each figure is
+ * `npm run bench -- days` checks whether a mesh of real processes keeps its promises on an ordinary day. Each figure is
  * printed with its limit, and the exit code is 1 if one is missed.
  *
- *     npm run bench:days                               all parts, one round each
- *     npm run bench:days -- --only join --tries 100
- *     npm run bench:days -- --only zones --tries 10
+ *     npm run bench -- days                            all parts, one round each
+ *     npm run bench -- days --only join --tries 100
+ *     npm run bench -- days --only zones --tries 10
  *
  *     join      a fourth process joins on a busy machine, changes a cart and reads all keys
  *     zones     two members join in a second zone, and the last one is killed
@@ -33,7 +33,7 @@ const REST_MS = 5_000
 const BUSY_PER_CORE = 4
 const WARNING_MS_MAX = 5_000
 const EXAMPLES = 3
-/** Computes until its parent ends or kills it. */
+/** Computes until its parent exits or kills it. */
 const BUSY = 'const parent = process.ppid; while (process.ppid === parent) for (let i = 0; i < 1e7; i++);'
 
 const parts: Readonly<Record<string, () => Promise<void>>> = {
@@ -42,7 +42,7 @@ const parts: Readonly<Record<string, () => Promise<void>>> = {
   ...Object.fromEntries(TROUBLES.map(trouble => [trouble, () => cold(trouble)])),
   mistakes
 }
-const USAGE = `Usage: npm run bench:days -- [--tries N] [--only PART[,PART]]   Parts: ${Object.keys(parts).join(', ')}`
+const USAGE = `Usage: npm run bench -- days [--tries N] [--only PART[,PART]]   Parts: ${Object.keys(parts).join(', ')}`
 const options = commandLine(
   { tries: { type: 'string', default: '1' }, only: { type: 'string', default: Object.keys(parts).join(',') } },
   USAGE

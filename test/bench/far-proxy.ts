@@ -35,7 +35,7 @@ export class FarProxy {
   #pass(from: Socket, to: Socket, delayMs: number): void {
     this.#sockets.add(from)
     from.setNoDelay(true)
-    // Members end their links as they like.
+    // Members close their links as they like.
     from.on('error', () => {})
     from.on('data', data => {
       this.bytes += data.length

@@ -20,7 +20,7 @@ const WARM_UP = { callers: 64, ms: 4_000 } as const
 /** The additional time that an order may take on a busy machine. */
 const ORDER_MS_MAX = 60_000
 
-/** With the processor time of all servers for each call. */
+/** With the CPU time of all servers for each call. */
 type Served = Slice & { readonly serversUs: number }
 
 export class Field {
@@ -161,7 +161,7 @@ export class Field {
     this.#clients.clear()
   }
 
-  /** The processor time of the server counts for `contender`. */
+  /** The CPU time of the server counts for `contender`. */
   async #serve(plan: ServerPlan, contender?: string): Promise<readonly string[]> {
     const { child, started } = await this.#processes.program<Listening>('server', plan)
     if (contender !== undefined) this.#servers.set(contender, [...(this.#servers.get(contender) ?? []), child])

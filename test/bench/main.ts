@@ -1,48 +1,36 @@
-/**
- * `npm run bench` compares cachemesh with other caches in one run on one machine. Every figure is the median of
- * interleaved rounds. The output also says how it was measured, and which contenders were left out.
- *
- * The processes import the built package, as applications do. Its speed differs from that of the modules in `lib`.
- *
- *     npm run bench                                   everything, 20 minutes
- *     npm run bench -- --only get,many --rounds 9
- *     npm run bench -- --quick --json bench.json
- */
-import { writeFileSync } from 'node:fs'
-import { availableParallelism, cpus, loadavg } from 'node:os'
-import { benchOptions } from './options.ts'
-import { Processes } from './processes.ts'
-import { jsonOf, printLine, type SectionReport, tableOf } from './report.ts'
-import { measured } from './sections.ts'
+/** `npm run bench -- NAME [options]` runs the benchmark in the file of that name, whose header describes its options. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import { exitOnSignals, refuse } from '../support/command-line.ts'
 
-const options = benchOptions()
-
-const cpu = cpus()[0]?.model.trim() ?? 'unknown'
-const loadBefore = Number(loadavg()[0]?.toFixed(2))
-const machine = { node: process.version, cpu, cores: availableParallelism(), loadBefore }
-printLine(`Node ${machine.node}, ${machine.cores} cores, ${machine.cpu}; load before: ${machine.loadBefore}`)
-printLine(
-  `Medians of ${options.rounds} interleaved rounds of ${options.sliceMs} ms. Client and server are two processes of this machine.`
-)
-printLine(`A value over the network has ${options.valueBytes} bytes.`)
-printLine('The links of cachemesh are encrypted, except by a socket file. Those of the others are bare TCP.')
-
-const processes = new Processes()
-const leftOut: string[] = []
-const reports: SectionReport[] = []
-for (const section of options.sections) {
-  // Each section starts new processes, so that a full heap does not slow down the next one.
-  const result = await measured(section, options, processes, leftOut)
-  await processes.endAll()
-  reports.push(result)
-  printLine(`\n${section}: ${result.about}`)
-  for (const each of result.cases) printLine(`\n${tableOf(each)}`)
-  for (const note of result.notes) printLine(`  ${note}`)
+const BENCHMARKS: Record<string, { readonly about: string; readonly nodeFlags?: readonly string[] }> = {
+  calls: { about: 'throughput and latency of single calls, beside Redis and other caches' },
+  busy: { about: 'latency while the other processes are busy with their own work' },
+  store: { about: 'hit ratio of the eviction policy, beside LRU' },
+  copies: { about: 'what callers notice when processes crash, pause, restart or join' },
+  days: { about: 'the guarantees during ordinary operations, on real processes' },
+  restart: { about: 'a restart of all processes with `persist`' },
+  regions: { about: 'replication lag between two regions' },
+  postgres: { about: 'invalidation lag and trigger cost with a real PostgreSQL' },
+  crowd: { about: 'join time and idle cost of up to 60 real processes' },
+  scale: {
+    about: 'the cost of a crash, a join and a deploy in a large simulated mesh',
+    nodeFlags: ['--max-semi-space-size=128', '--max-old-space-size=6144']
+  }
 }
-if (leftOut.length > 0) printLine(`\nLeft out: ${leftOut.join('; ')}.`)
-if (options.json !== undefined) {
-  const { rounds, sliceMs, valueBytes } = options
-  writeFileSync(options.json, jsonOf(reports, { machine, rounds, sliceMs, valueBytes, leftOut }))
-  printLine(`\nWritten to ${options.json}.`)
-}
-process.exit()
+
+const USAGE = [
+  'Usage: npm run bench -- NAME [options]',
+  ...Object.entries(BENCHMARKS).map(([name, { about }]) => `  ${name.padEnd(10)}${about}`)
+].join('\n')
+
+const [name = refuse(USAGE), ...options] = process.argv.slice(2)
+if (!Object.hasOwn(BENCHMARKS, name)) refuse(`Expected the name of a benchmark, got '${name}'.\n${USAGE}`)
+
+const args = [...(BENCHMARKS[name]?.nodeFlags ?? []), join(import.meta.dirname, `${name}.js`), ...options]
+const benchmark = spawn(process.execPath, args, { stdio: 'inherit' })
+exitOnSignals()
+process.once('exit', () => benchmark.kill())
+const [code] = await once(benchmark, 'exit')
+process.exitCode = code ?? 1

@@ -1,4 +1,4 @@
-/** The options of `npm run bench`. */
+/** The options of `npm run bench -- calls`. */
 import { commandLine, namesOption, numberOption } from '../support/command-line.ts'
 
 const SECTIONS = [

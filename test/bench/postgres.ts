@@ -1,7 +1,7 @@
 /**
- * `npm run bench:postgres` measures `cachemesh/postgres` with a real PostgreSQL and four processes: the time until no
+ * `npm run bench -- postgres` measures `cachemesh/postgres` with a real PostgreSQL and four processes: the time until no
  * process answers with an old row, and what the trigger costs. Then it runs a random history with faults for so many
- * seconds: `npm run bench:postgres -- 600`. The exit code is 1 if a limit is missed.
+ * seconds: `npm run bench -- postgres 600`. The exit code is 1 if a limit is missed.
  */
 import { spawn } from 'node:child_process'
 import { setTimeout as sleep } from 'node:timers/promises'

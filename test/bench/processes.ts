@@ -95,7 +95,7 @@ export class Program<First> {
     this.#name = name
     this.child = child
     this.#ended = once(child, 'exit').then(([code, signal]) => {
-      throw new Error(`${name} ended with ${code ?? signal}`)
+      throw new Error(`${name} exited with ${code ?? signal}`)
     })
     // `#answer` reports the end of the process. Between two answers the rejection must not count as unhandled.
     this.#ended.catch(() => {})
@@ -130,7 +130,7 @@ export class Program<First> {
   }
 }
 
-/** The processor time of all threads of these processes. Only Linux tells it, so it is NaN elsewhere. */
+/** The CPU time of all threads of these processes. Only Linux tells it, so it is NaN elsewhere. */
 export function processorUsOf(processes: readonly Pick<ChildProcess, 'pid'>[]): number {
   if (processes.length === 0 || !existsSync('/proc/self/schedstat')) return Number.NaN
   const files = processes.flatMap(({ pid }) =>

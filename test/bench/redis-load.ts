@@ -71,7 +71,7 @@ export class RedisLoad {
     return load
   }
 
-  /** Commands a second, and the processor time of the server for each. */
+  /** Commands a second, and the CPU time of the server for each. */
   async run(work: keyof typeof WORK, atOnce: number, ms: number): Promise<{ callsPerS: number; serverUs: number }> {
     const { words, lines } = WORK[work] as Work
     const cpuBeforeUs = await this.#serverCpuUs()
@@ -102,7 +102,7 @@ export class RedisLoad {
     for (const socket of this.#sockets) socket.destroy()
   }
 
-  /** Redis tells its own processor time, and so does the door. The reply comes in one piece. */
+  /** Redis tells its own CPU time, and so does serveRedis. The reply comes in one piece. */
   async #serverCpuUs(): Promise<number> {
     const reply = await exchange(this.#sockets[0] as Socket, requestOf(['INFO', 'cpu']), 4)
     const [user, system] = ['user', 'sys'].map(part => Number(new RegExp(`used_cpu_${part}:(\\S+)`).exec(reply)?.[1]))

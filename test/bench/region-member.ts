@@ -17,9 +17,9 @@ export type Order =
   | { readonly write: readonly string[]; readonly everyMs: number }
   | { readonly heard: true }
   | { readonly writeMany: number }
-  | { readonly processorMs: true }
+  | { readonly cpuMs: true }
 
-/** Writes at once, and the pause after them. Without it, the processes of both regions would fight for the processor. */
+/** Writes at once, and the pause after them. Without it, the processes of both regions would fight for the CPU. */
 const AT_ONCE = 32
 const PAUSE_MS = 5
 const KEYS = 5_000
@@ -29,7 +29,7 @@ const { secret, listen, near, far, region } = plan
 const now = (): number => performance.timeOrigin + performance.now()
 const heard: Moment[] = []
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 const other = region === 'eu' ? 'us' : 'eu'
 const regions = far && { region, regions: { [other]: [seeds(far)] } }

@@ -1,5 +1,5 @@
 /**
- * `npm run bench:regions` starts two regions of three processes each, 80 ms apart, and tells how long a change takes from
+ * `npm run bench -- regions` starts two regions of three processes each, 80 ms apart, and tells how long a change takes from
  * one to the other. Then it cuts the path, and compares what a `set` costs with and without regions. Each figure is printed
  * with its limit, and the exit code is 1 if one is missed.
  */
@@ -65,7 +65,7 @@ function keysFor(purpose: string, count: number): string[] {
   return Array.from({ length: count }, (_, i) => `${purpose}${i}`)
 }
 
-async function measureNews({ eu, us }: TwoRegions): Promise<void> {
+async function measureChanges({ eu, us }: TwoRegions): Promise<void> {
   const written = await ask<Moment[]>(eu[0], { write: keysFor('a', CHANGES), everyMs: EVERY_MS })
   await sleep(1_000)
   const heard = await heardIn(us)
@@ -103,10 +103,10 @@ async function measureCut({ eu, us, proxies }: TwoRegions): Promise<void> {
   checkLimit('all changes are there after its end', lastMs - healedMs, 5_000, inMs)
 }
 
-/** The processor time of a `set`, in all processes of its region. */
+/** The CPU time of a `set`, in all processes of its region. */
 async function costOf({ eu }: TwoRegions): Promise<number> {
   const spentMs = async (): Promise<number> => {
-    const each = await Promise.all(eu.map(member => ask<number>(member, { processorMs: true })))
+    const each = await Promise.all(eu.map(member => ask<number>(member, { cpuMs: true })))
     return each.reduce((sum, ms) => sum + ms, 0)
   }
   const before = await spentMs()
@@ -120,12 +120,12 @@ async function measureCost(linked: TwoRegions): Promise<void> {
   const results = await interleaved(['alone', 'linked'], ROUNDS, name => costOf(name === 'alone' ? alone : linked))
   const [one = [], two = []] = ['alone', 'linked'].map(name => results.get(name))
   printLine(`\nthe price of regions, as a ratio in ${ROUNDS} pairs`)
-  checkLimit('processor time of a set in its region', ratioOf(two, one), 1.2, inTimes)
+  checkLimit('CPU time of a set in its region', ratioOf(two, one), 1.2, inTimes)
 }
 
 const linked = await start(true)
 await sleep(3_000)
-await measureNews(linked)
+await measureChanges(linked)
 await measureIdle(linked)
 await measureCut(linked)
 await measureCost(linked)

@@ -1,9 +1,9 @@
 /**
- * `npm run bench:restart` kills all processes of a mesh with 200,000 values, starts them again, and tells what has come
+ * `npm run bench -- restart` kills all processes of a mesh with 200,000 values, starts them again, and tells what has come
  * back from their disks (`persist`). Then it compares what a `set` costs with and without it. Each figure is printed with
  * its limit, and the exit code is 1 if one is missed.
  *
- *     npm run bench:restart -- --keys 50000 --members 3
+ *     npm run bench -- restart --keys 50000 --members 3
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -79,7 +79,7 @@ async function comeBack(persist: string): Promise<void> {
   const lastReadMs = Math.max(...startedMs.map(({ readMs }) => readMs))
   printLine(`the last of ${members} programs has started after ${inMs(lastUpMs)}`)
   checkLimit('from then until each of them has answered a read', lastReadMs - lastUpMs, 2_000, inMs)
-  await crew.level()
+  await crew.untilInSync()
   checkLimit('all records are in their places', since(), 10_000, inMs)
   await crew.find(keys)
   checkLimit(
@@ -90,12 +90,12 @@ async function comeBack(persist: string): Promise<void> {
   await crew.end()
 }
 
-/** The processor time of a `set`, in both processes together, and the slow reads beside it. */
+/** The CPU time of a `set`, in both processes together, and the slow reads beside it. */
 async function costOf(persist: string | undefined): Promise<Cost> {
   const crew = await Crew.open(2, { ...PLAN, ...(persist && { persist }) })
   const [caller] = crew.members as [CopyMember]
   const spentMs = async (): Promise<number> => {
-    const each = await Promise.all(crew.members.map(member => member.ask('processorMs')))
+    const each = await Promise.all(crew.members.map(member => member.ask('cpuMs')))
     return each.reduce((sum, ms) => sum + ms, 0)
   }
   await caller.ask('hurry', keys.slice(0, HURRIED_KEYS), CALLS, 0)
@@ -114,7 +114,7 @@ async function price(persist: string): Promise<void> {
     return ratioOf(disk, memory)
   }
   printLine(`\nthe price of persist, as ratios in ${ROUNDS} pairs`)
-  checkLimit('processor time of a set', ratio('setUs'), 1.25, inTimes)
+  checkLimit('CPU time of a set', ratio('setUs'), 1.25, inTimes)
   checkLimit('p99 of reads beside writes', ratio('p99Ms'), 1.3, inTimes)
 }
 

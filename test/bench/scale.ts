@@ -1,11 +1,11 @@
 /**
- * `npm run bench:scale` shows what each member of a large mesh does for a crash, a join and a deploy, and whether callers
+ * `npm run bench -- scale` shows what each member of a large mesh does for a crash, a join and a deploy, and whether callers
  * notice. The members run in the simulator (`../sim/large-mesh.ts`). The exit code is 1 if a read fails or calls the origin.
  *
- *     npm run bench:scale                      10, 30 and 100 members, some minutes
- *     npm run bench:scale -- --members 300
+ *     npm run bench -- scale                   10, 30 and 100 members, some minutes
+ *     npm run bench -- scale --members 300
  *
- * Times in seconds are virtual. Processor time is that of this process, so it includes the simulator. It lacks sockets,
+ * Times in seconds are virtual. CPU time is that of this process, so it includes the simulator. It lacks sockets,
  * and the tables that simulated members share.
  */
 
@@ -15,7 +15,7 @@ import { checkLimit, reportLimits } from './bounds.ts'
 import { printLine } from './report.ts'
 
 const USAGE = 'Known are --members N[,N] (10,30,100) and --seed N (1).'
-const COLUMNS = ['', 'seconds', 'frames', 'KB', 'tables', 'processor ms', 'failed reads', 'origin calls']
+const COLUMNS = ['', 'seconds', 'frames', 'KB', 'tables', 'CPU ms', 'failed reads', 'origin calls']
 const COLUMN_WIDTH = 14
 
 const options = commandLine(
@@ -44,7 +44,7 @@ function printRow([name = '', ...cells]: readonly string[]): void {
 }
 
 for (const size of sizes) {
-  printLine(`\n${size} members. Frames, bytes, tables and processor time are those of one member.`)
+  printLine(`\n${size} members. Frames, bytes, tables and CPU time are those of one member.`)
   printRow(COLUMNS)
   const mesh = new LargeMesh(size, seed)
   let harmed = 0

@@ -155,12 +155,12 @@ export const measures: Record<
   },
   start: { about: 'time from the start of a process until it is ready, and its memory then.', measure: startAll },
   redis: {
-    about:
-      '50 clients of the door for Redis clients, in a mesh of one process, beside redis-server. Both by a Unix socket.',
+    about: '50 clients of serveRedis, in a mesh of one process, beside redis-server. Both by a Unix socket.',
     measure: serveRedisClients
   },
   pipelines: {
-    about: 'One client sends many commands at once to a door, in a mesh of three processes with the default backup.',
+    about:
+      'One client sends many commands at once to serveRedis, in a mesh of three processes with the default backup.',
     measure: servePipelines
   }
 }
@@ -260,16 +260,16 @@ async function startAll(options: BenchOptions, field: Field): Promise<Measured> 
   return { cases: [{ title: 'start', compared: 'ready ms', rows }] }
 }
 
-/** Clients of the door at this path, and of redis-server if it is installed. */
+/** Clients of serveRedis at this path, and of redis-server if it is installed. */
 async function loadsOf(path: string, field: Field): Promise<Map<string, RedisLoad>> {
-  const loads = new Map([['door of cachemesh', await RedisLoad.open(path)]])
+  const loads = new Map([['serveRedis', await RedisLoad.open(path)]])
   if (field.redisPort !== undefined) loads.set('redis-server', await RedisLoad.open(field.redisSocket))
   return loads
 }
 
 async function serveRedisClients(options: BenchOptions, field: Field): Promise<Measured> {
-  const path = join(field.processes.directory, 'door.sock')
-  await field.processes.program<Listening>('server', { kind: 'door', path })
+  const path = join(field.processes.directory, 'cachemesh.sock')
+  await field.processes.program<Listening>('server', { kind: 'redis', path })
   const loads = await loadsOf(path, field)
   const cases: Case[] = []
   for (const work of REDIS_WORK) {
@@ -293,9 +293,9 @@ async function serveRedisClients(options: BenchOptions, field: Field): Promise<M
 }
 
 async function servePipelines(options: BenchOptions, field: Field): Promise<Measured> {
-  const paths = [1, 2, 3].map(number => join(field.processes.directory, `door-${number}.sock`))
+  const paths = [1, 2, 3].map(number => join(field.processes.directory, `cachemesh-${number}.sock`))
   for (const path of paths)
-    await field.processes.program<Listening>('server', { kind: 'door', path, mesh: `pipelines-${process.pid}` })
+    await field.processes.program<Listening>('server', { kind: 'redis', path, mesh: `pipelines-${process.pid}` })
   const loads = await loadsOf(paths[0] as string, field)
   const cases: Case[] = []
   for (const [title, commands] of Object.entries(PIPELINES)) {

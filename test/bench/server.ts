@@ -1,4 +1,4 @@
-/** The server process of a contender: a data member, a door or the TCP echo. It sends its addresses to its parent. */
+/** The server process of a contender: a data member, serveRedis or the TCP echo. It sends its addresses to its parent. */
 import { createMesh } from 'cachemesh'
 import { serveRedis } from 'cachemesh/redis'
 import { startEcho } from './echo.ts'
@@ -7,7 +7,7 @@ import './steady.ts'
 
 export type ServerPlan =
   | { readonly kind: 'echo'; readonly valueBytes: number; readonly isEncrypted: boolean }
-  | { readonly kind: 'door'; readonly path: string; readonly mesh?: string }
+  | { readonly kind: 'redis'; readonly path: string; readonly mesh?: string }
   | {
       readonly kind: 'cachemesh'
       readonly name: string
@@ -25,8 +25,8 @@ async function listen(plan: ServerPlan): Promise<Listening> {
     const { port } = await startEcho(plan.valueBytes, plan.isEncrypted)
     return { addresses: [`127.0.0.1:${port}`] }
   }
-  if (plan.kind === 'door') {
-    const where = plan.mesh === undefined ? ({ name: 'door', listen: false } as const) : { name: plan.mesh }
+  if (plan.kind === 'redis') {
+    const where = plan.mesh === undefined ? ({ name: 'redis', listen: false } as const) : { name: plan.mesh }
     const mesh = await createMesh({ ...where, memory: '512mb', log: false })
     return { addresses: [(await serveRedis(mesh, { path: plan.path })).address] }
   }
@@ -38,6 +38,6 @@ async function listen(plan: ServerPlan): Promise<Listening> {
   return { addresses: mesh.members.find(member => member.self)?.addresses ?? [] }
 }
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 process.send?.(await listen(JSON.parse(process.argv[2] as string) as ServerPlan))

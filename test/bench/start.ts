@@ -33,7 +33,7 @@ async function start({ contender, port, seeds: addresses = [], secret }: StartPl
   await mesh.ready({ members: contender === 'joining' ? 2 : 1, timeout: '20s' })
 }
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 await start(JSON.parse(process.argv[2] as string) as StartPlan)
 const readyMs = performance.now()

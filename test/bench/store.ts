@@ -1,5 +1,5 @@
 /**
- * `npm run bench:store` compares the store with a cache that evicts the least recently used value: the share of requests that a cache answers if it has room for 1 %
+ * `npm run bench -- store` compares the store with a cache that evicts the least recently used value: the share of requests that a cache answers if it has capacity for 1 %
  * of the keys. Keys and times come from fixed seeds, so the result is the same on every machine.
  */
 import { LRUCache } from 'lru-cache'
@@ -63,10 +63,10 @@ const TRACES: Readonly<Record<string, () => Trace>> = {
   'Zipf 1.0': () => zipf(1),
   'Zipf 0.9, a third of them a scan': () => withScans(zipf(0.9)),
   'Zipf 0.9, other keys in the second half': () => shifting(zipf(0.9)),
-  'Zipf 0.9, then a loop over half the room': () => then(zipf(0.9), inTurn(CACHED / 2)),
-  'sessions that fill nine tenths of the room': () => sessions(CACHED * 0.9),
-  'sessions that need one and a half times the room': () => sessions(CACHED * 1.5),
-  'a loop over one and a half times the room': () => inTurn(CACHED * 1.5),
+  'Zipf 0.9, then a loop over half the capacity': () => then(zipf(0.9), inTurn(CACHED / 2)),
+  'sessions that fill nine tenths of the capacity': () => sessions(CACHED * 0.9),
+  'sessions that need one and a half times the capacity': () => sessions(CACHED * 1.5),
+  'a loop over one and a half times the capacity': () => inTurn(CACHED * 1.5),
   'every key in turn': () => inTurn(KEYS)
 }
 
@@ -135,7 +135,7 @@ const COLUMNS = { 'lru-cache': lruCache, cachemesh: storeCache }
 const row = (name: string, cells: readonly string[]): string =>
   name.padEnd(50) + cells.map(cell => cell.padStart(10)).join('')
 
-printLine(`Hits in percent: ${KEYS} keys, room for ${CACHED}, ${REQUESTS} requests`)
+printLine(`Hits in percent: ${KEYS} keys, capacity for ${CACHED}, ${REQUESTS} requests`)
 printLine(row('', Object.keys(COLUMNS)))
 for (const [name, trace] of Object.entries(TRACES)) {
   const cells = Object.values(COLUMNS).map(create => (hitRatio(create(), trace()) * 100).toFixed(1))

@@ -110,7 +110,7 @@ function collect(): number {
   return performance.now() - beganMs
 }
 
-// This process ends even if the benchmark is interrupted.
+// This process exits even if the benchmark is interrupted.
 process.on('disconnect', () => process.exit())
 const plan = JSON.parse(process.argv[2] as string) as WeighPlan
 process.send?.(await (plan.holder === 'redis' ? weighRedis(plan) : weigh(plan)))

@@ -26,20 +26,12 @@ it('the page about versions names the programs that CI runs, and the oldest Node
   const page = readFileSync(join(ROOT, 'lib/docs/reference/versions.md'), 'utf8')
   const { engines } = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as { engines: { node: string } }
   expect(page).toContain(`You need Node.js ${engines.node.replace('>=', '')} or later.`)
-  const installed = readFileSync(join(ROOT, '.ci/run'), 'utf8').matchAll(
-    /_from [^\s<]*?(node|bun|deno)[^\s=)]*=?(\d*)/g
-  )
-  const named = [...page.matchAll(/^\| (?:the newest )?(Node\.js|Bun|Deno)(.*?) \|/gm)].map(([row]) => row)
-  const rows = [...installed].map(([, program, version]) => ({ program, version }))
-  expect(rows).toHaveLength(5)
-  for (const { program, version } of rows) {
-    const name = { node: 'Node.js', bun: 'Bun', deno: 'Deno' }[program as 'node' | 'bun' | 'deno']
-    const words = version === '' ? [`the newest ${name}`] : [name, version as string]
-    expect(
-      named.filter(row => words.every(word => row.includes(word))),
-      `${name} ${version}`
-    ).toHaveLength(1)
-  }
+  const installed = [
+    ...readFileSync(join(ROOT, '.ci/run'), 'utf8').matchAll(/_from \S*?(node|bun|deno)\S*[=@](\d+)\./g)
+  ]
+  const names: Record<string, string> = { node: 'Node.js', bun: 'Bun', deno: 'Deno' }
+  expect(installed).toHaveLength(5)
+  for (const [, program = '', major] of installed) expect(page).toContain(`\n| ${names[program]} ${major} |`)
 })
 
 describe('the doc comment of an option', () => {

@@ -11,6 +11,7 @@ import { join, resolve } from 'node:path'
 import { createInterface } from 'node:readline'
 import { promisify } from 'node:util'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { installArgs } from '../package/packed.ts'
 
 const ROOT = resolve(import.meta.dirname, '../../..')
 const INSTALL_MS_MAX = 900_000
@@ -31,7 +32,7 @@ describe('two processes of Next.js', () => {
     dir = mkdtempSync(join(tmpdir(), 'cachemesh-next-'))
     cpSync(join(import.meta.dirname, 'application'), dir, { recursive: true })
     const { stdout } = await run('npm', ['pack', '--ignore-scripts', '--silent', '--pack-destination', dir], ROOT)
-    await run('npm', ['install', '--prefer-offline', '--no-audit', '--no-fund', `./${stdout.trim()}`], dir)
+    await run('npm', [...installArgs(), `./${stdout.trim()}`], dir)
     await linesUntil('ready', start('serving.mjs'))
     await run('npx', ['next', 'build'], dir)
     servers.push(...(await Promise.all([serve(), serve()])))
@@ -124,7 +125,7 @@ async function linesUntil(word: string, child: ChildProcess): Promise<string> {
     if (line.includes(word)) return lines
   }
   if (child.exitCode === null) await once(child, 'exit')
-  throw new Error(`${child.spawnargs.join(' ')} has ended with code ${child.exitCode}\n${lines}`)
+  throw new Error(`${child.spawnargs.join(' ')} has exited with code ${child.exitCode}\n${lines}`)
 }
 
 /** Which process has rendered the page, and when. */

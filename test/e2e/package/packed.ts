@@ -1,5 +1,5 @@
 /** Packs the package, and installs it into a new project, as a user would. */
-import { execFile } from 'node:child_process'
+import { execFile, execFileSync } from 'node:child_process'
 import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -7,6 +7,12 @@ import { promisify } from 'node:util'
 
 const ROOT = resolve(import.meta.dirname, '../../..')
 const RUN_MS_MAX = 120_000
+
+/** The arguments of an `npm install` that ignores releases after this commit, so its result is the same on any day. */
+export function installArgs(): string[] {
+  const committedAt = execFileSync('git', ['log', '-1', '--format=%cI'], { cwd: ROOT, encoding: 'utf8' }).trim()
+  return ['install', `--before=${committedAt}`, '--no-audit', '--no-fund']
+}
 
 export interface Ran {
   readonly code: number
@@ -60,7 +66,7 @@ export class Consumer {
     return join(this.dir, 'node_modules', 'cachemesh')
   }
 
-  /** Packs the build and installs it. Its dependencies come from the local npm cache if possible. */
+  /** Packs the build and installs it. */
   async install(): Promise<void> {
     const packed = await run('npm', ['pack', '--ignore-scripts', '--json', '--pack-destination', this.dir], {
       cwd: ROOT
@@ -69,7 +75,7 @@ export class Consumer {
     this.#packed = about
     cpSync(join(import.meta.dirname, 'consumer'), this.dir, { recursive: true })
     writeFileSync(join(this.dir, 'package.json'), JSON.stringify({ name: 'consumer', private: true, type: 'module' }))
-    const args = ['install', '--prefer-offline', '--ignore-scripts', '--no-audit', '--no-fund', this.tarball]
+    const args = [...installArgs(), '--ignore-scripts', this.tarball]
     const installed = await run('npm', args, { cwd: this.dir })
     if (installed.code !== 0) throw new Error(`npm install failed\n${installed.output}`)
   }
