@@ -1,7 +1,7 @@
 /**
  * Puts libp2p and its dependencies into one file.
  *
- * Their 430 modules would cost 0.6 s of processor time at each start of a process. One file costs 0.1 s. Applications
+ * Their 430 modules would cost 0.6 s of CPU time at each start of a process. One file costs 0.1 s. Applications
  * also run exactly the code that was tested: a new version of a dependency reaches them only with a release of
  * cachemesh. The price is that an audit of an application does not see these packages. So `inventory.mjs` lists them.
  *

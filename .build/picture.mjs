@@ -31,7 +31,7 @@ const { size } = statSync(PICTURE)
 if (size > BYTES_MAX) throw new Error(`The picture has ${size} bytes, and README.md has room for ${BYTES_MAX}.`)
 console.log(`${PICTURE}: ${Math.round(size / 1024)} KB`)
 
-/** The demo prints the address of its page when it is ready. */
+/** The demo prints the address of its dashboard when it is ready. */
 function addressOf({ stdout }) {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(() => reject(new Error(`The demo did not start within ${START_MS_MAX / 1_000} s.`)), START_MS_MAX)

@@ -4,7 +4,7 @@
  */
 const NUMBER = /^([\d,.]+)( ?%| ms| µs)?$/
 /** The columns of cachemesh have the accent colour. */
-const OWN = /^cachemesh$|^by a socket file$|\bdoor$/
+const OWN = /^cachemesh$|^by a socket file$|: cachemesh$/
 /** A ratio has another unit than its neighbours. */
 const WITHOUT_BAR = 'Ratio'
 

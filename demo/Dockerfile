@@ -18,7 +18,7 @@ EXPOSE 6379 7700
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s CMD ["node", "--eval", \
   "require('node:net').connect(6379).on('data', reply => process.exit(/PONG|NOAUTH/.test(reply) ? 0 : 1)).write('PING\\r\\n')"]
 
-# No shell stands in between. So the member gets SIGTERM, and gives its values to the others before it ends.
+# No shell stands in between. So the member gets SIGTERM, and gives its values to the others before it exits.
 ENTRYPOINT ["cachemesh"]
 # Clients are not encrypted (`--insecure`), so publish the port only on this machine, as above.
 CMD ["redis", "--bind", "0.0.0.0:6379", "--insecure"]

@@ -2,11 +2,11 @@
 import type { Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 
-// The channel to the demo closes when the demo ends, also if it crashes. That may happen before this line.
+// The channel to the demo closes when the demo exits, also if it crashes. That may happen before this line.
 process.once('disconnect', () => process.exit())
 if (!process.connected) process.exit()
 
-// Ctrl-C reaches all processes of the terminal. The demo ends this one when it ends itself.
+// Ctrl-C reaches all processes of the terminal. The demo stops this one when it exits.
 process.on('SIGINT', () => {})
 
 /** Lets the server listen on any free port, and tells the demo its address. */

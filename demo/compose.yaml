@@ -3,7 +3,7 @@
 #   echo "CACHEMESH_SECRET=$(openssl rand -base64 32)" > .env
 #   echo "CACHEMESH_REDIS_PASSWORD=$(openssl rand -hex 16)" >> .env
 #   docker compose up --build --wait
-#   docker compose exec page cachemesh token   # prints the address of the dashboard
+#   docker compose exec dashboard cachemesh token   # prints the address of the dashboard
 #
 # Redis clients reach the three members at the ports 6379, 6380 and 6381 of this machine.
 #
@@ -28,9 +28,9 @@ services:
   cache-2: { <<: *member, hostname: cache-2, ports: ['127.0.0.1:6380:6379'] }
   cache-3: { <<: *member, hostname: cache-3, ports: ['127.0.0.1:6381:6379'] }
 
-  page:
+  dashboard:
     build: .
-    hostname: page
+    hostname: dashboard
     environment: *environment
     ports: ['127.0.0.1:3000:3000']
     depends_on:

@@ -8,8 +8,8 @@
  *
  * This process has the dashboard. It is a member too, but of weight 0, so it stores no keys.
  *
- * On a busy machine, everything here may take minutes. So the page opens first, the processes join while people watch,
- * and nothing gives up because it is late.
+ * On a busy machine, everything here may take minutes. So the dashboard opens first, the processes join while people
+ * watch, and nothing gives up because it is late.
  */
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -24,7 +24,7 @@ import type { DemoOptions } from '../lib/integrations/cli/demo.ts'
 import { Visitors } from './load.ts'
 import { Counter, describe } from './metrics.ts'
 import { DemoError, start } from './processes.ts'
-import { Story } from './scenario.ts'
+import { Scenario } from './scenario.ts'
 import { Shops } from './shops.ts'
 
 export { DemoError }
@@ -35,7 +35,7 @@ const PORTS_TRIED = 100
 
 /** Runs until the time is over. Rejects with a `DemoError` if a user can act on the reason. */
 export async function runDemo({ members, port: firstPort, seconds, hasLoad }: DemoOptions): Promise<void> {
-  // `process.exit` ends the child processes too.
+  // `process.exit` stops the child processes too.
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143, SIGHUP: 129 })) {
     process.once(signal, () => process.exit(code))
   }
@@ -54,13 +54,13 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
   const [database, mesh] = await Promise.all([start('database.js', []), createMesh({ name, weight: 0, log: false })])
   mesh.on('join', member => tell(`${nameOf(member)} has joined`))
   mesh.on('suspect', member => tell(`${nameOf(member)} does not answer`))
-  mesh.on('leave', member => tell(`${nameOf(member)} is gone`))
+  mesh.on('leave', member => tell(`${nameOf(member)} has departed`))
   const shops = new Shops(name, database.url, temporaryFolder())
   const visitors = new Visitors(shops)
   const visits = visitors.watch()
   starting = () => `${members - shops.running.length} of ${members} processes`
   const opened = openAll(shops, members).finally(() => clearInterval(late))
-  const { actions } = new Story(mesh, shops, visitors, database.url)
+  const { actions } = new Scenario(mesh, shops, visitors, database.url)
   const page = dashboard(mesh, { path: '/', actions: told(actions, opened) })
   openPage(page)
   console.log(`  See it live:  ${await page.addressOn(server)}\n`)
@@ -70,15 +70,15 @@ export async function runDemo({ members, port: firstPort, seconds, hasLoad }: De
     await opened
     if (shops.running.length === 0) throw new DemoError('No process of the shop has started. The lines above say why.')
     tell(`${shops.running.length} of ${members} processes are ready.`)
-    console.log(`\nIn all: ${await tellNumbers(new Counter(mesh, database.url), seconds)}; ${visits()}.`)
+    console.log(`\nIn all: ${await printMetrics(new Counter(mesh, database.url), seconds)}; ${visits()}.`)
   }
   const databaseLost = database.ended.then(() => {
-    throw new DemoError('The process of the database has ended, so the demo ends too. Start it again.')
+    throw new DemoError('The database process has exited, so the demo stops too. Start it again.')
   })
   await Promise.race([show(), databaseLost])
 }
 
-/** It ends with the demo, after the processes that write into it. */
+/** It is removed when the demo exits, after the processes that write into it. */
 function temporaryFolder(): string {
   const folder = mkdtempSync(join(tmpdir(), 'cachemesh-demo-'))
   process.once('exit', () => rmSync(folder, { recursive: true, force: true }))
@@ -92,7 +92,7 @@ async function openAll(shops: Shops, members: number): Promise<void> {
     if (result.status === 'rejected') tell(`A process is missing: ${result.reason.message}.`)
 }
 
-/** Returns a function that opens the page. Browsers that come earlier wait for it. */
+/** Returns a function that opens the dashboard. Browsers that come earlier wait for it. */
 function pageOf(server: Server): (page: Dashboard) => void {
   let open: (page: Dashboard) => void = () => {}
   const opened = new Promise<Dashboard>(resolve => {
@@ -102,8 +102,8 @@ function pageOf(server: Server): (page: Dashboard) => void {
   return open
 }
 
-/** Tells the numbers every few seconds. After the given time, returns those of the whole run. */
-async function tellNumbers(counter: Counter, seconds: number): Promise<string> {
+/** Prints the metrics every few seconds. After the given time, returns those of the whole run. */
+async function printMetrics(counter: Counter, seconds: number): Promise<string> {
   const endsAtMs = performance.now() + seconds * 1_000
   let before = { reads: 0, calls: 0 }
   for (let leftMs = seconds * 1_000; leftMs > 0; leftMs = endsAtMs - performance.now()) {
@@ -113,7 +113,7 @@ async function tellNumbers(counter: Counter, seconds: number): Promise<string> {
       tell(describe(now, before))
       before = now
     } catch (error) {
-      tell(`No numbers this time: ${(error as Error).message}.`)
+      tell(`No metrics this time: ${(error as Error).message}.`)
     }
   }
   return describe(before)
@@ -128,7 +128,7 @@ function nameOf({ pid }: Member): string {
   return `process ${pid}`
 }
 
-/** Lets each action tell its story in the terminal too. An action waits until the shop is open. */
+/** Lets each action report its progress in the terminal too. An action waits until the shop is open. */
 function told(actions: Readonly<Record<string, Action>>, opened: Promise<unknown>): Record<string, Action> {
   return Object.fromEntries(
     Object.entries(actions).map(([label, act]) => [

@@ -1,8 +1,8 @@
-/** The numbers that matter: reads of the cache in all processes, and the calls that the database got for them. */
+/** The metrics that matter: reads of the cache in all processes, and the calls that the database got for them. */
 import type { CacheStats, Mesh } from 'cachemesh'
 import { ask } from './ask.ts'
 
-export interface Numbers {
+export interface Metrics {
   readonly reads: number
   readonly calls: number
 }
@@ -15,7 +15,7 @@ export function countCalls(databaseUrl: string, id = ''): Promise<number> {
 export class Counter {
   readonly #mesh: Mesh
   readonly #databaseUrl: string
-  /** The latest numbers of each member. They stay when the member is gone. */
+  /** The latest metrics of each member. They stay when the member has departed. */
   readonly #reads = new Map<string, CacheStats['reads']>()
 
   constructor(mesh: Mesh, databaseUrl: string) {
@@ -23,7 +23,7 @@ export class Counter {
     this.#databaseUrl = databaseUrl
   }
 
-  async count(): Promise<Numbers> {
+  async count(): Promise<Metrics> {
     const [members, calls] = await Promise.all([this.#mesh.allMemberStats(), countCalls(this.#databaseUrl)])
     for (const { member, caches } of members) {
       if (caches.products !== undefined) this.#reads.set(member, caches.products.reads)
@@ -38,8 +38,8 @@ export class Counter {
   }
 }
 
-/** Tells the numbers in one line. With `before`, it is about the time since then. */
-export function describe(now: Numbers, before: Numbers = { reads: 0, calls: 0 }): string {
+/** Formats the metrics in one line. With `before`, it is about the time since then. */
+export function describe(now: Metrics, before: Metrics = { reads: 0, calls: 0 }): string {
   return `${counted(now.reads - before.reads, 'read')}, ${counted(now.calls - before.calls, 'database call')}`
 }
 

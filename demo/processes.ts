@@ -1,4 +1,4 @@
-/** Starts the processes of the demo, and ends them with it. Each is a small HTTP server. */
+/** Starts the processes of the demo, and stops them with it. Each is a small HTTP server. */
 import { type ChildProcess, fork } from 'node:child_process'
 import { join } from 'node:path'
 
@@ -18,13 +18,14 @@ export interface Started {
 }
 
 /**
- * Starts a program of this folder. Resolves when it listens, and rejects if it ends before. On a busy machine that takes
+ * Starts a program of this folder. Resolves when it listens, and rejects if it exits before. On a busy machine that takes
  * minutes, so there is no deadline.
  */
 export function start(program: string, args: readonly string[]): Promise<Started> {
   const child = fork(join(import.meta.dirname, program), args, {
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-    // Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the story.
+    // Warnings of the mesh are among the events of the dashboard. In the terminal, they would hide the output of the
+    // scenario.
     env: { ...process.env, NODE_NO_WARNINGS: '1' }
   })
   children.add(child)
@@ -35,7 +36,7 @@ export function start(program: string, args: readonly string[]): Promise<Started
     child.on('error', reject)
     child.once('exit', (code, signal) => {
       children.delete(child)
-      reject(new DemoError(`${program} ended with ${signal ?? `exit code ${code}`} before it was ready`))
+      reject(new DemoError(`${program} exited with ${signal ?? `exit code ${code}`} before it was ready`))
     })
   })
 }

@@ -29,7 +29,7 @@ interface Turn {
   readonly ended: Promise<unknown>
 }
 
-export class Story {
+export class Scenario {
   readonly actions = this.#inTurns({
     '1,000 readers want one missing key': report => this.#wantMissingKey(report),
     'Kill a process': report => this.#whole(2, () => this.#kill(report)),
@@ -48,7 +48,7 @@ export class Story {
   readonly #databaseUrl: string
   /** The processes on the other side of the split network. */
   #farSide: readonly Shop[] = []
-  /** The button that was pressed last, until it has ended. */
+  /** The button that was pressed last, until it has completed. */
   #last: Turn | undefined
 
   constructor(mesh: Mesh, shops: Shops, visitors: Visitors, databaseUrl: string) {
@@ -95,7 +95,7 @@ export class Story {
   async #freeze(report: Report): Promise<string> {
     const [frozen] = this.#shops.shuffled() as [Shop]
     const visits = this.#visitors.watch()
-    // The shell wakes the process when its own input ends. So the process also wakes up if the demo crashes.
+    // The shell wakes the process when its own input closes. So the process also wakes up if the demo crashes.
     const shell = spawn('sh', ['-c', `kill -STOP ${frozen.pid}; read _; kill -CONT ${frozen.pid}`], {
       stdio: ['pipe', 'ignore', 'ignore']
     })
@@ -118,7 +118,7 @@ export class Story {
     const { pid } = await this.#shops.add()
     const openAfter = secondsSince(beganMs)
     let values = 0
-    await until('it tells its numbers', async () => {
+    await until('it reports its metrics', async () => {
       const id = this.#mesh.members.find(member => member.pid === pid)?.id
       const stats = (await this.#mesh.allMemberStats()).find(({ member }) => member === id)?.stats
       values = stats?.records ?? 0
@@ -159,7 +159,7 @@ export class Story {
     cutOff(farPorts)
     report(`${counted(far.length, 'process', 'processes')} of ${running.length} cannot reach the others any more.`)
     const after = await until('this side goes on alone', () => !this.#mesh.members.some(isFar))
-    return `After ${after}, each side went on alone. This page shows one side. Meanwhile: ${visits()}.`
+    return `After ${after}, each side went on alone. This dashboard shows one side. Meanwhile: ${visits()}.`
   }
 
   /** Before it heals the network, it changes a price. The far side hears of that only afterwards, or from PostgreSQL. */
@@ -257,14 +257,14 @@ export class Story {
       const before = this.#last
       const work = async (): Promise<string> => {
         if (before !== undefined) {
-          report(`“${label}” waits until “${before.label}” has ended.`)
+          report(`“${label}” waits until “${before.label}” has completed.`)
           await before.ended
           report(`“${label}” begins.`)
         }
         return act(report)
       }
       const result = work()
-      // The page shows the error of `result`. The next button only waits for the end.
+      // The dashboard shows the error of `result`. The next button only waits for the end.
       const turn = { label, ended: result.catch(() => {}) }
       this.#last = turn
       void turn.ended.then(() => {

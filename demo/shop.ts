@@ -15,7 +15,7 @@ const [meshName = '', databaseUrl = '', folder = ''] = process.argv.slice(2)
 // An application needs no such line. It lets the demo split the network.
 process.on('message', ports => cutOff(ports as number[]))
 
-// With `persist`, the values come back from the disk after all processes have ended.
+// With `persist`, the values come back from the disk after all processes have exited.
 const mesh = await createMesh({ name: meshName, persist: folder })
 const products = mesh.cache('products', {
   ttl: '10m',

@@ -45,7 +45,7 @@ function partitions(count: number): Plugin {
 
 /**
  * Members under test warn on purpose. Simulated ones live for a moment, and a large heap collects most of them young. Each
- * story takes other paths, so V8 compiles all the time. With less inlining, that is cheaper.
+ * scenario takes other paths, so V8 compiles all the time. With less inlining, that is cheaper.
  */
 const FOR_SIMULATORS = [
   '--no-warnings',

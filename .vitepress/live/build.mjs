@@ -1,6 +1,6 @@
 /**
  * Builds the dashboard of the website. Its files are those that every application serves, and one script more: `mesh.js`
- * brings the mesh and the server of the page into the browser.
+ * brings the mesh and the dashboard's server into the browser.
  */
 import { cpSync, readFileSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'

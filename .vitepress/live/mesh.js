@@ -1,4 +1,4 @@
-/** Starts the mesh of the website's dashboard in the browser, and then its server. The scripts of the page come after it. */
+/** Starts the mesh of the website's dashboard in the browser, and then its server. The dashboard's scripts run next. */
 import { serveHere } from './server.js'
 import { Shop } from './shop.js'
 import { actionsFor } from './scenario.js'

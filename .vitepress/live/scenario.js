@@ -55,7 +55,7 @@ async function split(shop, report) {
   shop.cutOff(far)
   report(`${far.map(index => `shop-${index}`).join(' and ')} cannot reach the others any more.`)
   const after = await shop.until('this side goes on alone', () => !far.some(index => shop.isMember(index)))
-  return `After ${after}, each side went on alone. This page shows one side.`
+  return `After ${after}, each side went on alone. This dashboard shows one side.`
 }
 
 async function heal(shop) {

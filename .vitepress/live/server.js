@@ -1,10 +1,10 @@
 /**
  * The server of the dashboard, in the browser. The page asks by `fetch` and `EventSource`, as it does everywhere. Here both
- * ask the handler of the page directly, without a network.
+ * ask the handler of the dashboard directly, without a network.
  */
 import { dashboard } from '../../lib/integrations/dashboard/dashboard.ts'
 
-/** Serves the page of this member to the scripts that start after this call. The answers begin after `opened`. */
+/** Serves the dashboard of this member to the scripts that start after this call. The answers begin after `opened`. */
 export function serveHere(mesh, actions, opened) {
   const page = opened.then(() => dashboard(mesh, { path: '/', actions, authorize: () => true }))
   // A browser lets no script make a Request with such a header.

@@ -1,6 +1,6 @@
 /**
- * A shop of five processes in the browser. They share a cache, and one member more shows the page. All of them run the
- * production code in the simulator.
+ * A shop of five processes in the browser. They share a cache, and one more member serves the dashboard. All of them
+ * run the production code in the simulator.
  *
  * The simulator makes its own time. Here it follows the clock of the browser.
  */
@@ -31,7 +31,7 @@ export class Shop {
     PROCESSES.length + 1,
     {
       seed: Date.now(),
-      options: index => (index === 0 ? { host: 'page', weight: 0 } : { host: `shop-${index}` }),
+      options: index => (index === 0 ? { host: 'dashboard', weight: 0 } : { host: `shop-${index}` }),
       start: mesh => mesh.cache('products', { ttl: '10m', load: id => this.#load(id) })
     },
     { drain, detach: work => work(), tracing: noTracing }
@@ -47,7 +47,7 @@ export class Shop {
     await this.#cluster.run(OPENING_MS)
   }
 
-  /** The member that shows the page. It stores nothing. */
+  /** The member that shows the dashboard. It stores nothing. */
   get page() {
     return this.#cluster.meshes[0]
   }
@@ -68,7 +68,7 @@ export class Shop {
     return this.#cluster.meshes[index].cache('products')
   }
 
-  /** True if the page sees this process as a healthy member. */
+  /** True if the dashboard sees this process as a healthy member. */
   isMember(index) {
     const { id } = this.#cluster.meshes[index]
     return this.page.members.some(member => member.id === id && member.status === 'alive')
@@ -82,7 +82,7 @@ export class Shop {
     this.#cluster.restart(index, { clockAheadMs: this.#clockAheadMs() })
   }
 
-  /** Cuts these processes off from the page and from all others. */
+  /** Cuts these processes off from the dashboard and from all others. */
   cutOff(far) {
     this.isSplit = true
     this.#cluster.cut(far, [0, ...PROCESSES.filter(index => !far.includes(index))])
@@ -126,7 +126,7 @@ export class Shop {
       const products = this.productsOf(running[Math.floor(Math.random() * running.length)])
       return Math.random() < PRICE_CHANGES ? products.delete(popularProduct()) : products.get(popularProduct())
     })
-    // The page counts those that fail.
+    // The dashboard counts those that fail.
     void Promise.allSettled(visits)
   }
 

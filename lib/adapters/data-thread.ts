@@ -21,11 +21,11 @@ interface Question {
 type Answer = { readonly value: unknown } | { readonly code: ErrorCode; readonly message: string }
 
 /** Starts the thread, which keeps the process alive until `stop`. */
-export function startThread<A extends Answers, News>(onNews: (news: News) => void): Thread<A> {
+export function startThread<A extends Answers, Message>(onMessage: (message: Message) => void): Thread<A> {
   const worker = startWorker()
-  worker.on('message', onNews)
+  worker.on('message', onMessage)
   const ended = new Promise<MeshError>(resolve => {
-    // The thread may throw anything. An error of this listener would end the application.
+    // The thread may throw anything. An error of this listener would crash the application.
     worker.once('error', (error: Partial<NodeJS.ErrnoException> | null) =>
       resolve(
         `${error?.code}`.endsWith('MODULE_NOT_FOUND')
@@ -35,7 +35,7 @@ export function startThread<A extends Answers, News>(onNews: (news: News) => voi
     )
     worker.once('exit', code => resolve(endedBy(`exit code ${code}`)))
   })
-  // A race with `ended` would keep each answer in memory until the thread ends.
+  // A race with `ended` would keep each answer in memory until the thread exits.
   const end = new AbortController()
   void ended.then(reason => end.abort(reason))
   const ask = (name: string, options: unknown): Promise<unknown> => {
@@ -46,7 +46,7 @@ export function startThread<A extends Answers, News>(onNews: (news: News) => voi
         else reject(new MeshError(given.code, given.message))
       })
     })
-    // The thread keeps the process alive. After its end, nobody closes this port.
+    // The thread keeps the process alive. After it exits, nobody closes this port.
     port1.unref()
     worker.postMessage({ name, options, port: port2 } satisfies Question, [port2])
     return answered
@@ -71,12 +71,12 @@ export function answer(answers: Answers): void {
 }
 
 /** In the thread itself: tells the application something that it has not asked for. */
-export function tell(news: object): void {
-  parentPort?.postMessage(news)
+export function tell(message: object): void {
+  parentPort?.postMessage(message)
 }
 
-export function tellEvery(ms: number, news: () => object): void {
-  setInterval(() => tell(news()), ms)
+export function tellEvery(ms: number, message: () => object): void {
+  setInterval(() => tell(message()), ms)
 }
 
 function startWorker(): Worker {
@@ -97,7 +97,7 @@ function yarnOptions(): string[] {
 }
 
 function endedBy(why: string, cause?: unknown): MeshError {
-  return new MeshError('ERR_MESH_UNAVAILABLE', `The thread with the keys has ended: ${why}`, { cause })
+  return new MeshError('ERR_MESH_UNAVAILABLE', `The thread with the keys has stopped: ${why}`, { cause })
 }
 
 function notAllowed(cause: unknown): MeshError {

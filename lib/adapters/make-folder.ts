@@ -1,6 +1,6 @@
 /**
  * Makes a folder for this user alone, and those around it. Node's `mkdir` with `recursive` reports a read-only disk as
- * ENOENT, and never ends in `/proc`.
+ * ENOENT, and never returns in `/proc`.
  */
 import { mkdir } from 'node:fs/promises'
 import { dirname } from 'node:path'

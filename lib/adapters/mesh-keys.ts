@@ -5,13 +5,13 @@
  * has a key that anybody can compute. It keeps apart meshes with different names, and nothing more.
  *
  * The first message of a handshake shows the identity of the key, and a proof of the key. Somebody who sees it can test
- * guesses of the secret against it, without another connection. That is hopeless against 32 random bytes. Against a text
+ * guesses of the secret against it, without another connection. That is hopeless against 32 random bytes. Against a string
  * that somebody has made up, scrypt makes each guess cost 50 ms and 16 MiB.
  */
 import { hkdfSync, type ScryptOptions, scrypt } from 'node:crypto'
 import { promisify } from 'node:util'
 
-/** A text that a person has chosen, or random bytes. */
+/** A string that a person has chosen, or random bytes. */
 export type Secret = string | Uint8Array
 
 export interface MeshKey {
@@ -20,13 +20,13 @@ export interface MeshKey {
   readonly psk: Buffer
 }
 
-/** Anybody who uses another version of the handshake is a stranger. */
+/** Anybody who uses another version of the handshake fails authentication. */
 const IDENTITY_PREFIX = 'cachemesh/3/'
 
 const MORE = '/more'
 
 const KEY_BYTES = 32
-/** People copy such a text from one window to another, so it is as short as it may be. */
+/** People copy such a string from one window to another, so it is as short as it may be. */
 const DERIVED_BYTES = 16
 const SCRYPT: ScryptOptions = { N: 2 ** 14, r: 8, p: 1 }
 
@@ -37,7 +37,7 @@ export async function meshKeys(mesh: string, secrets: readonly Secret[]): Promis
 }
 
 /**
- * Texts for another purpose than the handshake, one for each secret, in the same order. They tell nothing about the
+ * Strings for another purpose than the handshake, one for each secret, in the same order. They tell nothing about the
  * secret, and nobody can join with them.
  */
 export async function derivedSecrets(purpose: string, mesh: string, secrets: readonly Secret[]): Promise<string[]> {
@@ -46,7 +46,10 @@ export async function derivedSecrets(purpose: string, mesh: string, secrets: rea
   return await Promise.all(secrets.map(derive))
 }
 
-/** For a dialer that has other keys to try. During a rotation it is no stranger if the listener does not know this one. */
+/**
+ * For a dialer that has other keys to try. During a rotation it is not an authentication failure if the listener does
+ * not know this one.
+ */
 export function withMoreToTry({ identity, psk }: MeshKey): MeshKey {
   return { identity: identity + MORE, psk }
 }

@@ -43,8 +43,8 @@ export async function nodeNetwork(
 }
 
 /**
- * Texts that only processes with the secrets of this mesh can compute. An open mesh has no secret, and a member that is
- * alone needs none. Then the processes of this user on this host get the same texts.
+ * Strings that only processes with the secrets of this mesh can compute. An open mesh has no secret, and a member that is
+ * alone needs none. Then the processes of this user on this host get the same strings.
  */
 export async function secretsFor(purpose: string, settings: NetworkSettings, log: Logger): Promise<string[]> {
   return derivedSecrets(purpose, settings.name, await secretsOf({ ...settings, insecure: false }, log))

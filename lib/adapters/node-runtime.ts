@@ -1,5 +1,5 @@
 /**
- * The clock, chance, async context and log of a member that runs in Node.
+ * The clock, randomness, async context and log of a member that runs in Node.
  *
  * Clocks, timers and `Math.random` are taken when this module loads. So the tests of an application may replace them.
  * This neither freezes its member nor makes all members choose alike.
@@ -37,10 +37,10 @@ const LONG_MS = 100
  */
 export function nodeClock(): Clock {
   const defer = (fn: () => void): void => void nextTurn(fn)
-  return { monotonic: () => monotonicMs(), turnMs, wall: () => wallMs(), processorMs, after, defer }
+  return { monotonic: () => monotonicMs(), turnMs, wall: () => wallMs(), cpuMs, after, defer }
 }
 
-function processorMs(): number {
+function cpuMs(): number {
   const { user, system } = process.cpuUsage()
   return (user + system) / 1_000
 }
@@ -130,7 +130,7 @@ const reasonsToStay = new Set<() => boolean>()
 
 /**
  * Keeps this process alive while callers wait for a mesh, or while a disk lacks the last changes. The timers of a mesh
- * do not do that, but some calls end only by a timer. Node would then exit with code 13 and without a message. A mesh
+ * do not do that, but some calls complete only by a timer. Node would then exit with code 13 and without a message. A mesh
  * at rest keeps nothing alive.
  */
 export function keepAliveWhile(isBusy: () => boolean): Cancel {
@@ -188,7 +188,7 @@ function warn(o: object, message: string, detail?: string): void {
   process.emitWarning(message, { type: WARNING_TYPE, ...(code && { code }), ...(detail && { detail }) })
 }
 
-/** A thread sends the stack as a text. The lines are indented, so none looks like a separate warning. */
+/** A thread sends the stack as a string. The lines are indented, so none looks like a separate warning. */
 function stackOf({ err }: { readonly err?: unknown }): string | undefined {
   const stack = err instanceof Error ? err.stack : err
   if (typeof stack !== 'string') return undefined
@@ -229,7 +229,7 @@ const platformRandom: Random = {
   fork: () => platformRandom
 }
 
-/** Chance from the platform. Not promised: that it can be replayed, or that nobody can guess a `float`. */
+/** Randomness from the platform. Not promised: that it can be replayed, or that nobody can guess a `float`. */
 export function nodeRandom(): Random {
   return platformRandom
 }

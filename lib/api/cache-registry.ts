@@ -91,7 +91,7 @@ export class CacheRegistry {
     return cache
   }
 
-  /** The numbers of all caches that are declared here or have had records here, by name. A thread with keys declares none. */
+  /** The metrics of all caches that are declared here or have had records here, by name. A thread with keys declares none. */
   stats(): { [name: string]: CacheStats } {
     const { store } = this.#deps
     const all = new Map([...this.#byName].map(([name, cache]) => [name, { ...cache.stats(), ...NO_USAGE }]))
@@ -174,7 +174,7 @@ function problemOfCached(name: string, fn: unknown, options: unknown): string | 
   if (typeof options !== 'object' || options === null)
     return `Expected the options of cached, got ${got(options)}. ${advice}`
   if ('keyFilter' in options)
-    return `A cached function has a result for all arguments, so '${name}' takes no exists. Leave exists out, or declare mesh.cache('${name}', { load, exists }).`
+    return `A cached function has a result for all arguments, so '${name}' takes no keyFilter. Leave keyFilter out, or declare mesh.cache('${name}', { load, keyFilter }).`
   if ('load' in options)
     return `The function given to cached is the loader of '${name}', so it takes no load. Leave load out, or declare mesh.cache('${name}', { load }).`
   return undefined

@@ -107,7 +107,7 @@ export interface Cache<V, K extends Key = string> {
    * the new one. If `fn` returns undefined, nothing is written.
    *
    * The value keeps its running TTL and its tags, unless the call gives others. A `tags` function of the cache gives
-   * new tags. A missing or stale value is loaded only if the cache has a `store`. Such a cache needs `load` for this call.
+   * new tags. A missing or stale value is loaded only if the cache has a `writer`. Such a cache needs `load` for this call.
    *
    * @example await carts.update('ada', cart => [...(cart ?? []), 'desk'])
    */
@@ -127,7 +127,7 @@ export interface Cache<V, K extends Key = string> {
    * one step. So many callers can change one key at once, and no change is lost or made twice.
    *
    * A new value gets the TTL of the cache. A cache with a `codec` takes only `TTL`, `PTTL`, `EXPIRETIME` and `PEXPIRETIME`.
-   * One with a `store` or `tags` takes `TYPE` too. Use `update` there.
+   * One with a `writer` or `tags` takes `TYPE` too. Use `update` there.
    *
    * @example await stock.apply('lamp', 'DECRBY', 2)
    */
@@ -146,7 +146,7 @@ export interface Cache<V, K extends Key = string> {
   transaction<R>(key: K, work: TransactionWork<R>): Promise<R>
   /**
    * Gives the value a new TTL, which begins now. Returns false if there is no fresh value. The version stays,
-   * unless the value now ends earlier.
+   * unless the value now expires earlier.
    *
    * @example await sessions.touch(id, '30m')
    */
@@ -165,7 +165,7 @@ export interface Cache<V, K extends Key = string> {
    */
   deleteMany(keys: readonly K[], options?: DeleteOptions): Promise<boolean[]>
   /**
-   * Drops the value because its row in the origin has changed. It does not call `store`. Returns true if there was a
+   * Drops the value because its row in the origin has changed. It does not call `writer`. Returns true if there was a
    * value, or with `soft`, a fresh one.
    *
    * With the `version` of the row, reports that come twice or late do nothing. After a crash or a move of the key, one
@@ -177,7 +177,7 @@ export interface Cache<V, K extends Key = string> {
   /**
    * Drops all values, or those under `prefix`, in all members. Results of running loads are not stored. If a member
    * does not confirm in time, the call fails with ERR_MESH_PARTIAL. The other side of a split follows when the split
-   * ends.
+   * heals.
    *
    * With `soft`, the values become stale instead. This misses the other side of a split.
    *
@@ -196,10 +196,10 @@ export interface Cache<V, K extends Key = string> {
    * await them first. By default it waits for all `backups` of the cache.
    *
    * If too few have it in time, it fails with ERR_MESH_BACKUPS. It also fails if a member that took a write has
-   * ended without handing its records over, because its backups are not known then. With `regions: true`, it also waits
+   * exited without handing its records over, because its backups are not known then. With `regions: true`, it also waits
    * until the other regions have heard of it, and the error names those that have not.
    *
-   * @example await carts.flush()
+   * @example await carts.waitForBackups()
    */
   waitForBackups(options?: WaitForBackupsOptions): Promise<{ readonly acked: number }>
   /**
@@ -235,7 +235,7 @@ export interface Cache<V, K extends Key = string> {
    */
   size(options?: PrefixOptions): Promise<number>
   /**
-   * Returns the numbers of this cache in this process. It does no I/O.
+   * Returns the metrics of this cache in this process. It does no I/O.
    *
    * @example products.stats().hitRatio
    */

@@ -14,11 +14,11 @@ import { parseVersion } from '../store/version.ts'
 import { acksOf, type BackupAcks, checkNames, checkSignal, timerMs } from './validate.ts'
 
 export interface CallOptions {
-  /** Ends the wait of this call, which then rejects with the reason of the signal. A write may still be applied. */
+  /** Cancels the wait of this call, which then rejects with the reason of the signal. A write may still be applied. */
   signal?: AbortSignal | undefined
   /**
    * The most time that this call may take, with the loads that it waits for. By default, it has two and a half
-   * times the `timeout` of the mesh, and `getMany` up to twice that. Loads and `store` calls have their own time.
+   * times the `timeout` of the mesh, and `getMany` up to twice that. Loads and `writer` calls have their own time.
    *
    * In `setMany`, `deleteMany` and `warm` it applies to each key. The function of a late `update` goes on, but its
    * result is not written.
@@ -54,8 +54,8 @@ export interface EntryOptions extends CallOptions {
   /** How long this value is fresh. If it is loaded, `jitter` shortens that. Default the `ttl` of the cache. */
   ttl?: Duration | 'forever' | undefined
   /**
-   * When the TTL of this value ends, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. Stale windows
-   * begin then. A time that has passed deletes the value. `jitter` may end a loaded value sooner.
+   * When the TTL of this value expires, instead of `ttl`: milliseconds since 1970, as `Date.now()` gives them. Stale
+   * windows begin then. A time that has passed deletes the value. `jitter` may make a loaded value expire sooner.
    */
   expiresAt?: number | undefined
   /** `invalidateTag` drops all values with the same tag. Default the result of the `tags` option of the cache. */
@@ -82,7 +82,7 @@ export interface SetOptions extends EntryOptions, AckOptions {}
 export interface DeleteOptions extends CallOptions {
   /**
    * True makes the value stale instead of deleting it. `staleWhileRevalidate` and `staleIfError` begin now. Without
-   * them, the value is deleted. `store` is not called. Default false.
+   * them, the value is deleted. `writer` is not called. Default false.
    */
   soft?: boolean | undefined
 }
@@ -102,7 +102,7 @@ export interface WarmOptions extends CallOptions {
 
 export interface PrefixOptions extends CallOptions {
   /**
-   * The beginning of text keys, or the first parts of array keys, each part as a whole. Leave it out for all keys.
+   * The beginning of string keys, or the first parts of array keys, each part as a whole. Leave it out for all keys.
    * Undefined is refused, because it is more likely a missing name.
    */
   prefix?: string | readonly KeyPart[]
@@ -301,7 +301,7 @@ export function defaultTimeoutMs(timeoutMs: number): number {
   return timeoutMs * TIMEOUT_FACTOR
 }
 
-/** The signal ends only the wait of the caller. The work has its own deadline, and a write may still be applied. */
+/** The signal cancels only the wait of the caller. The work has its own deadline, and a write may still be applied. */
 export function runCall<T>(
   meshTimeoutMs: number,
   options: CallOptions | undefined,

@@ -12,11 +12,11 @@ export interface CommandReplies {
   EXISTS: number
   /** Deletes the value. Returns 1 if there was one. */
   DEL: number
-  /** Returns the seconds until the value ends: -1 if it has no end, and -2 if there is no value. */
+  /** Returns the seconds until the value expires: -1 if it never expires, and -2 if there is no value. */
   TTL: number
   /** The same in milliseconds. */
   PTTL: number
-  /** Returns when the value ends, in seconds since 1970. -1 and -2 mean the same as for `TTL`. */
+  /** Returns when the value expires, in seconds since 1970. -1 and -2 mean the same as for `TTL`. */
   EXPIRETIME: number
   /** The same in milliseconds. */
   PEXPIRETIME: number
@@ -28,13 +28,13 @@ export interface CommandReplies {
   INCRBY: number
   /** Subtracts a whole number. */
   DECRBY: number
-  /** Adds a number with decimals, exactly. Returns the sum as text. */
+  /** Adds a number with decimals, exactly. Returns the sum as a string. */
   INCRBYFLOAT: Buffer
   /** Adds bytes at the end. Returns the length. */
   APPEND: number
   /** Writes bytes from an offset on. Returns the length. */
   SETRANGE: number
-  /** Writes one bit of a text. Returns the old one. */
+  /** Writes one bit of a string. Returns the old one. */
   SETBIT: number
   /** Returns one bit. */
   GETBIT: number
@@ -46,7 +46,7 @@ export interface CommandReplies {
   SET: 'OK' | Buffer | null
   /** Writes a value if there is none. Returns 1 if it was written. */
   SETNX: number
-  /** Writes a value that ends after so many seconds. The time comes first. */
+  /** Writes a value that expires after so many seconds. The time comes first. */
   SETEX: 'OK'
   /** The same in milliseconds. */
   PSETEX: 'OK'
@@ -58,7 +58,10 @@ export interface CommandReplies {
   GETEX: Buffer | null
   /** Deletes the value if it equals the argument. Returns 1 if it did. */
   DELIFEQ: number
-  /** Ends the value after so many seconds, with the options `NX`, `XX`, `GT` and `LT`. Returns 1 if the time has changed. */
+  /**
+   * Expires the value after so many seconds, with the options `NX`, `XX`, `GT` and `LT`. Returns 1 if the time has
+   * changed.
+   */
   EXPIRE: number
   /** The same in milliseconds. */
   PEXPIRE: number
@@ -66,7 +69,7 @@ export interface CommandReplies {
   EXPIREAT: number
   /** The same at a time, in milliseconds since 1970. */
   PEXPIREAT: number
-  /** Keeps the value for ever. Returns 1 if it had an end. */
+  /** Keeps the value for ever. Returns 1 if it had an expiry. */
   PERSIST: number
   /** Returns `string`, `hash`, `set`, `zset` or `list`, or `none`. */
   TYPE: 'string' | 'hash' | 'list' | 'set' | 'zset' | 'none'
@@ -97,9 +100,9 @@ export interface CommandReplies {
   HDEL: number
   /** Adds a whole number to a field. Returns the sum. */
   HINCRBY: number
-  /** Adds a number with decimals to a field, exactly. Returns the sum as text. */
+  /** Adds a number with decimals to a field, exactly. Returns the sum as a string. */
   HINCRBYFLOAT: Buffer
-  /** Returns a field by chance, or so many. With `WITHVALUES`, each one comes with its value. */
+  /** Returns a field at random, or so many. With `WITHVALUES`, each one comes with its value. */
   HRANDFIELD: Buffer | null | readonly Buffer[] | readonly (readonly [Buffer, Buffer])[]
 
   /** Adds members to a set. Returns how many are new. */
@@ -114,20 +117,20 @@ export interface CommandReplies {
   SMEMBERS: ReadonlySet<Buffer>
   /** Returns the number of members. */
   SCARD: number
-  /** Removes a member by chance, or so many, and returns them. */
+  /** Removes a member at random, or so many, and returns them. */
   SPOP: Buffer | null | ReadonlySet<Buffer>
-  /** Returns a member by chance, or so many. */
+  /** Returns a member at random, or so many. */
   SRANDMEMBER: Buffer | null | readonly Buffer[]
 
   /** Writes scores and their members, with the options `NX`, `XX`, `GT`, `LT`, `CH` and `INCR`. Returns how many are new. */
   ZADD: number | string | null
-  /** Adds to the score of a member. Returns the sum as text. */
+  /** Adds to the score of a member. Returns the sum as a string. */
   ZINCRBY: string
   /** Removes members. Returns how many there were. */
   ZREM: number
   /** Returns the number of members. */
   ZCARD: number
-  /** Returns the score of a member as text. */
+  /** Returns the score of a member as a string. */
   ZSCORE: string | null
   /** Returns the scores of several members. */
   ZMSCORE: readonly (string | null)[]
@@ -161,7 +164,7 @@ export interface CommandReplies {
   ZPOPMIN: Members
   /** The same with the highest scores. */
   ZPOPMAX: Members
-  /** Returns a member by chance, or so many. With `WITHSCORES`, each one comes with its score. */
+  /** Returns a member at random, or so many. With `WITHSCORES`, each one comes with its score. */
   ZRANDMEMBER: Buffer | null | Members
 
   /** Adds values at the beginning of a list. Returns its length. */

@@ -26,7 +26,7 @@ import { addressOf, awaitedAcksOf, removeOf, waitLimitsOf } from './requests.ts'
 
 export interface Count {
   readonly value: number
-  /** When the count ends, comparable with `Date.now()`. Infinity if its TTL is 'forever'. */
+  /** When the count expires, comparable with `Date.now()`. Infinity if its TTL is 'forever'. */
   readonly expiresAt: number
 }
 
@@ -39,8 +39,8 @@ export interface Count {
 export interface Counter<K extends Key = Key> {
   readonly name: string
   /**
-   * Adds 1, or `by`, which may be negative. Returns the sum, and when the count ends. A `ttl` holds if this call begins the
-   * count.
+   * Adds 1, or `by`, which may be negative. Returns the sum, and when the count expires. A `ttl` holds if this call
+   * begins the count.
    *
    * @example (await hits.add(ip)).value
    */
@@ -52,7 +52,7 @@ export interface Counter<K extends Key = Key> {
    */
   get(key: K, options?: CallOptions): Promise<number>
   /**
-   * Returns the sum, and when the count ends. Undefined if nothing was added within the TTL.
+   * Returns the sum, and when the count expires. Undefined if nothing was added within the TTL.
    *
    * @example await hits.getEntry(ip)
    */
@@ -78,7 +78,7 @@ export interface Counter<K extends Key = Key> {
   /**
    * Waits until backups, by default all, have each `add`, `set` and `reset` of this member that has resolved.
    *
-   * @example await hits.flush()
+   * @example await hits.waitForBackups()
    */
   waitForBackups(options?: AckOptions): Promise<{ readonly acked: number }>
 }

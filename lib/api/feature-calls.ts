@@ -15,7 +15,7 @@ import type { KeyFilter } from './key-filter.ts'
 import type { Topic } from './topic.ts'
 
 export interface FeatureCalls {
-  /** Makes a write of a cache with a `store`, in the origin and in the cache. */
+  /** Makes a write of a cache with a `writer`, in the origin and in the cache. */
   writeWithOrigin<W extends StorableWrite>(
     definition: CacheDefinition,
     write: W,
@@ -40,7 +40,7 @@ export interface KeySteps {
 
 export const NO_CALLS: Readonly<FeatureCalls> = {
   writeWithOrigin: () => lacks('writer'),
-  waitForRegions: () => lacks('flush with regions'),
+  waitForRegions: () => lacks('waitForBackups with regions'),
   apply: () => lacks('apply'),
   transaction: () => lacks('transaction'),
   keyFilter: () => lacks('keyFilter'),
@@ -52,7 +52,7 @@ function lacks(call: string): never {
   throw new Error(`This member was built without the feature for ${call}.`)
 }
 
-/** Sends a write to the primary of its key. If the cache has a `store`, the origin gets it too. */
+/** Sends a write to the primary of its key. If the cache has a `writer`, the origin gets it too. */
 export function sendWrite<W extends StorableWrite>(
   deps: { readonly writeClient: WriteClient; readonly calls: FeatureCalls; readonly timeoutMs: number },
   definition: CacheDefinition,

@@ -15,9 +15,9 @@ export interface Health {
   /** True while this member can serve requests. */
   readonly ready: HealthCheck
   /**
-   * True while no value would be lost if this process ended now. During `leave`, that is when all values are handed over.
+   * True while no value would be lost if this process exited now. During `leave`, that is when all values are handed over.
    * The files of a lone member (`persist`) count as a copy of all caches, even of those with `persist: false`.
-   * In a mesh, values with `backups: 0` do not count, and neither do copies that find no room.
+   * In a mesh, values with `backups: 0` do not count, and neither do copies that do not fit into a backup's memory.
    * Without `backupAcks`, a crash may still lose the writes of the last half second.
    */
   readonly safeToStop: HealthCheck
@@ -63,7 +63,7 @@ export function healthOf(facts: HealthFacts): Health {
     safeToStop: verdict([
       [
         dataMembers === 1 && records > 0 && diskBytes === 0,
-        `No other member can hold its ${records} values, so they end with it.`
+        `No other member can hold its ${records} values, so they are lost when it exits.`
       ],
       [
         dataMembers === 1 && records > 0 && diskBytes > 0 && isAnyJoiningOrCutOff,

@@ -13,7 +13,7 @@ export interface KeyFilter<K extends Key = string> {
    */
   fill(keys: Iterable<K> | AsyncIterable<K>, options?: CallOptions): Promise<void>
   /**
-   * Adds keys that exist from now on: an array, or one text key. Add a key when its row is stored, and before you give
+   * Adds keys that exist from now on: an array, or one string key. Add a key when its row is stored, and before you give
    * the key to anybody.
    *
    * Resolves when no member denies these keys any more. If it fails, call it again. The default `timeout` is two and a

@@ -14,7 +14,7 @@ import { checkText, isName, timerMs, wholeNumber } from './validate.ts'
 
 export interface MeshSettings {
   readonly name: string
-  /** The texts of the option `secret`. With a thread, it may be the bytes of the secret of this user. */
+  /** The strings of the option `secret`. With a thread, it may be the bytes of the secret of this user. */
   readonly secrets: readonly (string | Uint8Array)[]
   /** Without a secret, the mesh is open to every process that reaches a port of it. */
   readonly insecure: boolean
@@ -248,7 +248,7 @@ function checkSecrets(given: unknown, listen: string | false, isInsecure: boolea
   if (given !== undefined && typeof given !== 'string' && !Array.isArray(given)) {
     throw new MeshError(
       'ERR_MESH_SECRET',
-      `Expected secret to be a text or a list of texts, got ${typeof given}. Make one with: openssl rand -base64 32`
+      `Expected secret to be a string or a list of strings, got ${typeof given}. Make one with: openssl rand -base64 32`
     )
   }
   const secrets: readonly string[] = given === undefined ? [] : typeof given === 'string' ? [given] : [...given]

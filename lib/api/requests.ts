@@ -128,13 +128,13 @@ export function invalidationOf(
   if (row !== undefined) return { ...remove, row }
   return refuse(
     `version of invalidate of cache '${definition.name}'`,
-    "a whole number from 0 on, as number, bigint or text, or an LSN like '16/B374D848'",
+    "a whole number from 0 on, as number, bigint or string, or an LSN like '16/B374D848'",
     options.version,
     'It has to grow with each change of the row: take it from a sequence, or leave it out and drop the value each time.'
   )
 }
 
-/** How many backups a flush waits for. The default is all, and not the `backupAcks` of the cache. */
+/** How many backups `waitForBackups` waits for. The default is all, and not the `backupAcks` of the cache. */
 export function awaitedAcksOf(definition: CacheDefinition, kind: CallKind, options: AckOptions | undefined): number {
   return backupTermsOf({ ...definition, backupAcks: definition.backups }, kind, options).backupAcks
 }
@@ -184,7 +184,7 @@ export function getOrSetOptionsOf(
   const ownTtlMs = expiresAt === undefined ? givenTtlMs : () => expiresAt - clock.wall()
   const givenTags = options?.tags ?? undefined
   if (givenTags !== undefined) checkTags(givenTags, `the tags of a value of cache '${definition.name}'`)
-  // The caller may change its array before the load ends.
+  // The caller may change its array before the load completes.
   const tags = givenTags?.slice()
   return { mode: 'lease', freshness, loader: { load, loadMany, ownTtlMs, tags } }
 }
@@ -204,7 +204,7 @@ export function checkSeesRows({ name, load, writer }: CacheDefinition, call: str
   if (writer === undefined || load !== undefined) return
   throw new MeshError(
     'ERR_MESH_OPTION',
-    `The cache '${name}' has a store and no loader in this process, so ${call} could replace a row that is not cached. Declare it with load, or write with set.`,
+    `The cache '${name}' has a writer and no loader in this process, so ${call} could replace a row that is not cached. Declare it with load, or write with set.`,
     { cache: name }
   )
 }

@@ -101,7 +101,7 @@ export function checkText(value: unknown, what: string, advice: string): string 
   if (isName(value)) return value
   return refuse(
     what,
-    `a text of 1 to ${NAME_BYTES_MAX} bytes of UTF-8 without control characters`,
+    `a string of 1 to ${NAME_BYTES_MAX} bytes of UTF-8 without control characters`,
     value,
     `${advice[0]?.toUpperCase()}${advice.slice(1)}.`
   )

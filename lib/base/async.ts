@@ -29,7 +29,7 @@ export function within<T>(clock: { after(ms: number, fn: () => void): () => void
   })
 }
 
-/** A promise is no value, and the error says so. Nobody awaits it then, and its rejection would end the process. */
+/** A promise is no value, and the error says so. Nobody awaits it then, and its rejection would crash the process. */
 export function disregard(value: unknown): void {
   if (isPromise(value)) value.catch(() => {})
 }
@@ -39,7 +39,10 @@ export function isPromise(value: unknown): value is Promise<unknown> {
   return value instanceof Promise || (value as Promise<unknown> | null | undefined)?.[Symbol.toStringTag] === 'Promise'
 }
 
-/** Asks until it is so, or the time of the monotonic clock is `untilMs`. Many waits end with one round trip, so it asks soon. */
+/**
+ * Asks until it is so, or the time of the monotonic clock is `untilMs`. Many waits complete with one round trip, so it
+ * asks soon.
+ */
 export async function waitUntil(clock: Timers, untilMs: number, isSo: () => boolean): Promise<void> {
   for (let ms = 1; !isSo() && clock.monotonic() < untilMs; ms = Math.min(2 * ms, CHECK_EVERY_MS))
     await pause(clock, Math.min(ms, untilMs - clock.monotonic()))
@@ -96,7 +99,7 @@ export function orAborted<T>(signal: AbortSignal | undefined, work: () => Promis
 
 /**
  * The same, and the caller is counted as long as it waits. So the work must not wait for the application without a
- * deadline, or the process might never end.
+ * deadline, or the process might never exit.
  */
 export function unlessAborted<T>(signal: AbortSignal | undefined, work: () => Promise<T>): Promise<T> {
   return awaited(orAborted(signal, work))
@@ -104,7 +107,7 @@ export function unlessAborted<T>(signal: AbortSignal | undefined, work: () => Pr
 
 /**
  * The number of callers in this process that wait for a mesh. The timers of a mesh keep no process alive, but some
- * calls end only by a timer. So a process that runs out of work asks `hasCallers` before it exits.
+ * calls complete only by a timer. So a process that runs out of work asks `hasCallers` before it exits.
  */
 let callerCount = 0
 let isTimeVirtual = false

@@ -10,7 +10,7 @@ const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
 /**
- * Text up to this length is written and read unit by unit. Keys and names are nearly always short ASCII. For them, a
+ * Strings up to this length are written and read unit by unit. Keys and names are nearly always short ASCII. For them, a
  * call of the platform's encoder costs several times the work itself.
  */
 const SHORT_TEXT_UNITS_MAX = 96
@@ -123,7 +123,7 @@ export class ByteWriter {
 }
 
 const KNOWN_BITS = 10
-/** The texts that `repeatedText` has read, by a hash of their bytes. A text replaces the one before it in its place. */
+/** The strings that `repeatedText` has read, by a hash of their bytes. A string replaces the one before it in its place. */
 const knownTexts = new Array<{ readonly bytes: Uint8Array; readonly text: string } | undefined>(2 ** KNOWN_BITS)
 
 export class ByteReader {
@@ -134,7 +134,7 @@ export class ByteReader {
   /** Views are made from these two fields, because `subarray` takes nearly twice as long. */
   readonly #memory: ArrayBufferLike
   readonly #offset: number
-  /** The same bytes, made for the first long text. Only a Buffer turns a part of itself into text without a copy. */
+  /** The same bytes, made for the first long string. Only a Buffer turns a part of itself into a string without a copy. */
   #buffer: Buffer | undefined
   #at = 0
   #end: number
@@ -183,7 +183,7 @@ export class ByteReader {
     return this.#textAt(this.#take(length), length, name)
   }
 
-  /** Reads one of a few texts that come again and again, like the names of caches. The result is `interned`. */
+  /** Reads one of a few strings that come again and again, like the names of caches. The result is `interned`. */
   repeatedText(max: number, name: string): string {
     const length = this.length(max, name)
     const at = this.#take(length)

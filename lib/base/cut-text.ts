@@ -1,6 +1,6 @@
-/** Shortens texts for messages. UTF-8 has no place for half of a surrogate pair, so a cut never divides one. */
+/** Shortens strings for messages. UTF-8 has no place for half of a surrogate pair, so a cut never divides one. */
 
-/** Shortens a text to `unitsMax` code units. A shortened text ends with an ellipsis. No result has half a pair. */
+/** Shortens a string to `unitsMax` code units. A shortened string ends with an ellipsis. No result has half a pair. */
 export function cutText(text: string, unitsMax: number): string {
   if (text.length <= unitsMax) return text.toWellFormed()
   const end = opensPair(text, unitsMax - 2) ? unitsMax - 2 : unitsMax - 1

@@ -56,7 +56,7 @@ export const ERROR_CODES = {
     todo: 'Try again later; staleIfError answers with what was there before.'
   },
   ERR_MESH_WRITER: {
-    when: "The cache's `store` failed or did not settle within writerTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
+    when: "The cache's `writer` failed or did not settle within writerTimeout or the `timeout` of the call; `cause` tells how. The cache holds no value of the key. With `outcome: 'unknown'` the origin may have it.",
     retryable: true,
     todo: 'Look at `cause`.'
   },
@@ -76,7 +76,7 @@ export const ERROR_CODES = {
     todo: 'Try again. If the cache has a loader, `get` does not fail like this.'
   },
   ERR_MESH_BACKUPS: {
-    when: "The primary of the key has made the change, and fewer backups have it than the call waits for: `written`, `acked`, `wanted`, `missing`. Of a flush with `outcome: 'unknown'`: a member has gone that took changes. Of a flush with `regions: true`, `missing` names the regions that have not heard of the changes.",
+    when: "The primary of the key has made the change, and fewer backups have it than the call waits for: `written`, `acked`, `wanted`, `missing`. From `waitForBackups` with `outcome: 'unknown'`: a member that accepted changes has departed. From `waitForBackups` with `regions: true`, `missing` names the regions that have not heard of the changes.",
     retryable: true,
     todo: 'The change stays and is copied when that is possible: wait with `waitForBackups`, read it, or ask for fewer by `backupAcks`. Make a delete again. An add or a comparison has been made and is not retryable.'
   },
@@ -86,7 +86,7 @@ export const ERROR_CODES = {
     todo: 'Try again when the others are back, or answer without the cache; a smaller minMembers serves alone.'
   },
   ERR_MESH_CONFLICT: {
-    when: 'Others changed the key each time that update tried, were storing it all the time, or the cache did not keep the loaded row; nothing was changed.',
+    when: 'Others changed the key each time that update tried, were writing it to the origin all the time, or the cache did not keep the loaded row; nothing was changed.',
     retryable: true,
     todo: 'Try again, or spread what so many change over several keys or a counter.'
   },
@@ -151,7 +151,7 @@ export class MeshError extends Error {
 
 /**
  * A loader failed. `cause` is rebuilt, so it is the same in every process. It has the name, message, code and causes of
- * the error, and its fields that are text, number or boolean.
+ * the error, and its fields that are strings, numbers or booleans.
  */
 export class LoadError extends MeshError {
   declare readonly cause: Error & Record<string, unknown>
@@ -195,7 +195,7 @@ export class BackupsError extends MeshError implements CopyState {
 
 /**
  * A part of a batch failed. `values` has each result at its position, and `errors` has the failures by position. After
- * a `clear` or a change of an `keyFilter` filter, `values` are the members that have confirmed. Each error then names its
+ * a `clear` or a change of a key filter, `values` are the members that have confirmed. Each error then names its
  * `member`.
  */
 export class PartialError extends MeshError {

@@ -16,7 +16,7 @@ const SHORT_UNITS_MAX = 32
 /** The arguments of `fromCharCode`: one list for each length, which all calls share. */
 const UNITS = Array.from({ length: SHORT_UNITS_MAX + 1 }, (_, length) => Array.from({ length }, () => 0))
 
-/** The text of a few ASCII bytes. Undefined for all other bytes, which need a decoder. */
+/** Decodes a few ASCII bytes to a string. Undefined for all other bytes, which need a decoder. */
 export function shortAscii(bytes: Uint8Array, from: number, length: number): string | undefined {
   if (length > SHORT_UNITS_MAX) return undefined
   const units = UNITS[length] as number[]
@@ -29,7 +29,7 @@ export function shortAscii(bytes: Uint8Array, from: number, length: number): str
 }
 
 /**
- * The one copy of this text that V8 uses for the names of properties. It compares two such strings by their address, and
+ * The one copy of this string that V8 uses for the names of properties. It compares two such strings by their address, and
  * all others unit by unit. A call looks up its namespace and its peer in a dozen maps.
  */
 export function interned(text: string): string {

@@ -24,7 +24,7 @@ export function durationMs(
   const ms = parse(value, MS_PER)
   if (ms !== undefined && (ms > 0 || min === 'zero')) return ms
   const expected = `a duration ${min === 'zero' ? 'of 0 or more' : 'above 0'}${alternative}`
-  return refuse(name, expected, value, "Write milliseconds or a text like '500ms', '30s', '5m', '1h' or '7d'.")
+  return refuse(name, expected, value, "Write milliseconds or a string like '500ms', '30s', '5m', '1h' or '7d'.")
 }
 
 export function ttlMs(value: unknown, name: string): number {
@@ -34,7 +34,7 @@ export function ttlMs(value: unknown, name: string): number {
 export function byteCount(value: unknown, name: string): number {
   const bytes = parse(value, BYTES_PER)
   if (bytes !== undefined && bytes >= 1) return Math.floor(bytes)
-  return refuse(name, 'a size above 0', value, "Write bytes or a text like '64kb', '256mb' or '1gb'.")
+  return refuse(name, 'a size above 0', value, "Write bytes or a string like '64kb', '256mb' or '1gb'.")
 }
 
 function parse(value: unknown, units: Readonly<Record<string, number>>): number | undefined {

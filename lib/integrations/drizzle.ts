@@ -12,7 +12,7 @@
  *
  * So for a while after a change, results of its tables are not stored (`commitWithin`). A slow query outlasts that:
  *
- *   2. SELECT begins ─ UPDATE ─ `commitWithin` is over ─ the SELECT ends with the old row.
+ *   2. SELECT begins ─ UPDATE ─ `commitWithin` is over ─ the SELECT completes with the old row.
  *
  * So each change also leaves an id. A result is stored only if no id has come since its query began.
  */

@@ -1,7 +1,8 @@
 /**
- * `cachemesh/memcached`: a door like that of `cachemesh/redis`, for programs that speak the text protocol of Memcached.
+ * `cachemesh/memcached`: a protocol server like that of `cachemesh/redis`, for programs that speak the text protocol of
+ * Memcached.
  *
- *   const door = await serveMemcached(mesh, { path: './memcached.sock' })
+ *   const server = await serveMemcached(mesh, { path: './memcached.sock' })
  */
 import { type CacheOptions, type Mesh, MeshError } from '../index.ts'
 import { MemcachedConversation } from './memcached/conversation.ts'
@@ -21,7 +22,7 @@ export interface MemcachedServerOptions extends Pick<CacheOptions<unknown, Store
   readonly host?: string | undefined
   /** True allows a port. The protocol has no password, so everybody who reaches it can read and write. Default false. */
   readonly insecure?: boolean | undefined
-  /** The name of the cache. With the name of a Redis door, both share their values. Default 'memcached'. */
+  /** The name of the cache. If `serveRedis` uses the same name, both servers share their values. Default 'memcached'. */
   readonly name?: string | undefined
 }
 
@@ -31,7 +32,7 @@ export async function serveMemcached(mesh: Mesh, options: MemcachedServerOptions
   if ((path === undefined) === (port === undefined) || (port !== undefined && !insecure))
     throw new MeshError(
       'ERR_MESH_OPTION',
-      "Expected the Memcached door to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
+      "Expected the Memcached server to have a path, or a port with insecure: true. Write { path: './memcached.sock' }."
     )
   const cache: Database = mesh.cache<unknown, StoredKey>(name, { ...SERVER_CACHE, ...cacheOptions })
   return startServer(

@@ -44,7 +44,7 @@ const MAX_LAG_MS_MIN = 10_000
 export interface Following {
   /** For how long the mesh may not have heard of changes, in milliseconds. Normally it is below a second or two. */
   readonly lagMs: number
-  /** Ends the reading of this process. `mesh.leave()` does so too. */
+  /** Stops reading changes in this process. `mesh.leave()` does so too. */
   stop(): Promise<void>
 }
 
@@ -61,7 +61,7 @@ export async function followPostgres(mesh: Mesh, options: PostgresOptions): Prom
   if (followed.length === 0) throw wrong('tables to name at least one table', tables)
   const maxLagMs = typeof maxLag === 'number' ? maxLag : (msOf(maxLag) ?? 0)
   if (!(maxLagMs >= MAX_LAG_MS_MIN)) throw wrong("maxLag to be at least '10s'", maxLag)
-  if (typeof name !== 'string') throw wrong('name to be a text', name)
+  if (typeof name !== 'string') throw wrong('name to be a string', name)
   const targets = followed.map(([table, each]) => [table, targetsOf(table, each)] as const)
   const follower = new Follower(mesh, { name, connect, tables: new Map(targets), maxLagMs })
   await follower.start()

@@ -1,15 +1,15 @@
 /**
- * `cachemesh/prometheus`: the numbers of a mesh for Prometheus.
+ * `cachemesh/prometheus`: the metrics of a mesh for Prometheus.
  *
  *   collectMetrics(mesh, register)          // with prom-client
  *   metricsText(mesh)                       // without it
  *   await metricsText(mesh, { all: true })  // for processes that share a port
  *
- * Nothing is counted a second time. Each scrape reads the numbers that the mesh has in any case.
+ * Nothing is counted a second time. Each scrape reads the metrics that the mesh has in any case.
  *
- * Processes that share a port answer in turns. If each told only its own numbers, every counter would jump. With `all`
- * each of them answers for all, and the label `member` tells them apart. So a counter of a member never falls: a member
- * that does not answer in time has a gap, and goes on from its last value.
+ * Processes that share a port answer in turns. If each reported only its own metrics, every counter would jump. With
+ * `all` each of them answers for all, and the label `member` tells them apart. So a counter of a member never falls: a
+ * member that does not answer in time has a gap, and goes on from its last value.
  */
 import { createRequire } from 'node:module'
 import type { Duration, MemberStats, Mesh } from '../index.ts'
@@ -19,7 +19,7 @@ import { METRICS, type Metric, type Sample, withLabels } from './shared/metrics.
 /** Prometheus itself gives up after 10 s by default. */
 const TIMEOUT = '1s'
 
-/** The `AggregatorRegistry` of `prom-client` adds the numbers of all workers. For these, the worst one counts. */
+/** The `AggregatorRegistry` of `prom-client` adds the metrics of all workers. For these, the worst one counts. */
 const WORST: Readonly<Record<string, 'min' | 'max'>> = {
   cachemesh_members: 'min',
   cachemesh_safe_to_stop: 'min',
@@ -48,7 +48,7 @@ export interface MetricsRegistry {
   removeSingleMetric(name: string): void
 }
 
-/** The numbers for one answer. */
+/** The metrics for one answer. */
 interface Scrape {
   readonly members: readonly { readonly report: MemberStats; readonly labels: Sample['labels'] }[]
   /** Members that have not answered in time. */
@@ -66,11 +66,11 @@ export function collectMetrics(mesh: Mesh, register: MetricsRegistry, options: M
   const metrics = metricsOf(mesh).map(metric => {
     const get = async () => ({
       ...told(metric, register),
-      // With `all`, each worker tells the same numbers.
+      // With `all`, each worker reports the same metrics.
       aggregator: WORST[metric.name] ?? (options.all ? 'max' : 'sum'),
       values: metric.samples(await scrape()).map(sample => sampleOf(metric, sample))
     })
-    // A registry may reset all its metrics. These numbers belong to the mesh, so they stay.
+    // A registry may reset all its metrics. These belong to the mesh, so they stay.
     return { ...metric, get, reset: () => {} }
   })
   for (const metric of metrics) register.registerMetric(metric as never)
@@ -123,7 +123,7 @@ function metricsOf({ name: mesh }: Mesh): ScrapedMetric[] {
     ...METRICS.map(metric => ({ ...metric, help: helpOf(metric), samples: samplesFrom(metric) })),
     {
       ...{ name: 'cachemesh_members_silent', type: 'gauge' },
-      help: 'Members that did not answer in time. Their numbers are missing here.',
+      help: 'Members that did not answer in time. Their metrics are missing here.',
       samples: ({ silent }) => [{ labels: {}, value: silent }]
     },
     {
@@ -160,7 +160,7 @@ function sampleOf({ name }: ScrapedMetric, { labels, value, suffix }: Sample) {
   return suffix === undefined ? { labels, value } : { labels, value, metricName: `${name}${suffix}` }
 }
 
-/** `prom-client` asks for all metrics in one turn. So they come from one moment, and the numbers are collected once. */
+/** `prom-client` asks for all metrics in one turn. So they come from one moment, and the metrics are collected once. */
 function oncePerTurn<T>(read: () => T): () => T {
   let last: { readonly value: T } | undefined
   return () => {

@@ -1,8 +1,8 @@
 /**
- * `cachemesh/redis`: a door for programs in other languages. It speaks the protocol of Redis, so every Redis client can
+ * `cachemesh/redis`: a server for programs in other languages. It speaks the protocol of Redis, so every Redis client can
  * use a cache of the mesh.
  *
- *   const door = await serveRedis(mesh, { path: './cache.sock' })
+ *   const server = await serveRedis(mesh, { path: './cache.sock' })
  *
  *   redis-cli -s ./cache.sock SET greeting hello
  *
@@ -27,7 +27,7 @@ export interface RedisServerOptions extends ServerAddress, Pick<CacheOptions<unk
 
 const DATABASES = 16
 const DROPPED =
-  'A Redis door has dropped messages, because they come faster than it can pass them on. Publish less, or spread the subscribers over more doors.'
+  'The Redis server of cachemesh has dropped messages, because they come faster than it can pass them on. Publish less, or spread the subscribers over more servers.'
 
 export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promise<ProtocolServer> {
   checkMesh(mesh)
@@ -50,12 +50,12 @@ export async function serveRedis(mesh: Mesh, options: RedisServerOptions): Promi
     scripts,
     channels: new Channels(mesh.topic<ChannelMessage>(name), () => mesh.warn('CACHEMESH_SERVER', DROPPED, 'dropped'))
   }
-  const door = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
+  const server = await startServer(mesh, address, (socket, backlog, admit) => serve(socket, databases, backlog, admit))
   const close = async (): Promise<void> => {
-    await door.close()
+    await server.close()
     await scripts.close()
   }
-  return { address: door.address, close, [Symbol.asyncDispose]: close }
+  return { address: server.address, close, [Symbol.asyncDispose]: close }
 }
 
 /** Hashes have equal lengths, so the time of the comparison tells nothing of the password. */

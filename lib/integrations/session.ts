@@ -4,7 +4,7 @@
  *   session({ store: sessionStore(mesh, session.Store), secret, resave: false, saveUninitialized: false })
  *
  * A session has a copy in a second process before its request is answered. So nobody is logged out if one process
- * crashes. If all processes end at once, all sessions are gone.
+ * crashes. If all processes exit at once, all sessions are lost.
  */
 import type { EventEmitter } from 'node:events'
 import { callbackify } from 'node:util'
@@ -30,7 +30,7 @@ type Answer = (error: unknown, answer?: never) => void
 export interface SessionStore {
   get(id: string, callback: Answer): void
   set(id: string, session: object, callback?: Done): void
-  /** `@fastify/session` saves with it. It fails with the code 'ENOENT' if the session was ended or regenerated. */
+  /** `@fastify/session` saves with it. It fails with the code 'ENOENT' if the session was destroyed or regenerated. */
   compareAndSet(id: string, generation: string, session: object, callback?: Done): void
   destroy(id: string, callback?: Done): void
   touch(id: string, session: object, callback?: Done): void
@@ -40,7 +40,7 @@ export interface SessionStore {
   clear(callback?: Done): void
 }
 
-/** `apply` stores the text as bytes. */
+/** `apply` stores the string as bytes. */
 type Json = string | Buffer
 
 interface StoredSession {
@@ -91,7 +91,7 @@ export function sessionStore<Base extends EventEmitter>(
         const replace = (json: Json | undefined): string | undefined => {
           const stored = json === undefined ? undefined : parse(json)
           if (stored === undefined || generationOf(id, stored) !== generation)
-            throw Object.assign(new Error('The session was ended or regenerated meanwhile.'), { code: 'ENOENT' })
+            throw Object.assign(new Error('The session was destroyed or regenerated meanwhile.'), { code: 'ENOENT' })
           isSame = lifetime !== 0 && contentOf(stored) === contentOf(parse(text))
           return isSame ? undefined : text
         }
@@ -107,7 +107,7 @@ export function sessionStore<Base extends EventEmitter>(
         // A logout may change nothing but the cookie. Then `express-session` calls `touch`, and not `set`.
         if (lifetime === 0) await sessions.delete(id)
         else if (hasNewMaxAge(session)) await replaceIfThere(sessions, id, session).catch(unlessWritten)
-        // This happens in every request. If the new time is lost in a crash, the session ends a little earlier.
+        // This happens in every request. If the new time is lost in a crash, the session expires a little earlier.
         else await sessions.touch(id, lifetime, { backupAcks: 0 })
       }),
     all: callback =>
@@ -138,7 +138,7 @@ function noteStored(id: string, session: object): void {
   onceStored.set(session, { id, maxAgeMs: maxAgeMsOf(session) })
 }
 
-/** A request may end after a logout. Its save must not bring the session back. */
+/** A request may complete after a logout. Its save must not bring the session back. */
 function replaceIfThere(sessions: Cache<Json>, id: string, session: StoredSession): Promise<unknown> {
   const [text, leftMs] = [JSON.stringify(session), leftMsOf(session)]
   const lifetime = Number.isNaN(leftMs) ? [] : ['PX', Math.max(1, leftMs)]
@@ -187,7 +187,7 @@ function generationOf(id: string, session: StoredSession): string {
   return session.__fastifySessionMetadata?.generation ?? id
 }
 
-/** `touch` changes only the time of the stored text, so the cookie in it may be older. */
+/** `touch` changes only the time of the stored string, so the cookie in it may be older. */
 function withExpiry(session: StoredSession, expiresAt: number): StoredSession {
   if (session.cookie?.expires) session.cookie.expires = new Date(expiresAt).toISOString()
   return session

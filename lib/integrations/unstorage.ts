@@ -106,7 +106,7 @@ export default function meshDriver(options: MeshDriverOptions): Driver {
   return driver
 }
 
-/** unstorage wants null for a missing item. Its type says text, but raw items may be anything. */
+/** unstorage wants null for a missing item. Its type says string, but raw items may be anything. */
 function textOf(value: unknown): string | null {
   return (value ?? null) as string | null
 }

@@ -35,7 +35,7 @@ export interface Ports {
   readonly pubsub: PubSub
   readonly detach: Detach
   readonly log: Logger
-  /** The texts of `mesh.secretsFor`. */
+  /** The strings of `mesh.secretsFor`. */
   readonly secretsFor: (purpose: string) => Promise<string[]>
   /** Without it, nothing is traced. */
   readonly tracing?: Tracing

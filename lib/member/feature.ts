@@ -27,7 +27,10 @@ export interface Feature {
 
 /** The steps of a member, in their order. Each step runs for one feature after the other. */
 export interface Life {
-  /** The member has joined, and takes its partitions after this. The result is its seat, if it has brought records back. */
+  /**
+   * The member has joined, and takes its partitions after this. The result is its placement id, if it has brought
+   * records back.
+   */
   joined?(): Promise<string | undefined>
   /** The member has taken its partitions, and is ready after this. */
   serving?(): Promise<void>
@@ -51,7 +54,7 @@ export interface Life {
   resigning?(): void
   /** The member confirms no more writes, and gives its records away after this. */
   resigned?(): Promise<void>
-  /** The feature has work left. A member that leaves waits for it until its deadline, and a script does not end. */
+  /** The feature has work left. A member that leaves waits for it until its deadline, and a script does not exit. */
   isBusy?(): boolean
   /** The member closes its links after this. */
   stop?(): void

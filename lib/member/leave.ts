@@ -58,7 +58,7 @@ async function resign(modules: Modules, deadlineMs: number): Promise<Rebalanced>
 }
 
 /**
- * Waits until the open calls of this member have ended, and the loads for which other members wait. Otherwise those
+ * Waits until the open calls of this member have completed, and the loads for which other members wait. Otherwise those
  * members would have to call the origin again.
  */
 async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules, untilMs: number): Promise<void> {
@@ -70,7 +70,7 @@ async function finishCalls({ clock, client, singleFlight, leasedLoads }: Modules
 async function handOver(modules: Modules, untilMs: number, extraMs: number, held: Rebalanced): Promise<LeaveResult> {
   const { clock, store, membership, partitions, links, gates, reads } = modules
   await partitions.handOver(untilMs, extraMs, held)
-  // Other members count the origin calls of this one only while it is linked. So these calls must end first.
+  // Other members count the origin calls of this one only while it is linked. So these calls must complete first.
   if (links.peers().length > 0) await waitUntil(clock, untilMs, () => gates.running === 0)
   // No new work comes, because other members are primary now.
   await waitUntil(clock, untilMs, () => !isBusy(modules) && !reads.isHandingOut)

@@ -1,14 +1,14 @@
 /**
- * Warns the operator if half of the members or more are gone at once without goodbye, and tells how it ended.
+ * Warns the operator if half of the members or more depart at once without goodbye, and tells how it ended.
  *
- * In a split, both sides take writes. When it ends, one of two writes of a key is lost. No call fails, so only these
+ * In a split, both sides take writes. When it heals, one of two writes of a key is lost. No call fails, so only these
  * warnings leave a trace.
  *
  *   members are lost ─ 5 s ─▶ half are still missing: warning … some are back ─ 5 s ─▶ the writes that are lost
  *
  * An ordinary day gives no warning:
  *
- * - One process has ended, even in a mesh of two. If it is only silent, it may be on the other side of a split.
+ * - One process has exited, even in a mesh of two. If it is only silent, it may be on the other side of a split.
  * - A deploy kills one process after the other. New ones take their places.
  *
  * Only members with keys count. So a process with a thread for its keys counts once, and `npx cachemesh` never.
@@ -103,7 +103,7 @@ export class SplitWarning {
     const { members, lost } = this.#loss as Loss
     this.#loss = undefined
     const missing = [...lost.values()].filter(({ id }) => !isPresentIn(view, id))
-    const haveEnded = missing.every(({ id }) => peers.hasEnded(id))
+    const haveEnded = missing.every(({ id }) => peers.hasExited(id))
     const isOrdinary = haveEnded && missing.length < 2
     const remaining = withKeys(view.present()).length
     const isLarge = (members - remaining) * 2 >= members
@@ -114,7 +114,7 @@ export class SplitWarning {
     throttledLog.warn(
       { err: 'members lost', type: 'split', code: 'CACHEMESH_MEMBERS_LOST' },
       haveEnded
-        ? `${share} have ended without goodbye: ${names}. Values that only they had are lost. Look why they have ended. A process that calls leave() first hands its values over.`
+        ? `${share} have exited without goodbye: ${names}. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.`
         : `this process cannot reach ${share} any more: ${names}. Check them, the network and its MTU. If they have crashed, values that only they had are lost. ${this.#costOfSplit()}`
     )
   }

@@ -3,7 +3,7 @@
  *
  *   listen ─▶ find the others ─▶ features bring records back ─▶ get copies ─▶ take the partitions
  *
- * The application waits only a moment for the last two steps. Until they end, the other members answer for it.
+ * The application waits only a moment for the last two steps. Until they complete, the other members answer for it.
  */
 import { pause, waitUntil } from '../base/async.ts'
 import type { Modules } from './build-member.ts'
@@ -15,7 +15,7 @@ const RETURN_MS_MAX = 10_000
 /** A newcomer takes its partitions after this time, even if copies are missing. */
 const WEIGHTLESS_MS_MAX = 10 * 60_000
 
-/** Resolves with the seat of this member, if it has brought records back. */
+/** Resolves with the placement id of this member, if it has brought records back. */
 export async function joinMesh({
   transport,
   links,

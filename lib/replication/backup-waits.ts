@@ -1,7 +1,7 @@
 /**
  * The part of a primary in `waitForBackups`: it waits until its followers have all that was written here.
  *
- * An application may flush after each write, and a look at all partitions takes a millisecond. So the flushes of one turn
+ * An application may call it after each write, and a look at all partitions takes a millisecond. So the calls of one turn
  * share a backlog, and look at all again only when the partition that they wait for is copied.
  */
 import { waitUntil } from '../base/async.ts'

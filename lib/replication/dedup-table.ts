@@ -3,18 +3,18 @@
  * (PROTOCOL Q1).
  *
  *   known id ─▶ the same reply
- *   past its deadline, or older than the log ─▶ `writeExpired`
+ *   past its deadline, or older than the table ─▶ `writeExpired`
  *   otherwise ─▶ the write is made, and remembered
  *
- * A writer repeats a write only until its deadline. With each write it also sends the lowest number that may still
- * come. The log drops all writes below it. So the log holds little more than the writes under way.
+ * A caller repeats a write only until its deadline. With each write it also sends the lowest number that may still
+ * come. The table drops all writes below it. So the table holds little more than the writes under way.
  *
  * Nothing has to be kept for a fixed time, because a late write is refused by its deadline. The mesh clock never goes
  * back, so a refused write stays refused.
  *
  *   1. Write 7 waits in a queue ─ its caller gives up ─ write 8 says that 7 is closed ─ 7 arrives: it is not made.
- *   2. Write 7 is on its way to B when the link is lost ─ it is sent to A instead, and made ─ the writer has its reply,
- *      so A drops it from the log ─ B becomes primary, and hears from A that 7 is closed ─ 7 reaches B, and is not made.
+ *   2. Write 7 is on its way to B when the link is lost ─ it is sent to A instead, and made ─ the caller has its reply,
+ *      so A drops it from the table ─ B becomes primary, and hears from A that 7 is closed ─ 7 reaches B, and is not made.
  *
  * A write is made and remembered within one turn, so no other message comes in between. The id of a write travels with its
  * record and never apart from it. So a member that has the value also knows the writes in it.
@@ -27,7 +27,7 @@ import { LOGGED_WRITE_BYTES } from '../cluster/rpc/frame.ts'
 import type { ChangeResult, MessageOf, WriteId } from '../cluster/rpc/messages.ts'
 import { type LoggedWrite, WRITES_MAX } from '../cluster/rpc/partition-messages.ts'
 
-/** One slow write keeps all later replies of its writer. Beyond this limit, the oldest large replies lose their bytes. */
+/** One slow write keeps all later replies of its caller. Beyond this limit, the oldest large replies lose their bytes. */
 const LARGE_REPLIES_BYTES_MAX = 32 * 1024 ** 2
 const LARGE_REPLY_BYTES = LARGE_REPLIES_BYTES_MAX / WRITES_MAX
 const SWEEP_EVERY_MS = 10_000
@@ -50,17 +50,17 @@ interface LogEntry {
   reply: ChangeResult
   readonly id: WriteId
   readonly record: WrittenRecord
-  /** Neither this entry nor an earlier one has a higher position. So a search for the latest writes ends early. */
+  /** Neither this entry nor an earlier one has a higher position. So a search for the latest writes stops early. */
   readonly positionMax: number
   /** The entries of a partition are a list. */
   earlier: LogEntry | undefined
   later: LogEntry | undefined
 }
 
-interface Writer {
-  /** Writes with a lower number are dropped from the log, and are never made again. */
+interface Caller {
+  /** Writes with a lower number are dropped from the table, and are never made again. */
   openFrom: number
-  /** The latest deadline of a write. After it, the log needs to know nothing of this writer. */
+  /** The latest deadline of a write. After it, the table needs to know nothing of this caller. */
   lastDeadlineMs: number
   /** A follower that catches up gets the writes key by key, and not in their order. */
   readonly replies: BlockMap<LogEntry>
@@ -68,7 +68,7 @@ interface Writer {
 
 export class DedupTable {
   /** By instance id. So the writes of a process do not count for the one that takes its place. */
-  readonly #writers = new Map<number, Writer>()
+  readonly #callers = new Map<number, Caller>()
   /** The latest entry of each partition. */
   readonly #latest = new Array<LogEntry | undefined>(PARTITIONS).fill(undefined)
   /** The entries with large replies, the oldest first. */
@@ -83,28 +83,28 @@ export class DedupTable {
 
   /** The reply to a write that must not be made. Undefined if the write is new. */
   replyTo({ instanceId, number, untilMs }: WriteId, nowMs: number): ChangeResult | undefined {
-    const writer = this.#writers.get(instanceId)
-    const entry = writer?.replies.get(number)
+    const caller = this.#callers.get(instanceId)
+    const entry = caller?.replies.get(number)
     if (entry !== undefined) return entry.reply
-    const isExpired = nowMs > untilMs || (writer !== undefined && number < writer.openFrom)
+    const isExpired = nowMs > untilMs || (caller !== undefined && number < caller.openFrom)
     return isExpired ? EXPIRED : undefined
   }
 
   remember(id: WriteId, reply: ChangeResult, nowMs: number, record: WrittenRecord): void {
     const { instanceId, number, openFrom, untilMs } = id
     if (nowMs - this.#sweptMs >= SWEEP_EVERY_MS) this.#sweep(nowMs)
-    const writer = this.#writerOf(instanceId)
-    this.#dropBelow(writer, openFrom)
+    const caller = this.#writerOf(instanceId)
+    this.#dropBelow(caller, openFrom)
     if (this.#size >= WRITES_MAX) this.#dropOldest(this.#largestWriter())
-    this.#drop(writer, number)
+    this.#drop(caller, number)
     const earlier = this.#latest[record.partition]
     const positionMax = Math.max(record.position, earlier?.positionMax ?? 0)
     const entry = { reply, id, record, positionMax, earlier, later: undefined }
     if (earlier !== undefined) earlier.later = entry
     this.#latest[record.partition] = entry
-    writer.replies.set(number, entry)
+    caller.replies.set(number, entry)
     this.#size++
-    writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
+    caller.lastDeadlineMs = Math.max(caller.lastDeadlineMs, untilMs)
     if (bytesIn(reply) > LARGE_REPLY_BYTES) this.#addLarge(entry)
   }
 
@@ -127,18 +127,18 @@ export class DedupTable {
 
   /** The write with this reply did not last. It may be made again, unless that has happened already. */
   forget({ instanceId, number }: WriteId, reply: ChangeResult): void {
-    const writer = this.#writers.get(instanceId)
-    if (writer?.replies.get(number)?.reply === reply) this.#drop(writer, number)
+    const caller = this.#callers.get(instanceId)
+    if (caller?.replies.get(number)?.reply === reply) this.#drop(caller, number)
   }
 
-  /** Adds a write that another member has made. It is ignored if its writer can no longer repeat it. */
+  /** Adds a write that another member has made. It is ignored if its caller can no longer repeat it. */
   rememberOther(
     { id, reply }: LoggedWrite,
     nowMs: number,
     { partition, namespace, key }: Omit<WrittenRecord, 'position'>,
     position: number
   ): void {
-    if (id.untilMs < nowMs || id.number < (this.#writers.get(id.instanceId)?.openFrom ?? 0)) return
+    if (id.untilMs < nowMs || id.number < (this.#callers.get(id.instanceId)?.openFrom ?? 0)) return
     this.remember(id, ownReply(reply), nowMs, { partition, namespace, key, position })
   }
 
@@ -167,53 +167,53 @@ export class DedupTable {
     return found.reverse()
   }
 
-  /** The records behind this position are gone, and their writes may be made again. */
+  /** The records behind this position were dropped, and their writes may be made again. */
   cut(partition: number, position: number): void {
     for (let entry = this.#latest[partition]; entry !== undefined; entry = entry.earlier)
       if (entry.record.position > position) this.#drop(this.#writerOf(entry.id.instanceId), entry.id.number)
   }
 
-  /** The lowest number that each writer may still send. All lower ones are closed. */
+  /** The lowest number that each caller may still send. All lower ones are closed. */
   openNumbers(): OpenFrom[] {
-    return [...this.#writers].map(([instanceId, { openFrom, lastDeadlineMs }]) => ({
+    return [...this.#callers].map(([instanceId, { openFrom, lastDeadlineMs }]) => ({
       instanceId,
       openFrom,
       untilMs: lastDeadlineMs
     }))
   }
 
-  /** Another member has heard this of a writer. */
+  /** Another member has heard this of a caller. */
   close({ instanceId, openFrom, untilMs }: OpenFrom): void {
-    const writer = this.#writerOf(instanceId)
-    this.#dropBelow(writer, openFrom)
-    writer.lastDeadlineMs = Math.max(writer.lastDeadlineMs, untilMs)
+    const caller = this.#writerOf(instanceId)
+    this.#dropBelow(caller, openFrom)
+    caller.lastDeadlineMs = Math.max(caller.lastDeadlineMs, untilMs)
   }
 
-  #writerOf(instanceId: number): Writer {
-    const known = this.#writers.get(instanceId)
+  #writerOf(instanceId: number): Caller {
+    const known = this.#callers.get(instanceId)
     if (known !== undefined) return known
-    const writer: Writer = { openFrom: 0, lastDeadlineMs: 0, replies: new BlockMap() }
-    this.#writers.set(instanceId, writer)
-    return writer
+    const caller: Caller = { openFrom: 0, lastDeadlineMs: 0, replies: new BlockMap() }
+    this.#callers.set(instanceId, caller)
+    return caller
   }
 
-  #dropBelow(writer: Writer, openFrom: number): void {
-    writer.openFrom = Math.max(writer.openFrom, openFrom)
-    for (let number = writer.replies.first; number !== undefined && number < writer.openFrom; ) {
-      this.#drop(writer, number)
-      number = writer.replies.first
+  #dropBelow(caller: Caller, openFrom: number): void {
+    caller.openFrom = Math.max(caller.openFrom, openFrom)
+    for (let number = caller.replies.first; number !== undefined && number < caller.openFrom; ) {
+      this.#drop(caller, number)
+      number = caller.replies.first
     }
   }
 
-  #dropOldest(writer: Writer): void {
-    const oldest = writer.replies.first
-    if (oldest !== undefined) this.#dropBelow(writer, oldest + 1)
+  #dropOldest(caller: Caller): void {
+    const oldest = caller.replies.first
+    if (oldest !== undefined) this.#dropBelow(caller, oldest + 1)
   }
 
-  #drop(writer: Writer, number: number): void {
-    const entry = writer.replies.get(number)
+  #drop(caller: Caller, number: number): void {
+    const entry = caller.replies.get(number)
     if (entry === undefined) return
-    writer.replies.delete(number)
+    caller.replies.delete(number)
     this.#size--
     if (bytesIn(entry.reply) > LARGE_REPLY_BYTES) this.#dropLarge(entry)
     const { earlier, later, record } = entry
@@ -224,19 +224,19 @@ export class DedupTable {
     entry.later = undefined
   }
 
-  #largestWriter(): Writer {
-    let largest: Writer | undefined
-    for (const writer of this.#writers.values())
-      if (writer.replies.size >= (largest?.replies.size ?? 0)) largest = writer
-    return largest as Writer
+  #largestWriter(): Caller {
+    let largest: Caller | undefined
+    for (const caller of this.#callers.values())
+      if (caller.replies.size >= (largest?.replies.size ?? 0)) largest = caller
+    return largest as Caller
   }
 
-  /** Drops writes after their deadlines. Writers that have fallen silent would leave them in the log. */
+  /** Drops writes after their deadlines. Callers that have fallen silent would leave them in the table. */
   #sweep(nowMs: number): void {
     this.#sweptMs = nowMs
-    for (const [instanceId, writer] of this.#writers) {
-      for (const [number, { id }] of writer.replies) if (id.untilMs < nowMs) this.#drop(writer, number)
-      if (writer.lastDeadlineMs < nowMs && writer.replies.size === 0) this.#writers.delete(instanceId)
+    for (const [instanceId, caller] of this.#callers) {
+      for (const [number, { id }] of caller.replies) if (id.untilMs < nowMs) this.#drop(caller, number)
+      if (caller.lastDeadlineMs < nowMs && caller.replies.size === 0) this.#callers.delete(instanceId)
     }
   }
 }
@@ -256,9 +256,9 @@ function ownReply(reply: LoggedWrite['reply']): LoggedWrite['reply'] {
 
 export type OpenFrom = MessageOf<'states'>['writers'][number]
 
-/** A value and its writes share a frame with replies and other records. Beside 4 MB, a whole log has room. */
+/** A value and its writes share a frame with replies and other records. A whole table fits beside 4 MB. */
 const ENTRY_BYTES_MAX = FRAME_BYTES_MAX * 0.75
-/** So many have room beside the largest value. */
+/** This many fit beside the largest value. */
 const WRITES_OF_RECORD_MIN = 4_096
 /** A command may return the old value, and its reply goes into one message with the record. */
 const REPLY_BYTES_MAX = 1024 ** 2

@@ -83,7 +83,7 @@ export class FollowerStream {
     this.#deps = deps
   }
 
-  /** The follower stands still or is far behind, so the changes under way are at risk. */
+  /** The follower is paused or far behind, so the changes under way are at risk. */
   get isLate(): boolean {
     const dueMs = this.#deps.clock.monotonic() - LATE_MS
     return (
@@ -226,7 +226,7 @@ export class FollowerStream {
     this.#deps.client.transfer(this.#peer, batch.message, reply => {
       if (this.#underWay !== batch || this.#isClosed) return
       if (reply.type === 'followed') this.#answered(batch, reply)
-      // With the link, the stream ends too.
+      // The stream closes with the link.
       else if (reply.type !== 'lost') this.#postAgain(batch)
     })
   }
@@ -260,7 +260,7 @@ function bytesOfAll(parts: readonly Part[]): number {
   return parts.reduce((sum, part) => sum + bytesOfPart(part), 0)
 }
 
-/** Names take no room in a follower. If they counted, each eviction would cause further ones. */
+/** Names take no memory in a follower. If they counted, each eviction would cause further ones. */
 function bytesOfRecords(parts: readonly Part[]): number {
   return parts.flatMap(({ entries }) => entries).reduce((sum, entry) => sum + bytesOfEntry(entry), 0)
 }

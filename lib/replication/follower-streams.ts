@@ -13,8 +13,8 @@ import type { WriteAcks } from './write-acks.ts'
 const REST_MS = 300
 /** The newcomers of one deploy are here by then. Later ones must not delay a join or a leave for ever. */
 const NEWCOMER_REST_MS_MAX = 3_000
-/** A follower without room is left alone with the partition for this time. */
-const NO_ROOM_MS = 60_000
+/** A full follower is left alone with the partition for this time. */
+const FULL_RETRY_MS = 60_000
 
 export interface FollowerStreamsDeps
   extends Omit<FollowerStreamDeps, 'restMs' | 'isNextPrimary' | 'isAwaited' | 'onEpoch' | 'onReceipt'>,
@@ -63,7 +63,7 @@ export class FollowerStreams {
     const isCurrent = isSameEpoch(part.epoch, partition.promised)
     partition.followers.received(peer, part, receipt)
     if (receipt === 'refused' && isCurrent) takeovers.contested(partition, peer)
-    if (receipt === 'room') clock.after(NO_ROOM_MS, () => partition.followers.retryFullBackup(peer))
+    if (receipt === 'full') clock.after(FULL_RETRY_MS, () => partition.followers.retryFullBackup(peer))
   }
 
   /** Sends the changes that were gathered, if a caller waits for followers. */
@@ -73,7 +73,7 @@ export class FollowerStreams {
 
   /**
    * The table has changed. All members have much to do now, and reads should find their new primary first. Backups do not
-   * wait if only members without partitions have come or gone. Otherwise a crash loop would keep new backups empty.
+   * wait if only members without partitions have joined or departed. Otherwise a crash loop would keep new backups empty.
    */
   rest({ before, after, joined, departed }: PartitionChange): void {
     this.#newcomersFromMs = this.#deps.clock.monotonic() + REST_MS

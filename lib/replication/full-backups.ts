@@ -12,7 +12,7 @@ import type { Context } from '../cluster/topology/context.ts'
 import type { Store } from '../store/store.ts'
 
 /** A backup is full if further copies may take less than this part of its memory. */
-const ROOM_SHARE_MIN = 1 / 32
+const FREE_SHARE_MIN = 1 / 32
 /** While a member restarts, its neighbour is full only for some seconds. That must not cost the values of others. */
 const SETTLED_MS = 30_000
 /** A primary helps only if it can still use this part of its memory. A backup that is far too small must not empty it. */
@@ -37,10 +37,10 @@ export class FullBackups {
     this.#deps = deps
   }
 
-  /** The memory limit of this member, or 0 if it has room for copies. */
+  /** The memory limit of this member, or 0 if it has capacity for copies. */
   get memoryIfFull(): number {
     const { bytesMax, backupCapacity } = this.#deps.store
-    return backupCapacity < bytesMax * ROOM_SHARE_MIN ? bytesMax : 0
+    return backupCapacity < bytesMax * FREE_SHARE_MIN ? bytesMax : 0
   }
 
   /** A newcomer soon after a new table may be the restarted member. Later ones do not count, because of crash loops. */

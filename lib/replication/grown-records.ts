@@ -6,15 +6,15 @@
  *   version 2 lies in the same memory, and is 40 bytes longer ──▶ has version 1: puts both parts together
  *                                                            └──▶ has not: `behind`, and gets all of the record
  */
-import { grownBy, memoryOf, withRoom } from '../base/codec/growing-value.ts'
+import { grownBy, memoryOf, withHeadroom } from '../base/codec/growing-value.ts'
 import type { StoredRecord } from '../store/record.ts'
 import type { Store } from '../store/store.ts'
 import type { Entry, Part } from './state/entries.ts'
 
 /** Records that are remembered for one follower. */
 const RECORDS_MAX = 1_024
-/** A follower keeps this much room behind a record that grows. So it seldom copies all of it. */
-const ROOM_SHARE = 1 / 8
+/** A follower keeps this much free space behind a record that grows. So it seldom copies all of it. */
+const HEADROOM_SHARE = 1 / 8
 
 /** The version that the follower has, and the length of its bytes. */
 interface Base {
@@ -84,5 +84,5 @@ function bytesFrom(base: Base, record: StoredRecord, store: Pick<Store, 'record'
   if (own !== undefined && own.stamp === record.stamp) return own.bytes
   if (own === undefined || own.stamp !== base.stamp || own.bytes.length !== base.bytes) return undefined
   const end = record.bytes
-  return grownBy(own.bytes, end) ?? grownBy(withRoom(own.bytes, end.length + base.bytes * ROOM_SHARE), end)
+  return grownBy(own.bytes, end) ?? grownBy(withHeadroom(own.bytes, end.length + base.bytes * HEADROOM_SHARE), end)
 }

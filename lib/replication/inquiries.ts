@@ -105,12 +105,19 @@ export class Inquiries {
     }
     const held = this.#held.get(peer)
     if (held !== undefined) return void held.push(askAgain)
-    const news = sentTombstones.unsentTo(peer)
+    const unsent = sentTombstones.unsentTo(peer)
     const numbers = partitions.map(({ number }) => number)
     const hashes = { viewHash: topology.viewHash(), processesHash: topology.processesHash() }
     const { isNew } = topology.losses
-    const request = { type: 'ask', ...hashes, stamp, isNew, partitions: numbers, tombstones: news.tombstones } as const
-    const isLarge = bytesOfTombstones(news.tombstones) > REPEATED_BYTES_MAX
+    const request = {
+      type: 'ask',
+      ...hashes,
+      stamp,
+      isNew,
+      partitions: numbers,
+      tombstones: unsent.tombstones
+    } as const
+    const isLarge = bytesOfTombstones(unsent.tombstones) > REPEATED_BYTES_MAX
     if (isLarge) this.#held.set(peer, [])
     client.transfer(peer, request, reply => {
       if (isLarge) this.#releaseHeld(peer)
@@ -119,7 +126,7 @@ export class Inquiries {
       if (this.#isStopped || reply.type === 'lost') return
       if (reply instanceof CallFailed) clock.after(RETRY_MS, askAgain)
       else if (reply.type === 'states') {
-        sentTombstones.sent(peer, news)
+        sentTombstones.sent(peer, unsent)
         this.#answered(peer, stamp, partitions, reply)
       } else {
         this.#pausesMs.set(peer, Math.min(2 * pauseMs, PAUSE_MS_MAX))

@@ -4,7 +4,7 @@
  * A primary stops sending when it resigns, because the next primary fetches the rest. Here there is none yet. But another
  * member may outlast this one, and hand its copies to a late successor. So these copies must not stay behind.
  *
- *   ask for the states of the logs ─▶ one part for each log that is behind ─▶ this member may end
+ *   ask for the states of the logs ─▶ one part for each log that is behind ─▶ this member may exit
  *
  * The question has an epoch that never begins. It only keeps others from changing a log between its state and its part.
  */

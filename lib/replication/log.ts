@@ -33,7 +33,7 @@ import {
 import { mayBePurged } from './state/purge-marks.ts'
 import { verdictOf } from './state/verdict.ts'
 
-/** A copy from another region is written with a TTL, so it may end a little later than its original. */
+/** A copy from another region is written with a TTL, so it may expire a little later than its original. */
 export const SAME_END_MS = 100
 /** A tombstone tells the end of a record to members whose older record is not known here. */
 const NOTICE_MS = 1_000
@@ -86,9 +86,9 @@ export class StoreLog implements Log {
     const { record } = entry
     const { namespace, key, stamp } = record
     if (store.stampOf(namespace, key) > stamp) return false
-    // Such a record would count as a loss at once. The merge would then drop the changes of this member (PROTOCOL P7).
-    const hasEnded = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
-    if (hasEnded || store.tombstoneOver(record, stamp) !== undefined) return false
+    // Such a record would count as a purge at once. The merge would then drop the changes of this member (PROTOCOL P7).
+    const hasExpired = hidesOlder(record) && record.expiresAtMs <= meshClock.now()
+    if (hasExpired || store.tombstoneOver(record, stamp) !== undefined) return false
     // The other log may have lacked the record that this one replaces.
     this.follow(partition, { ...entry, record: store.superseding(record) })
     this.#deps.onMerged(record)
@@ -204,7 +204,8 @@ export class StoreLog implements Log {
     const { store, dedupTable, meshClock, onMerged, onReplaced } = this.#deps
     const nowMs = meshClock.now()
     const position = store.lastPosition(partition) + 1
-    // Other members must not keep an older record if this one is over already (PROTOCOL T1). A cleared one is a loss (P7).
+    // Other members must not keep an older record if this one has already expired (PROTOCOL T1). A cleared one counts
+    // as purged (P7).
     const isOver = record.expiresAtMs <= nowMs && store.tombstoneOver(record, record.stamp) === undefined
     const neededMs = Math.max(own?.expiresAtMs ?? 0, nowMs + NOTICE_MS)
     const superseding = store.superseding(record)
@@ -253,10 +254,10 @@ export class StoreLog implements Log {
     const [earlier, later] = own.stamp > other.stamp ? [other, own] : [own, other]
     const { merge, mergeOlder, codec, name, load } = catalog.definition(own.namespace) ?? {}
     if (isOlder && mergeOlder === undefined) return undefined
-    // A loaded row may be older than a delete. But `touch` and copies of other regions are no news either.
+    // A loaded row may be older than a delete. But `touch` and copies of other regions are not cross-region changes either.
     if ([own, other].some(({ negative, isForRegions }) => negative || (load !== undefined && !isForRegions)))
       return undefined
-    // Both sides may have made the same write, and its writer knows of one. A `touch` on either side lasts.
+    // Both sides may have made the same write, and its caller knows of one. A `touch` on either side lasts.
     if (earlier.expiresAtMs > later.expiresAtMs && Buffer.compare(own.bytes, other.bytes) === 0) return own.bytes
     if (merge === undefined || codec === undefined || name === undefined) return undefined
     const location = { cache: name, key: own.key }
@@ -292,7 +293,7 @@ function unitedTags(...records: readonly StoredRecord[]): Uint8Array | undefined
   return tags.size > TAGS_MAX ? undefined : encodeTags([...tags], 'the tags of a merged value')
 }
 
-/** A partition may have a hundred thousand records, and a message must have room for all of them. */
+/** A partition may have a hundred thousand records, and all of them must fit in one message. */
 export function digestOf({ namespace, key }: RecordKey): number {
   return hash52(`${namespace}\n${key}`)
 }

@@ -267,7 +267,7 @@ export class Partitions {
     return this.#at(partition).log.state()
   }
 
-  /** This log was here when the process before this one ended. */
+  /** This log was here when the process before this one exited. */
   restored(partition: number, log: LogState): void {
     this.#at(partition).restored(log)
     this.#takeovers.restored(lastEpoch(log.history).stamp)
@@ -355,8 +355,8 @@ export class Partitions {
   }
 
   /**
-   * Members were suspected, have refuted that, or are gone. No table tells of the end of a member that has never had a
-   * place, and no link if there was none.
+   * Members were suspected, have refuted that, or have departed. No table tells of the departure of a member that has
+   * never had a place, and no link if there was none.
    */
   viewChanged(departed: readonly PeerId[]): void {
     const { topology } = this.#deps
@@ -396,7 +396,7 @@ export class Partitions {
     this.#cancelTick = clock.after(topology.isLeaving() ? TICK_MS_LEAVING : TICK_MS, () => this.#tick())
   }
 
-  // ── numbers and `leave` ──
+  // ── metrics and `leave` ──
 
   /** Resolves when this member can have this weight and nobody lacks a copy, or at the deadline. */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
@@ -418,7 +418,7 @@ export class Partitions {
     return count === 0 ? 1 : 1 - this.syncing / count
   }
 
-  /** The number of partitions with changes or losses of this member that other replicas lack. */
+  /** The number of partitions with changes or purges of this member that other replicas lack. */
   partitionsWithoutBackup(): number {
     const { store, topology } = this.#deps
     const isLate = (peer: PeerId): boolean => this.#streams.isLate(peer)
@@ -447,7 +447,7 @@ export class Partitions {
     this.#cancelTick()
     this.#tick()
     // The next primaries must hear that this member has changed nothing that they lack.
-    // They also need the losses of its logs without records (PROTOCOL P7).
+    // They also need the purges of its logs without records (PROTOCOL P7).
     const isAwaited = (): boolean =>
       this.#partitions.some(({ promised, isUnread, log }) => promised.member === self || (isUnread && !log.isEmpty))
     // A newcomer may be about to take all partitions, and members behind a split may come back.

@@ -60,7 +60,7 @@ export class PlannedChanges {
    * Resolves when this member can have its next weight and nobody lacks a copy, or at the deadline.
    *
    * The wait ends at once if all members leave. It also ends once another member serves, if this one has come back with its
-   * records, if a previous primary has resigned, or if all of them are gone. During a longer wait, the others would be
+   * records, if a previous primary has resigned, or if all of them have departed. During a longer wait, the others would be
    * primary of too many partitions. They would evict records, or lack the time to fetch them.
    */
   async prepare(weight: number, untilMs: number, hasReturned = false): Promise<void> {
@@ -140,7 +140,7 @@ export class PlannedChanges {
     return reply.type === 'prepared' ? reply.isReady : undefined
   }
 
-  /** The replicas of the next table have all records and losses of which this member is primary. */
+  /** The replicas of the next table have all records and purges of which this member is primary. */
   #isPrepared(): boolean {
     const { topology, self, partitionAt, allowsWeight } = this.#deps
     const isPrepared = (number: number): boolean =>

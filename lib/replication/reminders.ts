@@ -1,7 +1,7 @@
 /**
  * The things that a member tells others each second, because no change may come that would tell them:
  *
- * - its primaries hear of surplus records (PROTOCOL P6), and of room for a copy that was given up (P7)
+ * - its primaries hear of surplus records (PROTOCOL P6), and of capacity for a copy that was given up (P7)
  * - all data members hear of range tombstones (T5)
  */
 import { waitUntil } from '../base/async.ts'
@@ -16,9 +16,9 @@ import type { Partition } from './state/partition.ts'
 
 /** So many members hear of new range tombstones in one tick. */
 const TOLD_PER_TICK_MAX = 16
-/** In a deploy, a full member may lack room for about a minute (`full-backups.ts`). */
-const NO_ROOM_WARN_MS = 120_000
-const NO_ROOM_QUIET_MS = 3_600_000
+/** In a deploy, a full member may lack capacity for about a minute (`full-backups.ts`). */
+const FULL_WARN_MS = 120_000
+const FULL_QUIET_MS = 3_600_000
 
 export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox' | 'topology' | 'throttledLog'> {
   readonly store: Store
@@ -29,11 +29,11 @@ export interface RemindersDeps extends Pick<Context, 'self' | 'clock' | 'outbox'
 
 export class Reminders {
   readonly #deps: RemindersDeps
-  /** The bytes of each partition that was given up, until there is room for them again. */
+  /** The bytes of each partition that was given up, until there is capacity for them again. */
   readonly #bytesGivenUp = new Map<number, number>()
   #ticks = 0
-  /** The last time at which this member had room for all of its copies. */
-  #hadRoomMs = 0
+  /** The last time at which this member had capacity for all of its copies. */
+  #hadCapacityMs = 0
 
   constructor(deps: RemindersDeps) {
     this.#deps = deps
@@ -45,8 +45,8 @@ export class Reminders {
 
   tick(): void {
     this.#tellOfSurplus()
-    this.#tellOfRoom()
-    this.#warnOfNoRoom()
+    this.#reportFreedCapacity()
+    this.#warnIfFull()
     this.#tellOfTombstones(this.#nextInTurn())
   }
 
@@ -94,7 +94,7 @@ export class Reminders {
    * A primary hears only with its next change that a copy was given up. Without a change, the copy would be missing for
    * good. Only partitions that fit are named. Others would push out further copies, without end.
    */
-  #tellOfRoom(): void {
+  #reportFreedCapacity(): void {
     let { backupCapacity } = this.#deps.store
     const fitting: number[] = []
     for (const [number, bytes] of this.#bytesGivenUp) {
@@ -107,14 +107,14 @@ export class Reminders {
     this.#tellPrimaries('capacityFreed', fitting)
   }
 
-  #warnOfNoRoom(): void {
+  #warnIfFull(): void {
     const { clock, throttledLog } = this.#deps
     const { size } = this.#bytesGivenUp
-    if (size === 0) this.#hadRoomMs = clock.monotonic()
-    else if (clock.monotonic() - this.#hadRoomMs > NO_ROOM_WARN_MS)
+    if (size === 0) this.#hadCapacityMs = clock.monotonic()
+    else if (clock.monotonic() - this.#hadCapacityMs > FULL_WARN_MS)
       throttledLog.warn(
-        { err: 'no room', type: 'copies', code: 'CACHEMESH_BACKUP_MEMORY_FULL', quietMs: NO_ROOM_QUIET_MS },
-        `this member has no room for the copies of ${size} partitions, so their values lack a backup: raise its memory, or give each host the same number of processes`
+        { err: 'memory full', type: 'copies', code: 'CACHEMESH_BACKUP_MEMORY_FULL', quietMs: FULL_QUIET_MS },
+        `this member has no capacity for the copies of ${size} partitions, so their values lack a backup: raise its memory, or give each host the same number of processes`
       )
   }
 

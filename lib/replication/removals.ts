@@ -18,11 +18,14 @@ export interface RemovalsDeps {
 }
 
 export class Removals implements RemovalListener {
-  /** A record is gone, and the log does not show it. With a `position`, a reader that has the log up to there may ignore it. */
+  /**
+   * A record was purged, and the log does not show it. With a `position`, a reader that has the log up to there may
+   * ignore it.
+   */
   readonly dropped = new Signal<RecordKey & { readonly partition: number; readonly position?: number }>()
   /** A record has left no tombstone, and another log may still have an older one of its key. */
   readonly purged = new Signal<{ readonly partition: number; readonly position: number; readonly purge: Purge }>()
-  /** The partition found no room here. */
+  /** The partition did not fit here. */
   readonly emptied = new Signal<number>()
   readonly #deps: RemovalsDeps
 
@@ -43,9 +46,9 @@ export class Removals implements RemovalListener {
   }
 
   ended(partition: number, position: number, { namespace, stamp, backups }: Purge): void {
-    // Only older records are gone. A value of the same version has expired too, unless a `touch` has prolonged it.
+    // Only older records were purged. A value of the same version has expired too, unless a `touch` has prolonged it.
     const purge = { namespace, stamp: stamp - 1, backups }
-    this.#deps.partitionAt(partition).recordEnded(position, purge)
+    this.#deps.partitionAt(partition).recordPurged(position, purge)
     this.purged.emit({ partition, position, purge })
   }
 

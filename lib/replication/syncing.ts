@@ -47,7 +47,7 @@ export class Syncing {
     else this.partitions.add(partition)
   }
 
-  /** Ends the waits for which the partition is far enough. */
+  /** Completes the waits for which the partition is far enough. */
   wake(partition: Partition): void {
     const waits = this.#waits.get(partition)
     // After a stall, another member may be primary, and this one has not heard of it yet.

@@ -2,8 +2,8 @@
  * Writes that wait until enough followers have them (PROTOCOL P4).
  *
  *   write ─▶ the first k followers hold its position ─▶ done
- *               ├─ deadline, or too little room ─▶ failed, with the number of followers that have it
- *               ├─ this member is no longer primary ─▶ moved: the writer asks the next one whether the write has lasted
+ *               ├─ deadline, or too little capacity ─▶ failed, with the number of followers that have it
+ *               ├─ this member is no longer primary ─▶ moved: the caller asks the next one whether the write has lasted
  *               └─ others went on without this member, and have written the key ─▶ overtaken
  *
  * A write that waits for all followers passes over suspected ones. Otherwise each dead one would make deletes fail.
@@ -74,7 +74,7 @@ export interface WriteAcksDeps {
 export class WriteAcks {
   readonly #deps: WriteAcksDeps
   readonly #deadlines: Deadlines<AckWait>
-  /** The writes of one kind need the same followers. So those of a partition end in their order. */
+  /** The writes of one kind need the same followers. So those of a partition complete in order. */
   readonly #kinds: Kind[] = []
   #arrivals = 0
 
@@ -162,20 +162,20 @@ export class WriteAcks {
    */
   #verdictOf({ partition, write }: AckWait, replicas: readonly PeerId[]): 'done' | 'failed' | undefined {
     let copies = 0
-    let withRoom = 0
+    let withCapacity = 0
     let isAnyLate = false
     for (let rank = 1; rank < replicas.length; rank++) {
       const id = replicas[rank] as PeerId
       const held = partition.followers.heldOf(id)
-      if (held === 'room') continue
-      withRoom++
+      if (held === 'full') continue
+      withCapacity++
       if (held === undefined || held < write.position) isAnyLate ||= !this.#deps.topology.isSuspect(id)
       else if (!isAnyLate) copies++
     }
-    if (write.backupAcks === ACKS_ALL) return !isAnyLate && (copies > 0 || withRoom === 0) ? 'done' : undefined
+    if (write.backupAcks === ACKS_ALL) return !isAnyLate && (copies > 0 || withCapacity === 0) ? 'done' : undefined
     const needed = Math.min(write.backupAcks, replicas.length - 1)
     if (copies >= needed) return 'done'
-    return withRoom < needed ? 'failed' : undefined
+    return withCapacity < needed ? 'failed' : undefined
   }
 
   #followersOf({ partition, write }: AckWait): { followers: readonly PeerId[]; missing: readonly PeerId[] } {
@@ -191,7 +191,7 @@ export class WriteAcks {
     if (wait.restMs === 0) return this.#end(wait, 'failed')
     this.#deadlines.set(wait, wait.restMs)
     wait.restMs = 0
-    // The sooner they are pinged, the sooner it is known whether they are gone.
+    // The sooner they are pinged, the sooner it is known whether they have departed.
     for (const id of this.#followersOf(wait).missing) this.#deps.client.unanswered.emit(id)
     wait.onSlow()
   }

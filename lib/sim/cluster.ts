@@ -1,6 +1,6 @@
 /**
  * A mesh of several members in one process, without sockets and without real time. The members run the production code.
- * The simulator provides the clock, the network and chance, so one seed replays everything.
+ * The simulator provides the clock, the network and randomness, so one seed replays everything.
  *
  *   const t = cluster(3, { seed: 8123, start: mesh => mesh.cache('products', { ttl: '1h', load }) })
  *   await t.run('5s')                    // they find each other
@@ -95,7 +95,7 @@ export class Cluster {
   readonly #options: ClusterOptions
   readonly #engine: Engine
   readonly #nodes: ClusterNode[] = []
-  /** The disk of each host. It stays when its processes end. */
+  /** The disk of each host. It stays when its processes exit. */
   readonly #disks = new Map<string, SimDisk>()
   readonly #size: number
   #processCount = 0
@@ -155,7 +155,7 @@ export class Cluster {
     this.network.heal()
   }
 
-  /** Ends the link between two members, like a router that forgets its connections. They may dial again. */
+  /** Closes the link between two members, like a router that forgets its connections. They may dial again. */
   disconnect(from: number, to: number): void {
     this.world.note(`disconnect ${from} > ${to}`)
     this.#node(from).transport.close(this.#node(to).mesh.id, 'disconnected')
@@ -226,7 +226,7 @@ export class Cluster {
   /**
    * Makes each turn of the member's event loop take this long. Events that arrive meanwhile wait for the next turn, and
    * timers run first in it. Zero makes the member fast again, and so does a restart. The process computes all the time,
-   * unless it is starved: then other programs of its machine have the processor.
+   * unless it is starved: then other programs of its machine have the CPU.
    */
   slow(index: number, turn: Duration, { isStarved = false } = {}): void {
     const msPerTurn = durationMs(turn, 'the turn of a slow member', 'zero')

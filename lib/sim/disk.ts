@@ -1,9 +1,9 @@
 /**
- * The disk of a simulated machine. Frames survive the end of their process. A loss of power takes some or all frames since
- * the last sync, from the end. The disk may be small or slow. It fails if the files before are still open, because Node ends
- * a process that forgets to close a file.
+ * The disk of a simulated machine. Frames survive the exit of their process. A loss of power takes some or all frames since
+ * the last sync, from the end. The disk may be small or slow. It fails if the files before are still open, because Node
+ * terminates a process that forgets to close a file.
  *
- * The processes of a machine share its disk. Each has a folder, and takes the latest one that an ended process has left.
+ * The processes of a machine share its disk. Each has a folder, and takes the latest one that an exited process has left.
  */
 import { type Disk, FilesTaken } from '../base/ports/disk.ts'
 import type { Random } from '../base/ports/runtime.ts'
@@ -27,7 +27,7 @@ const WRITE_MS_MAX = 2
 const SYNC_MS_MAX = 20
 
 export class SimDisk {
-  /** Room for all files. */
+  /** The capacity for all files. */
   bytesMax = Number.POSITIVE_INFINITY
   /** Each call takes so much longer. */
   delayMs = 0
@@ -41,9 +41,9 @@ export class SimDisk {
     this.#random = random
   }
 
-  /** The folders that ended processes have left. */
+  /** The folders that exited processes have left. */
   get orphanedCount(): number {
-    return this.#spare.length
+    return this.#orphaned.length
   }
 
   losePower(): void {
@@ -130,22 +130,22 @@ export class SimDisk {
       close: async () => {
         folder.owner = undefined
       },
-      listOrphaned: async () => this.#spare.map(({ name }) => name),
+      listOrphaned: async () => this.#orphaned.map(({ name }) => name),
       dropOrphaned: async names => {
-        for (const spare of this.#spare) if (names.includes(spare.name)) this.#folders.delete(spare)
+        for (const orphaned of this.#orphaned) if (names.includes(orphaned.name)) this.#folders.delete(orphaned)
       }
     }
   }
 
   #takeOver(own: Folder): void {
-    const [latest] = this.#spare.sort((a, b) => b.writtenMs - a.writtenMs)
+    const [latest] = this.#orphaned.sort((a, b) => b.writtenMs - a.writtenMs)
     if (latest === undefined) return
     own.files = latest.files
     this.#folders.delete(latest)
     this.#folders.add(own)
   }
 
-  get #spare(): Folder[] {
+  get #orphaned(): Folder[] {
     return [...this.#folders].filter(({ owner }) => !owner?.alive)
   }
 

@@ -117,7 +117,7 @@ export class Network {
     this.#cuts.add(`${from}>${to}`)
   }
 
-  /** Ends all cuts and delivers what the links held back. */
+  /** Heals all cuts and delivers what the links held back. */
   heal(): void {
     this.#cuts.clear()
     for (const link of this.#links) {
@@ -127,7 +127,7 @@ export class Network {
     }
   }
 
-  /** Ends a process. Its machine closes the sockets, and each peer that can be reached learns of it once. */
+  /** Kills a process. Its machine closes the sockets, and each peer that can be reached learns of it once. */
   crash(transport: SimTransport): void {
     this.stopListening(transport)
     for (const link of transport.links()) {
@@ -180,7 +180,7 @@ export class Network {
         if (find() !== target) return refuse()
         if (!from.isRunning) return refuse(new Error(NOT_RUNNING))
         if (!target.sharesRealmWith(from)) {
-          if (relay === undefined) target.refuseStranger(from)
+          if (relay === undefined) target.refuseUnauthenticated(from)
           return refuse(new Error(AUTH_FAILED))
         }
         // The handshake needs both directions.
@@ -235,7 +235,7 @@ export class Network {
     return delayMsMin + this.#random.float() * (delayMsMax - delayMsMin)
   }
 
-  /** The link between a relay and one end has ended. The other ends learn of it. */
+  /** The link between a relay and one end has closed. The other ends learn of it. */
   relayLost(relay: SimTransport, end: SimTransport): void {
     for (const link of this.#links) {
       if (link.relay !== relay || !link.ends.has(end)) continue
@@ -435,8 +435,8 @@ export class SimTransport implements Transport {
   }
 
   /** Reports a peer that was refused in the handshake. */
-  refuseStranger(stranger: SimTransport): void {
-    this.#network.world.after(0, this.process, () => this.#events?.onAuthFailure?.(stranger.self))
+  refuseUnauthenticated(dialer: SimTransport): void {
+    this.#network.world.after(0, this.process, () => this.#events?.onAuthFailure?.(dialer.self))
   }
 
   async start(events: LinkEvents): Promise<readonly Address[]> {

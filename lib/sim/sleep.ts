@@ -6,7 +6,7 @@
  *
  *   awake ── no counter has moved for 35 s ──▶ asleep ── 12 s before the end, or a value expires ──▶ awake
  *
- * All members sleep at once, like suspended machines. Their monotonic clocks and timers stand still, so no member takes
+ * All members sleep at once, like suspended machines. Their monotonic clocks and timers pause, so no member takes
  * another one for silent. The mesh clock goes on, so values expire at their time.
  */
 import type { LocalMember } from '../member/local-member.ts'
@@ -51,7 +51,7 @@ export async function passTime(
   await world.run(endMs - world.nowMs)
 }
 
-/** A text that changes with all that happens in the mesh, except upkeep. */
+/** A string that changes with all that happens in the mesh, except upkeep. */
 function historyOf(world: World, members: readonly LocalMember[]): string {
   const counters = members.map(({ id, modules }) => {
     const moved = Object.entries(modules.stats).filter(([name]) => !UPKEEP.has(name))

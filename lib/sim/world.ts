@@ -1,10 +1,10 @@
 /**
- * Simulates time, processes and chance, so that a seed replays a whole history.
+ * Simulates time, processes and randomness, so that a seed replays a whole history.
  *
  * All events are in one queue. A step takes the earliest event, runs it, and lets all promise jobs that it causes run
  * out. Then time jumps to the next event. So a minute of a quiet mesh costs only its few hundred events.
  *
- * JavaScript fixes the order of promise jobs, and chance comes from the seed. So the same seed gives the same history.
+ * JavaScript fixes the order of promise jobs, and randomness comes from the seed. So the same seed gives the same history.
  * A running hash of the trace proves it.
  *
  * The time that code takes is not simulated: a step takes no time, however much it computes. Instead, a process can be
@@ -40,17 +40,17 @@ export class Process {
   paused = false
   /** The duration of one turn of the event loop. Events that arrive meanwhile wait for the next turn. */
   msPerTurn = 0
-  /** Other programs have the processor during these turns. */
+  /** Other programs have the CPU during these turns. */
   isStarved = false
-  processorMs = 0
+  cpuMs = 0
   /** The time of the last turn. All events at this very moment belong to it. */
   lastTurnMs = 0
   readonly heldEvents: ScheduledEvent[] = []
   /** The error of the machine's wall clock. It can change, as if somebody sets the clock. */
   wallSkewMs: number
-  /** Both clocks of the machine stand still since then. */
+  /** Both clocks of the machine have been paused since then. */
   clocksStoppedAtMs: number | undefined
-  /** Both clocks have stood still for so long before. */
+  /** Both clocks were paused for this long before. */
   clocksStoodMs = 0
 
   constructor(name: string, wallSkewMs: number) {
@@ -84,7 +84,7 @@ export class World {
   /** Schedules an event for a process. Events without a process always run. */
   after(ms: number, process: Process | undefined, run: () => void, isTimer = false): Cancel {
     const waitMs = Math.max(0, ms)
-    // A timer that is set while the clocks stand still runs only when they go on.
+    // A timer that is set while the clocks are paused runs only when they resume.
     const fromMs = (isTimer ? process?.clocksStoppedAtMs : undefined) ?? this.#awakeMs
     const event: ScheduledEvent = { atMs: fromMs + waitMs, order: 0, process, isTimer, waitMs, run }
     this.#queue.push(event)
@@ -100,7 +100,7 @@ export class World {
       monotonic,
       turnMs: monotonic,
       wall: () => WALL_START_MS + bornMs + monotonic() + this.#sleptMs + process.wallSkewMs,
-      processorMs: () => process.processorMs,
+      cpuMs: () => process.cpuMs,
       after: (ms, fn) => this.after(Math.max(ms, 0.001), process, fn, true),
       defer: fn => {
         this.after(0, process, fn)
@@ -171,7 +171,7 @@ export class World {
     )
   }
 
-  /** Stops a process. With `withClocks`, its whole machine stands still. */
+  /** Stops a process. With `withClocks`, its whole machine pauses. */
   pause(process: Process, withClocks = false): void {
     process.paused = true
     if (withClocks) process.clocksStoppedAtMs ??= this.#awakeMs
@@ -246,7 +246,7 @@ export class World {
   #turn(process: Process): void {
     if (process.paused) return
     process.lastTurnMs = this.#awakeMs
-    if (!process.isStarved) process.processorMs += process.msPerTurn
+    if (!process.isStarved) process.cpuMs += process.msPerTurn
     const held = process.heldEvents.splice(0)
     this.#release([...held.filter(event => event.isTimer), ...held.filter(event => !event.isTimer)])
   }

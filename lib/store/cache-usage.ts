@@ -19,7 +19,7 @@ export class CacheUsages {
   readonly #byName = new Map<string, CacheUsage>()
   readonly #byId: (CacheUsage | undefined)[] = []
   readonly #freeIds: number[] = []
-  /** Caches without records. They are forgotten when the call ends, because it may still use them. */
+  /** Caches without records. They are forgotten when the call returns, because it may still use them. */
   #maybeUnused: CacheUsage[] = []
 
   constructor(create: (id: number, name: string) => CacheUsage) {

@@ -1,5 +1,5 @@
 /**
- * The order in which the values of one cache make room. They wait in two queues, and a read only sets a flag. At the
+ * The order in which the values of one cache are evicted. They wait in two queues, and a read only sets a flag. At the
  * front of its queue, a value that was read meanwhile is spared:
  *
  *     new ─▶ newcomers ─ read ─▶ regulars ◀─ read ─┐
@@ -7,7 +7,7 @@
  *
  * So values that nobody reads again go soon, and a scan does not empty the cache. This is S3-FIFO (Yang and others,
  * 2023) without its list of evicted keys. Instead, a regular is evicted now and then, however few newcomers there are.
- * Otherwise regulars that nobody reads any more could stay for good, and leave too little room for the keys of today.
+ * Otherwise regulars that nobody reads any more could stay for good, and leave too little space for the keys of today.
  */
 import { LinkedRows } from './linked-rows.ts'
 import { EVICTION_LINKS, FLAG, FLAGS, type RowTable } from './rows.ts'

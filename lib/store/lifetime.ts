@@ -17,9 +17,9 @@ export interface Lifetime {
   /** From then on, a read of the fresh value starts a refresh. `Infinity` means never. */
   readonly aheadFromMs: number
   /**
-   * The shadow: the latest expiry of the records that this one has replaced. It is 0 if this record expires later. A
-   * member behind a split may still hold one of them. So this member must remember until then that there is a newer
-   * version (rule T1).
+   * This record supersedes older ones until this time, the latest expiry of those that it has replaced. It is 0 if this
+   * record expires later. A member behind a split may still hold one of them. So this member must remember until then
+   * that there is a newer version (rule T1).
    */
   readonly supersedesUntilMs: number
   /** Encoded by `base/codec/tags.ts`. */
@@ -39,7 +39,7 @@ export interface LifetimeTerms {
 /** Terms that have the same effect as none. */
 export const PLAIN_TERMS: LifetimeTerms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: NO_TAGS }
 
-/** A TTL must be above 0. This one adds nothing to a time, so the value has ended even if the clock stands still. */
+/** A TTL must be above 0. This one adds nothing to a time, so the value has expired even if the clock does not advance. */
 export const ELAPSED_MS = Number.MIN_VALUE
 
 /** In memory, a lifetime has three parts: the length of its tags, its times, and the tags. */
@@ -151,14 +151,17 @@ export function plainLifetime(expiresAtMs: number): Lifetime {
   }
 }
 
-/** The shadow of a record that replaces another one and expires at `nextExpiresAtMs`. It is 0 if none is needed. */
+/**
+ * The `supersedesUntilMs` of a record that replaces another one and expires at `nextExpiresAtMs`. It is 0 if none is
+ * needed.
+ */
 export function supersedesUntilOf(replaced: Expiring | undefined, nextExpiresAtMs: number): number {
   if (replaced === undefined) return 0
   const untilMs = Math.max(replaced.expiresAtMs, replaced.lifetime?.supersedesUntilMs ?? 0)
   return untilMs > nextExpiresAtMs ? untilMs : 0
 }
 
-/** The same times with another shadow. A value without a lifetime gets one only if it needs it. */
+/** The same times with another `supersedesUntilMs`. A value without a lifetime gets one only if it needs it. */
 export function withSupersedesUntil(kept: Expiry, supersedesUntilMs: number): Expiry {
   const { expiresAtMs, lifetime } = kept
   if ((lifetime?.supersedesUntilMs ?? 0) === supersedesUntilMs) return kept
@@ -206,7 +209,7 @@ function valueOffsetIn(joined: Uint8Array): number {
   return LIFETIME_BYTES_MIN + ((joined[0] as number) << 8) + (joined[1] as number)
 }
 
-/** The shadow alone, for code that looks through many records. */
+/** Only `supersedesUntilMs`, for code that looks through many records. */
 export function supersedesUntilIn(joined: Uint8Array): number {
   return timesIn(joined)[3]
 }

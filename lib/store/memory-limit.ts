@@ -1,5 +1,5 @@
 /**
- * The memory limits, and the order in which records make room.
+ * The memory limits, and the order in which records are evicted.
  *
  * Expired records go by themselves (`sweep.ts`). The others are evicted in this order:
  *
@@ -16,8 +16,8 @@
  *
  * A single copy is never evicted. The primary would see that the partition differs, and would send the copy again and
  * again. So this member evicts all copies of a partition, in all caches, and reports it (`givenUp`). The oldest copy
- * of the cache with the most copies decides which partition goes. If this is the partition that needs the room, there is
- * no room. Only a log that the next primary has yet to read loses single records (`isUnread`).
+ * of the cache with the most copies decides which partition goes. If this is the partition that needs the memory, its
+ * record is refused. Only a log that the next primary has yet to read loses single records (`isUnread`).
  *
  * The limit of one cache evicts only its own records, down to a quarter of that limit. It evicts no copies, because those
  * of other caches would go with them. So a cache with many copies exceeds its limit.
@@ -65,22 +65,25 @@ interface GivenUp {
   readonly bytes: number
 }
 
-/** The cache, the version and the number of backups of a record that is gone. */
+/** The cache, the version and the number of backups of a purged record. */
 export type Purge = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
 /** Hears of the records that the store removes by itself. */
 export interface RemovalListener {
-  /** An own or unread record has made room. A tombstone may have taken its place, or a record with fewer backups. */
+  /** An own or unread record was evicted. A tombstone may have taken its place, or a record with fewer backups. */
   evicted(entry: Evicted): void
   /** All copies of a partition were evicted. They took so many bytes. */
   givenUp(partition: number, bytes: number): void
   /** A tombstone has expired. Other members may still have an older record of the key. This must not change records. */
   ended(partition: number, position: number, purge: Purge): void
-  /** The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has ended, so others refuse it. */
+  /**
+   * The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has expired, so others
+   * refuse it.
+   */
   cleared(partition: number, position: number, purge: Purge, isLate: boolean): void
   /** The change at this position has left no record of its key, so the log does not show it. */
   vanished(name: RecordKey, partition: number, position: number): void
-  /** The next primary may lack changes of this log, so each loss must be noted. This must not use the store. */
+  /** The next primary may lack changes of this log, so each purge must be noted. This must not use the store. */
   isUnread(partition: number): boolean
 }
 
@@ -94,13 +97,13 @@ export const NO_LISTENER: RemovalListener = {
 }
 
 /**
- * An extension point: a reader outside of the mesh, which must hear of each record that is marked as news. Such a record
- * stays until then, at least as a tombstone. The reader must not use the store in these calls.
+ * An extension point: a reader outside of the mesh, which must hear of each record that is marked as a cross-region
+ * change. Such a record stays until then, at least as a tombstone. The reader must not use the store in these calls.
  */
 export interface ChangeFeed {
   /** The reader may not have heard of the change at this position. */
   isUnacknowledged(namespace: string, partition: number, position: number): boolean
-  /** Such a change was dropped, because there was no room for its tombstone. */
+  /** Such a change was dropped, because there was no memory for its tombstone. */
   forgotten(namespace: string, partition: number, position: number): void
   /** How much the reader has heard, as bytes. A feature that keeps the records across a restart keeps these with them. */
   readonly checkpoints?: {
@@ -152,7 +155,7 @@ export class Evictor {
     this.#mostTombstones = new LargestCache(index.usages, ({ tombstoneBytes }) => tombstoneBytes)
   }
 
-  /** False if there is no room. */
+  /** False if not enough memory can be freed. */
   makeRoom(usage: CacheUsage, cost: number, { kind, partition }: StoredRecord): boolean {
     const index = this.#index
     const sparedPartition = index.isCopy(partition) ? partition : undefined
@@ -163,10 +166,10 @@ export class Evictor {
     return true
   }
 
-  /** More tombstones may take so many bytes before a record has to make room. */
+  /** More tombstones may take so many bytes before a record has to be evicted. */
   tombstoneCapacity(usage: CacheUsage | undefined): number {
-    const room = tombstoneCapacityIn(this.#index, this.#bytesMax)
-    return usage === undefined ? room : Math.min(room, tombstoneCapacityIn(usage, usage.bytesMax))
+    const capacity = tombstoneCapacityIn(this.#index, this.#bytesMax)
+    return usage === undefined ? capacity : Math.min(capacity, tombstoneCapacityIn(usage, usage.bytesMax))
   }
 
   /** More copies may take so many bytes, in place of own values if need be. */
@@ -207,8 +210,8 @@ export class Evictor {
       records.supersedesUntilMs(id),
       records.rows.getDouble(id, EXPIRES_AT) + this.#tombstoneTtlMs
     )
-    const hasEnded = isTombstone || (untilMs > 0 && untilMs <= nowMs)
-    if (hasEnded && !this.isUnacknowledged(id))
+    const hasExpired = isTombstone || (untilMs > 0 && untilMs <= nowMs)
+    if (hasExpired && !this.isUnacknowledged(id))
       this.listener.ended(records.partitionOf(id), records.rows.positionOf(id), {
         namespace: usage.name,
         stamp: records.stampOf(id),
@@ -298,7 +301,7 @@ export class Evictor {
     this.#lose(usage, id)
   }
 
-  /** Removes a record, and leaves no tombstone. The listener and the `ChangeFeed` hear of the loss. */
+  /** Removes a record, and leaves no tombstone. The listener and the `ChangeFeed` hear of the purge. */
   #lose(usage: CacheUsage, id: number): void {
     const { records } = this.#index
     if (this.isUnacknowledged(id))
@@ -362,7 +365,7 @@ export class Evictor {
     this.#cacheEvents.tell('evict', usage.name, { key: records.key(id), reason })
   }
 
-  /** The cache with the most tombstones loses its oldest ones. So the few deletes of another cache still find room. */
+  /** The cache with the most tombstones loses its oldest ones. So the few deletes of another cache still fit. */
   #limitTombstones(usage: CacheUsage, cost: number): void {
     const own = usage.bytesMax * TOMBSTONE_SHARE_MAX
     const all = this.#bytesMax * TOMBSTONE_SHARE_MAX

@@ -10,7 +10,7 @@
  * Beyond a limit, the store chooses the cache that takes most of it. The oldest tombstone of this cache becomes one for the
  * whole cache, or for all of its tagged records. This covers more than was asked for, but only older records. If all
  * tombstones are of this kind already, the oldest one is dropped. Both cases are counted (`rangeTombstonesFoldedTotal`).
- * Each tombstone ends after `tombstoneTtl`.
+ * Each tombstone expires after `tombstoneTtl`.
  *
  * A tombstone does not search for its records. That would be a scan of all records for each one. A covered record stays
  * in memory until a read or the sweep finds it (`sweep.ts`).
@@ -25,7 +25,7 @@ import type { Stats } from '../base/observe/stats.ts'
 export const TOMBSTONES_MAX = 32_768
 /** All tombstones must fit into one message. With long prefixes or names, these limits come first. */
 const BYTES_MAX = { prefix: 2 * 1024 ** 2, tag: 8 * 1024 ** 2 } as const
-/** The bytes of a tombstone in a message, besides its texts. */
+/** The bytes of a tombstone in a message, besides its strings. */
 const OVERHEAD_BYTES = 32
 type Scope = keyof typeof BYTES_MAX
 type Measure = 'size' | 'bytes'
@@ -37,7 +37,7 @@ const OUTDATED_MAX = 1_024
 /** The tombstones of a cache are sorted again when more than this part of them has arrived since. */
 const UNSORTED_SHARE_MAX = 1 / 4
 
-/** The text of a tombstone for a whole cache, or for all of its tagged records. */
+/** The `text` of a tombstone for a whole cache, or for all of its tagged records. */
 const ALL = ''
 
 /** Stands for all caches, for example in the tombstone of a tag. */
@@ -69,7 +69,7 @@ export interface TombstoneTarget {
   readonly lifetime?: { readonly tags: Uint8Array } | undefined
 }
 
-/** Tombstones by their text, and the sum of their bytes. Delete a text before you set it again. */
+/** Tombstones by their `text`, and the sum of their bytes. Delete an entry before you set it again. */
 class ByText extends Map<string, RangeTombstone> {
   bytes = 0
   #unsorted = 0
@@ -113,7 +113,7 @@ class ByText extends Map<string, RangeTombstone> {
 interface Group {
   /** By age, and the latest ones in the order of their arrival. */
   readonly byText: ByText
-  /** The lengths that its texts have had. A key has at most one prefix of each length. */
+  /** The lengths that its prefixes or tags have had. A key has at most one prefix of each length. */
   readonly lengths: Set<number>
   /** New records are above this stamp, and need no further comparison. */
   highestStamp: number
@@ -195,7 +195,7 @@ export class RangeTombstones {
     for (const one of added) this.#onAdded(one)
   }
 
-  /** All tombstones last this much longer. They count as added again, because peers may have refused them as ended. */
+  /** All tombstones last this much longer. They count as added again, because peers may have refused them as expired. */
   prolong(ms: number): void {
     for (const tombstone of this.since()) {
       const prolonged = { ...tombstone, renewedMs: agesFromMs(tombstone) + ms }

@@ -26,7 +26,10 @@ export interface StoredRecord {
   readonly regions: RegionMode
   /** The number of backups. It travels with the record, because a replica may not know the options of the cache. */
   readonly backups: number
-  /** Undefined if the value is fresh until it expires, and has neither tags nor a shadow. A tombstone uses only the shadow. */
+  /**
+   * Undefined if the value is fresh until it expires, and has neither tags nor `supersedesUntilMs`. A tombstone uses
+   * only `supersedesUntilMs`.
+   */
   readonly lifetime?: Lifetime | undefined
 }
 
@@ -64,8 +67,8 @@ export function keyBytes(units: number, isWide: boolean): number {
 
 /**
  * The tombstone that takes the place of a record that has expired or was evicted (rule T1). It has the version of the
- * record. The result is undefined if no older record can come back. A shadow holds it for `ttlMs` at most, because rule P7
- * covers longer splits. It keeps the rest of the shadow for the next record.
+ * record. The result is undefined if no older record can come back. `supersedesUntilMs` keeps it for `ttlMs` at most,
+ * because rule P7 covers longer splits. If `supersedesUntilMs` is later, the tombstone passes it on to the next record.
  */
 export function stubOf(
   record: StoredRecord,
@@ -94,7 +97,7 @@ export function hidesOlder({ kind, lifetime }: StoredRecord): boolean {
   return kind === 'tombstone' || (lifetime?.supersedesUntilMs ?? 0) > 0
 }
 
-/** 0 means that there is no shadow, also while `nowMs` is still `-Infinity`. */
+/** 0 means that no older record is superseded, also while `nowMs` is still `-Infinity`. */
 export function stillSupersedes(supersedesUntilMs: number, nowMs: number): boolean {
   return supersedesUntilMs !== 0 && supersedesUntilMs > nowMs
 }

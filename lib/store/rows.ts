@@ -16,11 +16,11 @@
  *     word 14       position of the cell
  *     word 15       length of the value and of the key
  *
- * A row is one line of the processor's cache. So hash, links, times and position cost one cache miss together. In
+ * A row is one CPU cache line. So hash, links, times and position cost one cache miss together. In
  * columns they would cost one each.
  *
  * Rows lie in chunks of 1,024. Growth adds a chunk and copies nothing, so it causes no pause. New records take the
- * lowest chunk with a free row. After many records are gone, the sweep moves the others there too. So the last chunks
+ * lowest chunk with a free row. After many records are removed, the sweep moves the others there too. So the last chunks
  * become empty, and go back to the system.
  *
  * Words are signed. A number of 2³¹ or more would become an object on the heap with every function call.
@@ -92,7 +92,7 @@ export class RowTable {
   readonly #firstFreeRow: number[] = []
   readonly #freeRowsOf: number[] = []
   /** No chunk below this one has a free row. */
-  #firstChunkWithRoom = 0
+  #firstChunkWithSpace = 0
 
   get bytes(): number {
     return this.#words.length * CHUNK_ROWS * ROW_BYTES
@@ -146,10 +146,10 @@ export class RowTable {
 
   /** Returns a row that is zero except for `FLAG.inUse`. */
   add(): number {
-    while (this.#firstChunkWithRoom < this.#words.length && this.#freeRowsOf[this.#firstChunkWithRoom] === 0)
-      this.#firstChunkWithRoom++
-    if (this.#firstChunkWithRoom === this.#words.length) this.#addChunk()
-    const chunk = this.#firstChunkWithRoom
+    while (this.#firstChunkWithSpace < this.#words.length && this.#freeRowsOf[this.#firstChunkWithSpace] === 0)
+      this.#firstChunkWithSpace++
+    if (this.#firstChunkWithSpace === this.#words.length) this.#addChunk()
+    const chunk = this.#firstChunkWithSpace
     const id = this.#firstFreeRow[chunk] as number
     this.#firstFreeRow[chunk] = this.get(id, BUCKET_NEXT)
     this.#freeRowsOf[chunk] = (this.#freeRowsOf[chunk] as number) - 1
@@ -172,7 +172,7 @@ export class RowTable {
     this.set(id, BUCKET_NEXT, this.#firstFreeRow[chunk] as number)
     this.#firstFreeRow[chunk] = id
     this.#freeRowsOf[chunk] = (this.#freeRowsOf[chunk] as number) + 1
-    if (chunk < this.#firstChunkWithRoom) this.#firstChunkWithRoom = chunk
+    if (chunk < this.#firstChunkWithSpace) this.#firstChunkWithSpace = chunk
     if (chunk >= this.#words.length - 2) this.#releaseEmptyChunks()
   }
 
@@ -199,7 +199,7 @@ export class RowTable {
       this.#doubles.pop()
       this.#firstFreeRow.pop()
       this.#freeRowsOf.pop()
-      this.#firstChunkWithRoom = Math.min(this.#firstChunkWithRoom, this.#words.length)
+      this.#firstChunkWithSpace = Math.min(this.#firstChunkWithSpace, this.#words.length)
     }
   }
 

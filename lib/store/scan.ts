@@ -45,7 +45,7 @@ const LAST_PAGE_BYTES_MAX = 8 * 1024 * 1024
 export const NO_END = Number.POSITIVE_INFINITY
 
 /**
- * The room of the next page. `end` was the last position when the reader began, and all changes behind it share one
+ * The size limit of the next page. `end` was the last position when the reader began, and all changes behind it share one
  * page. Otherwise two large keys that change between all pages would never let it finish, and it would get only the first.
  */
 export function pageBytesMax(from: number, end: number, bytesMax: number): number {

@@ -41,7 +41,7 @@ interface Segment {
   readonly memory: ArrayBuffer
   readonly words: Int32Array
   readonly bytes: Uint8Array
-  /** The same bytes. Only a Buffer turns a part of itself into text, and its views take longer to make. */
+  /** The same bytes. Only a Buffer turns a part of itself into a string, and its views take longer to make. */
   readonly buffer: Buffer
   /** Words written, live and dead. */
   usedWords: number

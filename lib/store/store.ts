@@ -146,7 +146,10 @@ export class Store {
     }
   }
 
-  /** Undefined if the record can fit. The bytes of a lifetime always count, because a shadow needs them later. */
+  /**
+   * Undefined if the record can fit. The bytes of a lifetime always count, because `supersedesUntilMs` needs them
+   * later.
+   */
   excess(
     namespace: string,
     { key, bytes, lifetime }: Pick<StoredRecord, 'key' | 'bytes' | 'lifetime'>
@@ -156,7 +159,7 @@ export class Store {
     return recordBytes > recordBytesMax ? { recordBytes, recordBytesMax } : undefined
   }
 
-  /** More tombstones of this cache may take so many bytes before a record has to make room. */
+  /** More tombstones of this cache may take so many bytes before a record has to be evicted. */
   tombstoneCapacity(namespace: string): number {
     return this.#evictor.tombstoneCapacity(this.#usages.get(namespace))
   }
@@ -176,14 +179,14 @@ export class Store {
     return this.#usages.get(namespace)?.valueBytes ?? 0
   }
 
-  /** Evicts own values of the cache with at least so many bytes, because their copies lack room in another member. */
+  /** Evicts own values of the cache with at least so many bytes, because their copies do not fit in another member. */
   evictOwn(namespace: string, bytes: number): void {
     const usage = this.#usages.get(namespace)
     if (usage !== undefined) this.#evictor.evictOwn(usage, bytes)
     this.#finish()
   }
 
-  /** Ends the limit of a cache without records. Returns false if it has some. */
+  /** Removes the limit of a cache without records. Returns false if it has some. */
   forgetIfEmpty(namespace: string): boolean {
     const usage = this.#usages.get(namespace)
     if (usage === undefined) return true
@@ -259,7 +262,7 @@ export class Store {
   }
 
   /**
-   * False if the record is not stored. A range tombstone may cover it, it may be too large, or there may be no room for
+   * False if the record is not stored. A range tombstone may cover it, it may be too large, or there may be no memory for
    * a copy. The record that it replaces is removed all the same, except in the first case. A record that is too large
    * evicts no others.
    */
@@ -309,18 +312,18 @@ export class Store {
     return changesIn(this.#index, query, bytesMax)
   }
 
-  /** Stores a record as its primary has it, whatever is here. False if there is no room. */
+  /** Stores a record as its primary has it, whatever is here. False if it does not fit. */
   follow({ position, record }: PositionedRecord, nowMs: number): boolean {
     this.#index.advance(nowMs)
     assertValid(record)
     const { listener } = this.#evictor
     const isCleared = this.tombstoneOver(record, record.stamp) !== undefined
-    // The sender has not swept yet, and may hand the partition on before it has noted the loss (PROTOCOL P7).
+    // The sender has not swept yet, and may hand the partition on before it has noted the purge (PROTOCOL P7).
     if (isCleared) listener.cleared(record.partition, position, record, false)
     const lasting = this.#lasting(record, position, nowMs, isCleared)
     if (lasting !== undefined) return this.#put(lasting, position)
     if (this.drop(record.namespace, record.key)) listener.vanished(record, record.partition, position)
-    // A tombstone may end on its way. Other logs may still have the record that it has deleted.
+    // A tombstone may expire on its way. Other logs may still have the record that it has deleted.
     if (hidesOlder(record) && record.expiresAtMs <= nowMs) listener.ended(record.partition, position, record)
     return true
   }
@@ -346,7 +349,7 @@ export class Store {
     return namesIn(this.#index, partition, rank, isWanted)
   }
 
-  /** The shadow of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */
+  /** The `supersedesUntilMs` of a new record of this key that expires at `expiresAtMs`. It is 0 if none is needed. */
   supersedesUntilFor(namespace: string, key: string, expiresAtMs: number): number {
     const id = expiresAtMs === Number.POSITIVE_INFINITY ? NO_RECORD : this.#idOf(namespace, key)
     if (id === NO_RECORD) return 0
@@ -356,7 +359,8 @@ export class Store {
 
   /**
    * A member behind a split may hold the record that this one replaces, and it may outlast the new one. So the new record
-   * leaves a tombstone (PROTOCOL T1). A tombstone has a shadow too, and passes it on to the value that replaces it.
+   * leaves a tombstone (PROTOCOL T1). A tombstone has `supersedesUntilMs` too, and passes it on to the value that
+   * replaces it.
    */
   superseding(record: StoredRecord, replaced?: StoredRecord): StoredRecord {
     const { namespace, key, expiresAtMs, lifetime } = record
@@ -405,7 +409,8 @@ export class Store {
 
   /**
    * The same for tombstones of another member or of the files. Those that are over by now do not count. The time of the
-   * store stays. Otherwise a peer could end the tombstones in files that are being read, before they have removed anything.
+   * store stays. Otherwise a peer could expire the tombstones in files that are being read, before they have removed
+   * anything.
    */
   mergeRangeTombstones(tombstones: readonly RangeTombstone[], nowMs: number): void {
     for (const tombstone of tombstones) this.#tombstones.add(tombstone, Math.max(nowMs, this.#index.nowMs))
@@ -438,7 +443,7 @@ export class Store {
     yield* keysIn(this.#index, { namespace, partition, nowMs }, keyPrefix)
   }
 
-  /** The mesh clock has gone back (PROTOCOL C1). By the old time, new records and clears would end too early. */
+  /** The mesh clock has gone back (PROTOCOL C1). By the old time, new records and clears would expire too early. */
   rewind(nowMs: number): void {
     this.#index.nowMs = Math.min(this.#index.nowMs, nowMs)
   }
@@ -471,7 +476,7 @@ export class Store {
     const existing = this.#sweep.dropIfCovered(this.#records.idOf(usage.id, record.key, hash))
     const isNew = existing === NO_RECORD
     if (!isNew && position === undefined) this.#evictor.replacing(usage, existing, record)
-    // A detached record cannot be evicted while there is made room for its new value.
+    // A detached record cannot be evicted while memory is freed for its new value.
     if (!isNew) this.#index.detach(usage, existing)
     // The limit of a cache may have been lowered. If it refused an entry of a log, the whole partition would be given up.
     const hasCapacity = this.#makeRoom(
@@ -519,7 +524,7 @@ export class Store {
     return dropped
   }
 
-  /** Ends each call that has changed something. */
+  /** Runs at the end of each call that has changed something. */
   #finish(): void {
     this.#usages.forgetUnused()
     this.#evictor.report()

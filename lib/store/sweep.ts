@@ -13,7 +13,7 @@
  * A sweep that *hurries* runs every 20 ms, and may take a third of a core. So it hurries only
  * - while it finds many dead records,
  * - for one lap after a first tombstone, and after one for all of a large cache,
- * - and if a tombstone could end before its records are gone. A newcomer would get these records, but refuse the tombstone.
+ * - and if a tombstone could expire before its records are removed. A newcomer would get these records, but refuse the tombstone.
  *
  * A member that lags behind may have an older value of the key, without the tag. So each removal is reported (`cleared`).
  */
@@ -69,7 +69,7 @@ export class Sweep {
     return this.#lapsLeft > 0
   }
 
-  /** A tombstone that has ended by this time covers no record any more. It was here before a full lap began. */
+  /** A tombstone that has expired by this time covers no record any more. It was here before a full lap began. */
   get sweptMs(): number {
     return this.mayHaveCovered ? this.#fullLapBeganMs : this.#index.nowMs
   }
@@ -80,7 +80,7 @@ export class Sweep {
     return this.#isFinding || this.#hurriedRowsLeft > 0 || isLate
   }
 
-  /** With `nowMs`, a tombstone that has ended by then does not count. */
+  /** With `nowMs`, a tombstone that has expired by then does not count. */
   isCovered(id: number, nowMs?: number): boolean {
     if (!this.mayHaveCovered || id === NO_RECORD) return false
     const stamp = this.#index.records.rows.getDouble(id, STAMP)

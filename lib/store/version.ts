@@ -54,14 +54,14 @@ export function isFarAhead(meshMs: number, wallMs: number): boolean {
   return meshMs - (wallMs - EPOCH_MS) > WALL_LEAD_MS_MAX
 }
 
-/** All texts of two digits to the base 36. */
+/** All two-digit strings in base 36. */
 const DIGIT_PAIRS = Array.from({ length: 36 ** 2 }, (_, i) => i.toString(36).padStart(2, '0'))
 const PAIR = DIGIT_PAIRS.length
 /** The first seven digits change every 0.4 s, so the last ones are kept. */
 const lastHead = { number: 0, text: '0000000' }
 
 /**
- * A text that sorts like the stamp. Applications get it, and may use it as an ETag. Each write makes one, and
+ * A string that sorts like the stamp. Applications get it, and may use it as an ETag. Each write makes one, and
  * `toString(36)` takes a microsecond for a number of this size.
  */
 export function versionText({ stamp }: { readonly stamp: number }): string {
@@ -71,7 +71,7 @@ export function versionText({ stamp }: { readonly stamp: number }): string {
   return lastHead.text + DIGIT_PAIRS[(tail / PAIR) | 0] + DIGIT_PAIRS[tail % PAIR]
 }
 
-/** The inverse of `versionText`. The result is undefined for any other text. */
+/** The inverse of `versionText`. The result is undefined for any other string. */
 export function parseVersion(text: unknown): number | undefined {
   if (typeof text !== 'string' || !/^[0-9a-z]{11}$/.test(text)) return undefined
   const stamp = Number.parseInt(text, 36)
@@ -153,7 +153,7 @@ export class MeshClock {
     this.#rate = rate
   }
 
-  /** Moves the clock on by a time in which the monotonic clock stood still. All members of the mesh must do the same. */
+  /** Moves the clock on by a time in which the monotonic clock was paused. All members of the mesh must do the same. */
   slept(ms: number): void {
     this.#offsetMs += ms
   }

@@ -48,11 +48,11 @@ export function clockSuite(name: string, makeWorld: () => ClockWorld): void {
       expect(clock.wall()).toBeLessThan(Date.UTC(2200))
     })
 
-    test('processorMs never goes back', async () => {
+    test('cpuMs never goes back', async () => {
       const { clock, settle } = makeWorld()
       const seen = [0]
       for (let i = 0; i < 10; i++) {
-        seen.push(clock.processorMs())
+        seen.push(clock.cpuMs())
         await turns(clock, settle, 1)
       }
       expect(seen).toEqual([...seen].sort((a, b) => a - b))

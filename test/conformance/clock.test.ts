@@ -12,11 +12,11 @@ clockSuite('simulated', () => {
   return { clock: world.clockOf(new Process('one', 0)), settle: settleInVirtualTime(world) }
 })
 
-test('the node clock counts the processor time of a loop', () => {
+test('the node clock counts the CPU time of a loop', () => {
   const clock = nodeClock()
-  const [startMs, startProcessorMs] = [clock.monotonic(), clock.processorMs()]
+  const [startMs, startCpuMs] = [clock.monotonic(), clock.cpuMs()]
   // The loop ends only if the time rises.
-  while (clock.processorMs() < startProcessorMs + 5);
+  while (clock.cpuMs() < startCpuMs + 5);
   expect(clock.monotonic()).toBeGreaterThan(startMs)
 })
 

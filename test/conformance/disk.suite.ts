@@ -6,7 +6,7 @@ import { during } from './settle.ts'
 /** One place for files, with processes that come and go. */
 export interface DiskWorld {
   readonly settle: Settle
-  /** Another process starts, after the one before has ended. */
+  /** Another process starts, after the one before has exited. */
   nextProcess(): Disk
   /** Somebody removes the files while their process runs. */
   removeFiles(): Promise<void>

@@ -19,7 +19,7 @@ const NOBODY = 65_534
 const HOUR_MS = 3_600_000
 
 let folder: string
-/** Above all ids that Linux gives. So each of these processes seems to have ended. */
+/** Above all ids that Linux gives. So each of these processes seems to have exited. */
 let lastPid = 5_000_000
 
 function nextProcess(path: string, pid = ++lastPid): Disk {

@@ -2,7 +2,7 @@ import { libp2pAdapters } from '../../lib/adapters/libp2p/transport.ts'
 import { meshKeys } from '../../lib/adapters/mesh-keys.ts'
 import { noLog } from '../../lib/base/ports/runtime.ts'
 
-/** `libp2p-transport.test.ts` runs this in another process, which must end soon afterwards. */
+/** `libp2p-transport.test.ts` runs this in another process, which must exit soon afterwards. */
 export async function startMeetAndStop(): Promise<void> {
   const keys = await meshKeys('exit', [])
   const make = () => libp2pAdapters({ keys, listen: '127.0.0.1:0', log: noLog })

@@ -14,7 +14,7 @@ import { settleInRealTime as settle } from './settle.ts'
 /** The handshake on real sockets, with ends that keep the rules and ends that do not. */
 const SECRET = 'MTIzNDU2Nzg5MGFiY2RlZmdoaWprbG1ub3BxcnN0dXY='
 const NEW_SECRET = 'bmV3NDU2Nzg5MGFiY2RlZmdoaWprbG1ub3BxcnN0dXY='
-const STRANGER = /another secret, or none/
+const AUTH_FAILURE = /another secret, or none/
 const cleanups: (() => void)[] = []
 
 afterEach(() => {
@@ -80,10 +80,10 @@ describe('the handshake', () => {
     expect(await textFrom(dialer.socket)).toBe('to the dialer')
   })
 
-  test('reports no stranger while a dialer has another secret to try', async () => {
+  test('reports no authentication failure while a dialer has another secret to try', async () => {
     const { address, outcomes } = await listenAs(await side([SECRET]))
     await dial(address, await side([NEW_SECRET, SECRET]))
-    await expect(outcomes[0]).rejects.not.toThrow(STRANGER)
+    await expect(outcomes[0]).rejects.not.toThrow(AUTH_FAILURE)
     await outcomes[1]
   })
 
@@ -107,7 +107,7 @@ describe('the handshake', () => {
   test('is refused if a member in between passes on the proofs of two others', async () => {
     const [a, between, b] = [await side(), await side(), await side()]
     const { address, outcomes } = await listenAs(b)
-    // This member has the secret. So it can end both connections, and send the proof of one through the other.
+    // This member has the secret. So it can terminate both connections, and send the proof of one through the other.
     const [key] = between.keys as [MeshKey]
     const relay = await listen(async raw => {
       const toDialer = await tlsListener(raw, key)
@@ -148,12 +148,12 @@ describe('the handshake', () => {
     await settle(() => socket.destroyed, 'the socket is closed')
   })
 
-  test('ends at the dialer if the listener falls silent', async () => {
+  test('fails at the dialer if the listener falls silent', async () => {
     const address = await listen(() => {})
     await expect(dial(address, await side())).rejects.toThrow(NoAnswer)
   })
 
-  test('ends at the listener if a proof comes byte by byte', async () => {
+  test('fails at the listener if a proof comes byte by byte', async () => {
     const listener = await side()
     const { address, outcomes } = await listenAs(listener)
     const [key] = listener.keys as [MeshKey]
@@ -176,7 +176,7 @@ describe('the handshake', () => {
       const [from, to] = role === 'dialer' ? [toListener, toDialer] : [toDialer, toListener]
       to.pipe(from)
       to.on('close', () => from.destroy())
-      // The connection ends at the first large packet after the hello, so the test waits for no deadline.
+      // The connection closes at the first large packet after the hello, so the test waits for no deadline.
       from.once('data', hello => {
         to.write(hello)
         from.on('data', bytes => (bytes.length > PACKET_BYTES_MAX ? to.destroy() : to.write(bytes)))
@@ -202,7 +202,7 @@ describe('the handshake', () => {
     await expect(outcomes[0]).rejects.toThrow(/closed in the handshake|ECONNRESET/)
   })
 
-  test('ends when the dialer goes away in the middle', async () => {
+  test('fails when the dialer goes away in the middle', async () => {
     const { address, outcomes } = await listenAs(await side())
     const socket = connect(address, () => socket.end(Buffer.of(22, 3, 1)))
     await new Promise(resolve => socket.on('close', resolve).resume())
@@ -223,7 +223,7 @@ describe('the keys of a mesh', () => {
   })
 })
 
-/** Ends TLS as a listener does, and reads nothing. */
+/** Terminates TLS as a listener does, and reads nothing. */
 async function tlsListener(raw: Socket, key: MeshKey): Promise<TLSSocket> {
   const server = createServer({ pskCallback: () => key.psk, ciphers: 'TLS_AES_128_GCM_SHA256' })
   const secured = new Promise<TLSSocket>(resolve => server.once('secureConnection', resolve))

@@ -180,7 +180,7 @@ describe('links', () => {
     await expect(a.transport.connect(`127.0.0.1:${await tcp.listen('127.0.0.1', 0)}`)).rejects.toThrow(NoAnswer)
   })
 
-  test('a frame over the limit ends the link and is not delivered', async () => {
+  test('a frame over the limit closes the link and is not delivered', async () => {
     const a = await member()
     const { connection } = await linkedRawPeer(a)
     await settle(() => a.events.history.length === 1, 'up')
@@ -241,7 +241,7 @@ describe('links', () => {
     expect(a.events.history).toEqual(['up'])
   })
 
-  test('a stop ends no lane while frames wait in the other one', async () => {
+  test('a stop closes no lane while frames wait in the other one', async () => {
     const a = await member()
     const { node, connection } = await linkedRawPeer(a)
     await settle(() => a.events.history.length === 1, 'up')
@@ -369,7 +369,7 @@ describe('gossip', () => {
   })
 })
 
-describe('strangers', () => {
+describe('unauthenticated peers', () => {
   test('silent connections do not keep a member out, and the oldest of them make room', async () => {
     const [a, b] = [await member(), await member()]
     const [host, port] = a.address.split(':')
@@ -388,7 +388,7 @@ describe('strangers', () => {
     expect(await b.transport.connect(a.address)).toBe(a.transport.self)
   })
 
-  test('a stranger loses its connection if it is silent, or sends a byte now and then', async () => {
+  test('an unauthenticated peer loses its connection if it is silent, or sends a byte now and then', async () => {
     const [host, port] = (await member()).address.split(':')
     const open = () =>
       connect(Number(port), host)
@@ -404,12 +404,12 @@ describe('strangers', () => {
 
   test('programs that are no members are refused, and nobody is warned of them', async () => {
     const a = await member()
-    let strangers = 0
-    Object.assign(a.events, { onAuthFailure: () => strangers++ })
+    let authFailures = 0
+    Object.assign(a.events, { onAuthFailure: () => authFailures++ })
     const [host, port] = a.address.split(':')
     const socket = connect(Number(port), host, () => socket.write('GET / HTTP/1.1\r\n\r\n'))
     await new Promise(resolve => socket.once('close', resolve).resume())
-    expect(strangers).toBe(0)
+    expect(authFailures).toBe(0)
   })
 
   test('a dial of an HTTP server says that the port is wrong', async () => {
@@ -423,7 +423,7 @@ describe('strangers', () => {
 })
 
 describe('relays', () => {
-  test('a relay sees no plain text, and a changed byte ends the link', async () => {
+  test('a relay sees no plain text, and a changed byte closes the link', async () => {
     const [a, b, relay] = [await member(), await member(), await member()]
     await a.transport.connect(relay.address)
     await b.transport.connect(relay.address)
@@ -464,7 +464,7 @@ describe('relays', () => {
     expect(a.events.ups).toEqual([impostor])
   })
 
-  test('a relay ends the second stream if the dialer has gone while it was opened', async () => {
+  test('a relay closes the second stream if the dialer has disconnected while it was opened', async () => {
     const relay = await member()
     const [dialer, { node }] = [await linkedRawPeer(relay), await linkedRawPeer(relay)]
     await settle(() => relay.events.ups.length === 2, 'the relay is linked to both')
@@ -473,7 +473,7 @@ describe('relays', () => {
     const socket = new StreamSocket(await dialer.connection.newStream(RELAY_PROTOCOL))
     socket.write(node.privateKey.publicKey.raw)
     socket.destroy(new Error('the dialer gives up'))
-    await settle(() => onward[0]?.status === 'reset', 'the second stream has ended')
+    await settle(() => onward[0]?.status === 'reset', 'the second stream has closed')
   })
 
   test('a peer gets a limited number of streams, and loses those on which it names nobody', async () => {
@@ -544,7 +544,7 @@ test('a stopped transport does not keep the process alive', async () => {
     await module.startMeetAndStop()
     process.stdout.write('stopped')
   `
-  // This waits until the process has ended by itself.
+  // This waits until the process has exited by itself.
   const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', script])
   expect(stdout).toBe('stopped')
 })

@@ -105,7 +105,7 @@ test('a member warns once of another project with the same mesh name, and names 
   await Promise.all(leave.map(end => end()))
 })
 
-test('a member removes the files of ended processes and old files, and ignores invalid ones', async () => {
+test('a member removes the files of exited processes and old files, and ignores invalid ones', async () => {
   const a = await announced('a', ['127.0.0.1:1'])
   const place = await meshDir()
   const member = { id: 'x', pid: process.pid, host: hostname(), addresses: ['127.0.0.1:9'] }
@@ -293,7 +293,7 @@ test.each([
   await expect(sharedSecret(dir)).rejects.toThrow(join(dir, 'secret'))
 })
 
-// Only Linux has `/proc`, in which a recursive `mkdir` of Node never ends.
+// Only Linux has `/proc`, in which a recursive `mkdir` of Node never returns.
 test.skipIf(process.platform !== 'linux')('a directory that cannot be made is an error with its path', async () => {
   const announcing = local({ dir: '/proc/shop/members' }).announce?.({ mesh: 'shop', id: 'a', addresses: [] })
   await expect(announcing).rejects.toThrow("mkdir '/proc/shop'")

@@ -63,7 +63,7 @@ describe('the muxer', () => {
     quickRemote.onBytes = bytes => received.push(Buffer.from(bytes))
     for (let i = 0; i < 50; i++) quick.write(Uint8Array.of(i), new Uint8Array(1_000))
     await settle(() => received.reduce((sum, { length }) => sum + length, 0) === 50 * 1_001, 'the quick stream arrives')
-    await settle(() => slowRemote.readBufferLength > WINDOW_BYTES - 1_024, 'the window has no room for a piece')
+    await settle(() => slowRemote.readBufferLength > WINDOW_BYTES - 1_024, 'the window has no space for a piece')
     expect(slowRemote.readBufferLength).toBeLessThanOrEqual(WINDOW_BYTES)
     expect(slow.queuedBytes).toBe(body.length - slowRemote.readBufferLength)
     const slowReceived: Uint8Array[] = []

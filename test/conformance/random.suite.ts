@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 
-/** Checks the guarantees for sources of chance in `lib/base/ports/runtime.ts`. */
+/** Checks the guarantees for sources of randomness in `lib/base/ports/runtime.ts`. */
 export function randomSuite(name: string, makeRandom: () => Random): void {
   describe(`random: ${name}`, () => {
     test('float is uniform in [0, 1)', () => {
@@ -40,7 +40,7 @@ export function randomSuite(name: string, makeRandom: () => Random): void {
   })
 }
 
-/** Checks the additional guarantees for a source of chance with a seed. */
+/** Checks the additional guarantees for a source of randomness with a seed. */
 export function seededRandomSuite(name: string, makeRandom: (seed: number) => Random): void {
   describe(`seeded random: ${name}`, () => {
     const draw = (from: Random) => Array.from({ length: 32 }, () => from.integer(2 ** 32))

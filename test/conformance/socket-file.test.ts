@@ -1,4 +1,4 @@
-/** Problems that only socket files have: processes that have ended, other systems and other users. */
+/** Problems that only socket files have: processes that have exited, other systems and other users. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { chmod, mkdtemp, readdir, rm, stat, utimes, writeFile } from 'node:fs/promises'

@@ -218,7 +218,7 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
       expect(b.frames(a, 'data').slice(0, 50).map(number)).toEqual(Array.from({ length: 50 }, (_, i) => i))
     })
 
-    test('6: close ends the link on both sides, and either side may connect again', async () => {
+    test('6: close closes the link on both sides, and either side may connect again', async () => {
       const [a, b] = await pair()
       for (let round = 1; round <= 6; round++) {
         const [closer, peer] = round % 2 === 0 ? [a, b] : [b, a]
@@ -273,20 +273,20 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
 
     test('8: a peer with another secret, with none, or of another mesh is refused in both directions', async () => {
       const insider = await join()
-      const strangers = [
+      const outsiders = [
         await join({ secrets: [OTHER_SECRET] }),
         await join({ secrets: [] }),
         await join({ mesh: 'another mesh' }),
         await join({ mesh: 'another mesh', secrets: [] })
       ]
-      for (const stranger of strangers) {
-        await refused(world, stranger, insider.address, AUTH_FAILED)
-        await refused(world, insider, stranger.address, AUTH_FAILED)
+      for (const outsider of outsiders) {
+        await refused(world, outsider, insider.address, AUTH_FAILED)
+        await refused(world, insider, outsider.address, AUTH_FAILED)
       }
       for (const member of members) expect(member.events).toEqual([])
       // Only the dialled side gets onAuthFailure.
-      await world.settle(() => insider.strangers === 4, 'the insider knows of four strangers')
-      expect(strangers.map(stranger => stranger.strangers)).toEqual([1, 1, 1, 1])
+      await world.settle(() => insider.authFailures === 4, 'the insider knows of four authentication failures')
+      expect(outsiders.map(outsider => outsider.authFailures)).toEqual([1, 1, 1, 1])
       const friend = await join()
       expect(await connect(friend, insider)).toBe(insider.id)
     })
@@ -371,7 +371,7 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
         expect(a.history(b)).toEqual(['up', 'down', 'up'])
       })
 
-      test('9: the link ends with the links that carry it', async () => {
+      test('9: the link closes with the links that carry it', async () => {
         const [a, b, relay] = await pairThrough()
         relay.close(a)
         await world.settle(() => !a.isUp(b) && !b.isUp(a), 'both down')
@@ -380,7 +380,7 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
 
       test('9: a member that is not linked to both ends, or only through another relay, passes nothing on', async () => {
         const [a, b, relay] = await pairThrough()
-        const [far, stranger] = [await join(), await join({ secrets: [OTHER_SECRET] })]
+        const [far, outsider] = [await join(), await join({ secrets: [OTHER_SECRET] })]
         await connect(b, far)
         await world.settle(() => b.isUp(far), 'the far one is linked to one end')
         const attempts: [Member, Member, Member][] = [
@@ -388,11 +388,11 @@ export function transportSuite(name: string, makeWorld: () => Promise<TransportW
           [a, b, far],
           [far, b, a],
           [a, a, far],
-          [stranger, relay, a]
+          [outsider, relay, a]
         ]
         for (const [from, through, to] of attempts)
           await expect(during(world.settle, from.connectThrough(through, to), 'a refusal')).rejects.toThrow(/./)
-        expect([far.history(a), a.history(far), stranger.events]).toEqual([[], [], []])
+        expect([far.history(a), a.history(far), outsider.events]).toEqual([[], [], []])
       })
 
       test('9: a peer with another secret is refused, even if the relay knows both', async () => {
@@ -459,7 +459,7 @@ type Recorded =
 class Member implements LinkEvents {
   readonly transport: Transport
   readonly events: Recorded[] = []
-  strangers = 0
+  authFailures = 0
   readonly violations: string[] = []
   /** The relay of each link, as its last onUp has named it. */
   readonly relays = new Map<PeerId, PeerId | undefined>()
@@ -569,7 +569,7 @@ class Member implements LinkEvents {
   onDown(peer: PeerId, reason: string): void {
     if (!this.#up.delete(peer)) this.#violated(`onDown without onUp for ${peer}`)
     if (reason === '') this.#violated('onDown without a reason')
-    // The next link may exist already. This member does not know it yet, so the frame would belong to the ended one.
+    // The next link may exist already. This member does not know it yet, so the frame would belong to the closed one.
     if (this.transport.send(peer, 'data', patterned(1, 1))) this.#violated(`a frame for ${peer} taken before its onUp`)
     this.#record({ kind: 'down', peer })
   }
@@ -587,7 +587,7 @@ class Member implements LinkEvents {
   onAuthFailure(host: string): void {
     if (host === '') this.#violated('onAuthFailure without a host')
     if (this.#stopped) this.#violated('onAuthFailure after stop')
-    this.strangers++
+    this.authFailures++
   }
 
   #record(event: Recorded): void {

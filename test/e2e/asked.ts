@@ -6,7 +6,7 @@ import type { ChildProcess } from 'node:child_process'
 import type { Answer, Ask, CommandsOf } from './answers.ts'
 
 const ASK_MS_MAX = 300_000
-const PROCESS_GONE: ReadonlySet<unknown> = new Set(['EPIPE', 'ECONNRESET', 'ERR_IPC_CHANNEL_CLOSED'])
+const PROCESS_EXITED: ReadonlySet<unknown> = new Set(['EPIPE', 'ECONNRESET', 'ERR_IPC_CHANNEL_CLOSED'])
 
 export class AskedProcess<C extends CommandsOf<C>> {
   readonly pid: number
@@ -31,7 +31,7 @@ export class AskedProcess<C extends CommandsOf<C>> {
     this.ended = new Promise(resolve =>
       child.once('close', (code, signal) => {
         this.#hasEnded = true
-        const error = new Error(`process ${this.pid} ended (${code ?? signal})\n${this.#stderr}`)
+        const error = new Error(`process ${this.pid} exited (${code ?? signal})\n${this.#stderr}`)
         for (const { reject } of this.#waiting.values()) reject(error)
         resolve()
       })
@@ -53,7 +53,7 @@ export class AskedProcess<C extends CommandsOf<C>> {
       const timer = setTimeout(() => {
         fail(new Error(`process ${this.pid} did not answer '${String(name)}' within ${ASK_MS_MAX} ms\n${this.#stderr}`))
       }, ASK_MS_MAX)
-      if (this.#hasEnded) return fail(new Error(`process ${this.pid} has ended\n${this.#stderr}`))
+      if (this.#hasEnded) return fail(new Error(`process ${this.pid} has exited\n${this.#stderr}`))
       this.#waiting.set(ask, {
         resolve: value => {
           clearTimeout(timer)
@@ -66,7 +66,7 @@ export class AskedProcess<C extends CommandsOf<C>> {
     })
   }
 
-  /** Kills the process like a crash: none of its handlers runs. Resolves when the process has ended. */
+  /** Kills the process like a crash: none of its handlers runs. Resolves when the process has exited. */
   async kill(): Promise<void> {
     this.#child.kill('SIGKILL')
     await this.ended
@@ -84,7 +84,7 @@ export class AskedProcess<C extends CommandsOf<C>> {
   /** A killed process counts as connected until the parent has read its end. Its open commands fail then. */
   protected send(message: object): void {
     this.#child.send(message, (error: NodeJS.ErrnoException | null) => {
-      if (error !== null && !PROCESS_GONE.has(error.code)) throw error
+      if (error !== null && !PROCESS_EXITED.has(error.code)) throw error
     })
   }
 

@@ -81,11 +81,11 @@ describe('cachemesh', () => {
     await Promise.all(members.map(member => member.ask('stopReading')))
   })
 
-  it('redis opens a door for Redis clients', async () => {
+  it('redis starts a server for Redis clients', async () => {
     const path = join(mkdtempSync(join(tmpdir(), 'cachemesh-cli-')), 'shop.sock')
     const child = spawn(process.execPath, [PROGRAM, 'redis', '--bind', path], { env: environment() })
     onTestFinished(() => void child.kill('SIGKILL'))
-    await until('the door is open', () => existsSync(path))
+    await until('the server is listening', () => existsSync(path))
     const client = new Redis(path)
     expect([await client.set('tea', 'green'), await client.get('tea')]).toEqual(['OK', 'green'])
     client.disconnect()
@@ -99,26 +99,26 @@ describe('cachemesh', () => {
     expect(await run('memcached', '--bind', '127.0.0.1:0')).toMatchObject({ code: 2, err: saying(/has no password/) })
   })
 
-  it('a door refuses its clients while fewer members are here than --min-members', async () => {
+  it('a server refuses its clients while fewer members are here than --min-members', async () => {
     const path = join(processes.dir, 'few.sock')
     const args = [PROGRAM, 'redis', '--mesh', 'few', '--bind', path, '--min-members', '2']
     const child = spawn(process.execPath, args, { env: environment() })
     onTestFinished(() => void child.kill('SIGKILL'))
-    await until('the door is open', () => existsSync(path) || child.exitCode !== null)
+    await until('the server is listening', () => existsSync(path) || child.exitCode !== null)
     const client = new Redis(path, { retryStrategy: null })
     await expect(client.set('lock', 'mine', 'NX')).rejects.toThrow(/^TRYAGAIN .*minMembers/)
     client.disconnect()
   })
 
-  it('page prints the word that all processes with the same secret know', async () => {
-    const wordFor = async (...args: string[]): Promise<string> =>
-      JSON.parse(await done('token', '--json', ...args)).word
+  it('token prints the access token that all processes with the same secret know', async () => {
+    const tokenFor = async (...args: string[]): Promise<string> =>
+      JSON.parse(await done('token', '--json', ...args)).token
     const file = join(processes.dir, 'page-secret')
     writeFileSync(file, SECRET)
-    const [word, again, withSecret] = [await wordFor(), await wordFor(), await wordFor('--secret-file', file)]
-    expect(again).toBe(word)
-    expect(withSecret).not.toBe(word)
-    expect(await done('token')).toContain(`/cachemesh/#${word}`)
+    const [token, again, withSecret] = [await tokenFor(), await tokenFor(), await tokenFor('--secret-file', file)]
+    expect(again).toBe(token)
+    expect(withSecret).not.toBe(token)
+    expect(await done('token')).toContain(`/cachemesh/#${token}`)
   })
 
   it.each(['SIGINT', 'SIGHUP'] as const)('join holds keys until it gets %s', async signal => {
@@ -148,7 +148,7 @@ describe('cachemesh', () => {
     expect(await once(child, 'exit')).toEqual([0, null])
   })
 
-  it('a member by itself goes on if nobody reads its lines, and top ends', async () => {
+  it('a member by itself goes on if nobody reads its lines, and top exits', async () => {
     const path = join(processes.dir, 'unread.sock')
     const start = (...args: string[]): ChildProcess => {
       const child = spawn(process.execPath, [PROGRAM, ...args], { env: environment() })
@@ -157,15 +157,15 @@ describe('cachemesh', () => {
       return child
     }
     const member = start('redis', '--bind', path)
-    await until('the door is open', () => existsSync(path) || member.exitCode !== null)
+    await until('the server is listening', () => existsSync(path) || member.exitCode !== null)
     expect(await once(start('top', '--timeout', '1m'), 'exit')).toEqual([0, null])
     expect(member.exitCode).toBe(null)
     member.kill('SIGINT')
     expect(await once(member, 'exit')).toEqual([0, null])
   })
 
-  it('a member by itself leaves if its door does not open', async () => {
-    const { code, out } = await run('memcached', '--bind', join(processes.dir, 'missing', 'door.sock'))
+  it('a member by itself leaves if its server does not start', async () => {
+    const { code, out } = await run('memcached', '--bind', join(processes.dir, 'missing', 'server.sock'))
     expect([code, out]).toEqual([2, expect.stringContaining('This member has left.')])
   })
 
@@ -213,7 +213,7 @@ describe('a mistake gets one line that says what to do', () => {
     const { code, err } = await run('set', 'prodcts', 'lamp', '1', '--ttl', '1h')
     expect([code, err]).toEqual([
       1,
-      // The test of the door may have left a value.
+      // The test of the Redis server may have left a value.
       expect.stringMatching(/^cachemesh: .* cache 'prodcts'\. There are: plain, products(, redis)?\.\n$/)
     ])
   })

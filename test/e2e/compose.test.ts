@@ -39,7 +39,7 @@ beforeAll(async () => {
     const [program, ...args] = [...(service.entrypoint ?? entrypoint()), ...service.command]
     const command = args.map(arg => asHere(arg, i))
     const [file, first] = program === 'cachemesh' ? [process.execPath, [CLI]] : [program as string, []]
-    // The program of the page imports `cachemesh` by its name, which leads to this project.
+    // The program of the dashboard imports `cachemesh` by its name, which leads to this project.
     const child = spawn(file, [...first, ...command], { cwd: ROOT, env: environment(service), stdio: 'ignore' })
     children.push(child)
   }
@@ -50,13 +50,13 @@ afterAll(() => {
   rmSync(dir, { recursive: true, force: true })
 })
 
-it('starts three members and a page, and only this machine can reach their ports', () => {
+it('starts three members and a dashboard, and only this machine can reach their ports', () => {
   const published = services.map(([name, { ports }]) => [name, ...ports])
   expect(published).toEqual([
     ['cache-1', '127.0.0.1:6379:6379'],
     ['cache-2', '127.0.0.1:6380:6379'],
     ['cache-3', '127.0.0.1:6381:6379'],
-    ['page', '127.0.0.1:3000:3000']
+    ['dashboard', '127.0.0.1:3000:3000']
   ])
 })
 
@@ -68,13 +68,13 @@ it('the health check of the image passes when a member answers, and not before',
       () => true,
       () => false
     )
-  await until('the first member is healthy', () => isHealthy(doorOf(0)))
-  // The page has no door.
-  expect(await isHealthy(doorOf(3))).toBe(false)
+  await until('the first member is healthy', () => isHealthy(redisPortOf(0)))
+  // The dashboard service has no Redis server.
+  expect(await isHealthy(redisPortOf(3))).toBe(false)
 })
 
 it('each member answers Redis clients with the values of the others', async () => {
-  const clients = [0, 1, 2].map(i => new Redis(doorOf(i), { password: PASSWORD, maxRetriesPerRequest: null }))
+  const clients = [0, 1, 2].map(i => new Redis(redisPortOf(i), { password: PASSWORD, maxRetriesPerRequest: null }))
   try {
     await clients[0]?.set('tea', 'green')
     await until('all members have the value', async () => {
@@ -86,20 +86,20 @@ it('each member answers Redis clients with the values of the others', async () =
   }
 })
 
-it('the dashboard opens with the word that `cachemesh token` prints, and shows all members', async () => {
-  const env = environment(compose.services.page as Service)
+it('the dashboard opens with the access token that `cachemesh token` prints, and shows all members', async () => {
+  const env = environment(compose.services.dashboard as Service)
   const { stdout } = await promisify(execFile)(process.execPath, [CLI, 'token', '--json'], { env })
-  const { word } = JSON.parse(stdout) as { word: string }
+  const { token } = JSON.parse(stdout) as { token: string }
   const page = `http://127.0.0.1:${firstPort + 2 * services.length + 3}/cachemesh/stats`
-  await until('the page shows the three members and itself', async () => {
-    const response = await fetch(page, { headers: { cookie: `cachemesh=${word}` } }).catch(() => undefined)
+  await until('the dashboard shows the three members and itself', async () => {
+    const response = await fetch(page, { headers: { cookie: `cachemesh=${token}` } }).catch(() => undefined)
     if (response?.ok !== true) return false
     return ((await response.json()) as { members: readonly unknown[] }).members.length === services.length
   })
   expect((await fetch(page)).status).toBe(403)
 })
 
-it('all end by themselves when they are told to stop', async () => {
+it('all exit by themselves when they are told to stop', async () => {
   const ends = children.map(child => once(child, 'exit'))
   for (const child of children) child.kill('SIGTERM')
   expect(await Promise.all(ends)).toEqual(children.map(() => [0, null]))
@@ -113,16 +113,16 @@ function entrypoint(): string[] {
   return JSON.parse(/^ENTRYPOINT (.+)$/m.exec(dockerfile)?.[1] as string)
 }
 
-/** Each service has a port for members, one for Redis clients, and one for the page. */
+/** Each service has a port for members, one for Redis clients, and one for the dashboard. */
 function asHere(text: string, service: number): string {
   return text
     .replace(/cache-(\d):7700/g, (_, number) => `127.0.0.1:${firstPort + Number(number) - 1}`)
     .replace('0.0.0.0:7700', `127.0.0.1:${firstPort + service}`)
-    .replace('0.0.0.0:6379', `127.0.0.1:${doorOf(service)}`)
+    .replace('0.0.0.0:6379', `127.0.0.1:${redisPortOf(service)}`)
     .replace('listen(3000)', `listen(${firstPort + 2 * services.length + service})`)
 }
 
-function doorOf(service: number): number {
+function redisPortOf(service: number): number {
   return firstPort + services.length + service
 }
 

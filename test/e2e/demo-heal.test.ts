@@ -6,7 +6,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type { Mesh } from 'cachemesh'
 import { expect, it, onTestFinished } from 'vitest'
-import { Story } from '../../demo/scenario.ts'
+import { Scenario } from '../../demo/scenario.ts'
 import { Shop, type Shops } from '../../demo/shops.ts'
 
 const PIDS = [1, 2, 3]
@@ -29,7 +29,7 @@ it('"Heal it" heals the network, also if a process does not answer before', asyn
     }
   }
   const visitors = { watch: () => () => 'no visits' }
-  const { actions } = new Story(mesh as unknown as Mesh, { running } as unknown as Shops, visitors as never, '')
+  const { actions } = new Scenario(mesh as unknown as Mesh, { running } as unknown as Shops, visitors as never, '')
   const lines: string[] = []
   const press = (label: string) => actions[label]?.(line => lines.push(line))
 
@@ -40,7 +40,7 @@ it('"Heal it" heals the network, also if a process does not answer before', asyn
   expect(lines.at(-1)).toBe('No price was changed before: process 1 did not answer')
 })
 
-it('a button waits until the one before has ended, also if that one fails', async () => {
+it('a button waits until the one before has completed, also if that one fails', async () => {
   const steps: string[] = []
   const shopOf = (pid: number) => ({
     pid,
@@ -63,7 +63,7 @@ it('a button waits until the one before has ended, also if that one fails', asyn
     allMemberStats: async () => [{ member: 'three', stats: { records: 1 } }]
   }
   const visitors = { watch: () => () => 'no visits' }
-  const { actions } = new Story(mesh as unknown as Mesh, shops as unknown as Shops, visitors as never, '')
+  const { actions } = new Scenario(mesh as unknown as Mesh, shops as unknown as Shops, visitors as never, '')
   const lines: string[] = []
   const press = (label: string) => actions[label]?.(line => lines.push(line))
 
@@ -71,7 +71,7 @@ it('a button waits until the one before has ended, also if that one fails', asyn
   expect(first).toMatchObject({ status: 'rejected', reason: new Error('process 2 did not answer') })
   expect(second).toMatchObject({ status: 'fulfilled', value: expect.stringMatching(/^Process 3 was open .* 1 value /) })
   expect(steps).toEqual(['ask', 'add'])
-  expect(lines.slice(1)).toEqual(['“Add one” waits until “Write here, read there” has ended.', '“Add one” begins.'])
+  expect(lines.slice(1)).toEqual(['“Add one” waits until “Write here, read there” has completed.', '“Add one” begins.'])
 })
 
 it('a button asks again if the mesh of a process refuses a write for a moment', async () => {

@@ -1,6 +1,6 @@
 /**
- * `cachemesh demo` from outside, as two stories: it starts, shows its page, does what a button says, and ends. The buttons
- * are pressed by HTTP, as the page does it.
+ * `cachemesh demo` from outside, as two scenarios: it starts, shows its dashboard, does what a button says, and exits.
+ * The buttons are pressed by HTTP, as the dashboard does it.
  *
  * @module-tag long
  */
@@ -24,7 +24,7 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
     env: plainEnv(dir, extraEnv),
     stdio: ['ignore', 'pipe', 'pipe']
   })
-  // Its child processes write to the same output. So it closes only when all of them have ended.
+  // Its child processes write to the same output. So it closes only when all of them have exited.
   const ended = once(demo, 'close')
   onTestFinished(async () => {
     demo.kill('SIGKILL')
@@ -51,7 +51,7 @@ async function startDemo(extraEnv?: NodeJS.ProcessEnv) {
   return { dir, demo, ended, press, page, output: () => output }
 }
 
-it('the demo hears of a change in PostgreSQL, survives the kill of one process and of all, and ends with Ctrl-C', async () => {
+it('the demo hears of a change in PostgreSQL, survives the kill of one process and of all, and exits with Ctrl-C', async () => {
   const { dir, demo, ended, press, page, output } = await startDemo()
   expect(await page()).toContain('<title>cachemesh</title>')
   expect(await press(CHANGE), output()).toMatch(/^All 3 processes answered with the new price after [\d.]+ s\.$/)

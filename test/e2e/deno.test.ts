@@ -19,7 +19,7 @@ describe.skipIf(!process.env.DENO)('a process of Deno', () => {
   })
 
   // Only Linux shows the threads of a process in /proc.
-  it.runIf(process.platform === 'linux')('ends an endless script', { timeout: 60_000 }, async () => {
+  it.runIf(process.platform === 'linux')('stops an endless script', { timeout: 60_000 }, async () => {
     expect(await inDeno('endless-program.js')).toEqual({ code: 0, output: expect.stringMatching(/^ended$/m) })
   })
 })

@@ -1,4 +1,4 @@
-/** Runs an endless script, and waits until its thread has ended. */
+/** Runs an endless script, and waits until its thread has exited. */
 import { ok, rejects } from 'node:assert'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'

@@ -21,7 +21,7 @@ beforeEach(() => {
 
 afterEach(() => processes.end())
 
-/** Runs `short-life.ts` until it ends by itself. Fails if something keeps it alive. */
+/** Runs `short-life.ts` until it exits by itself. Fails if something keeps it alive. */
 async function runShortLife(plan: ShortLife, env: NodeJS.ProcessEnv = {}): Promise<ShortLifeReport> {
   const { stdout } = await promisify(execFile)(
     process.execPath,
@@ -44,7 +44,7 @@ function isNetwork(script: string): boolean {
 const SOCKETS = ['TCPServerWrap', 'TCPSocketWrap', 'PipeServerWrap', 'UDPWRAP']
 
 describe('a mesh alone in its process', () => {
-  it('opens no socket, loads no libp2p, and lets the process end without leave()', async () => {
+  it('opens no socket, loads no libp2p, and lets the process exit without leave()', async () => {
     const report = await runShortLife({ options: { name: 'shop', listen: false }, leave: false })
     expect(report).toMatchObject({ members: 1, value: 'loaded lamp', resources: [] })
     expect(report.scripts.length).toBeGreaterThan(10)
@@ -57,7 +57,7 @@ describe('a mesh alone in its process', () => {
     ['transaction', '10'],
     ['behind', 'ada'],
     ['leave', 'left']
-  ])('keeps the process alive until its last call has ended: %s', async (call, outcome) => {
+  ])('keeps the process alive until its last call has completed: %s', async (call, outcome) => {
     expect(await runLastCall(call)).toBe(outcome)
   })
 
@@ -66,7 +66,7 @@ describe('a mesh alone in its process', () => {
     expect([await runLastCall('persist', folder), await runLastCall('persist', folder)]).toEqual(['1', '2'])
   })
 
-  it('does not keep the process alive for a function or a stream of the application that never ends', async () => {
+  it('does not keep the process alive for a function or a stream of the application that never completes', async () => {
     expect(await runLastCall('stuck')).toBe('left')
   })
 
@@ -95,7 +95,7 @@ describe('a mesh alone in its process', () => {
   })
 })
 
-it('the process of a member ends by itself after leave()', async () => {
+it('the process of a member exits by itself after leave()', async () => {
   const other = await processes.member({ name: 'shop' })
   const member = await runShortLife({ options: { name: 'shop' }, members: 2, leave: true })
   expect(member).toMatchObject({ members: 2, value: 'loaded lamp' })

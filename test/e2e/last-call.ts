@@ -1,6 +1,6 @@
 /**
- * A program that waits for one call and then prints its outcome. Only a timer ends the call, and nothing else keeps the
- * process alive.
+ * A program that waits for one call and then prints its outcome. Only a timer completes the call, and nothing else
+ * keeps the process alive.
  */
 import { writeSync } from 'node:fs'
 import { setTimeout } from 'node:timers/promises'

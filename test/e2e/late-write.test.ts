@@ -1,6 +1,7 @@
 /**
  * A process is suspended just after it has written a key of its own. The others go on with the key, and then it wakes.
- * `test/scenario/replication/late-writes.test.ts` tells this story in many variants. Here it has real event loops and real sockets.
+ * `test/scenario/replication/late-writes.test.ts` runs this scenario in many variants. Here it has real event loops and
+ * real sockets.
  */
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { placed } from '../support/placed.ts'

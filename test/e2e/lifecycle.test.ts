@@ -66,7 +66,7 @@ it('cluster: the workers of node:cluster form one mesh, each with its own port',
   await workers.expectOneMesh()
 })
 
-it('hardened: a process that forbids code from text is a member like any other', async () => {
+it('hardened: a process that forbids code generation from strings is a member like any other', async () => {
   const processes = new Processes()
   try {
     const usual = await processes.member(PLAN)

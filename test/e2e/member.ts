@@ -137,7 +137,7 @@ const commands = {
     plain()
     return mesh.id
   },
-  /** Opens a door for Redis clients. A write waits for a backup, so that a crash loses no lock. */
+  /** Starts a server for Redis clients. A write waits for a backup, so that a crash loses no lock. */
   async startServer(path: string): Promise<void> {
     await serveRedis(currentMesh(), { path, backupAcks: 1 })
   },
@@ -195,7 +195,7 @@ const commands = {
       process.kill(process.pid, 'SIGSTOP')
     }, 10)
   },
-  /** Resolves when the call of `appendAndStop` has ended. */
+  /** Resolves when the call of `appendAndStop` has completed. */
   async lateAppend(): Promise<void> {
     await lateAppend
   },

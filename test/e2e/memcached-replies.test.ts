@@ -1,4 +1,4 @@
-/** The Memcached door gives the same replies as a real server. Both get the same random commands, good and bad ones. */
+/** `serveMemcached` gives the same replies as a real server. Both get the same random commands, good and bad ones. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync } from 'node:fs'
@@ -28,7 +28,7 @@ class Client {
 
   async ask(line: string): Promise<string> {
     const key = line.split(' ')[1] as string
-    // The door may give a value a new token when its time changes.
+    // Our server may give a value a new token when its time changes.
     if (line.startsWith('touch')) this.#tokens.delete(key)
     if (line.startsWith('gat')) this.#tokens.delete(line.split(' ')[2] as string)
     // The reply to `version` is the end of all others.
@@ -49,7 +49,7 @@ class Client {
 
 function randomLine(dice: Dice): string {
   const key = dice.pick(KEYS)
-  // Memcached runs the value behind a key that is too long as commands. The door skips it.
+  // Memcached runs the value behind a key that is too long as commands. Our server skips it.
   const writtenKey = key.slice(0, 250)
   const name = dice.pick(['get', 'gets', 'set', 'add', 'replace', 'cas', 'incr', 'decr', 'touch', 'delete', 'version'])
   const quiet = dice.chance(0.1) ? ' noreply' : ''
@@ -78,16 +78,16 @@ function randomLine(dice: Dice): string {
   }
 }
 
-it('the door gives the replies of Memcached', async ({ skip }) => {
+it('serveMemcached gives the replies of Memcached', async ({ skip }) => {
   skip(!existsSync(PROGRAM), `there is no ${PROGRAM}: install the package memcached`)
   const folder = mkdtempSync(join(tmpdir(), 'cachemesh-memcached-'))
-  const [realPath, path] = [join(folder, 'real.sock'), join(folder, 'door.sock')]
+  const [realPath, path] = [join(folder, 'real.sock'), join(folder, 'server.sock')]
   const child = spawn(PROGRAM, ['-s', realPath, '-u', userInfo().username], { stdio: 'ignore' })
   const mesh = await createMesh({ name: `memcached-${process.pid}`, listen: false, log: false })
-  const door = await serveMemcached(mesh, { path })
+  const server = await serveMemcached(mesh, { path })
   onTestFinished(async () => {
     child.kill()
-    await door.close()
+    await server.close()
     await mesh.leave()
   })
   await until('memcached listens', () => existsSync(realPath))

@@ -1,6 +1,6 @@
 /**
  * Fails a test if one of its processes prints a warning of Node itself, such as one about a file that nobody closes. In
- * later releases of Node, some of these warnings end the process. Warnings of cachemesh are normal.
+ * later releases of Node, some of these warnings terminate the process. Warnings of cachemesh are normal.
  *
  * This file runs before each test file. `plainEnv` loads `warned.ts` into the processes, and that writes the warnings down.
  */

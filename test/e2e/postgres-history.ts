@@ -108,7 +108,7 @@ export interface History {
   readonly clears: number
 }
 
-/** Lets writers and faults run for some time. The writers have ended when it resolves. */
+/** Lets writers and faults run for some time. The writers have finished when it resolves. */
 export async function runHistory(shop: Shop, ms: number): Promise<History> {
   const endMs = performance.now() + ms
   let isOver = false

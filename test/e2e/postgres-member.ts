@@ -20,7 +20,7 @@ const commands = {
   /** Joins the mesh, and waits until it has so many members. */
   async start(url: string, members: number): Promise<void> {
     const pool = new pg.Pool({ connectionString: url, max: 4 })
-    // A restart of the server ends its idle connections.
+    // A restart of the server closes its idle connections.
     pool.on('error', () => {})
     mesh = await createMesh({ name: 'shop' })
     products = mesh.cache('products', {

@@ -109,7 +109,7 @@ describe('a shop whose prices are in PostgreSQL', () => {
     await expect(triggersOf(connection, ['products'])).rejects.toThrow()
     connection.close()
     const left = "SELECT pid FROM pg_stat_activity WHERE application_name = 'locked out'"
-    await until('the server has ended the connection', async () => (await shop.query(left)).length === 0)
+    await until('the server has closed the connection', async () => (await shop.query(left)).length === 0)
   })
 
   it.each(['pg', 'postgres'])('gets its triggers from the command line, by the package `%s`', async name => {

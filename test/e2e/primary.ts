@@ -4,5 +4,5 @@ import { join } from 'node:path'
 
 cluster.setupPrimary({ exec: join(import.meta.dirname, 'worker.js') })
 for (let i = 0; i < Number(process.env.WORKERS); i++) cluster.fork()
-// The test has ended or crashed. The workers end with this process.
+// The test has exited or crashed. The workers exit with this process.
 process.on('disconnect', () => process.exit())

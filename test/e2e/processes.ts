@@ -1,5 +1,5 @@
 /**
- * Starts real processes for a test, and ends them. The test is their origin. Each `Processes` has its own temporary
+ * Starts real processes for a test, and stops them. The test is their origin. Each `Processes` has its own temporary
  * directory, in which the default `local()` looks for members. So a test never meets the members of another mesh.
  */
 import { type ChildProcess, fork } from 'node:child_process'

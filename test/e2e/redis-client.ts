@@ -1,8 +1,8 @@
-/** A client that shows replies as they are: errors with their words, and whether a text is a status. */
+/** A client that shows replies as they are: errors with their words, and whether a string is a status. */
 import { connect, type Socket } from 'node:net'
 import type { Line } from './redis-lines.ts'
 
-/** A text begins with the sign of its type. */
+/** A string begins with the sign of its type. */
 export type Reply = string | readonly Reply[]
 
 export class RedisClient {

@@ -48,14 +48,14 @@ it('redis-py, django-redis and Rails go on without a mistake', async ({ skip }) 
 it('locks of redis-py and Django need no interpreter for scripts', async ({ skip }) => {
   skip(!IS_INSTALLED, WITHOUT)
   const mesh = await createMesh({ name: `locks-${process.pid}`, listen: false, log: false })
-  // This door runs from source, so it has no thread for scripts that it does not know.
-  const door = await serveRedis(mesh, { path: join(processes.dir, 'locks.sock') })
+  // This server runs from source, so it has no thread for scripts that it does not know.
+  const server = await serveRedis(mesh, { path: join(processes.dir, 'locks.sock') })
   onTestFinished(async () => {
-    await door.close()
+    await server.close()
     await mesh.leave()
   })
   const programs = ['redis-py.py', 'django-redis.py'].map(async file => {
-    const program = spawn(PYTHON, [join(import.meta.dirname, 'languages', file), door.address, door.address])
+    const program = spawn(PYTHON, [join(import.meta.dirname, 'languages', file), server.address, server.address])
     program.stdin.end('go on\ngo on\n')
     program.stdout.resume()
     const mistakes = text(program.stderr)

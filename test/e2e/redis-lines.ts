@@ -1,4 +1,4 @@
-/** Random commands for the Redis door. Most of them are right, and their few keys meet often. */
+/** Random commands for `serveRedis`. Most of them are right, and their few keys meet often. */
 import type { Dice } from '../property/fuzz/dice.ts'
 import type { Reply } from './redis-client.ts'
 
@@ -303,25 +303,25 @@ export function randomLine(dice: Dice): Line {
 /** Other lists may have any order. */
 const IN_ORDER = /^(h?mget|smismember|sort|geo(pos|hash)|l.*|z(?!rand|scan).*)$/i
 
-/** Two single replies that differ, from the real server and from the door. */
-export type Difference = readonly [real: Reply | undefined, door: Reply | undefined]
+/** Two single replies that differ, from a real Redis and from `serveRedis`. */
+export type Difference = readonly [real: Reply | undefined, own: Reply | undefined]
 
 /**
  * The first difference of two replies. The two servers run a command at slightly different times.
  */
-export function differenceOf([name = '']: Line, real?: Reply, door?: Reply): Difference | undefined {
-  if (Array.isArray(real) && Array.isArray(door) && real.length === door.length) {
+export function differenceOf([name = '']: Line, real?: Reply, own?: Reply): Difference | undefined {
+  if (Array.isArray(real) && Array.isArray(own) && real.length === own.length) {
     const isBatch = /^exec$/i.test(name)
-    const [a, b] = isBatch || IN_ORDER.test(name) ? [real, door] : [sorted(real), sorted(door)]
+    const [a, b] = isBatch || IN_ORDER.test(name) ? [real, own] : [sorted(real), sorted(own)]
     for (const [i, part] of a.entries()) {
       const found = differenceOf([isBatch ? 'a part of EXEC' : name], part, b[i])
       if (found !== undefined) return found
     }
     return undefined
   }
-  const isTime = /TTL$|EXPIRETIME$|EXEC$/i.test(name) && /^:\d{3}/.test(`${real}`) && /^:\d{3}/.test(`${door}`)
-  if (real === door || (isTime && Math.abs(numberIn(real) / numberIn(door) - 1) < 0.01)) return undefined
-  return [real, door]
+  const isTime = /TTL$|EXPIRETIME$|EXEC$/i.test(name) && /^:\d{3}/.test(`${real}`) && /^:\d{3}/.test(`${own}`)
+  if (real === own || (isTime && Math.abs(numberIn(real) / numberIn(own) - 1) < 0.01)) return undefined
+  return [real, own]
 }
 
 function sorted(reply: readonly Reply[]): readonly Reply[] {
@@ -330,9 +330,9 @@ function sorted(reply: readonly Reply[]): readonly Reply[] {
 }
 
 /** The guide names two differences: counts beyond 2^53, and sums of long decimal numbers. */
-export function isKnown([real, door]: Difference): boolean {
-  if (door === '-ERR increment or decrement would overflow') return /^:/.test(`${real}`)
-  return /[\d.]{17}/.test(`${real}`) && Math.abs(numberIn(real) / numberIn(door) - 1) < 1e-15
+export function isKnown([real, own]: Difference): boolean {
+  if (own === '-ERR increment or decrement would overflow') return /^:/.test(`${real}`)
+  return /[\d.]{17}/.test(`${real}`) && Math.abs(numberIn(real) / numberIn(own) - 1) < 1e-15
 }
 
 function numberIn(reply: Reply | undefined): number {

@@ -1,5 +1,5 @@
 /**
- * The Redis door gives the same replies as a real server. Both get the same random commands, good and bad ones. Only the
+ * `serveRedis` gives the same replies as a real server. Both get the same random commands, good and bad ones. Only the
  * differences in the guide are allowed.
  */
 import { spawn } from 'node:child_process'
@@ -20,25 +20,25 @@ const PROGRAM = '/usr/bin/redis-server'
 const WITHOUT = `there is no ${PROGRAM}: install the package redis-server`
 const CLEAN: readonly Line[] = [['DISCARD'], ['SELECT', '0'], ['FLUSHALL']]
 
-it.for(['2', '3'])('the door gives the replies of Redis in version %s of its protocol', async (version, { skip }) => {
+it.for(['2', '3'])('serveRedis gives the replies of Redis in version %s of its protocol', async (version, { skip }) => {
   skip(!existsSync(PROGRAM), WITHOUT)
   await compare(`short ${version}`, 10_000, version)
 })
 
-it('the door gives the replies of Redis to 100,000 commands', { tags: ['long'] }, async ({ skip }) => {
+it('serveRedis gives the replies of Redis to 100,000 commands', { tags: ['long'] }, async ({ skip }) => {
   skip(!existsSync(PROGRAM), WITHOUT)
   await compare('long', 100_000, '2')
 })
 
 async function compare(seed: string, count: number, version: string): Promise<void> {
   const folder = mkdtempSync(join(tmpdir(), 'cachemesh-replies-'))
-  const [real, door] = await Promise.all([realServer(join(folder, 'real.sock')), ownDoor(join(folder, 'door.sock'))])
-  await Promise.all([real, door].map(client => client.ask([['HELLO', version]])))
+  const [real, own] = await Promise.all([realServer(join(folder, 'real.sock')), ownServer(join(folder, 'server.sock'))])
+  await Promise.all([real, own].map(client => client.ask([['HELLO', version]])))
   const dice = new Dice(seed)
   let [compared, known] = [0, 0]
   while (compared < count) {
     const lines = Array.from({ length: BATCH }, () => randomLine(dice))
-    const [expected, actual] = await Promise.all([real.ask(lines), door.ask(lines)])
+    const [expected, actual] = await Promise.all([real.ask(lines), own.ask(lines)])
     const differences = lines.map((line, i) => differenceOf(line, expected[i], actual[i]))
     const first = differences.findIndex(difference => difference !== undefined)
     compared += first === -1 ? BATCH : first
@@ -48,7 +48,7 @@ async function compare(seed: string, count: number, version: string): Promise<vo
     if (!isKnown([wanted, got])) expect(got, `seed ${seed}, after ${compared}:\n${history.join('\n')}`).toEqual(wanted)
     known++
     // The values differ from now on, so both begin again.
-    await Promise.all([real.ask(CLEAN), door.ask(CLEAN)])
+    await Promise.all([real.ask(CLEAN), own.ask(CLEAN)])
   }
   console.log(`${compared} replies are equal, and ${known} differ as the guide says`)
 }
@@ -63,11 +63,11 @@ async function realServer(path: string): Promise<RedisClient> {
   return new RedisClient(path)
 }
 
-async function ownDoor(path: string): Promise<RedisClient> {
+async function ownServer(path: string): Promise<RedisClient> {
   const mesh = await createMesh({ name: `replies-${process.pid}`, listen: false, log: false })
-  const door = await serveRedis(mesh, { path })
+  const server = await serveRedis(mesh, { path })
   onTestFinished(async () => {
-    await door.close()
+    await server.close()
     await mesh.leave()
   })
   return new RedisClient(path)

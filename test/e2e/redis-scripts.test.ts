@@ -1,4 +1,4 @@
-/** Scripts of Redis clients. Their thread runs the compiled program, so the door is in a process of its own. */
+/** Scripts of Redis clients. Their thread runs the compiled program, so the server is in a process of its own. */
 import { join } from 'node:path'
 import { Redis } from 'ioredis'
 import { afterAll, describe, expect, it } from 'vitest'
@@ -7,7 +7,7 @@ import { Processes } from './processes.ts'
 
 const processes = new Processes()
 const [member] = await processes.mesh(1, { name: 'scripts' })
-const path = join(processes.dir, 'door.sock')
+const path = join(processes.dir, 'server.sock')
 await member?.ask('startServer', path)
 const redis = new Redis(path)
 
@@ -47,12 +47,12 @@ describe('a script', () => {
     ['return os.exit()', /^ERR user_script:1/],
     ['return string.rep("x", 2^30)', /more than \d+ bytes of text/],
     ['local s = "x" while true do pcall(function() s = s .. s end) end', /more than \d+ ms/],
-    // A slow machine may end it for its time.
+    // A slow machine may stop it for taking too long.
     ['return {string.byte(string.rep("a", 900000), 1, -1)}', /more than \d+ (MB of memory|ms)/],
     ['while true do pcall(function() while true do end end) end', /more than \d+ ms/],
     ['return string.find(string.rep("a", 100), string.rep("a-", 12) .. "b")', /more than \d+ ms/],
     ['return #string.rep("", 2000000000)', /more than \d+ ms/]
-  ])('that is wrong ends with its reason: %s', async (script, why) => {
+  ])('that is wrong fails with its reason: %s', async (script, why) => {
     await expect(
       run(script).then(reply => {
         throw new Error(JSON.stringify(reply))
@@ -65,7 +65,7 @@ describe('a script', () => {
     expect(JSON.stringify(await run('local t = {} t[1] = t return t'))).toMatch(/^\[{8}/)
   })
 
-  it('does not end the process with long errors', async () => {
+  it('does not terminate the process with long errors', async () => {
     const errors = await run("local t = {err = ('x'):rep(1000):rep(23000)} return {t, t, t}")
     expect((errors as Error[]).map(({ message }) => message.length)).toEqual([4_096, 4_096, 4_096])
   })
@@ -118,7 +118,7 @@ describe('a script', () => {
     await expect(redis.eval('return 1', 2, 'a', 'b')).rejects.toThrow(/^CROSSSLOT/)
   })
 
-  it('stores no empty text in place of a missing argument', async () => {
+  it('stores no empty string in place of a missing argument', async () => {
     await expect(runOn('nil', "return redis.call('set', KEYS[1], ARGV[1])")).rejects.toThrow(
       /must be strings or integers/
     )
@@ -156,7 +156,7 @@ describe('a script', () => {
     await expect(redis.call('EVAL', compiled as Buffer, 0)).rejects.toThrow(/attempt to load a binary chunk/)
   })
 
-  it('can be called by its hash, once the door knows it', async () => {
+  it('can be called by its hash, once the server knows it', async () => {
     await expect(redis.evalsha('f'.repeat(40), 0)).rejects.toThrow(/^NOSCRIPT/)
     const hash = (await redis.script('LOAD', 'return 7')) as string
     expect([await redis.evalsha(hash, 0), await redis.script('EXISTS', hash, 'x')]).toEqual([7, [1, 0]])

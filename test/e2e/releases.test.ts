@@ -31,8 +31,8 @@ it('a deploy of the next release loses no value and fails no read, and neither d
   const next = makeNextRelease(processes.dir)
   const members = await busyMesh(PROGRAMS)
   await deploy(members, next, async count => {
-    const news = await newsOf(members[0] as MemberProcess)
-    expect(news).toEqual([...Array(SIZE - count).fill('1.0'), ...Array(count - 1).fill('1.1 hello')])
+    const additions = await additionsOf(members[0] as MemberProcess)
+    expect(additions).toEqual([...Array(SIZE - count).fill('1.0'), ...Array(count - 1).fill('1.1 hello')])
   })
   await expectRuleToWaitForOldMembers(members)
   await deploy(members, PROGRAMS)
@@ -128,7 +128,7 @@ async function untilOnly(members: readonly MemberProcess[]): Promise<void> {
 }
 
 /** The new field and the reply to the new message, as a member of the next release gets them from each other member. */
-async function newsOf(member: MemberProcess): Promise<string[]> {
+async function additionsOf(member: MemberProcess): Promise<string[]> {
   let reports: readonly { release?: string; words?: string }[] = []
   // A busy member may answer too late.
   await until('all members report', async () => {

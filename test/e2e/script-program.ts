@@ -5,7 +5,7 @@ const source = Buffer.from("return {redis.call('a'), redis.call('b'), redis.call
 const thread = new ScriptThread()
 let calls = 0
 
-// The system may stop the door just before it wakes the thread. By then, the thread may wait for its next reply.
+// The system may stop the server just before it wakes the thread. By then, the thread may wait for its next reply.
 const { notify } = Atomics
 let wakeLate = (): unknown => undefined
 Atomics.notify = (signal, index) => {

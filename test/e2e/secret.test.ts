@@ -18,7 +18,7 @@ beforeEach(() => {
 
 afterEach(() => processes.end())
 
-it('a stranger with another secret, without one, or of another mesh appears in no view, and sees only itself', async () => {
+it('a peer with another secret, without one, or of another mesh appears in no view, and sees only itself', async () => {
   const plans: readonly Plan[] = [
     { name: 'shop', secret: OTHER_SECRET },
     { name: 'shop' },
@@ -26,23 +26,23 @@ it('a stranger with another secret, without one, or of another mesh appears in n
   ]
   const members = await processes.mesh(2, { name: 'shop', secret: SECRET })
   const seed = await addressOf(members[0] as MemberProcess)
-  // The strangers know the address of a member, and the third member knows the addresses of the strangers.
-  const strangers = await Promise.all(
+  // The outsiders know the address of a member, and the third member knows the addresses of the outsiders.
+  const outsiders = await Promise.all(
     plans.map(plan => processes.member({ ...plan, localDir: defaultDir(), seeds: [seed] }))
   )
-  const seeds = [seed, ...(await Promise.all(strangers.map(addressOf)))]
+  const seeds = [seed, ...(await Promise.all(outsiders.map(addressOf)))]
   const third = await processes.member({ name: 'shop', secret: SECRET, seeds })
   await allReady([...members, third], 3)
   await until('the members have refused them several times', async () => {
     const stats = await Promise.all([...members, third].map(member => member.ask('stats')))
-    return stats.reduce((sum, { authFailuresTotal }) => sum + authFailuresTotal, 0) > 3 * strangers.length
+    return stats.reduce((sum, { authFailuresTotal }) => sum + authFailuresTotal, 0) > 3 * outsiders.length
   })
   const memberViews = (await viewsOf([...members, third])).flat()
-  for (const [id, ...others] of await viewsOf(strangers)) {
+  for (const [id, ...others] of await viewsOf(outsiders)) {
     expect(others).toEqual([])
     expect(memberViews).not.toContain(id)
   }
-  for (const stranger of strangers) await stranger.ask('ready', 1, 1_000)
+  for (const outsider of outsiders) await outsider.ask('ready', 1, 1_000)
 })
 
 /** The directory in which the default `local()` of these processes looks. */

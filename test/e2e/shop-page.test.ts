@@ -1,5 +1,6 @@
 /**
- * The shop on the page "A small shop to copy" works as it stands there, in two processes. Its dashboard opens with one word in both.
+ * The shop on the page "A small shop to copy" works as it stands there, in two processes. Both accept the same access
+ * token.
  *
  * @module-tag long
  */
@@ -31,7 +32,7 @@ async function open(port: number): Promise<ChildProcess> {
   return shop
 }
 
-it('the shop of the page keeps one price in two processes, and its values when one of them ends', async () => {
+it('the shop of the page keeps one price in two processes, and its values when one of them exits', async () => {
   const page = readFileSync(join(ROOT, 'lib/docs/guides/shop.md'), 'utf8')
   mkdirSync(DIR, { recursive: true })
   writeFileSync(join(DIR, 'shop.mjs'), /```js\n([\s\S]*?)```/.exec(page)?.[1] ?? '')
@@ -46,7 +47,7 @@ it('the shop of the page keeps one price in two processes, and its values when o
 
   const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'token', '--mesh', 'small-shop', '--json']
   const { stdout } = await promisify(execFile)(process.execPath, args, { env: plainEnv(DIR) })
-  const cookies = ['', `cachemesh=${JSON.parse(stdout).word}`]
+  const cookies = ['', `cachemesh=${JSON.parse(stdout).token}`]
   const opened = [port, port + 1].flatMap(at =>
     cookies.map(cookie => fetch(`http://127.0.0.1:${at}/cachemesh/stats`, { headers: { cookie } }))
   )

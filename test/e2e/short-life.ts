@@ -1,5 +1,5 @@
 /**
- * A program that starts a mesh and reads a key. It leaves the mesh if its plan says so, and ends by itself. At the end
+ * A program that starts a mesh and reads a key. It leaves the mesh if its plan says so, and exits by itself. At the exit
  * it prints a report. It runs without an IPC channel, because a channel would keep the process alive.
  */
 import { writeSync } from 'node:fs'

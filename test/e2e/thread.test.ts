@@ -1,5 +1,5 @@
 /**
- * The keys have a thread of their own (`thread: true`), and the application blocks, crashes or ends.
+ * The keys have a thread of their own (`thread: true`), and the application blocks, crashes or exits.
  *
  * @module-tag long
  */
@@ -63,7 +63,7 @@ describe('an application whose keys have a thread', () => {
     ['throw', 1, 'an error of the application'],
     ['leave', 0, 'left'],
     ['taken port', 0, 'ERR_MESH_LISTEN']
-  ])('ends its process as without a thread: %s', async (name, code, output) => {
+  ])('exits as without a thread: %s', async (name, code, output) => {
     const ran = await run(name)
     expect(ran.output).toContain(output)
     expect(ran.code).toBe(code)

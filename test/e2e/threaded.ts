@@ -1,4 +1,4 @@
-/** A program with `thread: true` that ends in the way of its argument. It prints what its calls have returned. */
+/** A program with `thread: true` that exits in the way of its argument. It prints what its calls have returned. */
 import { EventEmitter, once } from 'node:events'
 import { type AddressInfo, createServer } from 'node:net'
 import { MessageChannel, type MessagePort, type Worker } from 'node:worker_threads'

@@ -39,7 +39,7 @@ export async function clusterWorkers(): Promise<Workers> {
   return {
     expectOneMesh: () => origin.expectOneMesh(),
     async [Symbol.asyncDispose]() {
-      // Its workers end too, because they lose their channel to it.
+      // Its workers exit too, because they lose their channel to it.
       primary.kill()
       await ended
       await origin.close()
@@ -64,7 +64,7 @@ export async function pm2Workers(): Promise<Workers> {
       expect(processes.map(each => each.pm2_env.exec_mode)).toEqual(Array(WORKERS).fill('cluster_mode'))
     },
     async [Symbol.asyncDispose]() {
-      // This ends the workers and the daemon of PM2.
+      // This stops the workers and the daemon of PM2.
       await pm2('kill')
       await origin.close()
     }

@@ -13,16 +13,16 @@ import { Turns } from '../../lib/integrations/server/turns.ts'
 import { Dice } from '../property/fuzz/dice.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-memcached-'))
-const mesh = await createMesh({ name: 'memcached-door', listen: false, log: false })
-const door = await serveMemcached(mesh, { path: join(folder, 'door.sock'), name: 'redis' })
+const mesh = await createMesh({ name: 'memcached-server', listen: false, log: false })
+const server = await serveMemcached(mesh, { path: join(folder, 'server.sock'), name: 'redis' })
 
 afterAll(async () => {
-  await door.close()
+  await server.close()
   await mesh.leave()
 })
 
-/** Sends text as it is, and returns everything that comes back until the door ends the connection. */
-async function talk(text: string, { address } = door): Promise<string> {
+/** Sends text as it is, and returns everything that comes back until the server closes the connection. */
+async function talk(text: string, { address } = server): Promise<string> {
   const socket = connect(address)
   let received = ''
   socket.on('data', piece => {
@@ -57,16 +57,16 @@ it('many clients add to one counter, and none is lost', async () => {
   expect(await talk('get hits\r\n')).toBe('VALUE hits 2 3\r\n200\r\nEND\r\n')
 })
 
-it('a client that ends behind its last command loses none of them', async () => {
+it('a client that disconnects after its last command loses none of them', async () => {
   vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
-  const socket = connect(door.address).end(`set sum 0 0 1\r\n0\r\n${'incr sum 1 noreply\r\n'.repeat(50)}get sum\r\n`)
+  const socket = connect(server.address).end(`set sum 0 0 1\r\n0\r\n${'incr sum 1 noreply\r\n'.repeat(50)}get sum\r\n`)
   expect((await socket.toArray()).join('')).toBe('STORED\r\nVALUE sum 0 2\r\n50\r\nEND\r\n')
-  const gone = connect(door.address)
-  gone.write('incr sum 1\r\n'.repeat(50), () => gone.destroy())
+  const disconnected = connect(server.address)
+  disconnected.write('incr sum 1\r\n'.repeat(50), () => disconnected.destroy())
   await vi.waitUntil(async () => String(await mesh.cache('redis').get('sum')) === '100', 600_000)
 })
 
-it('a door that closes answers the command under way, and begins no other', async () => {
+it('a server that closes answers the command under way, and begins no other', async () => {
   const own = await serveMemcached(mesh, { path: join(folder, 'closing.sock'), name: 'redis' })
   const idle = connect(own.address).resume()
   await once(idle, 'connect')
@@ -82,7 +82,7 @@ it('a door that closes answers the command under way, and begins no other', asyn
   expect(await cache.getMany(['first', 'second'])).toEqual([Buffer.from('a'), undefined])
 })
 
-it('a door that closes lets the next write of an idle client fail, because one with noreply reads nothing', async () => {
+it('a server that closes lets the next write of an idle client fail, because one with noreply reads nothing', async () => {
   const own = await serveMemcached(mesh, { path: join(folder, 'quiet.sock'), name: 'redis' })
   const socket = connect({ path: own.address, allowHalfOpen: true }).on('error', () => {})
   socket.write('version\r\n')
@@ -117,7 +117,7 @@ it('a delete may have a delay of 0, and no other one', async () => {
 
 it('a get may have thousands of keys, and a line without an end is refused', async () => {
   expect(await talk(`get${` ${'k'.repeat(50)}`.repeat(3_000)}\r\n`)).toBe('END\r\n')
-  const socket = connect(door.address).end('k'.repeat(2 ** 20 + 1))
+  const socket = connect(server.address).end('k'.repeat(2 ** 20 + 1))
   expect((await socket.toArray()).join('')).toMatch(/^CLIENT_ERROR a line has more than 1048576 bytes/)
 })
 
@@ -147,7 +147,7 @@ it.each(['append kept 0 0 9', 'prepend kept 0 0 9 noreply', 'ms kept 9 T0', '\x8
   'the value of the refused %j is no command',
   async line => {
     await mesh.cache('redis').set('kept', 1)
-    expect(await talk(`${line}\r\nflush_all\r\n`)).toMatch(/^(SERVER_ERROR this door does not know .*\r\n)?$/)
+    expect(await talk(`${line}\r\nflush_all\r\n`)).toMatch(/^(SERVER_ERROR this server does not know .*\r\n)?$/)
     expect(await mesh.cache('redis').get('kept')).toBe(1)
   }
 )
@@ -232,7 +232,7 @@ it('a value above the maxBytes of the cache is too large in the same way', async
   ])
 })
 
-it.each([serveMemcached, serveRedis])('a door says that its mesh or its options are missing', async open => {
+it.each([serveMemcached, serveRedis])('a server says that its mesh or its options are missing', async open => {
   await expect(open(Promise.resolve(mesh) as never, { path: join(folder, 'no.sock') })).rejects.toThrow(
     'Expected a mesh, got a promise'
   )

@@ -62,7 +62,7 @@ describe.each([
     expect(await cache.get('nothing')).toBeUndefined()
   })
 
-  it('tells when a value ends, and keeps it for ever without a ttl or with 0', async () => {
+  it('tells when a value expires, and keeps it for ever without a ttl or with 0', async () => {
     await cache.mset([
       { key: 'hour', value: 1, ttl: HOUR_MS },
       { key: 'ever', value: 1 },
@@ -386,7 +386,7 @@ describe('MeshModule', () => {
     expect(shared.state).toBe('left')
   })
 
-  it('takes the ttl 0 for no end, as CacheModule does', async () => {
+  it('takes the ttl 0 for no expiry, as CacheModule does', async () => {
     const imported = MeshModule.forRoot({ name: 'nest zero', listen: false, cache: { ttl: 0 } })
     const app = await NestFactory.createApplicationContext(applicationWith(imported), {
       abortOnError: false,

@@ -390,7 +390,7 @@ it('is a miss while the mesh fails or does not answer, but a lost revalidation i
   expect(await silent.get('menu', [])).toBeUndefined()
 })
 
-it('ends a page whose tag was revalidated during its render', async () => {
+it('invalidates a page whose tag was revalidated during its render', async () => {
   const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': 'drinks' } }
   const read = (request = new handler({})) => request.get('/menu', { kind: 'APP_PAGE' })
   const first = new handler({})
@@ -424,7 +424,7 @@ describe('a process that has not heard of a revalidation', () => {
     return { t, there, tags, stateOf, beganAt, request, Pages }
   }
 
-  it.each(['before', 'after'])('ends its page if it hears %s the page is stored', async when => {
+  it.each(['before', 'after'])('invalidates its page if it hears %s the page is stored', async when => {
     const { t, tags, stateOf, request, Pages } = await rendersOldData()
     const page = { kind: 'APP_PAGE', html: 'tea', headers: { 'x-next-cache-tags': tags.join() } }
     if (when === 'before') await t.run('3s').then(() => stateOf(0))
@@ -436,7 +436,7 @@ describe('a process that has not heard of a revalidation', () => {
     expect(await t.until(next.get('/menu', { kind: 'APP_PAGE' }))).toMatchObject({ value: page })
   })
 
-  it('ends its entry of use cache', async () => {
+  it('invalidates its entry of use cache', async () => {
     const { t, there, tags, beganAt } = await rendersOldData()
     const entries = useCacheHandler(there)
     await t.until(entries.set('menu', Promise.resolve(entryOf('tea', { tags, timestamp: beganAt }))))
@@ -444,7 +444,7 @@ describe('a process that has not heard of a revalidation', () => {
     expect(await t.until(entries.get('menu', []))).toBeUndefined()
   })
 
-  it('ends its result of unstable_cache', async () => {
+  it('invalidates its result of unstable_cache', async () => {
     const { t, tags, request, Pages } = await rendersOldData()
     await t.until(request.set('menu', { kind: 'FETCH' }, { fetchCache: true, tags }))
     await t.run('3s')
@@ -455,7 +455,7 @@ describe('a process that has not heard of a revalidation', () => {
 it.each([
   ['in another region', (index: number) => ({ region: index === 0 ? 'eu' : 'us' })],
   ['on the other side of a split', {}]
-])('ends a page that was rendered from old data %s', async (_, options) => {
+])('invalidates a page that was rendered from old data %s', async (_, options) => {
   const t = simulated(2, { seed: 12, options })
   await t.run('8s')
   const [here, there] = t.meshes.map(member => responseHandler(new NextMesh(async () => member))) as [
@@ -503,11 +503,11 @@ describe('results that were rendered while a revalidation was on its way', () =>
     return t.until(Promise.all(renders.map(render => there.stateOf(...render))))
   }
 
-  it('all end', async () => {
+  it('all are invalidated', async () => {
     expect(new Set(await statesOfRenders(true))).toEqual(new Set(['expired']))
   })
 
-  it('nearly all end if Next stores them without their tags', { tags: ['long'] }, async () => {
+  it('nearly all are invalidated if Next stores them without their tags', { tags: ['long'] }, async () => {
     const states = await statesOfRenders(false)
     expect(states.filter(state => state === 'expired').length).toBeGreaterThan(0.8 * states.length)
   })

@@ -112,7 +112,7 @@ it('has a span for each way to read and write', async () => {
   expect(await spansOf(carts.deleteMany(['a', 'b']))).toEqual(['cache.remove'])
 })
 
-it('ends the span of a store that never settles', async () => {
+it('ends the span of a writer that never settles', async () => {
   const t = await formed(1, { seed: 4 })
   const rows = mesh(t, 0).cache('rows', { ttl: '1h', writer: () => new Promise<void>(() => {}) })
   await expect(t.until(rows.set('a', 1))).rejects.toMatchObject({ code: 'ERR_MESH_WRITER' })
@@ -134,7 +134,7 @@ it('still sends many writes in one request', async () => {
   expect(mesh(t, 1).stats().requestsServedTotal - servedBefore).toBe(1)
 })
 
-it('gives the primary the trace of each write-behind, for its call of store', async () => {
+it('gives the primary the trace of each write-behind, for its call of the writer', async () => {
   const t = await withProducts(2, 6, { writer: async () => {}, writeBehind: {} })
   const served: string[] = []
   const onServe = (traced: unknown) => void served.push(String((traced as TraceContext).traceparent))

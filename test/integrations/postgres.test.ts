@@ -269,7 +269,7 @@ describe('a cache of lists', () => {
     expect(calls).toEqual({ made: 2_100, open: 0, openMax: 500 })
   })
 
-  it('goes on while a backup has no room', async () => {
+  it('goes on while a backup is out of memory', async () => {
     const t = await formed(2, {
       seed: 1,
       options: index => ({ memory: index === 0 ? '256kb' : '64kb' }),
@@ -298,7 +298,9 @@ describe('a cache of lists', () => {
 })
 
 describe('a database that does not answer', () => {
-  it('is told by the numbers and a warning, and with `maxLag` no row gets too old', { tags: ['long'] }, async () => {
+  it('is reported by the metrics and a warning, and with `maxLag` no row gets too old', {
+    tags: ['long']
+  }, async () => {
     await setUp(['products'])
     const warnings: string[] = []
     mesh.on('warning', ({ message }) => warnings.push(message))

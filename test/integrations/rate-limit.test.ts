@@ -88,7 +88,7 @@ describe('a store for express-rate-limit', () => {
     expect([await api.get('bob'), await login.get('bob')]).toMatchObject([undefined, { totalHits: 1 }])
   })
 
-  it('takes numbers and very long texts as keys', async () => {
+  it('takes numbers and very long strings as keys', async () => {
     const store = storeOf(mesh, 'keys')
     for (const key of [42 as never, 'x'.repeat(100_000), `${'x'.repeat(100_000)}y`]) {
       expect(await store.increment(key)).toMatchObject({ totalHits: 1 })
@@ -209,7 +209,7 @@ describe('a storage for @nestjs/throttler', () => {
     expect(passed).toHaveLength(5)
   })
 
-  it('tells times in seconds, and without a block it refuses until the window ends', async () => {
+  it('tells times in seconds, and without a block it refuses until the window expires', async () => {
     const storage: ThrottlerStorage = nestStorage(mesh, 'plain')
     const hit = () => storage.increment('ann', MINUTE_MS, 1, 0, 'default')
     expect(await hit()).toEqual({ totalHits: 1, timeToExpire: 60, isBlocked: false, timeToBlockExpire: 0 })

@@ -83,7 +83,7 @@ describe('sessionStore', () => {
     const t = cluster(3, { seed: 29 })
     await t.run('3s')
     const servers = await Promise.all(t.meshes.map(serve))
-    // A response ends when its session is stored, and that takes virtual time.
+    // A response completes when its session is stored, and that takes virtual time.
     const get = (index: number, path: string, cookie = ''): Promise<Page> =>
       t.until(pageOf(servers[index] as Server, path, cookie), '10m')
     const { cookie: first } = await get(0, '/login')
@@ -106,7 +106,7 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.length(done))).toBe(50)
   })
 
-  it('ends a session when its cookie expires, or some time after the last request', async () => {
+  it('expires a session when its cookie expires, or some time after the last request', async () => {
     const t = cluster(2, { seed: 31 })
     await t.run('3s')
     const [first, second] = t.meshes.map(
@@ -141,7 +141,7 @@ describe('sessionStore', () => {
     expect((await expiry()) - before).toBeGreaterThan(3_500_000)
   })
 
-  it('ends a session whose cookie a request has expired', async () => {
+  it('removes a session whose cookie a request has expired', async () => {
     const { t, stores } = await startStores(37)
     const [first, second] = stores as Two
     await call(t, done => first.set('a', { cookie: { expires: inMs(60_000) } }, done))
@@ -149,7 +149,7 @@ describe('sessionStore', () => {
     expect(await call(t, done => second.get('a', done))).toBeUndefined()
   })
 
-  it('does not bring a session back that has ended', async () => {
+  it('does not bring a session back that was destroyed', async () => {
     const { t, stores } = await startStores(33)
     const [first, second] = stores as Two
     await call(t, done => first.set('a', { cookie: {} }, done))
@@ -161,7 +161,7 @@ describe('sessionStore', () => {
     expect(await call(t, done => first.length(done))).toBe(0)
   })
 
-  it('does not let a request of express-session that ends after the logout bring its session back', async () => {
+  it('does not let a request of express-session that completes after the logout bring its session back', async () => {
     const { t, stores } = await startStores(39)
     const [first, second] = stores as Two
     const read = (id: string) => call<Session>(t, done => (first as unknown as session.Store).load(id, done as never))

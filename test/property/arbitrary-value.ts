@@ -1,6 +1,6 @@
 import fc from 'fast-check'
 
-/** Text of whole characters. Some of it is long, and some begins with a byte order mark. */
+/** Strings of whole characters. Some are long, and some begin with a byte order mark. */
 export const text = fc.oneof(
   { weight: 5, arbitrary: fc.string({ unit: 'binary' }) },
   { weight: 1, arbitrary: fc.string({ unit: 'binary', minLength: 60, maxLength: 300 }) },

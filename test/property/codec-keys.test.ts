@@ -24,7 +24,7 @@ it('decodes an encoded key to the same key', () => {
   )
 })
 
-it('encodes two keys to the same text only if they are equal', () => {
+it('encodes two keys to the same string only if they are equal', () => {
   fc.assert(
     fc.property(anyKey, anyKey, (a, b) => (encodeKey(a, 'c') === encodeKey(b, 'c')) === isSameKey(a, b)),
     { numRuns: 2000 }

@@ -40,7 +40,7 @@ const entry = fc
     kind: type('value', 'value', 'value', 'tombstone'),
     tags: fc.constantFrom<string[]>([], [], ['a'], ['a', 'b']),
     ttlMs: fc.oneof(fc.integer({ min: 1, max: 3_000 }), fc.constant(60_000), fc.constant(60_000)),
-    shadowMs: fc.constantFrom(0, 0, 9_000)
+    supersedesMs: fc.constantFrom(0, 0, 9_000)
   })
   .map(one => ({
     ...one,
@@ -99,7 +99,7 @@ class Play {
     const [before, roles] = [this.#records(), [...this.#roles]]
     ;[this.#evicted, this.#givenUp] = [[], []]
     const isMeant = this.#perform(step)
-    this.#checkLosses(before, roles, isMeant)
+    this.#checkRemovals(before, roles, isMeant)
     this.#checkSums()
     for (const partition of PARTITIONS) this.#checkLog(partition)
   }
@@ -163,21 +163,25 @@ class Play {
     return () => false
   }
 
-  #recordOf({ size, tags, ttlMs, shadowMs, ...rest }: Values<typeof entry>): StoredRecord {
+  #recordOf({ size, tags, ttlMs, supersedesMs, ...rest }: Values<typeof entry>): StoredRecord {
     // Some records have expired already.
     const expiresAtMs = this.#nowMs + ttlMs - 500
     if (rest.kind === 'tombstone') return { ...rest, bytes: new Uint8Array(0), expiresAtMs, lifetime: undefined }
     const terms = { revalidateMs: 0, staleMs: 0, ahead: 0, tags: encodeTags(tags, 'tags') }
     const kept = tags.length > 0 ? expiryWithTags({ expiresAtMs }, terms) : { expiresAtMs, lifetime: undefined }
-    return { ...rest, bytes: new Uint8Array(size), ...withSupersedesUntil(kept, shadowMs && expiresAtMs + shadowMs) }
+    return {
+      ...rest,
+      bytes: new Uint8Array(size),
+      ...withSupersedesUntil(kept, supersedesMs && expiresAtMs + supersedesMs)
+    }
   }
 
   #records(): StoredRecord[] {
     return NAMES.map(({ namespace, key }) => this.#store.record(namespace, key)).filter(one => one !== undefined)
   }
 
-  /** The step may remove records, and records expire. Every other loss is an eviction, which the store must report. */
-  #checkLosses(before: StoredRecord[], roles: boolean[], isMeant: (one: StoredRecord) => boolean): void {
+  /** The step may remove records, and records expire. Every other removal is an eviction, which the store must report. */
+  #checkRemovals(before: StoredRecord[], roles: boolean[], isMeant: (one: StoredRecord) => boolean): void {
     for (const one of before) {
       const after = this.#store.record(one.namespace, one.key)
       if (after?.kind === one.kind || isMeant(one)) continue

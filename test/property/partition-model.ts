@@ -35,7 +35,7 @@ export interface Mode {
   readonly backups: number
   readonly acks: number
   readonly crashes?: number
-  /** Members stand still, are declared dead, and wake with writes that nobody has seen. */
+  /** Members pause, are declared dead, and wake with writes that nobody has seen. */
   readonly pauses?: boolean
   readonly splits?: boolean
   readonly joins?: boolean
@@ -390,7 +390,7 @@ export class World {
         return
       case 'fetch': {
         const { epoch, lack, from: position } = message
-        // It may have no more room for the partition.
+        // It may have no more capacity for the partition.
         if (this.mode.evictions && this.#dice.chance(0.02)) partition.dropped()
         const isCurrent = epoch === partition.promised
         const bytesMax = 1 + this.#dice.below(PAGE_ENTRIES_MAX)
@@ -543,7 +543,7 @@ export class World {
 
   // ── trouble ──
 
-  /** Time passes. Somebody who is silent by now stands still or cannot be reached. */
+  /** Time passes. Somebody who is silent by now is paused or cannot be reached. */
   #wait(member: Member): void {
     const { partition } = member
     const isSilent = (id: string): boolean => this.#at(id).isPaused || !this.#isOpen(member, this.#at(id))
@@ -593,7 +593,7 @@ export class World {
       const up = this.#members.filter(({ isUp }) => isUp)
       const first = this.rankOf(up.map(({ id }) => id))[0] as string
       const member = this.#dice.chance(0.6) ? this.#at(first) : this.#dice.pick(up)
-      // It stands still just after a write, before the message has left.
+      // It pauses just after a write, before the message has left.
       if (this.#dice.chance(0.7)) this.#write(member)
       member.isPaused = true
       this.#trace?.('pause', member.id)

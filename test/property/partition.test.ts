@@ -10,8 +10,8 @@ import { Failure, type Mode, ModelLog, World } from './partition-model.ts'
 const MODES: Readonly<Record<string, Mode>> = {
   'one crash with one acknowledgement': { members: 4, backups: 1, acks: 1, crashes: 1 },
   'two crashes with two acknowledgements': { members: 5, backups: 2, acks: 2, crashes: 2 },
-  'members that stand still': { members: 4, backups: 1, acks: 1, pauses: true },
-  'members that stand still, and lost links': { members: 5, backups: 2, acks: 2, pauses: true, lostLinks: true },
+  'members that pause': { members: 4, backups: 1, acks: 1, pauses: true },
+  'members that pause, and lost links': { members: 5, backups: 2, acks: 2, pauses: true, lostLinks: true },
   'splits with a merge function': { members: 5, backups: 2, acks: 1, splits: true, merges: true, lostLinks: true },
   'members that join': { members: 5, backups: 1, acks: 1, joins: true, lostLinks: true },
   'caches with one and with two backups': {
@@ -73,14 +73,14 @@ const { partFor, received } = Followers.prototype
 /** Each one breaks a rule of the state machine. */
 const PLANTED: Readonly<Record<string, readonly [string, () => void]>> = {
   'a follower that takes changes of an older epoch': [
-    'members that stand still',
+    'members that pause',
     () =>
       plant(prototype, 'followed', function (this: Partition, part) {
         return followed.call(this, { ...part, epoch: this.promised })
       })
   ],
   'a primary that goes on after it was refused': [
-    'members that stand still',
+    'members that pause',
     () =>
       plant(Followers.prototype, 'received', function (this: Followers<Partition>, id, part, receipt) {
         received.call(this, id, part, receipt === 'refused' ? 'held' : receipt)

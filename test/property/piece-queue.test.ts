@@ -3,15 +3,15 @@ import { expect, test } from 'vitest'
 import { PieceQueue } from '../../lib/adapters/libp2p/piece-queue.ts'
 import { release } from '../../lib/base/memory.ts'
 
-const ROOM_BYTES = 18
-const FULL_BYTES = 32 * 1024 - ROOM_BYTES
+const HEADROOM_BYTES = 18
+const FULL_BYTES = 32 * 1024 - HEADROOM_BYTES
 const BYTES = new Uint8Array(100_000).map((_, i) => i % 251)
 const length = fc.oneof(fc.nat(40), fc.nat(BYTES.length), fc.constantFrom(FULL_BYTES, 2 * FULL_BYTES))
 
-test('a piece queue returns copies of all bytes in order, behind room that may be overwritten', () => {
+test('a piece queue returns copies of all bytes in order, behind headroom that may be overwritten', () => {
   fc.assert(
-    fc.property(fc.array(fc.tuple(length, fc.nat(3))), fc.nat(ROOM_BYTES), (steps, headroomBytes) => {
-      const queue = new PieceQueue(ROOM_BYTES)
+    fc.property(fc.array(fc.tuple(length, fc.nat(3))), fc.nat(HEADROOM_BYTES), (steps, headroomBytes) => {
+      const queue = new PieceQueue(HEADROOM_BYTES)
       const output: Uint8Array[] = []
       const shift = (): void => {
         const { firstBytes } = queue
@@ -34,7 +34,7 @@ test('a piece queue returns copies of all bytes in order, behind room that may b
 })
 
 test('small parts share pieces', () => {
-  const queue = new PieceQueue(ROOM_BYTES)
+  const queue = new PieceQueue(HEADROOM_BYTES)
   for (let i = 0; i < 1_000; i++) queue.push(new Uint8Array(50))
   expect([queue.shift(0).length, queue.shift(0).length, queue.bytes]).toEqual([FULL_BYTES, 50_000 - FULL_BYTES, 0])
 })

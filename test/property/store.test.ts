@@ -221,7 +221,7 @@ describe('a store', () => {
     }
   )
 
-  it('evicts nothing while it has room', { tags: ['long'] }, () => {
+  it('evicts nothing while it has free memory', { tags: ['long'] }, () => {
     fc.assert(
       fc.property(fc.array(step, LENGTH), steps => {
         const { stats } = play(

@@ -29,7 +29,7 @@ const TABLES: Readonly<Record<string, () => string[]>> = {
   'events of a cache': () => memberRows('api/cache.ts', 'interface CacheEvents', 'Event'),
   'events of a mesh': () => memberRows('api/mesh.ts', 'interface MeshEvents', 'Event'),
   errors: errorRows,
-  'commands of the Redis door': commandRows,
+  'commands of the Redis server': commandRows,
   'metrics that matter': firstMetricRows,
   'other metrics for Prometheus': otherMetricRows,
   'gauges of stats': () => memberRows('base/observe/stats.ts', 'interface Gauges', 'Metric'),

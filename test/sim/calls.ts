@@ -1,4 +1,4 @@
-/** Calls of the simulated applications. Checkers hear of each call when it begins and when it ends. */
+/** Calls of the simulated applications. Checkers hear of each call when it begins and when it completes. */
 
 import type { Mesh } from '../../lib/api/mesh.ts'
 import { isMeshError } from '../../lib/base/errors.ts'
@@ -44,7 +44,7 @@ export class Calls {
     if (!isMeshError(error) && (error as Error).message !== GAVE_UP) this.#hooks.reportViolation(error as Error)
   }
 
-  /** Resolves when the call has ended, also if it has failed. */
+  /** Resolves when the call has completed, also if it has failed. */
   run(newCall: NewCall, work: () => Promise<Partial<ClientCall>>): Promise<void> {
     this.count++
     const { tellCheckers } = this.#hooks

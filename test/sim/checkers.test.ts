@@ -1,6 +1,6 @@
 /**
  * Shows invented histories to the checkers: wrong ones, and right ones that look alike. So each exception of a checker
- * has an example. `sim.test.ts` and `backups.test.ts` prove that the checkers find bugs of the mesh itself.
+ * has an example. `sim.test.ts` and `partition.test.ts` prove that the checkers find bugs of the mesh itself.
  */
 import { describe, expect, it } from 'vitest'
 import type { StoredRecord } from '../../lib/store/record.ts'
@@ -63,7 +63,7 @@ class FakeMesh {
 
 type CallFields = Partial<ClientCall> & Pick<ClientCall, 'kind' | 'cache'>
 
-/** Reports a call of member 0 on key k that took 10 ms and has just ended. */
+/** Reports a call of member 0 on key k that took 10 ms and has just completed. */
 function endCall(mesh: FakeMesh, checker: Checker, fields: CallFields): void {
   const call: ClientCall = {
     key: 'k',
@@ -127,7 +127,7 @@ describe('the checker of acknowledged writes', () => {
     expect(() => readAtEnd(checker, { cache: 'safe' })).toThrow(/^acked writes survive/)
   })
 
-  it('counts no backup for a write that ended before its member knew another one', () => {
+  it('counts no backup for a write that completed before its member knew another one', () => {
     const readAfterLoss = (view: readonly string[]): void => {
       const mesh = new FakeMesh().at(5_000)
       const checker = ackedWritesSurvive(mesh.history, ROOMY)
@@ -141,7 +141,7 @@ describe('the checker of acknowledged writes', () => {
     expect(() => readAfterLoss(['member-0', 'member-1'])).toThrow(/^acked writes survive/)
   })
 
-  it('counts the backups that a later flush has waited for', () => {
+  it('counts the backups that a later waitForBackups has waited for', () => {
     const { mesh, checker } = afterWrite(0)
     mesh.at(5_100)
     endCall(mesh, checker, { kind: 'waitForBackups', cache: 'safe' })
@@ -152,7 +152,7 @@ describe('the checker of acknowledged writes', () => {
     readAtEnd(unflushed.checker, { cache: 'safe' })
   })
 
-  it('ignores the flush of a process that has replaced the writer', () => {
+  it('ignores the waitForBackups of a process that has replaced the caller', () => {
     const { mesh, checker } = afterWrite(0)
     mesh.at(5_100).loseMember()
     checker.memberDied?.(0)
@@ -351,7 +351,7 @@ describe('the checkers of joins and leaves', () => {
     endCall(mesh, checker, { kind: 'get', cache: 'safe', version: 'a' })
   })
 
-  it('allow an older version if its writer knew no other member', () => {
+  it('allow an older version if its caller knew no other member', () => {
     const mesh = new FakeMesh().at(5_000)
     const checker = readsGoForward(mesh.history, ROOMY)
     endCall(mesh, checker, { kind: 'set', cache: 'safe', version: 'b' })
@@ -360,7 +360,7 @@ describe('the checkers of joins and leaves', () => {
     endCall(mesh, checker, { kind: 'set', cache: 'safe', version: 'a', member: 1 })
     mesh.at(7_000)
     endCall(mesh, checker, { kind: 'get', cache: 'safe', version: 'a' })
-    // The writer itself may read an older version too, because others do not have its write yet.
+    // The caller itself may read an older version too, because others do not have its write yet.
     endCall(mesh, checker, { kind: 'set', cache: 'copied', version: 'b', member: 1 })
     mesh.at(8_000)
     endCall(mesh, checker, { kind: 'get', cache: 'copied', version: 'a', member: 1 })

@@ -24,7 +24,7 @@ export class Clients {
   readonly #cluster: Cluster
   readonly #origin: Origin
   readonly #random: Random
-  /** Decides whether callers give up. Separate sources of chance keep the older choices of a seed as they were. */
+  /** Decides whether callers give up. Separate sources of randomness keep the older choices of a seed as they were. */
   readonly #patienceRandom: Random
   readonly #extraRandom: Random
   readonly #nearRandom: Random
@@ -87,7 +87,7 @@ export class Clients {
     return result
   }
 
-  /** Makes one of the rarer calls. Returns false if the seed and chance choose none. */
+  /** Makes one of the rarer calls. Returns false if the knobs and the random draw choose none. */
   #makeRareCall(member: number, key: string): boolean {
     const { compares, counts, clears } = this.#knobs
     const roll = this.#random.float()
@@ -216,7 +216,10 @@ export class Clients {
     for (let i = 0; i < times; i++) this.#getEntry(member, 'near', key)
   }
 
-  /** Gossip ends an old near entry within milliseconds. So only a read right after the change finds one that has stayed. */
+  /**
+   * Gossip invalidates an old near entry within milliseconds. So only a read right after the change finds one that has
+   * stayed.
+   */
   async #changeNear(member: number, key: string, isSet: boolean): Promise<void> {
     await this.#getEntry(member, 'near', key)
     await (isSet ? this.#set(member, 'near', key) : this.#delete(member, 'near', key))
@@ -303,7 +306,7 @@ export class Clients {
     return this.#knobs.tags && this.#tagRandom.float() < 0.5
   }
 
-  /** When the flush has succeeded, a backup has all earlier writes of this member. */
+  /** When `waitForBackups` has succeeded, a backup has all earlier writes of this member. */
   #waitForBackups(member: number, cache: 'safe' | 'copied'): void {
     this.#calls.run({ kind: 'waitForBackups', cache, key: '', member, acks: 1 }, async () => {
       await this.#cacheOf(member, cache).waitForBackups({ backupAcks: 1, timeout: '2s' })

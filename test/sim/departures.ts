@@ -31,8 +31,8 @@ const COPIED_MS = 1_000
 const FAR_MEMBERS = 2
 const FOLLOWED_KEYS = 4
 /** A silent contact is replaced by then. Steady changes must not keep an earlier one from being told again. */
-const NEWS_GO_ON_MS = 4_000
-const NEWS_MS_MAX = 2_000
+const REGION_WATCH_MS = 4_000
+const REGION_LAG_MS_MAX = 2_000
 
 export interface DepartureKnobs {
   /** With two data members, calls may fail: one stalls or its clock jumps, and then it loses the other (PROTOCOL Q8). */
@@ -170,19 +170,19 @@ class DepartureHistory implements History {
     const endMs = t.now + CALLS_END_MS
     const isDeploying = (): boolean => trouble.state === 'pending' && t.now < endMs + DEPLOY_MS_MAX
     for (; t.now < endMs || isDeploying(); await t.run(this.#random.integer(30))) this.#callAny()
-    if (this.#far.length > 0) await this.#expectNews()
+    if (this.#far.length > 0) await this.#expectRegionsInSync()
     await t.until(Promise.all([trouble.promise, ...this.#calls.map(({ ended }) => ended)]), '10s')
-    if (this.#far.length > 0) await t.run(NEWS_MS_MAX)
+    if (this.#far.length > 0) await t.run(REGION_LAG_MS_MAX)
     await t.until(this.#judge())
     if (this.#violation !== undefined) throw this.#violation
   }
 
-  async #expectNews(): Promise<void> {
+  async #expectRegionsInSync(): Promise<void> {
     const t = this.#t
-    for (const endMs = t.now + NEWS_GO_ON_MS; t.now < endMs; await t.run(100))
+    for (const endMs = t.now + REGION_WATCH_MS; t.now < endMs; await t.run(100))
       this.#call('change', member => this.#change(member), this.#far)
     const lagMs = Math.max(...[...this.#callers, ...this.#far].map(index => mesh(t, index).stats().regionLagMs))
-    if (lagMs > NEWS_MS_MAX) this.#broke('regions hear of all changes', `one lags by ${lagMs} ms`)
+    if (lagMs > REGION_LAG_MS_MAX) this.#broke('regions hear of all changes', `one lags by ${lagMs} ms`)
   }
 
   async #judge(): Promise<void> {
@@ -222,7 +222,7 @@ class DepartureHistory implements History {
     this.#callers.add(index)
   }
 
-  /** The application ends its requests first, as the guide says. */
+  /** The application finishes its requests first, as the guide says. */
   async #stop(index: number): Promise<void> {
     await this.#t.sleep(this.#random.integer(100))
     this.#callers.delete(index)
@@ -256,7 +256,7 @@ class DepartureHistory implements History {
     if (remaining.records > 0) this.#broke('a leave hands everything over', `${leaver.id} keeps ${remaining.records}`)
   }
 
-  /** Writes and reads the key in turns. A backup may answer with an older value, but never to the writer. */
+  /** Writes and reads the key in turns. A backup may answer with an older value, but never to the member that wrote. */
   async #follow(key: string, goesOn: () => boolean): Promise<void> {
     const writeAndRead: Call = async member => {
       const [cache, written] = [member.cache<number>('followed'), this.#t.now]

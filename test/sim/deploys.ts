@@ -7,7 +7,7 @@
  * never an older one. A value may be missing only in these cases:
  *
  * - More members have crashed at once, or were cut off, than it has backups.
- * - All processes have ended, and its version was declared with `persist: false`.
+ * - All processes have exited, and its version was declared with `persist: false`.
  * - All processes start in another version, and one without files may serve before the others have read theirs.
  */
 import type { Cache } from '../../lib/api/cache.ts'
@@ -47,9 +47,9 @@ export interface DeployKnobs {
   readonly switchesPersist: boolean
   /** Applications fill the cache with `maxBytes`. */
   readonly bulk: boolean
-  /** The checked cache has a loader. So a write also ends the values of other versions. */
+  /** The checked cache has a loader. So a write also invalidates the values of other versions. */
   readonly loads: boolean
-  /** Tombstones end within a round, and members forget the declarations of old versions as soon. */
+  /** Tombstones expire within a round, and members forget the declarations of old versions as soon. */
   readonly shortTombstones: boolean
   readonly newIds: boolean
   /** A fifth machine takes part now and then. */

@@ -30,7 +30,10 @@ const CALLS_AFTER_MS = 5_000
 export interface FullKnobs {
   readonly members: number
   readonly events: readonly (typeof EVENTS)[number][]
-  /** The members take turns on so many hosts. No seed chooses this: a member that is left alone on its host may lack room. */
+  /**
+   * The members take turns on so many hosts. No seed chooses this: a member that is left alone on its host may lack
+   * memory.
+   */
   readonly hosts: number
   readonly persist: boolean
   readonly bulkBackups: number
@@ -213,9 +216,9 @@ class FullHistory implements History {
   }
 
   #changeBulk(): Promise<unknown> {
-    const [key, chance] = [`${this.#bulkKeys - this.#random.integer(500)}`, this.#random.float()]
-    if (chance < 0.03) return this.#bulk().invalidateTag('changed')
-    return chance < 0.5 ? this.#bulk().delete(key) : this.#bulk().set(key, this.#bulkValue(), { tags: ['changed'] })
+    const [key, roll] = [`${this.#bulkKeys - this.#random.integer(500)}`, this.#random.float()]
+    if (roll < 0.03) return this.#bulk().invalidateTag('changed')
+    return roll < 0.5 ? this.#bulk().delete(key) : this.#bulk().set(key, this.#bulkValue(), { tags: ['changed'] })
   }
 
   #bulkValue(): Uint8Array {

@@ -15,7 +15,7 @@ import type { Cluster } from '../../lib/testing.ts'
 import type { CacheName, ClientCall, StoredKey, TransferCount } from './checkers/checker.ts'
 
 const MESH_NAME = 'sim'
-/** A record that ends this soon may be over at one member and not at another. */
+/** A record that expires this soon may be over at one member and not at another. */
 const NEARLY_EXPIRED_MS = 1_000
 /** Counters of records that move for other reasons than a write. */
 const TRANSFER_COUNTERS = ['recordsPulledTotal', 'recordsPushedTotal'] as const

@@ -62,7 +62,7 @@ export interface Knobs {
   readonly slowLoops: boolean
   /** Clients use the caches of the shop (`shop.ts`). */
   readonly shop: boolean
-  /** Some primaries stand still just after they have written, until the others have taken over their keys. */
+  /** Some primaries pause just after they have written, until the others have taken over their keys. */
   readonly lateWrites: boolean
   /** Members have files on their disks. The mesh nearly always goes on without them, and then their files are void. */
   readonly files: boolean
@@ -74,19 +74,19 @@ export interface Knobs {
   readonly halfCopies: boolean
   /** Only the side of a split with more than half of the members goes on. */
   readonly minMembers: boolean
-  /** Some members stand still together with the clocks of their machine. */
+  /** Some members pause together with the clocks of their machine. */
   readonly stoppedClocks: boolean
-  /** At first, one member stands still for more than a minute, together with its clocks. */
+  /** At first, one member pauses for more than a minute, together with its clocks. */
   readonly lostMinute: boolean
   /** Some processes start with a wall clock that is wrong by up to five minutes. */
   readonly wrongClocks: boolean
   /** A restarted process has a new id, as a real one has. */
   readonly newIds: boolean
-  /** Clients update caches with a `store` (`ledger.ts`), if members only join and leave. */
-  readonly stores: boolean
+  /** Clients update caches with a `writer` (`ledger.ts`), if members only join and leave. */
+  readonly originWrites: boolean
   /** The shop gives old values new versions, while they are cleared or their primary leaves. */
   readonly renewals: boolean
-  /** The primary of such a value may stand still for up to 2.2 s. */
+  /** The primary of such a value may pause for up to 2.2 s. */
   readonly stalls: boolean
   /** A pause stops all members of a machine. */
   readonly machinePauses: boolean
@@ -94,7 +94,7 @@ export interface Knobs {
   readonly partialEnds: boolean
   /** A slow origin takes longer than the mesh waits for a member, and sometimes longer than `loadTimeout`. */
   readonly longLoads: boolean
-  /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
+  /** Members wait for the CPU again and again (`starvation.ts`). No seed chooses this. */
   readonly starved: boolean
   /** Links carry less than the members want to send (`narrow-links.ts`). No seed chooses this. */
   readonly narrow: boolean
@@ -154,7 +154,7 @@ export function chooseKnobs(random: Pick<Random, 'float' | 'integer'>): Knobs {
     lostMinute: random.float() < 0.1,
     wrongClocks: quarter(),
     newIds: half(),
-    stores: half(),
+    originWrites: half(),
     renewals: half(),
     stalls: half() || half(),
     machinePauses: half(),

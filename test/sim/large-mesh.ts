@@ -2,7 +2,8 @@
  * A simulated mesh of many members with data, and the events of its life: a crash, a join, the loss of a zone, a deploy.
  * Members read all the time. After each event, all keys are read again.
  *
- * `test/scenario/membership/large-mesh.test.ts` plays the events with few members, and `npm run bench:scale` with hundreds.
+ * `test/scenario/membership/large-mesh.test.ts` plays the events with few members,
+ * and`npm run bench -- scale` with hundreds.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'

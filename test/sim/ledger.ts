@@ -1,4 +1,4 @@
-/** Lists that many clients update, in caches with a `store`. `orders` writes through, and `drafts` writes behind. */
+/** Lists that many clients update, in caches with a `writer`. `orders` writes through, and `drafts` writes behind. */
 import type { Mesh } from '../../lib/api/mesh.ts'
 import type { Random } from '../../lib/base/ports/runtime.ts'
 import type { Cluster } from '../../lib/testing.ts'

@@ -22,7 +22,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     await expectFound(/^aborted when the last has gone/, IMPATIENT_CALLERS)
   })
 
-  it('a primary that ends a load for all callers when one gives up', async () => {
+  it('a primary that aborts a load for all callers when one gives up', async () => {
     const { read } = Primary.prototype
     const waiting = new Map<string, Set<() => void>>()
     plant(Primary.prototype, 'read', function (this: Primary, peer, request, respond) {
@@ -32,7 +32,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
       waiting.set(request.key, withdrawals.add(withdraw))
       return () => {
         const open = [...withdrawals]
-        // Cleared first, because one call may end a load and so come back to this function.
+        // Cleared first, because one call may abort a load and so come back to this function.
         withdrawals.clear()
         for (const each of open) each()
       }

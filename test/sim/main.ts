@@ -4,7 +4,7 @@
  * - `npm run sim -- --seeds 500 --jobs 2` runs the seeds 1 to 500 in two processes.
  * - `npm run sim -- --seed 123` replays one seed and prints its last events.
  * - `--knobs '{"crash":false}'` overrides choices of the seed, to find the cause of a failure.
- * - `--restarts` plays other histories: all processes end, and come back with their files (`restarts.ts`).
+ * - `--restarts` plays other histories: all processes exit, and come back with their files (`restarts.ts`).
  * - `--deploys` plays deploys that change the options of a cache (`deploys.ts`).
  * - `--overlaps` plays deploys on one host, whose processes share the folder of `persist` (`overlaps.ts`).
  * - `--shutdowns` lets all members leave while their callers write (`shutdowns.ts`).
@@ -128,7 +128,7 @@ async function judge(seed: number): Promise<Outcome> {
 function startJob(): { judge: Judge; end(): void } {
   const child = fork(import.meta.filename, process.argv.slice(2))
   const ended = once(child, 'exit').then(([code, signal]) => {
-    throw new Error(`A job ended in the middle of a seed, with ${signal ?? code}. Start it again with fewer jobs.`)
+    throw new Error(`A job exited in the middle of a seed, with ${signal ?? code}. Start it again with fewer jobs.`)
   })
   return {
     judge: async seed => {

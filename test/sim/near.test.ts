@@ -16,7 +16,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     await expectFound(FOUND, { near: true, gossipLoss: true, backups: 0 })
   })
 
-  it('a writer that keeps its own near entry', async () => {
+  it('a member that keeps its near entry after its own write', async () => {
     plant(NearCaches.prototype, 'written', () => {})
     await expectFound(FOUND, { near: true })
   })

@@ -68,8 +68,8 @@ export class Origin {
     this.#hooks.began(call)
     // The row is read before the delay. So the result may be outdated, as with a real database.
     const row = this.#rows.get(key) ?? 1
-    const failsByChance = this.#knobs.failingOrigin && !this.isHealthy && this.#random.float() < 0.2
-    const fails = failsByChance || this.#isDown
+    const failsAtRandom = this.#knobs.failingOrigin && !this.isHealthy && this.#random.float() < 0.2
+    const fails = failsAtRandom || this.#isDown
     const takesMs = this.#drawLoadMs()
     await this.#hooks.sleep(this.#isDown ? 1 : takesMs)
     call.endedMs = this.#hooks.now()

@@ -67,7 +67,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     await expectFound(/^(all backups exist|replicas converge|acked writes survive)/, { copies: true, bulk: true })
   })
 
-  it('a tombstone that ends after a second', async () => {
+  it('a tombstone that expires after a second', async () => {
     const { put, follow } = Store.prototype
     const shortened = <R extends StoredRecord>(record: R): R =>
       record.kind === 'tombstone' ? { ...record, expiresAtMs: stampMs(record.stamp) + 1_000 } : record

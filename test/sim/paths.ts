@@ -25,7 +25,7 @@ export class Paths {
   /** When each member last reached each other one, directly or through a third one. */
   readonly #reachedMs = new Map<number, Map<number, number>>()
 
-  /** `isWaiting`: the member waits for the processor or for a full link. No path to it is open, as if it were paused. */
+  /** `isWaiting`: the member waits for the CPU or for a full link. No path to it is open, as if it were paused. */
   constructor(cluster: () => Cluster, isWaiting = (_index: number): boolean => false) {
     this.#cluster = cluster
     this.#isWaiting = isWaiting

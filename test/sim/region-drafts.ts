@@ -27,7 +27,7 @@ export class RegionDrafts {
     await this.#t.until(orOurError(written.then(() => this.#confirmed.push({ region, index, key }))))
   }
 
-  /** The region has ended without files. */
+  /** The region has stopped without files. */
   forget(region: number): void {
     this.#confirmed = this.#confirmed.filter(draft => draft.region !== region)
   }

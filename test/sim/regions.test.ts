@@ -21,14 +21,14 @@ describe('regions', () => {
   )
 })
 
-/** The histories have two regions without files, and faults from the first round on. No region ends. */
+/** The histories have two regions without files, and faults from the first round on. No region stops. */
 function expectFound(promise: RegExp, aimed: Partial<RegionKnobs> = {}): Promise<void> {
   const knobs = { regions: 2, files: false, beginsCalm: false, ends: 0, floods: false, ...aimed }
   return expectFoundIn(seed => runRegions(seed, { knobs }), promise)
 }
 
 describe('random histories of regions find', { tags: ['long'] }, () => {
-  it('a tombstone that finds no room, and of which no other region hears', async () => {
+  it('a tombstone that does not fit, and of which no other region hears', async () => {
     plant(RegionFollower.prototype, 'forgotten', () => {})
     await expectFound(/regions converge/, { floods: true })
   })
@@ -60,7 +60,7 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
       if (before.length % 20 === 0) before.at(-10)?.(change.stamp + 1)
       return result
     })
-    await expectFound(/regions converge|no change goes in circles|news arrive in time|merged carts keep all items/)
+    await expectFound(/regions converge|no change goes in circles|changes arrive in time|merged carts keep all items/)
   })
 
   it('a value that another region has written in place of one that it did not know', async () => {
@@ -76,9 +76,9 @@ describe('random histories of regions find', { tags: ['long'] }, () => {
     await expectFound(/later values stay/, { files: true, ends: 1 })
   })
 
-  it('a flush that waits for nothing', async () => {
+  it('a waitForBackups that waits for nothing', async () => {
     plant(RegionFollower.prototype, 'hasHeard', () => true)
-    await expectFound(/flush waits for all regions/)
+    await expectFound(/waitForBackups waits for all regions/)
   })
 
   it('a region that starts anew and counts as told', async () => {

@@ -1,10 +1,10 @@
 /**
  * Random histories of two or three regions, each with a mesh of its own, and one database. Their paths are cut, and members
- * crash, restart, leave and stand still, one at a time in each region. Now and then all members of a region end, and start
+ * crash, restart, leave and pause, one at a time in each region. Now and then all members of a region exit, and start
  * again, with their files or without.
  *
  * The application changes a row, and then tells the cache in one of the regions. When all faults have ended, no member may
- * answer with an older row. In a calm time, that holds as soon as the news can have arrived.
+ * answer with an older row. In a calm time, that holds as soon as the change can have arrived.
  */
 import type { Cache } from '../../lib/api/cache.ts'
 import type { Mesh } from '../../lib/api/mesh.ts'
@@ -22,10 +22,10 @@ const MEMBERS = 3
 const RECOVERED_MS = 7_000
 const SETTLED_MS = 12_000
 const IDLE_MS = 3_000
-/** In a calm time, news needs so much longer than the way. */
-const NEWS_MS = 120
+/** In a calm time, a change reaches another region within this time, on top of the latency. */
+const PROPAGATION_MS = 120
 const CALL_MS_MAX = 5_000
-/** The members of a region with files may end this long after a change. The others must tell it first. */
+/** The members of a region with files may exit this long after a change. The others must tell it first. */
 const WRITTEN_MS = 1_300
 /** The order of two writes in the cache and in the database is the same if they are this far apart. */
 const WRITES_APART_MS = 500
@@ -43,7 +43,7 @@ export interface RegionKnobs {
   readonly rounds: number
   /** The first round has no faults, unless frames are lost. */
   readonly beginsCalm: boolean
-  /** The share of the rounds with faults in which all members of a region end. */
+  /** The share of the rounds with faults in which all members of a region exit. */
   readonly ends: number
   /** Bursts of deletes push tombstones out before other regions have heard of them. */
   readonly floods: boolean
@@ -58,7 +58,7 @@ class RegionHistory implements History {
   readonly #random: Random
   readonly #carts: RegionCarts
   readonly #drafts: RegionDrafts
-  readonly #flushes: Random
+  readonly #backupWaits: Random
   readonly #ends: Random
   readonly #knobs: RegionKnobs
   readonly #rows = new Map(KEYS.map(key => [key, 0]))
@@ -99,7 +99,7 @@ class RegionHistory implements History {
     this.#t = t
     this.#random = chosen
     this.#drafts = new RegionDrafts(t)
-    this.#flushes = chosen.fork('flushes')
+    this.#backupWaits = chosen.fork('flushes')
     this.#carts = new RegionCarts(t, chosen.fork('carts'), this.#knobs.regions > 2)
   }
 
@@ -179,13 +179,13 @@ class RegionHistory implements History {
       }
     }
     await this.#t.until(tell(), 60_000)
-    // A member that stands still makes the change when it wakes.
+    // A member that pauses makes the change when it wakes.
     for (const one of keys) this.#changedMs.set(one, this.#t.now)
-    if (this.#isCalm) await this.#expectNews(keys)
-    else if (this.#flushes.float() < 0.2) await this.#waitForBackups(index, key)
+    if (this.#isCalm) await this.#expectPropagated(keys)
+    else if (this.#backupWaits.float() < 0.2) await this.#waitForBackups(index, key)
   }
 
-  /** If a flush says that all regions have heard of a change, no primary has an older value. */
+  /** If `waitForBackups` says that all regions have heard of a change, no primary has an older value. */
   async #waitForBackups(by: number, key: string): Promise<void> {
     const waitForBackups = this.#rowsAt(by).waitForBackups({ regions: true, timeout: '3s' })
     const isDone = await this.#t.until(
@@ -200,18 +200,18 @@ class RegionHistory implements History {
       const entry = await this.#t.until(read.catch(() => undefined))
       // If the reply of the primary is lost, a backup answers, which may be behind.
       if (entry !== undefined && entry.from !== 'backup' && entry.value !== this.#rows.get(key))
-        throw new Error(`flush waits for all regions: member ${index} reads ${entry.value} for ${key}`)
+        throw new Error(`waitForBackups waits for all regions: member ${index} reads ${entry.value} for ${key}`)
     }
   }
 
-  async #expectNews(keys: readonly string[]): Promise<void> {
-    await this.#t.run(this.#knobs.distanceMs + NEWS_MS)
+  async #expectPropagated(keys: readonly string[]): Promise<void> {
+    await this.#t.run(this.#knobs.distanceMs + PROPAGATION_MS)
     for (const index of this.#live()) {
       const key = this.#pick(keys)
       const value = await this.#t.until(this.#rowsAt(index).get(key))
       if (value !== this.#rows.get(key))
         throw new Error(
-          `news arrive in time: member ${index} reads ${value} for ${key}, which is ${this.#rows.get(key)}`
+          `changes arrive in time: member ${index} reads ${value} for ${key}, which is ${this.#rows.get(key)}`
         )
     }
   }
@@ -297,7 +297,7 @@ class RegionHistory implements History {
     await this.#changeFor(this.#ends.integer(4_000))
   }
 
-  /** Without files, changes that no other region has heard of end with the region. */
+  /** Without files, changes that no other region has heard of are lost when the region stops. */
   async #tellAll(region: number): Promise<void> {
     this.#t.heal()
     // Calls that wait may still make a change.

@@ -7,7 +7,7 @@ import { expectFoundIn } from './planted.ts'
 import { runRestarts } from './restarts.ts'
 
 withSeeds(
-  'processes that end come back with all that was on the disks, and nothing older',
+  'processes that exit come back with all that was on the disks, and nothing older',
   { from: 4, count: 12 },
   async seed => {
     expect((await runRestarts(seed)).violation, `replay: npm run sim -- --restarts --seed ${seed}`).toBeUndefined()

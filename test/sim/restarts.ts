@@ -1,16 +1,16 @@
 /**
- * Random histories of a mesh whose processes end, all at once or one after the other, and come back with their files.
+ * Random histories of a mesh whose processes exit, all at once or one after the other, and come back with their files.
  *
  * A change that was acknowledged and written to the disks must hold. So the value of a key is never older than the last
- * such change, and a deleted key stays deleted. The changes of the last moments before all processes ended may be lost.
+ * such change, and a deleted key stays deleted. The changes of the last moments before all processes exited may be lost.
  *
  * In some histories the disks are slow, or full. A full disk loses nothing, because another one has a copy. If all of them
- * are full, all values may be gone, but no older one comes back.
+ * are full, all values may be lost, but no older one comes back.
  *
  * In some histories the stores are well filled. The values and their backups fit into three members, but the values do not
- * fit into one. The mesh has room at each moment, so none of them may be lost.
+ * fit into one. The mesh has capacity at each moment, so none of them may be lost.
  *
- * Some histories begin with old files. Their member is away while a cache is emptied, the tombstones end, and a deploy
+ * Some histories begin with old files. Their member is away while a cache is emptied, the tombstones expire, and a deploy
  * replaces all others. None of these values may come back (PROTOCOL P7).
  */
 import type { Cache } from '../../lib/api/cache.ts'
@@ -26,7 +26,10 @@ const MEMBERS = 4
 export const WRITTEN_MS = 1_300
 /** By then all members are back, and agree. */
 const SETTLED_MS = 9_000
-/** A call of a slow disk takes up to this time longer. A change waits for the frame before, for its own one, and for a sync. */
+/**
+ * A call of a slow disk takes up to this time longer. A change waits for the frame before, for its own one, and for a
+ * sync.
+ */
 const SLOW_MS_MAX = 1_500
 const SLOW_CALLS = 4
 /** The files fit at first, and not for long. */
@@ -38,7 +41,7 @@ const FILLING = 'x'.repeat(2_000)
 /** Members with well-filled stores read their files for different times. */
 const READ_MS_MAX = 60
 const OLD_KEYS = Array.from({ length: 200 }, (_, i) => `o${i}`)
-/** Each way ends the old values of a cache. */
+/** Each way removes the old values of a cache. */
 const EMPTYINGS = {
   deleteMany: cache => cache.deleteMany(OLD_KEYS),
   tag: cache => cache.invalidateTag('old'),
@@ -57,14 +60,14 @@ interface Change {
   readonly value: number | undefined
   readonly beganMs: number
   endedMs: number
-  /** All processes have ended too soon after it. */
+  /** All processes have exited too soon after it. */
   mayBeLost: boolean
 }
 
 const DISKS = ['usual', 'slow', 'one full', 'all full'] as const
 
 export interface DiskKnobs {
-  /** Each round has some changes and one end. */
+  /** Each round has some changes and one shutdown. */
   readonly rounds: number
   readonly disks: (typeof DISKS)[number]
   /** The stores are well filled. */
@@ -182,7 +185,7 @@ class RestartHistory implements History {
     change.endedMs = this.#t.now
   }
 
-  // ── ends ──
+  // ── shutdowns ──
 
   async #endAll(end: (index: number) => void): Promise<void> {
     for (const index of this.#order()) {
@@ -206,7 +209,7 @@ class RestartHistory implements History {
 
   async #startAll(): Promise<void> {
     const { filled } = this.#knobs
-    // After 5 s, the first members begin without the others. Then they have no room for well-filled stores.
+    // After 5 s, the first members begin without the others. Then they have no capacity for well-filled stores.
     const spreadMs = this.#pick([0, 0, 500, filled ? 1_200 : 3_000])
     this.#slowDisks(0)
     for (let index = 0; index < MEMBERS && filled; index++)
@@ -217,14 +220,17 @@ class RestartHistory implements History {
     }
   }
 
-  /** Members leave in turn. With well-filled stores they leave together, because the last one has no room for all values. */
+  /**
+   * Members leave in turn. With well-filled stores they leave together, because the last one has no capacity for all
+   * values.
+   */
   async #leaveAll(): Promise<void> {
     const order = this.#order()
     for (const group of this.#knobs.filled ? [order] : order.map(index => [index])) {
       await this.#t.until(Promise.all(group.map(index => (this.#t.meshes[index] as Mesh).leave())))
       for (const index of group) this.#t.crash(index)
     }
-    // A member does not wait long for a slow disk before it ends.
+    // A member does not wait long for a slow disk before it exits.
     if (this.#knobs.disks === 'slow' || this.#knobs.disks === 'all full') this.#mayLose()
     await this.#startAll()
   }
@@ -248,7 +254,7 @@ class RestartHistory implements History {
     await t.until((t.meshes[away] as Mesh).cache('neighbours').setMany(neighbours))
     await t.until((t.meshes[away] as Mesh).leave())
     await t.until<unknown>(EMPTYINGS[emptiedBy](emptied()))
-    // The tombstones end during the deploy, or before it.
+    // The tombstones expire during the deploy, or before it.
     await t.run(this.#pick([25_000, 120_000]))
     for (const rest = [...others]; rest.length > 0; ) {
       const group = rest.splice(0, this.#pick([1, 2]))
@@ -278,7 +284,9 @@ class RestartHistory implements History {
     const values = await this.#t.until(this.#filling().getMany(FILLING_KEYS))
     const lost = values.filter(value => value !== FILLING).length
     if (lost > 0)
-      throw new Error(`round ${round}: ${lost} of ${FILLING_KEYS.length} values are lost, although the mesh has room`)
+      throw new Error(
+        `round ${round}: ${lost} of ${FILLING_KEYS.length} values are lost, although the mesh has capacity`
+      )
   }
 
   #isAllowed(key: string, value: number | undefined): boolean {

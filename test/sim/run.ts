@@ -150,7 +150,7 @@ class Simulation {
     this.#knobs = { ...chooseKnobs(random), ...knobs }
     const callerRandom = random.fork('moods')
     this.#random = random.fork('workload')
-    if (this.#knobs.stores && isPeaceful(this.#knobs))
+    if (this.#knobs.originWrites && isPeaceful(this.#knobs))
       this.#ledger = new Ledger(random.fork('ledger'), ms => this.#cluster.sleep(ms))
     this.#versions = versionsRise(this.#history, store => this.#evictionStateOf(store))
     this.#checkers = this.#allCheckers()

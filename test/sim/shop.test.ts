@@ -1,5 +1,5 @@
 /**
- * Plants bugs that users would notice first: reads that fail, values that are replaced, sessions that end. The right
+ * Plants bugs that users would notice first: reads that fail, values that are replaced, sessions that expire. The right
  * checker must find each of them.
  */
 import { describe, it } from 'vitest'
@@ -98,7 +98,7 @@ describe('the checkers find', { tags: ['long'] }, () => {
     await expectFound(/^old values stay gone/, STALLS_IN_DEPLOYS)
   })
 
-  it('a soft clear that goes on after its member has stood still', async () => {
+  it('a soft clear that goes on after its member has paused', async () => {
     const { isCertain } = Topology.prototype
     plant(Topology.prototype, 'isCertain', function (this: Topology) {
       return isCertain.call(this) || isInSoftClear()

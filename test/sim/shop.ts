@@ -87,7 +87,7 @@ export class Shop {
   }
 
   /**
-   * A member that leaves writes a key of its own until it is no longer primary, and then stands still. So the new primary
+   * A member that leaves writes a key of its own until it is no longer primary, and then pauses. So the new primary
    * may lack the last value, when another member renews the key.
    */
   async writeUntilHandover(member: number): Promise<void> {
@@ -159,7 +159,7 @@ export class Shop {
     }))
   }
 
-  /** Opens a session, and prolongs it at any member before it ends. */
+  /** Opens a session, and prolongs it at any member before it expires. */
   async #prolongSession(opener: number): Promise<void> {
     const key = `${++this.#lastNumber}`
     const afterMs = this.#random.float() * PROLONG_AFTER_MS_MAX
@@ -181,7 +181,7 @@ export class Shop {
     })
   }
 
-  /** Clears a new key, while others renew it. Its primary may stand still meanwhile (PROTOCOL T4). */
+  /** Clears a new key, while others renew it. Its primary may pause meanwhile (PROTOCOL T4). */
   async #clearOffer(member: number): Promise<void> {
     const cache = this.#random.float() < 0.25 ? 'likes' : 'offers'
     const key = this.#newKey()

@@ -31,8 +31,15 @@ describe('the simulator', () => {
     expect((await runSeed(seed)).violation, `replay: npm run sim -- --seed ${seed}`).toBeUndefined()
   })
 
-  withSeeds('loses no count and no stored update while members join and leave', { from: 1, count: 5 }, async seed => {
-    const knobs = { ...ONLY_JOINS_AND_LEAVES, counts: true, commands: true, stores: true, leave: true, rolling: true }
+  withSeeds('loses no count and no origin write while members join and leave', { from: 1, count: 5 }, async seed => {
+    const knobs = {
+      ...ONLY_JOINS_AND_LEAVES,
+      counts: true,
+      commands: true,
+      originWrites: true,
+      leave: true,
+      rolling: true
+    }
     expect((await runSeed(seed, { knobs })).violation).toBeUndefined()
   })
 
@@ -148,12 +155,12 @@ describe('the checkers find', { tags: ['long'] }, () => {
 
   it('a new primary that ignores the tokens of the previous one', async () => {
     plant(MovedWrites.prototype, 'stampsOf', () => [])
-    await expectFound(/^no stored update is lost/, { stores: true, leave: true, rolling: true })
+    await expectFound(/^no origin write is lost/, { originWrites: true, leave: true, rolling: true })
   })
 
   it('a load that does not wait for a queued write', async () => {
-    plant(WriteBehind.prototype, 'whenStored', () => undefined)
-    await expectFound(/^no stored update is lost/, { stores: true })
+    plant(WriteBehind.prototype, 'whenWritten', () => undefined)
+    await expectFound(/^no origin write is lost/, { originWrites: true })
   })
 
   it('a `compareAndSet` that succeeds for every caller', async () => {

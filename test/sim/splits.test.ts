@@ -18,7 +18,9 @@ it('random splits find a primary that does not fetch the older records that it l
   await expectFoundIn(seed => runSplits(seed, { knobs: { longSplits: false } }), /values survive a split/)
 })
 
-it('random splits find a flush that waits for changes that a backup does not need', { tags: ['long'] }, async () => {
+it('random splits find a waitForBackups that waits for changes that a backup does not need', {
+  tags: ['long']
+}, async () => {
   plant(Followers.prototype, 'copiesOf', function (this: typeof Followers.prototype, position) {
     return { held: this.all.filter(({ held }) => held >= position).length, needed: this.all.length }
   })

@@ -21,11 +21,11 @@ const TOMBSTONES_END_MS = 22_000
 export interface SplitKnobs {
   /** The splits last longer than tombstones. Nobody clears then, because such a split may forget a clear. */
   readonly longSplits: boolean
-  /** Some values end during the split: they expire, or lose their tag. */
+  /** Some values disappear during the split: they expire, or lose their tag. */
   readonly shortLives: boolean
   /** Some members change sides before a split ends. */
   readonly newSides: boolean
-  /** The first backups of the sides crash or stand still just before a split ends. */
+  /** The first backups of the sides crash or pause just before a split ends. */
   readonly backupFaults: boolean
 }
 
@@ -78,7 +78,7 @@ class SplitHistory implements History {
       for (const key of this.#keys) await this.#judge(key, round)
       this.#invalidated.clear()
     }
-    // A new table makes all followers level. So only later changes show whether one stays behind.
+    // A new table brings all followers in sync. So only later changes show whether one stays behind.
     await this.#changeSome()
     if (this.#knobs.longSplits) await this.#t.run(TOMBSTONES_END_MS)
     await expectHealthyEnd(this.#t)
@@ -168,7 +168,7 @@ class SplitHistory implements History {
 
   async #judge(key: Key, round: number): Promise<void> {
     const value = await this.#t.until(this.#cache(key).get(key.key))
-    // A value may be lost if it has no backup, or if a record of its cache is gone without a tombstone (PROTOCOL P7).
+    // A value may be lost if it has no backup, or if a record of its cache was purged (PROTOCOL P7).
     const mayBeLost = key.cache === 'none' || this.#knobs.longSplits || this.#invalidated.has(key.cache)
     // An old value may come back if it has no backup, and members change sides (P6).
     const mayBeOld = key.cache === 'none' && this.#knobs.newSides

@@ -24,7 +24,7 @@ export interface StallKnobs {
   readonly splitAfterMs: number
   /** One member does this during the split. */
   readonly next: 'nothing' | 'restart' | 'leave' | 'stall'
-  /** Members wait for the processor again and again (`starvation.ts`). No seed chooses this. */
+  /** Members wait for the CPU again and again (`starvation.ts`). No seed chooses this. */
   readonly starved: boolean
 }
 

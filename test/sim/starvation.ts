@@ -1,5 +1,5 @@
 /**
- * One, some or all members wait for the processor again and again, so that they give their peers a grace (PROTOCOL M4).
+ * One, some or all members wait for the CPU again and again, so that they give their peers a grace (PROTOCOL M4).
  * Other faults begin and end meanwhile.
  */
 import type { Random } from '../../lib/base/ports/runtime.ts'
@@ -10,7 +10,7 @@ const FIRST_WAIT_MS_MIN = 2_300
 const WAIT_MS_MIN = 300
 const WAIT_MS_MAX = 5_000
 const GAP_MS_MAX = 8_000
-/** A grace has ended so long after the last wait. */
+/** A grace has expired so long after the last wait. */
 export const GRACE_ENDS_MS = 21_000
 
 export class Starvation {
@@ -19,7 +19,7 @@ export class Starvation {
   readonly #onWait: () => void
   #members: number[] = []
   #isOver = false
-  /** The members that have slow turns or stand still now. */
+  /** The members that have slow turns or pause now. */
   waiting: readonly number[] = []
 
   constructor(cluster: Cluster, random: Random, onWait = (): void => {}) {

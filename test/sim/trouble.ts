@@ -48,7 +48,7 @@ export class Trouble {
   readonly #knobs: Knobs
   readonly #cluster: Cluster
   readonly #random: Random
-  /** Separate sources of chance keep the older faults of a seed as they were. */
+  /** Separate sources of randomness keep the older faults of a seed as they were. */
   readonly #extraRandom: Random
   readonly #machineRandom: Random
   readonly #writerRandom: Random
@@ -120,7 +120,7 @@ export class Trouble {
   }
 
   /**
-   * Crashes a member at a critical moment. Chance alone would rarely hit these moments:
+   * Crashes a member at a critical moment. Randomness alone would rarely hit these moments:
    *
    * - the primary of a key that has just acknowledged a change, or that gets an add
    * - a caller that loads a page for all others
@@ -181,7 +181,7 @@ export class Trouble {
     this.#cluster.disconnect(from, to)
   }
 
-  /** True while a member stands still for a moment. */
+  /** True while a member is paused for a moment. */
   get isStalled(): boolean {
     return this.#stalled.size > 0
   }
@@ -306,7 +306,7 @@ export class Trouble {
 
   #start(member: number): void {
     this.#losses.memberStarted(this.#cluster.now)
-    // If all others stand still, the new process finds nobody, and begins an empty mesh.
+    // If all others pause, the new process finds nobody, and begins an empty mesh.
     if (!this.#all().some(index => this.#cluster.canReach(index, index))) this.#losses.memberLost(this.#cluster.now)
     this.#leaving.delete(member)
     // A process that is cut off may make versions before it meets the others, and then its clock cannot go back.
@@ -329,7 +329,7 @@ export class Trouble {
     if (!this.#cluster.isAlive(member) && this.#cluster.meshes[member] === mesh) this.#start(member)
   }
 
-  /** Lets a member leave, and then ends its process. If a fault disturbed the leave, the member counts as lost. */
+  /** Lets a member leave, and then stops its process. If a fault disturbed the leave, the member counts as lost. */
   async #leave(member: number): Promise<void> {
     // A member leaves only once, and only if another one remains for the handoff, or enough of them (`minMembers`).
     const needed = this.#knobs.minMembers ? majorityOf(this.#knobs) : 1
@@ -347,7 +347,7 @@ export class Trouble {
     const { now } = this.#cluster
     const wasHeard = !isAlone && !this.#losses.wasSeparated(beganMs, now) && !this.#losses.wasMemberLost(beganMs, now)
     this.#hooks.disturb()
-    // The others take a member for ended if it has left and has no link (PROTOCOL P3).
+    // The others assume that a member has exited if it has left and has no link (PROTOCOL P3).
     const hasLostLink = (this.#linkLostMs.get(member) ?? Number.NEGATIVE_INFINITY) >= beganMs
     if (!wasHeard || hasLostLink) this.#losses.memberLost(now)
     this.#kill(member)

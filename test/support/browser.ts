@@ -9,7 +9,7 @@ export const CHROMIUM = process.env.CHROMIUM ?? (existsSync(HEADLESS_SHELL) ? HE
 /** A page that hangs fails the test after this time. A busy machine may take long to draw it. */
 export const WAIT_MS = 120_000
 
-/** Without a graphics card, the processor draws each picture. The pages move their dots by time, not by pictures. */
+/** Without a graphics card, the CPU draws each picture. The pages move their dots by time, not by pictures. */
 const FEW_PICTURES = `{
   const request = requestAnimationFrame
   globalThis.requestAnimationFrame = draw => setTimeout(() => request(draw), 250)

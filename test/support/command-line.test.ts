@@ -6,7 +6,7 @@ afterEach(() => {
   process.argv.length = 2
 })
 
-it('says what it does not know and what it does, and ends with status 2', () => {
+it('says what it does not know and what it does, and exits with status 2', () => {
   const exit = vi.spyOn(process, 'exit').mockImplementation(status => {
     throw new Error(`status ${status}`)
   })

@@ -8,7 +8,7 @@ interface Bounds {
 type Options = Readonly<Record<string, { type: 'string'; default?: string } | { type: 'boolean'; default: boolean }>>
 type ValueOf<O> = O extends { type: 'boolean' } ? boolean : O extends { default: string } ? string : string | undefined
 
-/** The options of a command. An unknown option ends it with status 2 and prints the usage. */
+/** The options of a command. An unknown option prints the usage and exits with status 2. */
 export function commandLine<const O extends Options>(options: O, usage: string): { [K in keyof O]: ValueOf<O[K]> } {
   try {
     return parseArgs({ options }).values as never
@@ -17,7 +17,7 @@ export function commandLine<const O extends Options>(options: O, usage: string):
   }
 }
 
-/** A number within its bounds. Anything else ends the command and prints the bounds. */
+/** A number within its bounds. Anything else stops the command and prints the bounds. */
 export function numberOption(name: string, text: string, { min, max }: Bounds, usage: string): number {
   const value = Number(text)
   if (text.trim() !== '' && value >= min && value <= max) return value
@@ -37,7 +37,7 @@ export function namesOption<N extends string>(
   return known.filter(each => names.includes(each))
 }
 
-/** A signal ends the command by `process.exit`. So its exit handlers run, which end the processes that it has started. */
+/** A signal stops the command by `process.exit`. So its exit handlers run, which stop the processes that it has started. */
 export function exitOnSignals(): void {
   for (const [signal, code] of [
     ['SIGINT', 130],

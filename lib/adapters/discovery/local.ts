@@ -20,7 +20,7 @@
  * that it is counted and logged. An unreadable file of another member is an error only if the search finds no address
  * at all.
  *
- * Two applications with the same mesh name would mix their values without a word. So a member that knows its `project`
+ * Two applications with the same mesh name would mix their values without any warning. So a member that knows its `project`
  * writes it into its file, and warns once if it finds a member of another one.
  *
  * Not promised: that a file is up to date. Members of hosts or containers without a common directory do not find each
@@ -111,10 +111,10 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
         search = undefined
       })
       const members = await search
-      const stranger = members.find(({ project = o.project }) => project !== o.project)
-      if (stranger !== undefined && o.project !== undefined && !hasWarned) {
+      const other = members.find(({ project = o.project }) => project !== o.project)
+      if (other !== undefined && o.project !== undefined && !hasWarned) {
         hasWarned = true
-        warn?.('CACHEMESH_TWO_PROJECTS', twoProjects(own.mesh, o.project, stranger))
+        warn?.('CACHEMESH_TWO_PROJECTS', twoProjects(own.mesh, o.project, other))
       }
       return members.flatMap(({ addresses }) => addresses)
     },
@@ -146,8 +146,8 @@ export function localSource(o: LocalOptions, refreshMs: number): DiscoverySource
   }
 }
 
-function twoProjects(mesh: string, project: string, stranger: Member): string {
-  return `two projects share the values of the mesh '${mesh}': this process belongs to ${project}, and process ${stranger.pid} to ${stranger.project}. Give one of them another name in createMesh. If they are one application, write discovery: [local()].`
+function twoProjects(mesh: string, project: string, other: Member): string {
+  return `two projects share the values of the mesh '${mesh}': this process belongs to ${project}, and process ${other.pid} to ${other.project}. Give one of them another name in createMesh. If they are one application, write discovery: [local()].`
 }
 
 async function refresh(path: string, member: Member): Promise<void> {
@@ -246,7 +246,7 @@ async function readMember(path: string, onUnreadable: (error: Error) => void): P
   return []
 }
 
-/** Removes the socket files of a member that has ended. A younger one belongs to the next member at that address. */
+/** Removes the socket files of a member that has exited. A younger one belongs to the next member at that address. */
 async function removeSockets(root: string, { addresses, host }: Member, touchedMs: number): Promise<void> {
   for (const address of addresses) {
     const path = socketPath(root, address, host)

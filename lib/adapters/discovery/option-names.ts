@@ -1,4 +1,7 @@
-/** The check of the options of a source. With a misspelt option, a member would look in another place without a word. */
+/**
+ * The check of the options of a source. With a misspelt option, a member would look in another place without any
+ * warning.
+ */
 import { MeshError, refuse } from '../../base/errors.ts'
 
 /** `where` names the call, and `example` is a correct one. */

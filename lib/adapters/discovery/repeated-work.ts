@@ -16,7 +16,7 @@ export function oneAtATime<T>(dir: string, work: () => Promise<T>): Promise<T> {
   return result
 }
 
-/** Repeats the work unless it still runs. The returned function ends that, and waits for work that has begun. */
+/** Repeats the work unless it still runs. The returned function stops that, and waits for work that has begun. */
 export function repeat(everyMs: number, work: () => Promise<void>): () => Promise<void> {
   let running: Promise<void> | undefined
   const timer = setInterval(() => {

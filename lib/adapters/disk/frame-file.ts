@@ -5,8 +5,9 @@
  *     frame   mark u32 · length u32 · CRC-32 of bytes and syncs u32 · syncs u32 · bytes
  *
  * `syncs` counts the syncs before the frame. A process that is killed, or a machine that loses its power, leaves a part of
- * the last frames. That is normal, and reading ends there. But if a later frame says that two more syncs have ended, the
- * damaged one had been on the disk. Then the disk has lost something in the middle, and an old value could come back.
+ * the last frames. That is normal, and reading ends there. But if a later frame says that two more syncs have
+ * completed, the damaged one had been on the disk. Then the disk has lost something in the middle, and an old value
+ * could come back.
  */
 import { fsync } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
@@ -19,7 +20,7 @@ const FORMAT = 3
 const HEADER = Buffer.from([...Buffer.from(NAME), FORMAT])
 const FRAME_HEADER_BYTES = 16
 const MARK = 0x7e5af00d
-/** The largest value, with much room for keys around it. */
+/** The largest value, with plenty of space for keys around it. */
 const FRAME_BYTES_MAX = 32 * 1024 * 1024
 const READ_BYTES = 1024 * 1024
 const FILE_MODE = 0o600

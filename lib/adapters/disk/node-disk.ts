@@ -3,13 +3,13 @@
  *
  *     FOLDER/MESH/OWNER/00000001.log …
  *
- * OWNER names the machine and the process. A process that starts renames the folder of one that has ended, and only one
+ * OWNER names the machine and the process. A process that starts renames the folder of one that has exited, and only one
  * process can win that. So all processes of a host may use the same FOLDER, and a copied one brings no member to another
  * member's files.
  *
- * A process has ended if it has said so, or if no process has its id. Ids are given again, so on Linux its start time must
+ * A process has exited if it has said so, or if no process has its id. Ids are given again, so on Linux its start time must
  * fit too. Processes of other containers have ids of their own, so there the files tell: a running process writes each
- * second. After a longer silence they tell here too. A process that stood still loses its files, and begins again.
+ * second. After a longer silence they tell here too. A process that was paused loses its files, and begins again.
  *
  * All folders belong to this user. Another user could plant values in his own ones.
  */
@@ -23,7 +23,7 @@ import { isRunning, pidNamespace } from '../environment.ts'
 import { makeFolder } from '../make-folder.ts'
 import { FrameFile, framesOf, isFrameFile, syncHandle } from './frame-file.ts'
 
-/** A process of another container has ended if it has written nothing for so long. */
+/** A process of another container has exited if it has written nothing for so long. */
 const SILENT_MS = 3_000
 /** The same if a process of this container has its id. That one may only be frozen, or busy with its start. */
 const FROZEN_MS = 60_000
@@ -31,7 +31,7 @@ const LOOK_EVERY_MS = 250
 const SET_ASIDE = 'set-aside'
 /** People have this time to look into files that were set aside. */
 const SET_ASIDE_MS = 24 * 3_600_000
-/** The process has written everything and has ended. This file has the size of all others, so a later cut shows. */
+/** The process has written everything and has exited. This file has the size of all others, so a later cut shows. */
 const COMPLETE = 'complete'
 /** A process that reads these files tells other containers so. */
 const TOUCH_EVERY_MS = 1_000
@@ -48,7 +48,7 @@ interface Left {
   /** The time since the last write. */
   readonly silentMs: number
   readonly isComplete: boolean
-  /** The size of the files when their process ended. 0 if it has not told that. */
+  /** The size of the files when their process exited. 0 if it has not told that. */
   readonly writtenBytes: number
 }
 
@@ -262,7 +262,7 @@ function startOf(pid: number): string | undefined {
     // A killed process keeps its id until its parent asks for it, and in a container that may never happen.
     return state === 'Z' ? 'ended' : start
   } catch {
-    // The process has ended, or the system is not Linux.
+    // The process has exited, or the system is not Linux.
     return undefined
   }
 }

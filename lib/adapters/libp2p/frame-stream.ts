@@ -18,8 +18,8 @@ export interface FrameStreamEvents {
   onFrame(frame: Uint8Array): void
   onEnd(reason: string): void
   /**
-   * There is room again after `send` has refused a frame. This may come from inside another call, so it must only take
-   * note.
+   * Capacity is available again after `send` has refused a frame. This may come from inside another call, so it must
+   * only take note.
    */
   onDrain(): void
 }
@@ -65,14 +65,14 @@ export class FrameStream {
     stream.addEventListener('drain', () => this.#onDrain())
   }
 
-  /** Replaces the listener and the limit for frames. Does nothing after the end of the stream. */
+  /** Replaces the listener and the limit for frames. Does nothing once the stream has closed. */
   setEvents(events: FrameStreamEvents, frameBytesMax: number): void {
     if (this.#events === undefined) return
     this.#events = events
     this.#reader.frameBytesMax = frameBytesMax
   }
 
-  /** Returns false if the frame was not taken, because too much waits or the stream has ended. */
+  /** Returns false if the frame was not taken, because too much waits or the stream has closed. */
   send(frame: Uint8Array): boolean {
     if (this.#events === undefined || this.#stream.writeStatus !== 'writable') return false
     const queuedBytes = this.#stream.queuedBytes
@@ -91,7 +91,7 @@ export class FrameStream {
   }
 
   #onBytes(bytes: Uint8Array): void {
-    // The receiver of a frame may have ended the link. The rest of the piece was not meant for the next link.
+    // The receiver of a frame may have closed the link. The rest of the piece was not meant for the next link.
     if (this.#events === undefined) return
     if (this.#reader.push(bytes, () => this.#events !== undefined)) return
     // `#end` comes first, because the abort causes a close event, and the listener should get this reason instead.

@@ -7,7 +7,7 @@
  *     ── public key, signature over (role, public key, exporter) ─▶
  *     ◀─ the same from the listener ─────────────────────────────
  *
- * - The secret is part of the keys. So a stranger gets no answer to test guesses against. X25519 keeps recorded traffic
+ * - The secret is part of the keys. So an unauthenticated peer gets no answer to test guesses against. X25519 keeps recorded traffic
  *   secret, even if the secret leaks later.
  * - The exporter is a number that only the two ends of this very connection know. So the signature cannot be used on
  *   another connection: a member in between cannot pass for one of the others.
@@ -41,7 +41,7 @@ export interface Admitted {
   readonly peer: PeerId
 }
 
-/** A step ends a little earlier than promised, because its timer may fire late. */
+/** A step times out a little earlier than promised, because its timer may fire late. */
 export const STEP_MS_MAX = DIAL_STEP_MS_MAX - 100
 
 const OTHER_PROGRAM = "another program listens there: give the port of the option 'listen'"
@@ -93,10 +93,10 @@ async function dialWith(raw: Duplex, key: MeshKey, privateKey: PrivateKey): Prom
 
 /** Admits the dialer of an incoming connection, or rejects and destroys it. */
 export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], privateKey: PrivateKey): Promise<Admitted> {
-  let isStranger = false
+  let isAuthFailure = false
   const keyFor = (identity: string): MeshKey | undefined => {
     const known = keys.find(key => isIdentityOf(identity, key))
-    isStranger = known === undefined && isFinalIdentity(identity)
+    isAuthFailure = known === undefined && isFinalIdentity(identity)
     return known
   }
   const socket = new TLSSocket(raw, {
@@ -109,7 +109,7 @@ export async function admitDialer(raw: Duplex, keys: readonly MeshKey[], private
   try {
     await step(socket, 'secure')
   } catch (error) {
-    throw isStranger ? new AuthError() : error
+    throw isAuthFailure ? new AuthError() : error
   }
   return { socket, peer: await exchangeProofs(socket, exportedBy(socket), 'listener', privateKey) }
 }
@@ -189,7 +189,7 @@ export function step(socket: Duplex, event: string, isDone = () => true): Promis
       socket.off('close', onClose)
       outcome()
     }
-    // An error without a listener would end the process. The socket closes after it.
+    // An error without a listener would crash the process. The socket closes after it.
     if (socket.listenerCount('error') === 0) socket.on('error', () => {})
     socket.on(event, onEvent)
     socket.on('close', onClose)
@@ -208,7 +208,7 @@ function secureContext(): SecureContext {
   context ??= createSecureContext({
     minVersion: 'TLSv1.3',
     maxVersion: 'TLSv1.3',
-    // The second cipher serves machines without AES in the processor. Both use SHA-256, which the pre-shared key needs.
+    // The second cipher serves machines without AES in the CPU. Both use SHA-256, which the pre-shared key needs.
     ciphers: 'TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256',
     // No certificate is trusted.
     ca: [],

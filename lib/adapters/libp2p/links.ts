@@ -9,13 +9,13 @@
  *     demand: "I have none"    ───────────────▶ otherwise: accept, and the link is up
  *     on accept, the link is up ◀──────────────
  *
- * So two dials at the same time make one link. And a peer that has seen its link end replaces it, even if it looks alive
+ * So two dials at the same time make one link. And a peer that has seen its link close replaces it, even if it looks alive
  * at the other end. A relayed link counts as none if the candidate is direct.
  *
  * One race is left. An offer that was given up may arrive after a later one. So offers are numbered, and a link does not
  * give way to a lower number.
  *
- * A link ends when one of its lanes ends, even without an error. Its connection is closed then, and so is each refused
+ * A link closes when one of its lanes closes, even without an error. Its connection is closed then, and so is each refused
  * one.
  */
 
@@ -134,12 +134,12 @@ export class Libp2pLinks {
     const { stopped } = this.#host
     const candidate = this.#candidates.get(connection)
     const reason =
-      candidate === undefined ? 'the connection has ended' : await unlessAborted(stopped, () => decisionOf(candidate))
+      candidate === undefined ? 'the connection has closed' : await unlessAborted(stopped, () => decisionOf(candidate))
     if (this.#hasLinkLike(connection)) return
     throw reason === TOO_SLOW ? new NoAnswer() : new Error(`no link to ${connection.remotePeer}: ${reason}`)
   }
 
-  /** Ends the link to a peer, and all its candidates. */
+  /** Closes the link to a peer, and all its candidates. */
   close(id: PeerId, reason: string): void {
     // The last one comes first, so that none of them is offered meanwhile.
     for (const candidate of this.#candidatesOf(id).reverse()) this.#fail(candidate, reason)
@@ -147,7 +147,7 @@ export class Libp2pLinks {
     if (link !== undefined) this.#end(link, reason)
   }
 
-  /** Ends all candidates at once, and each link when its peer has read everything or the signal aborts. */
+  /** Closes all candidates at once, and each link when its peer has read everything or the signal aborts. */
   async stop(signal: AbortSignal): Promise<void> {
     for (const candidate of [...this.#candidates.values()].reverse()) this.#fail(candidate, 'the transport has stopped')
     await Promise.all([...this.up()].map(({ connection }) => flushAndClose(connection, signal)))
@@ -172,7 +172,7 @@ export class Libp2pLinks {
     if (!isAnswer) greet(candidate, { kind: isAccepted ? 'accept' : 'refuse', offer })
     if (isAccepted) this.#up(candidate, offer)
     else closeConnection(candidate.connection)
-    this.#decided(candidate, isAccepted ? 'the link has ended' : 'the peer has another link')
+    this.#decided(candidate, isAccepted ? 'the link has closed' : 'the peer has another link')
   }
 
   /** Only the member with the smaller id makes offers, and an answer names its offer. */
@@ -255,13 +255,14 @@ function decisionOf(candidate: Candidate): Promise<string> {
 }
 
 function greet({ data }: Candidate, greeting: Greeting): void {
-  // A lane that takes no greeting is closing, and reports its end by an event.
+  // A lane that takes no greeting is closing, and reports that by an event.
   data.send(encodeGreeting(greeting))
 }
 
 /**
- * The peer ends the link with its first lane, so both lanes are sent before. The peer then closes the connection. A socket
- * that closed here while the peer still sends would be reset, and the peer would lose the bytes that it has not read.
+ * The peer closes the link with its first lane, so both lanes are sent before. The peer then closes the connection. A
+ * socket that closed here while the peer still sends would be reset, and the peer would lose the bytes that it has not
+ * read.
  */
 async function flushAndClose(connection: Connection, signal: AbortSignal): Promise<void> {
   const { data, bulk } = lanesOf(connection)
@@ -277,8 +278,8 @@ async function flushAndClose(connection: Connection, signal: AbortSignal): Promi
 function closeConnection(connection: Connection): void {
   if (connection.status !== 'open') return
   connection.close({ signal: AbortSignal.timeout(CLOSE_MS_MAX) }).catch((error: unknown) => {
-    // The peer does not answer, or the connection has ended by itself. The abort frees it in both cases.
-    connection.abort(error instanceof Error ? error : new Error('the link has ended'))
+    // The peer does not answer, or the connection has closed by itself. The abort frees it in both cases.
+    connection.abort(error instanceof Error ? error : new Error('the link has closed'))
   })
 }
 

@@ -9,7 +9,7 @@
  *
  * Lanes: streams 0 and 1 are open from the beginning, and carry the frames of the link. So a link negotiates nothing.
  *
- * Turns: when the socket is full, streams with bytes to send wait in a row. Each time the socket has room, the first
+ * Turns: when the socket is full, streams with bytes to send wait in a row. Each time the socket has space, the first
  * one sends one piece and goes to the end of the row. So a small frame waits for the bytes in the socket
  * (`WIRE_BYTES_MAX`) and for one piece of each other stream. It does not wait for a whole large value.
  *
@@ -109,7 +109,7 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
     this.wire.write(head)
   }
 
-  /** Puts a stream at the end of the row. Its `takeTurn` is called when the socket has room for it. */
+  /** Puts a stream at the end of the row. Its `takeTurn` is called when the socket has space for it. */
   requestTurn(stream: MuxStream): void {
     this.#waiting.add(stream)
   }
@@ -148,7 +148,7 @@ class MeshMuxer extends AbstractStreamMuxer<MuxStream> {
 
   #onHead(kind: MuxKind, number: number, bytes: number): boolean {
     if (kind === 'open') return this.#onOpen(number)
-    // The peer may still send for a stream that has ended here, until it learns of the end. It may not name a stream
+    // The peer may still send for a stream that has closed here, until it learns of that. It may not name a stream
     // that was never opened.
     const stream = this.#streams.get(number)
     if (stream === undefined) return number <= (this.#isOwn(number) ? this.#lastOwnNumber : this.#lastRemoteNumber)
@@ -281,7 +281,7 @@ export class MuxStream extends AbstractStream {
     this.#sendPiece(this.#queue.shift(headsBytes(credit)), credit)
   }
 
-  /** The piece begins with room for its heads. */
+  /** The piece begins with headroom for its heads. */
   #sendPiece(piece: Buffer, credit: number): void {
     const bytes = piece.length - headsBytes(credit)
     if (credit > 0) writeHead(piece, 'credit', this.number, credit)
@@ -322,7 +322,7 @@ export class MuxStream extends AbstractStream {
     return consumedBytes
   }
 
-  // Ends ------------------------------------------------------------------------------------------------------------
+  // Closing ---------------------------------------------------------------------------------------------------------
 
   override async sendCloseWrite(options?: AbortOptions): Promise<void> {
     await this.whenSent(options?.signal)
@@ -348,7 +348,7 @@ export class MuxStream extends AbstractStream {
  *     data     that many bytes of the stream follow
  *     credit   that many more bytes may be sent on the stream
  *     fin      the sender has no more bytes for the stream
- *     reset    the stream ends in both directions
+ *     reset    the stream closes in both directions
  */
 export const HEAD_BYTES = 9
 

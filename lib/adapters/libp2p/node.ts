@@ -1,9 +1,9 @@
 /**
  * The libp2p node of one member: its parts, its settings, and the private fields of libp2p that are needed.
  *
- * libp2p is made for an open network of strangers. A mesh has few processes that trust each other, often on one host.
- * Most numbers here switch off a defence against strangers, because such a defence would cut the mesh into pieces. The
- * handshake keeps strangers out earlier.
+ * libp2p is made for an open network of untrusted peers. A mesh has few processes that trust each other, often on one host.
+ * Most settings here switch off a defence against untrusted peers, because such a defence would cut the mesh into
+ * pieces. The handshake keeps unauthenticated peers out earlier.
  *
  * The node has no transport, so it neither dials nor listens. It gets sockets whose handshake is over.
  */
@@ -127,7 +127,7 @@ export async function meshNode(): Promise<MeshNode> {
  * and no option. A test fails if these private functions move.
  *
  * - It notes each delivery for two minutes. That takes some 50 MB at a thousand messages a second.
- * - It notes each sender. The last message of a leaving member is read after the end of its link, so its note would stay.
+ * - It notes each sender. The last message of a leaving member is read after its link has closed, so its note would stay.
  * - It keeps each message for several heartbeats, in case that a peer asks for it.
  */
 function keepNoScores(gossip: object): void {

@@ -17,7 +17,7 @@ export class PieceQueue {
   #pieces: Buffer[] = []
   #bytes = 0
 
-  /** Each piece begins with this much room for heads. */
+  /** Each piece begins with this much headroom for heads. */
   constructor(headroomBytes: number) {
     this.#headroomBytes = headroomBytes
     this.#bytesPerPiece = PIECE_BYTES - headroomBytes
@@ -27,7 +27,7 @@ export class PieceQueue {
     return this.#bytes
   }
 
-  /** The bytes in the first piece, without its room. */
+  /** The bytes in the first piece, without its headroom. */
   get firstBytes(): number {
     return Math.min(this.#bytes, this.#bytesPerPiece)
   }

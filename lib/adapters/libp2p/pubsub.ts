@@ -87,7 +87,7 @@ export class Libp2pPubSub implements PubSub {
     this.#isRunning = true
     this.#gossip.addEventListener('message', event => this.#onMessage(event.detail.topic, event.detail.data))
     this.#gossip.addEventListener('subscription-change', ({ detail }) => {
-      // The last message of a leaving peer ends its subscriptions, and may be read after the end of its link.
+      // The last message of a leaving peer cancels its subscriptions, and may be read after its link has closed.
       if (detail.subscriptions.some(({ subscribe }) => subscribe)) this.#known.add(String(detail.peerId))
     })
     this.#node.libp2p.addEventListener('peer:disconnect', event => this.#forget(event.detail))
@@ -132,7 +132,7 @@ export class Libp2pPubSub implements PubSub {
   }
 
   /**
-   * The link on this connection has ended. gossipsub forgets the topics of a peer when one of its streams fails. So it
+   * The link on this connection has closed. gossipsub forgets the topics of a peer when one of its streams fails. So it
    * stops reading now: a closing connection may fail after the next link has told the topics, and they are told only once.
    */
   withdraw({ streams, remotePeer }: Connection): void {

@@ -12,7 +12,7 @@
  * other one is the relay, and opens the second stream.
  *
  * Limits for a hostile member:
- * - It needs a connection of the mesh to ask at all, so strangers cannot.
+ * - It needs a connection of the mesh to ask at all, so unauthenticated peers cannot.
  * - It can have `RELAYED_STREAMS_MAX` streams on that connection.
  * - The relay holds at most about three windows (`WINDOW_BYTES`) for each direction of a stream. Then the sender has to
  *   wait for the reader.
@@ -90,10 +90,10 @@ export class Relay {
     const onward = this.#init.directConnectionTo(peer)
     if (onward === undefined || relayOf(connection) !== undefined) throw new Error(`no direct link leads on to ${peer}`)
     const next = await openStream(onward, key)
-    // Since Node 24, `pipeline` throws if the dialer has gone meanwhile, and leaves the second stream open.
-    if (socket.destroyed) return void next.destroy(new Error('the dialer has gone'))
+    // Since Node 24, `pipeline` throws if the dialer has disconnected meanwhile, and leaves the second stream open.
+    if (socket.destroyed) return void next.destroy(new Error('the dialer has disconnected'))
     pipeline(socket, next, socket, () => {
-      // Either end has closed the connection, or is gone. Both streams have ended by now.
+      // Either end has closed the connection, or is gone. Both streams have closed by now.
     })
   }
 }

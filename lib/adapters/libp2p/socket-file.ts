@@ -1,6 +1,6 @@
 /**
  * Connections by a socket file, between processes of one user on one host. They are not encrypted, which saves much of
- * the processor time of a call. Their bytes stay in the kernel, and nobody else can put a file into the directory
+ * the CPU time of a call. Their bytes stay in the kernel, and nobody else can put a file into the directory
  * (`private-directory.ts`). So no other user can stand between the two ends.
  *
  * Both ends prove the same as in `handshake.ts`: the key of the mesh, and then their own.

@@ -33,7 +33,7 @@ export class StreamSocket extends Duplex {
   }
 
   override _write(bytes: Uint8Array, _encoding: string, done: (error?: Error) => void): void {
-    if (this.#stream.writeStatus !== 'writable') return done(new Error('the stream has ended'))
+    if (this.#stream.writeStatus !== 'writable') return done(new Error('the stream has closed'))
     this.#stream.write(NO_BYTES, bytes)
     if (this.#stream.queuedBytes === 0) done()
     else this.#stream.whenSent().then(() => done(), done)

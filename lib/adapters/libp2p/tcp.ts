@@ -2,12 +2,12 @@
  * The sockets of a member: TCP, with the handshake of the mesh before libp2p hears of a connection. A member that has a
  * socket file on this host is reached by that instead.
  *
- * A stranger who reaches the port can cost little:
+ * An unauthenticated peer that reaches the port can cost little:
  * - A connection without a byte is a socket and a timer. TLS begins with the first bytes.
- * - A connection without the key ends after the time of one step. At the listener, a handshake takes one round trip.
- * - At most `STRANGERS_MAX` connections wait for their handshake. The oldest makes room for a new one. So silent
+ * - A connection without the key closes after the time of one step. At the listener, a handshake takes one round trip.
+ * - At most `UNAUTHENTICATED_MAX` connections wait for their handshake. The oldest makes room for a new one. So silent
  *   connections do not keep a member out.
- * - A member that is admitted never competes with strangers again.
+ * - A member that is admitted never competes with unauthenticated peers again.
  */
 import { once } from 'node:events'
 import { rm } from 'node:fs/promises'
@@ -33,7 +33,7 @@ import { type Admitted, AuthError, admitDialer, dialMember, STEP_MS_MAX, step } 
 import type { MeshNode } from './node.ts'
 import { admitBySocketFile, dialBySocketFile } from './socket-file.ts'
 
-const STRANGERS_MAX = 256
+const UNAUTHENTICATED_MAX = 256
 
 export interface TcpInit {
   /** The preferred key comes first. */
@@ -41,7 +41,7 @@ export interface TcpInit {
   /** The directory with the socket files of this host. */
   readonly socketDirectory?: string | undefined
   readonly onAuthFailure: (host: string) => void
-  /** Ends all listening and all handshakes. */
+  /** Stops all listening and all handshakes. */
   readonly stopped: AbortSignal
   readonly log: Logger
 }
@@ -92,7 +92,7 @@ export class Tcp {
     const path = this.#socketFileOf(address)
     if (path === undefined) return
     try {
-      // This member has the port to which the file belongs. So an earlier one has left the file there, and has ended.
+      // This member has the port to which the file belongs. So an earlier one has left the file there, and has exited.
       await rm(path, { force: true })
       await this.#serve({ path }, admitBySocketFile)
     } catch (err) {
@@ -110,21 +110,21 @@ export class Tcp {
 
   async #serve(place: ListenOptions, admission: typeof admitBySocketFile): Promise<Server> {
     const { stopped, log } = this.#init
-    const strangers = new Strangers()
+    const unauthenticated = new Unauthenticated()
     // A flood of silent connections costs this function for each of them, so it does next to nothing.
     const server = createServer({ noDelay: true }, raw => {
-      const admit = strangers.enter(raw)
+      const admit = unauthenticated.enter(raw)
       raw.on('error', () => {})
       raw.once('readable', () => this.#onFirstBytes(raw, admission, admit))
     })
     // Without `exclusive`, the workers of node:cluster would share each port, and any of them would answer a dial. An IPv6
     // wildcard means both IPv4 and IPv6, as everywhere else in Node.
     await once(server.listen({ ...place, exclusive: true, ipv6Only: false }), 'listening')
-    // An error without a listener would end the process. The server goes on, and the dialer tries again.
+    // An error without a listener would crash the process. The server goes on, and the dialer tries again.
     server.on('error', err => log.debug({ err }, 'a connection could not be accepted'))
     whenAborted(stopped, () => {
       server.close()
-      strangers.dropAll()
+      unauthenticated.dropAll()
     })
     stopped.throwIfAborted()
     return server
@@ -150,13 +150,13 @@ export class Tcp {
 }
 
 /** Connections whose dialer has not proved anything yet, in the order in which they came. */
-class Strangers {
+class Unauthenticated {
   readonly #waiting = new Set<Socket>()
 
-  /** Returns a function that admits the stranger. */
+  /** Returns a function that admits the connection. */
   enter(socket: Socket): () => void {
     const [oldest] = this.#waiting
-    if (oldest !== undefined && this.#waiting.size >= STRANGERS_MAX) this.#drop(oldest)
+    if (oldest !== undefined && this.#waiting.size >= UNAUTHENTICATED_MAX) this.#drop(oldest)
     this.#waiting.add(socket)
     const timer = setTimeout(() => this.#drop(socket), STEP_MS_MAX)
     const leave = (): void => {

@@ -125,7 +125,7 @@ class Libp2pTransport implements Transport {
       await this.stop()
       throw error
     }
-    // A link may have come up before `start` has ended. Its `onUp` is delivered after this call.
+    // A link may have come up before `start` has completed. Its `onUp` is delivered after this call.
     this.#events.open(events)
     return this.#ownAddresses
   }
@@ -225,7 +225,7 @@ class Libp2pTransport implements Transport {
     return connection === undefined || relayOf(connection) !== undefined ? undefined : connection
   }
 
-  // Ends ------------------------------------------------------------------------------------------------------------
+  // Closing ---------------------------------------------------------------------------------------------------------
 
   async #stop(): Promise<void> {
     this.#events.close()

@@ -52,7 +52,10 @@ export async function invalidateTags(
   await (soft ? droppingNear(work, near, definition) : work)
 }
 
-/** Drops all near entries at the end. A tombstone ends only those that are read, and a soft call leaves none. */
+/**
+ * Drops all near entries afterwards. A tombstone invalidates only those that are read, and a soft call leaves
+ * none.
+ */
 function droppingNear(work: Promise<void>, near: NearCaches, definition: CacheDefinition | undefined): Promise<void> {
   return work.finally(() => (definition === undefined ? near.dropAll() : near.written(definition.namespace)))
 }
@@ -62,6 +65,6 @@ function tagsText(definition: CacheDefinition | undefined): string {
 }
 
 function noTags(definition: CacheDefinition | undefined): MeshError {
-  const text = `Expected ${tagsText(definition)} to be a text or a list of texts, got undefined. Write invalidateTag('user:42').`
+  const text = `Expected ${tagsText(definition)} to be a string or a list of strings, got undefined. Write invalidateTag('user:42').`
   return new MeshError('ERR_MESH_OPTION', text, definition && { cache: definition.name })
 }

@@ -2,15 +2,18 @@
 import { PartialError } from '../../base/errors.ts'
 import type { CacheDefinition } from '../../cluster/topology/cache-definition.ts'
 
-/** A batch takes a quarter of a window at most (`cache/client/write-windows.ts`), so that other callers find room too. */
+/**
+ * A batch takes a quarter of a window at most (`cache/client/write-windows.ts`), so that other callers find capacity
+ * too.
+ */
 const BATCH_MAX = 4_096
 const BATCH_BYTES_MAX = 4 * 1024 ** 2
-/** Calls of `store` that one `setMany` or `deleteMany` makes at the same time. A write-behind may make them too. */
+/** Calls of `writer` that one `setMany` or `deleteMany` makes at the same time. A write-behind may make them too. */
 const ORIGIN_WRITES_AT_ONCE = 32
 
 /**
  * Runs `work` for all items, in batches. The calls of a batch begin in one turn, so all calls to one member
- * share a frame. The next batch begins when all calls have ended.
+ * share a frame. The next batch begins when all calls have completed.
  */
 export async function inBatches<T, R>(
   { writer }: CacheDefinition,
@@ -18,7 +21,7 @@ export async function inBatches<T, R>(
   work: (item: T) => R | Promise<R>,
   bytesOf: (item: T) => number
 ): Promise<PromiseSettledResult<R>[]> {
-  // A write-through calls `store` for each key, and there may be more keys than the origin has connections.
+  // A write-through calls `writer` for each key, and there may be more keys than the origin has connections.
   const atOnce = writer === undefined ? BATCH_MAX : ORIGIN_WRITES_AT_ONCE
   // An async function would do the same with two more promises for each item.
   const begin = (item: T): R | Promise<R> => {

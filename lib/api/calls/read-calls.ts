@@ -107,7 +107,7 @@ export class CacheReader {
     const keys = given.slice()
     const { mode, freshness, loader, needsBytes } = readOptions
     const maxBytes = options?.maxBytes
-    const room = new ValueBudget(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
+    const budget = new ValueBudget(maxBytes === undefined ? undefined : byteCount(maxBytes, `maxBytes of ${name}`))
     const { signal, timeoutMs, beganMs } = waitLimitsOf(options, this.#deps.clock)
     // The values of `entries` and `hasMany` would push out the popular ones.
     const keepsNear = name === 'getMany' || name === 'getOrSetMany'
@@ -123,7 +123,7 @@ export class CacheReader {
       from,
       cacheReads,
       keepsNear,
-      room,
+      budget,
       signal,
       timeoutMs,
       beganMs

@@ -9,7 +9,7 @@
  * and new ones join them. Updates that write nothing can run together, so the first of them closes the queue to new ones.
  *
  * Other processes may still come first. The pauses grow and are random, because otherwise the same callers would collide
- * again. After 32 tries the call fails, because a key with so many writers needs another design.
+ * again. After 32 tries the call fails, because a key with so many callers needs another design.
  */
 import { awaited, orAborted, pause, unlessAborted, within } from '../../base/async.ts'
 import type { Key } from '../../base/codec/keys.ts'
@@ -142,7 +142,7 @@ async function tryUntilWritten(
   }
   const message = isAlwaysLoaded
     ? `The cache '${cache}' did not keep the loaded row in any of ${TRIES_MAX} tries of an update, so it had no version to compare. Nothing was changed. The row may be over maxValueBytes, have too short a ttl, get store(false) from its loader, or be deleted all the time. Let the cache keep it, or write it with set.`
-    : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many writers.`
+    : `Other writes came first in all ${TRIES_MAX} tries of an update of cache '${cache}'. Nothing was changed. Try again, or use several keys or a counter for a value with so many callers.`
   throw new MeshError('ERR_MESH_CONFLICT', message, { cache, key: String(key) })
 }
 
@@ -180,7 +180,7 @@ function leftMsUntil(endMs: number | undefined, clock: Clock, cache: string): nu
 function tooSlow(cache: string): MeshError {
   return new MeshError(
     'ERR_MESH_TIMEOUT',
-    `An update of cache '${cache}' did not end within its timeout, and nothing was changed. Raise timeout, or make its function faster.`,
+    `An update of cache '${cache}' did not complete within its timeout, and nothing was changed. Raise timeout, or make its function faster.`,
     { cache }
   )
 }

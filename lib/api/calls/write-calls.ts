@@ -1,5 +1,5 @@
 /**
- * The writes of one cache, from a key and its value to the reply of the primary. A cache with a `store` writes the origin
+ * The writes of one cache, from a key and its value to the reply of the primary. A cache with a `writer` writes the origin
  * too (`sendWrite`).
  */
 import { awaited } from '../../base/async.ts'
@@ -69,7 +69,7 @@ export class CacheWriter {
       write: writeOf(definition, key, value, withRemainingTtl(setOptions, clock)),
       setOptions
     }))
-    // Two calls of `store` for one key would race, so only its last entry is written.
+    // Two calls of `writer` for one key would race, so only its last entry is written.
     const lastOf = new Map<string, (typeof writes)[number]>()
     for (const each of writes) lastOf.set(each.write.key, each)
     return this.#tracedMany('set', lastOf.size, async () => {
@@ -124,7 +124,7 @@ export class CacheWriter {
     })
   }
 
-  /** The origin has the change already, so `store` is not called. */
+  /** The origin has the change already, so `writer` is not called. */
   invalidate(definition: CacheDefinition, key: Key, options: InvalidateOptions | undefined): Promise<boolean> {
     const remove = invalidationOf(definition, key, options)
     return this.#traced('delete', key, () => this.#remove(definition, remove, options, false))
@@ -149,7 +149,7 @@ export class CacheWriter {
     return made ?? sendWrite(this.#deps, definition, write, options)
   }
 
-  /** A soft delete does not call `store`, because the origin is asked for the new value after it. */
+  /** A soft delete does not call `writer`, because the origin is asked for the new value after it. */
   #delete(definition: CacheDefinition, key: Key, options: DeleteOptions | undefined): Promise<boolean> {
     const remove = removeOf(definition, key, options)
     return this.#remove(definition, remove, options, !remove.soft)
@@ -185,7 +185,7 @@ export class CacheWriter {
   }
 }
 
-/** Ends the `set` of a large value. The store and the queue of write-behind have copies by then. */
+/** Completes the `set` of a large value. The store and the queue of write-behind have copies by then. */
 function releasing(bytes: Uint8Array): (written: Written) => string {
   return written => {
     release(bytes)

@@ -3,8 +3,8 @@
  *
  * A load often runs in another process than its caller. Unchanged errors would make `instanceof NotFound` true for one
  * key in N, when the load ran in the caller's process. So each error is taken apart and rebuilt, even if it never
- * leaves the process. It keeps its name, message, code, three causes, and its own fields that are text, number or
- * boolean. Objects in fields stay here: drivers keep requests with passwords there, and errors end up in logs.
+ * leaves the process. It keeps its name, message, code, three causes, and its own fields that are strings, numbers or
+ * booleans. Objects in fields stay here: drivers keep requests with passwords there, and errors end up in logs.
  *
  * Encoding trusts no part of an error. Decoding accepts any text, because it may come from another process.
  */
@@ -23,7 +23,7 @@ const STACK_LINES_MAX = 4
 /** It fits into a failure, even if each unit needs six bytes in JSON. */
 const SHORT_MESSAGE_UNITS_MAX = 1_000
 
-/** The first two are encoded apart from the fields. The others may be raw texts of HTTP, with credentials. */
+/** The first two are encoded apart from the fields. The others may be raw HTTP text, with credentials. */
 const RESERVED_FIELDS = new Set(['stack', 'cause', 'request', 'response', 'headers', 'config', 'options'])
 
 /** The JSON of a failure. Fields of the application stand beside these. */
@@ -94,7 +94,7 @@ function isFieldName(name: string): boolean {
   return !RESERVED_FIELDS.has(name) && !(name in Error.prototype) && name.length <= NAME_UNITS_MAX
 }
 
-/** A text, number or boolean, and undefined for any other value. */
+/** A string, number or boolean, and undefined for any other value. */
 function flat(value: unknown, unitsMax: number): unknown {
   if (typeof value === 'string') return cutText(value, unitsMax)
   return typeof value === 'boolean' || Number.isFinite(value) ? value : undefined

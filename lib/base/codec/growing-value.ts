@@ -1,6 +1,6 @@
 /**
- * The bytes of a Map, a Set or an array, with room for edits behind them. So a small change of a large value neither
- * encodes nor copies all of it. Written bytes never change. The room does not count as memory of the cache.
+ * The bytes of a Map, a Set or an array, with headroom for edits behind them. So a small change of a large value neither
+ * encodes nor copies all of it. Written bytes never change. The headroom does not count as memory of the cache.
  */
 
 interface Memory {
@@ -12,14 +12,14 @@ const memories = new WeakMap<ArrayBufferLike, Memory>()
 let lastNumber = 0
 
 /** A copy that can grow by so many bytes. */
-export function withRoom(bytes: Uint8Array, headroomBytes: number): Uint8Array {
+export function withHeadroom(bytes: Uint8Array, headroomBytes: number): Uint8Array {
   const memory = new Uint8Array(bytes.length + Math.ceil(headroomBytes))
   memory.set(bytes)
   memories.set(memory.buffer, { number: ++lastNumber, writtenBytes: bytes.length })
   return memory.subarray(0, bytes.length)
 }
 
-/** The same bytes with more behind them. Undefined if there is no room, or if other bytes have taken it. */
+/** The same bytes with more behind them. Undefined if there is no headroom, or if other bytes have taken it. */
 export function grownBy({ buffer, length }: Uint8Array, more: Uint8Array): Uint8Array | undefined {
   const memory = memories.get(buffer)
   if (memory?.writtenBytes !== length || length + more.length > buffer.byteLength) return undefined

@@ -60,7 +60,7 @@ export function encodePrefix(prefix: unknown, cache: string): string {
 export interface KeyRange {
   /** The key that equals an array prefix. A string prefix needs none, because `under` matches that key too. */
   readonly exact: string | undefined
-  /** All keys that begin with this text are in the range. */
+  /** All keys that begin with this string are in the range. */
   readonly under: string
 }
 

@@ -10,11 +10,11 @@ export const ROW_DIGITS_MAX = 64
 const LSN = /^([0-9a-f]{1,8})\/([0-9a-f]{1,8})$/i
 
 /**
- * The version of a row at the origin, as text of decimal digits. The application gives it when a row has changed. It
- * may be a whole number, text of one, or a position in PostgreSQL's log.
+ * The version of a row at the origin, as a string of decimal digits. The application gives it when a row has changed. It
+ * may be a whole number, a string that holds one, or a position in PostgreSQL's log.
  *
  * Anything else gives `undefined`. The cache ignores a change unless its version is higher. A time that two changes
- * share would therefore leave an old value in the cache, and nobody would notice. So would a text that does not sort as
+ * share would therefore leave an old value in the cache, and nobody would notice. So would a string that does not sort as
  * it grows.
  */
 export function rowVersionText(given: unknown): string | undefined {
@@ -33,7 +33,7 @@ function wholeNumber(given: unknown): bigint | undefined {
   return high === undefined ? undefined : (BigInt(`0x${high}`) << 32n) + BigInt(`0x${low}`)
 }
 
-/** Compares two texts of `rowVersionText`. */
+/** Compares two strings of `rowVersionText`. */
 export function isHigherRow(a: string, b: string): boolean {
   return a.length !== b.length ? a.length > b.length : a > b
 }

@@ -5,7 +5,7 @@
  * change it. An application that registers its own Date there would change the values that the cache returns. The
  * library also has gaps: a Map beside plain objects, -0, and a leading byte order mark.
  *
- * So `toPlain` turns a rich value into null, booleans, numbers, text, Buffers, arrays and objects, and `fromPlain` turns
+ * So `toPlain` turns a rich value into null, booleans, numbers, strings, Buffers, arrays and objects, and `fromPlain` turns
  * it back. In a plain value each array begins with a code for the type of the rest. So nothing needs escaping, and
  * nothing is ambiguous.
  *
@@ -44,7 +44,7 @@ const BYTE_ORDER_MARK = 0xfeff
 export function toPlain(value: unknown): unknown {
   switch (typeof value) {
     case 'string':
-      // Decoders drop a byte order mark at the beginning of a text. Behind any other character it is safe.
+      // Decoders drop a byte order mark at the beginning of a string. Behind any other character it is safe.
       return startsWithMark(value) ? [CODE.text, `=${value}`] : value
     case 'number':
       return Object.is(value, -0) ? [CODE.negativeZero] : value
@@ -101,8 +101,8 @@ function entriesToPlain(code: number, entries: Iterable<readonly [unknown, unkno
 }
 
 /**
- * Returns a value of nothing but null, booleans, numbers, text, arrays and objects, and throws for any other. The
- * decoder of MessagePack also makes types that no writer may store, such as RegExp, if the bytes say so.
+ * Returns a value of nothing but null, booleans, numbers, strings, arrays and objects, and throws for any other. The
+ * decoder of MessagePack also makes types that no caller may store, such as RegExp, if the bytes say so.
  */
 export function checkPlain(plain: unknown): unknown {
   if (isObject(plain)) checkParts(plain)
@@ -226,15 +226,15 @@ function numberAt(plain: readonly unknown[], index: number): number {
   return value
 }
 
-/** Another first character could be half of a pair, and the rest would be no text. */
+/** Another first character could be half of a pair, and the rest would not be a well-formed string. */
 function unmarked(text: string): string {
   if (text.startsWith('=')) return text.slice(1)
-  throw new TypeError("expected a text behind '='")
+  throw new TypeError("expected a string behind '='")
 }
 
 function textAt(plain: readonly unknown[], index: number): string {
   const value = plain[index]
-  if (typeof value !== 'string') throw new TypeError('expected text')
+  if (typeof value !== 'string') throw new TypeError('expected a string')
   return value
 }
 

@@ -1,6 +1,6 @@
 /**
- * Tags of a value: short texts that invalidate many values at once. Members send and store them as opaque bytes, and
- * decode them only where their texts are needed.
+ * Tags of a value: short strings that invalidate many values at once. Members send and store them as opaque bytes, and
+ * decode them only where the strings are needed.
  */
 import { disregard } from '../async.ts'
 import { got, MeshError } from '../errors.ts'
@@ -14,7 +14,7 @@ export const TAGS_BYTES_MAX = TAGS_MAX * (TAG_BYTES_MAX + 1)
 
 export const NO_TAGS = new Uint8Array(0)
 
-/** Without `ignoreBOM`, the tag U+FEFF would become an empty text, which stands for all tags. */
+/** Without `ignoreBOM`, the tag U+FEFF would become an empty string, which stands for all tags. */
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
 export function checkTags(tags: unknown, name: string): asserts tags is readonly string[] {
@@ -25,11 +25,11 @@ export function checkTags(tags: unknown, name: string): asserts tags is readonly
   const given = isList ? `${got(tags[wrongAt])} at [${wrongAt}]` : got(tags)
   throw new MeshError(
     'ERR_MESH_OPTION',
-    `Expected ${name} to be at most ${TAGS_MAX} texts of 1 to ${TAG_BYTES_MAX} bytes each, got ${given}. Write tags: ['user:42'].`
+    `Expected ${name} to be at most ${TAGS_MAX} strings of 1 to ${TAG_BYTES_MAX} bytes each, got ${given}. Write tags: ['user:42'].`
   )
 }
 
-/** Encodes each tag once, sorted by text. */
+/** Encodes each tag once, in string order. */
 export function encodeTags(tags: unknown, name: string): Uint8Array {
   if (tags === undefined) return NO_TAGS
   checkTags(tags, name)

@@ -14,7 +14,7 @@
  * is also written without the types of the library (see `rich-types.ts`). Both directions return new memory, and never
  * a view of the library's buffer or of a received frame.
  *
- * Not promised: that forged bytes of a member with the secret give a sensible value. They only give types that a writer
+ * Not promised: that forged bytes of a member with the secret give a sensible value. They only give types that a caller
  * may store.
  */
 
@@ -105,7 +105,7 @@ export function encodeEdited(value: unknown): Uint8Array {
   return withFormat(FORMAT.rich, packr.pack(toPlain(value), RESET_BUFFER_MODE))
 }
 
-/** Edits contain only text, numbers and Buffers. The result is valid until the next call. */
+/** Edits contain only strings, numbers and Buffers. The result is valid until the next call. */
 export function encodeEdits(edits: readonly Edit[]): Uint8Array {
   return packr.pack(toPlain(edits), RESET_BUFFER_MODE)
 }
@@ -158,7 +158,7 @@ function encodeWith(codec: UserCodec, value: unknown, at: ValueLocation): Uint8A
   }
   if (bytes instanceof Uint8Array) return bytes
   disregard(bytes)
-  // `got` would quote a text, and this one is the value.
+  // `got` would quote a string, and this one is the value.
   const problem =
     typeof bytes === 'string' ? 'a string: wrap it in Buffer.from()' : `${got(bytes)}: return bytes, without async`
   throw valueError(at, `expected a Uint8Array from the codec's encode, got ${problem}`)
@@ -171,7 +171,7 @@ function decodeWith(codec: UserCodec, body: Uint8Array, at: ValueLocation | unde
   } catch (error) {
     throw decodeError(at, 'the codec of the cache has thrown while decoding', SAME_EVERYWHERE, error)
   }
-  // `get` would await it. But `store`, `update` and `getMany` would take it for the value.
+  // `get` would await it. But `writer`, `update` and `getMany` would take it for the value.
   if (!(value instanceof Promise)) return value
   disregard(value)
   throw decodeError(at, "expected a value from the codec's decode, got a Promise", 'return the value, without async')
@@ -191,7 +191,7 @@ function unpackEdited(bytes: Uint8Array, at: ValueLocation | undefined): unknown
 
 function decoded(bytes: Uint8Array, at: ValueLocation | undefined, read: (body: Buffer) => unknown): unknown {
   try {
-    // The library reads text faster from a Buffer. It returns copies.
+    // The library reads strings faster from a Buffer. It returns copies.
     return read(Buffer.from(bytes.buffer, bytes.byteOffset + 1, bytes.length - 1))
   } catch {
     // The error is dropped on purpose, because its message may quote the data.

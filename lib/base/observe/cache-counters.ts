@@ -1,5 +1,5 @@
 /**
- * The numbers of one cache in one process. `Stats` has the other numbers of the member.
+ * The metrics of one cache in one process. `Stats` has the other metrics of the member.
  *
  * Reads are counted once for each caller, even if callers share a request. So the share of `load` and `miss` is what the
  * callers have felt.
@@ -24,7 +24,7 @@ export interface CacheStats {
    * - `stale`: a value past its TTL, as the options of the cache allow.
    * - `load`: the loader.
    * - `miss`: there was no value, and nothing was loaded.
-   * - `failed`: the read failed, or reached its `timeout`. A read that its `signal` ends is not counted.
+   * - `failed`: the read failed, or reached its `timeout`. A read that its `signal` cancels is not counted.
    */
   readonly reads: { readonly [source in ReadSource]: number }
   /** The share of reads that a stored value answered. 1 if there were no reads. */

@@ -55,7 +55,7 @@ export class CacheEventBus {
 
   tell<E extends keyof CacheEventMap>(event: E, namespace: string, what: CacheEventMap[E]): void {
     const listeners = this.#listeners[event]
-    // A cache without a listener must not use up the room for the events of others.
+    // A cache without a listener must not use up the capacity for the events of others.
     if (![...listeners].some(({ wants }) => wants(namespace))) return
     if (this.#pending.length >= PENDING_EVENTS_MAX) {
       this.#deps.stats.cacheEventsDroppedTotal++

@@ -1,6 +1,6 @@
 /**
  * Delivers the events of a member to the application. There is no `error` event. If a listener throws, the error is
- * logged and the other listeners go on. So a listener can neither end the process nor block the mesh.
+ * logged and the other listeners go on. So a listener can neither crash the process nor block the mesh.
  */
 import { isPromise } from '../async.ts'
 import { errorText } from '../thrown.ts'
@@ -48,7 +48,7 @@ export function guarded<T>(log: Log, event: string, listener: (value: T) => unkn
   return value => {
     try {
       const result = listener(value)
-      // The listener may be async. A rejection that nobody handles would end the process.
+      // The listener may be async. A rejection that nobody handles would crash the process.
       if (isPromise(result)) result.catch(report)
     } catch (error) {
       report(error)

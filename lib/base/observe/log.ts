@@ -3,9 +3,10 @@
  * Complaints with the same peer, type and kind of error are logged once a minute. A line may ask for a longer time. So a
  * peer that sends nonsense all day does not fill the disk, and does not hide other lines. Withheld lines are counted.
  *
- * A peer may change its id, and a stranger his address. So the number of lines is limited for each type too, across all
- * peers. No type can use up the lines of another one: a stranger who knocks from a thousand addresses does not
- * hide that the database is down. Gossip does not name its sender, so all gossip counts as one peer.
+ * A peer may change its id, and an unauthenticated one its address. So the number of lines is limited for each type
+ * too, across all peers. No type can use up the lines of another one: an unauthenticated peer that connects from a
+ * thousand addresses does not hide that the database is down. Gossip does not name its sender, so all gossip counts as
+ * one peer.
  */
 
 import type { Clock, Logger } from '../ports/runtime.ts'

@@ -1,7 +1,7 @@
 /**
  * Warns of durations that are probably meant as seconds. A bare number is milliseconds here, but seconds in many
- * libraries. With `ttl: 60` a value is gone after 60 ms, and nothing fails. Each option of a cache is warned of once. A
- * text like '60ms' causes no warning.
+ * libraries. With `ttl: 60` a value expires after 60 ms, and nothing fails. Each option of a cache is warned of once. A
+ * string like '60ms' causes no warning.
  */
 import type { Logger } from '../ports/runtime.ts'
 

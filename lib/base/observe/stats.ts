@@ -1,5 +1,5 @@
 /**
- * The numbers of `mesh.stats()`. Counters only rise, and gauges are read on request. This file is their only list: the
+ * The metrics of `mesh.stats()`. Counters only rise, and gauges are read on request. This file is their only list: the
  * reference is made from it, and a metric for Prometheus has the name of its number.
  */
 export class Stats {
@@ -35,9 +35,9 @@ export class Stats {
   loadsFencedTotal = 0
   /** Leases that ended without a result, because their holder died, left or was silent. */
   leasesLostTotal = 0
-  /** Calls of `store` begun in this process. */
+  /** Calls of `writer` begun in this process. */
   originWritesTotal = 0
-  /** Calls of `store` that threw or timed out. */
+  /** Calls of `writer` that threw or timed out. */
   originWritesFailedTotal = 0
   /** Keys left without a value, because this member could not know which value the origin has. */
   originWritesContestedTotal = 0
@@ -53,7 +53,7 @@ export class Stats {
   expirationsTotal = 0
   /** Tombstones dropped before their time, because there were too many. */
   tombstonesEvictedTotal = 0
-  /** Partitions that this member dropped as a backup, because it lacked room. */
+  /** Partitions that this member dropped as a backup, because it lacked memory. */
   backupPartitionsDroppedTotal = 0
   /** Range and tag tombstones that were merged into a wider one or dropped, because there were too many. */
   rangeTombstonesFoldedTotal = 0
@@ -141,7 +141,7 @@ export interface Gauges {
   readonly refusedBy: number
   /** Partitions whose primary is this member, of 4,096. */
   readonly primaryPartitions: number
-  /** Partitions of this member with a key that has fewer copies than its `backups` ask for. At 0 the member may be stopped. Copies that find no room do not count. */
+  /** Partitions of this member with a key that has fewer copies than its `backups` ask for. At 0 the member may be stopped. Copies that do not fit into a backup's memory do not count. */
   readonly partitionsWithoutBackup: number
   /** Partitions of this member whose records are still on their way from other members. */
   readonly partitionsSyncing: number
@@ -179,7 +179,7 @@ export interface Gauges {
   readonly loadsQueued: number
   /** Caches whose circuit breaker is open, as far as this member knows. */
   readonly breakersOpen: number
-  /** Keys whose latest value this member still has to store in the origin. */
+  /** Keys whose latest value this member still has to write to the origin. */
   readonly originWritesPending: number
 }
 

@@ -1,5 +1,5 @@
 /**
- * The text of an address: `host:port`, or `host:from-to` for a range of ports. An IPv6 host has brackets.
+ * An address as a string: `host:port`, or `host:from-to` for a range of ports. An IPv6 host has brackets.
  *
  * Options, discovery and the transport all read it here. So an address that passes the options does not fail at its dial.
  */
@@ -16,7 +16,7 @@ export interface PortRange {
 const PORT_MAX = 65_535
 const RANGE = /^(?:([\w.-]+)|\[([\da-f:.]+)(%[a-z\d.:-]+)?\]):(\d{1,5})(?:-(\d{1,5}))?$/i
 
-/** Undefined if the text is no address. Port 0 means any free port, so it begins no range. */
+/** Undefined if the string is no address. Port 0 means any free port, so it begins no range. */
 export function readRange(text: string): PortRange | undefined {
   const match = RANGE.exec(text)
   if (match === null) return undefined

@@ -1,6 +1,6 @@
 /**
- * Time, chance, async context and log, as the core sees them. One conformance suite holds every clock to the guarantees
- * below, and another one every source of chance.
+ * Time, randomness, async context and log, as the core sees them. One conformance suite holds every clock to the guarantees
+ * below, and another one every source of randomness.
  */
 
 /**
@@ -12,7 +12,7 @@
  *   within a turn. So each decision could also have been made at that earlier moment, by a caller that was slow to
  *   answer.
  * - `wall()` may jump. It informs people and seeds versions, and decides nothing.
- * - `processorMs()` is the processor time that this process has used, in all its threads. It never goes back.
+ * - `cpuMs()` is the CPU time that this process has used, in all its threads. It never goes back.
  * - `after(ms, fn)` runs `fn` once, never in the same turn and not before `ms` have passed. Its `Cancel` may be called
  *   again. The timer does not keep a process alive. If this process was blocked meanwhile, it first reads what others have
  *   sent. So nobody counts as silent whose answer is here.
@@ -23,7 +23,7 @@ export interface Clock {
   monotonic(): number
   turnMs(): number
   wall(): number
-  processorMs(): number
+  cpuMs(): number
   after(ms: number, fn: () => void): Cancel
   defer(fn: () => void): void
 }
@@ -31,7 +31,7 @@ export interface Clock {
 export type Cancel = () => void
 
 /**
- * Chance. One seed replays a whole mesh.
+ * Randomness. One seed replays a whole mesh.
  *
  * - `float()` is uniform in [0, 1). `integer(n)` is uniform in 0 … n−1, with n up to 2^53.
  * - `fork(label)` makes an independent stream and does not disturb its parent. So a new draw in one place does not

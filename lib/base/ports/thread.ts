@@ -2,9 +2,9 @@
 export type Answers = { readonly [question: string]: (options: never) => Promise<unknown> }
 
 export interface Thread<A extends Answers> {
-  /** Rejects if the thread ends before it has answered. Options and results are plain values. */
+  /** Rejects if the thread exits before it has answered. Options and results are plain values. */
   ask<Name extends keyof A>(name: Name, options: Parameters<A[Name]>[0]): ReturnType<A[Name]>
-  /** Resolves with the reason when the thread has ended. */
+  /** Resolves with the reason when the thread has exited. */
   readonly ended: Promise<Error>
   stop(): Promise<unknown>
 }

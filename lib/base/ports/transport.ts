@@ -3,12 +3,12 @@
  * and streams. One conformance suite holds every adapter to these guarantees:
  *
  * 1. There is at most one link per peer. `onUp` comes before its first frame, `onDown` after its last; they alternate.
- * 2. Frames of one lane arrive whole, in order and at most once. Lanes overtake each other. When a link ends, the
+ * 2. Frames of one lane arrive whole, in order and at most once. Lanes overtake each other. When a link closes, the
  *    frames that it has not delivered are lost. They never arrive on a later link.
  * 3. `send` returns false if there is no link or the write budget of the lane is full. The frame was then **not**
  *    taken.
- *    - A link takes frames from its `onUp` on. So no frame for an ended link enters the next one.
- *    - After a full budget, `onDrain` follows once there is room again, unless the link ends first.
+ *    - A link takes frames from its `onUp` on. So no frame for a closed link enters the next one.
+ *    - After a full budget, `onDrain` follows once there is capacity again, unless the link closes first.
  *    - An empty lane takes one frame that is larger than its budget.
  *    - A frame over `FRAME_BYTES_MAX` is a bug of the caller, and `send` throws.
  * 4. A frame is copied before `send` returns true, so the caller may use its memory again. A frame given to `onFrame`
@@ -27,13 +27,13 @@
  * 6. `close` leads to `onDown` here and, if the peer can be reached, there. A closed peer may connect again.
  * 7. No event is delivered from inside a call of `start`, `send`, `connect` or `close`, and none after `stop`.
  * 8. A peer that cannot prove the secret of the mesh never leads to `onUp`, and `connect` to it rejects. The dialled
- *    side gets `onAuthFailure`, if the stranger speaks the protocol at all.
+ *    side gets `onAuthFailure`, if the dialer speaks the protocol at all.
  *
  * 9. `connectThrough` makes a link through a third member, the relay. It resolves once the link is up, and rejects like
  *    `connect`.
  *    - The relay passes bytes on. It can neither read nor change them, and both ends prove their ids to each other. A peer
  *      with another secret is refused without `onAuthFailure`, because its host is not known.
- *    - `onUp` names the relay on both sides. The link ends with the links that carry it.
+ *    - `onUp` names the relay on both sides. The link closes with the links that carry it.
  *    - A peer that has a link keeps it. But `connect` to an address of a relayed peer makes a direct link, which takes the
  *      place of the relayed one.
  *    - A relay uses its direct links only. So no relay needs another one.
@@ -62,7 +62,7 @@ export interface LinkEvents {
   onDrain(peer: PeerId, lane: Lane): void
   /** Bytes have come on the link: of a frame, of gossip, or of a link that it relays. A frame follows its bytes. */
   onBytes?(peer: PeerId, count: number): void
-  /** `host` is the host from which the stranger dialled. */
+  /** `host` is the host from which the unauthenticated peer dialled. */
   onAuthFailure?(host: string): void
 }
 

@@ -1,5 +1,6 @@
 /**
- * Asks one member for something that may be asked again: a page of keys, why a key is as it is, a clear, a flush.
+ * Asks one member for something that may be asked again: a page of keys, why a key is as it is, a clear, a wait for
+ * backups.
  *
  *   the member is linked ─▶ ask ─┬─ a reply                                           ─▶ done
  *     ▲                          ├─ not the primary: make both views equal            ─▶ again

@@ -126,7 +126,7 @@ export function tooFewBackups(
   const todo =
     change === 'remove'
       ? 'A backup without it may return the deleted value if it becomes the primary: delete again.'
-      : 'A backup may be slow, or have no room. The write stays, and is copied as soon as possible: wait with flush, read the key, or lower backupAcks.'
+      : 'A backup may be slow, or out of memory. The write stays, and is copied as soon as possible: wait with waitForBackups, read the key, or lower backupAcks.'
   return new BackupsError(
     `The primary of the key, ${names.nameOf(member)}, has made this ${WORDS[change] ?? change} (cache '${name}'), and ${acked} of ${wanted} backups have it; ${who}. ${todo}`,
     { written: true, acked, wanted, missing },
@@ -138,7 +138,7 @@ export function tooFewBackups(
 function tooLarge({ name }: About, { recordBytes, recordBytesMax }: MessageOf<'tooLarge'>): MeshError {
   return new MeshError(
     'ERR_MESH_VALUE_TOO_LARGE',
-    `Expected a value that takes at most ${recordBytesMax} bytes, which is all the room that its primary has for '${name}', got one that takes ${recordBytes} with its key and overhead. Nothing was done. Raise maxBytes of '${name}' or the memory of its members, or cache something smaller.`,
+    `Expected a value that takes at most ${recordBytesMax} bytes, which is all the memory that its primary has for '${name}', got one that takes ${recordBytes} with its key and overhead. Nothing was done. Raise maxBytes of '${name}' or the memory of its members, or cache something smaller.`,
     { cache: name }
   )
 }

@@ -27,7 +27,7 @@ export type ChangeRequestsDeps = Pick<Context, 'clock' | 'client' | 'timeoutMs' 
 export interface SendTerms {
   /** The monotonic time at which the caller gives up. */
   readonly endMs: number
-  /** Undefined if the write needs no room in a window. */
+  /** Undefined if the write needs no capacity in a window. */
   readonly claim: Claim | undefined
 }
 
@@ -69,7 +69,7 @@ export class ChangeRequests {
     request.left++
     request.bytes += bytes
     const isFull = request.bytes >= REQUEST_BYTES_MAX || request.changes.length === CHANGES_MAX
-    // A request has one trace. Only write-behind needs it at the primary, for its call of `store`.
+    // A request has one trace. Only write-behind needs it at the primary, for its call of `writer`.
     if (isFull || (isBehind(change) && this.#deps.tracing.call.isHeard)) this.#send(request)
   }
 

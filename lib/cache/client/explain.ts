@@ -1,6 +1,6 @@
 /**
  * Answers `explain`: why a key is as it is. The primary tells of its record, its load, its back-off, the origin gate
- * and the latest events. The answer is for people, not for programs, so its texts may change.
+ * and the latest events. The answer is for people, not for programs, so its wording may change.
  */
 import { decodeTags, NO_TAGS } from '../../base/codec/tags.ts'
 import { defaultCodec } from '../../base/codec/values.ts'
@@ -39,7 +39,10 @@ export interface Explanation {
         readonly negative: boolean
       })
     | undefined
-  /** When the key was deleted, if the primary still remembers it. Some values that have ended leave the time of their write. */
+  /**
+   * When the key was deleted, if the primary still remembers it. Some values that have expired leave the time of their
+   * write.
+   */
   readonly deletedAt: number | undefined
   /** The running load of the key. */
   readonly load:

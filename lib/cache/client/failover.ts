@@ -168,7 +168,7 @@ export class Failover {
    *      B has the key and can be reached, so C must not load it.
    */
   async read(isCutOff: () => boolean): Promise<Answer | FailedLoad | undefined> {
-    // Since the last round a link may be back, or a backup may be level.
+    // Since the last round a link may be back, or a backup may be in sync.
     this.#asked.clear()
     this.#withoutValue.clear()
     // Only the last member may load, so that one process calls the origin and not each.

@@ -15,7 +15,7 @@ export class LongCalls {
     return call.finally(() => this.#running.delete(number))
   }
 
-  /** Returns a function that tells whether all calls that run now have ended. */
+  /** Returns a function that tells whether all calls that run now have completed. */
   watch(): () => boolean {
     const last = this.#last
     return () => (this.#running.first ?? Number.POSITIVE_INFINITY) > last

@@ -1,7 +1,7 @@
 /**
- * The numbers of all members, so that each process can answer for the whole mesh.
+ * The metrics of all members, so that each process can answer for the whole mesh.
  *
- * A report travels as JSON. Releases differ in their numbers, and must still understand each other.
+ * A report travels as JSON. Releases differ in their metrics, and must still understand each other.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'

@@ -28,7 +28,7 @@ import { TIMEOUT_FACTOR } from './read.ts'
 import type { ReadOptions, ReadRequest, SessionVersions, Stored } from './read-request.ts'
 import { type CacheReads, decodeAnswer, type From, type Reads, timedOut, type WaitLimits } from './reads.ts'
 
-/** Single reads under way at the same time. A member accepts many more, so there is room for other callers. */
+/** Single reads under way at the same time. A member accepts many more, so there is capacity for other callers. */
 const SINGLE_READS_MAX = 4_096
 /** The same for large values, if the caller has limited the bytes of all values. */
 const LARGE_READS_MAX = 4
@@ -43,7 +43,10 @@ export interface ReadManyDeps extends Pick<Context, 'clock' | 'client' | 'topolo
   readonly longCalls: LongCalls
 }
 
-/** The bytes that all values of a call may have together. A value without room is dropped, and the call fails. */
+/**
+ * The bytes that all values of a call may have together. A value that exceeds the budget is dropped, and the call
+ * fails.
+ */
 export class ValueBudget {
   readonly #bytesMax: number
   #bytes = 0
@@ -102,7 +105,7 @@ export interface ManyRequest extends ReadOptions, WaitLimits {
   readonly cacheReads: CacheReads
   /** False if the call only uses near entries, and makes none. */
   readonly keepsNear: boolean
-  readonly room: ValueBudget
+  readonly budget: ValueBudget
 }
 
 /** The index of a key in its call, and its partition. So the key is hashed only once. */
@@ -129,7 +132,10 @@ export class ReadMany {
     this.#deps = deps
   }
 
-  /** Returns the results in the order of the keys. It rejects with the reason of the signal, or if there is no room. */
+  /**
+   * Returns the results in the order of the keys. It rejects with the reason of the signal, or if the values exceed the
+   * budget.
+   */
   read(request: ManyRequest): Promise<KeyResult[]> {
     const shares = this.#sharesOf(request)
     const read = () => this.#read(request, shares)
@@ -145,15 +151,15 @@ export class ReadMany {
 
   async #read(request: ManyRequest, shares: LoadShares | undefined): Promise<KeyResult[]> {
     const { clock } = this.#deps
-    const { definition, encodedKeys, room, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
+    const { definition, encodedKeys, budget, signal, timeoutMs = Number.POSITIVE_INFINITY } = request
     const found = new Array<KeyState>(encodedKeys.length).fill('alone')
     const askUntilMs = clock.monotonic() + Math.min(timeoutMs, this.#deps.timeoutMs * TIMEOUT_FACTOR)
     await unlessAborted(signal, () => Promise.all(this.#askPrimaries(request, found, askUntilMs)))
     const hasCapacity = (index: number, running: number): boolean =>
-      running < (found[index] === 'large' ? room.largeReadsMax : SINGLE_READS_MAX) &&
+      running < (found[index] === 'large' ? budget.largeReadsMax : SINGLE_READS_MAX) &&
       (shares?.hasCapacity(encodedKeys[index] as string, running, definition.loadConcurrency) ?? true)
     const readAlone = async (index: number): Promise<void> => {
-      room.check(definition.name)
+      budget.check(definition.name)
       shares?.count(encodedKeys[index] as string, 1)
       try {
         found[index] = await this.#readAlone(request, index, undecodableIn(found[index]))
@@ -167,7 +173,7 @@ export class ReadMany {
     await readEach(inState('large').concat(inState('alone'), loads ? inState('absent') : []), hasCapacity, readAlone)
     if (loads) await readEach(indexesOf(found, undecodableIn), hasCapacity, readAlone)
     signal?.throwIfAborted()
-    room.check(definition.name)
+    budget.check(definition.name)
     return found.map(state => {
       if (typeof state !== 'string') return state
       definition.counters.reads.miss++
@@ -240,7 +246,7 @@ export class ReadMany {
     // No other member has the values, so this request gets the time of all attempts of a single read.
     const leftMs = untilMs - asked.beganMs
     const timeoutMs = isPrimaryNeeded ? leftMs : Math.min(this.#deps.timeoutMs, leftMs)
-    const { definition, encodedKeys, room, needsBytes = true } = request
+    const { definition, encodedKeys, budget, needsBytes = true } = request
     const { namespace, counters } = definition
     const takePart = (part: MessageOf<'found'>): void => this.#takePart(part, asked, request, found)
     const keys = placed.map(({ index }) => encodedKeys[index] as string)
@@ -262,7 +268,7 @@ export class ReadMany {
           takePart(reply)
           // Keys without an answer get single reads if the time is over.
           const hasRest = asked.answered > 0 && asked.answered < placed.length
-          if (hasRest && hasTime && !room.isOver) return resolve(askForRest())
+          if (hasRest && hasTime && !budget.isOver) return resolve(askForRest())
         } else if (request.loader === undefined) {
           const error = errorOf(this.#deps.topology, definition, reply, primary, isPrimaryNeeded)
           const failed = error === undefined ? [] : placed.slice(asked.answered)
@@ -315,19 +321,19 @@ function needsPrimary({ definition, loader }: ManyRequest): boolean {
 }
 
 /**
- * Decodes a value at once, because its bytes lie in a frame or in the store. A value without room is dropped. The call
- * fails later, when its requests have ended.
+ * Decodes a value at once, because its bytes lie in a frame or in the store. A value that exceeds the budget is
+ * dropped. The call fails later, when its requests have completed.
  */
 function taken(
-  { definition, keys, needsBytes, room }: ManyRequest,
+  { definition, keys, needsBytes, budget }: ManyRequest,
   index: number,
   stored: Stored | NearEntry
 ): KeyState {
   if (needsBytes === false) return { value: !stored.negative }
-  if (!room.take(stored.bytes)) return 'absent'
+  if (!budget.take(stored.bytes)) return 'absent'
   try {
     const value = decodeAnswer(definition, keys[index] as Key, stored)
-    room.takeItemsOf(value)
+    budget.takeItemsOf(value)
     return { value }
   } catch (error) {
     return { error }

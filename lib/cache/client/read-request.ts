@@ -97,7 +97,7 @@ export interface OpenRead {
   /** The answer in a reply of this member. */
   answerIn(reply: Reply, primary: PeerId): Answer | FailedLoad | undefined
   answered(answer: Answer | FailedLoad | undefined): void
-  /** Ends the read with a stale value, if the primary or a backup has one. */
+  /** Completes the read with a stale value, if the primary or a backup has one. */
   answerIfStale(): Promise<void>
 }
 
@@ -125,7 +125,7 @@ export function requestOf({
   }
 }
 
-/** Nearly every read ends with this. It names each field, because a spread would take as long as all the rest. */
+/** Nearly every read completes with this. It names each field, because a spread would take as long as all the rest. */
 export function storedAnswer(
   { bytes, negative, stamp, expiresAtMs, details }: MessageOf<'hit'>,
   from: Answer['from'],

@@ -72,7 +72,10 @@ const JOINED_FACTOR_MIN = 2
 const VIEW_SYNC_MS_MAX = 20
 /** After this wait for a link or a new view, the read checks whether it was answered meanwhile. */
 const CHANGE_WAIT_MS_MAX = 500
-/** Calls that stay open after `softTimeout`. While the origin hangs, more of them would leave no room for other calls. */
+/**
+ * Calls that stay open after `softTimeout`. While the origin hangs, more of them would leave no capacity for other
+ * calls.
+ */
 const STAYING_MAX = 1_024
 
 export interface ReadDeps
@@ -118,7 +121,7 @@ export class Read implements OpenRead {
   #misroutes = 0
   /** A primary that has answered nothing for `timeout`. */
   #timedOutAt: PeerId | undefined
-  /** A primary that has had no room for the read. */
+  /** A primary that has had no capacity for the read. */
   #overloadedAt: PeerId | undefined
   /** The way through the backups. Undefined until the first of them is needed. */
   #failover: Failover | undefined
@@ -130,7 +133,7 @@ export class Read implements OpenRead {
   #hasAsked = false
   /** The latest call. Undefined if this member itself is asked. */
   #call: OpenCall | undefined
-  /** Ends the wait at this member, or the hedge of the call. */
+  /** Cancels the wait at this member, or the hedge of the call. */
   #onWithdraw: Cancel | undefined
 
   constructor(request: ReadRequest, partition: number, deps: ReadDeps, onOver: (read: Read) => void) {
@@ -200,7 +203,7 @@ export class Read implements OpenRead {
 
   // ── the next step ──
 
-  /** Each way through the diagram ends the read, or comes back to here. */
+  /** Each way through the diagram completes the read, or comes back to here. */
   #next(): void {
     if (this.isOver) return
     if (this.#misroutes > 1 || this.#isPrimaryUnhealthy()) this.#askBackups()

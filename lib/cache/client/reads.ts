@@ -103,7 +103,7 @@ export class Reads {
     read.callers.push(caller)
     read.waitingCallers++
     if (!isJoined) {
-      // Noted first, because a read from the store of this member ends within the next call.
+      // Noted first, because a read from the store of this member completes within the next call.
       this.#latest[partition] = read
       read.begin()
     }
@@ -138,7 +138,7 @@ export class Reads {
 
   #callerGaveUp(read: Read, caller: Caller, reason: unknown): void {
     fail(caller, reason)
-    // The read has ended, and the caller has waited for its turn (`handout.ts`).
+    // The read has completed, and the caller has waited for its turn (`handout.ts`).
     if (!caller.isWaiting) return
     caller.isWaiting = false
     this.#callers--

@@ -2,7 +2,7 @@
  * `waitForBackups`: waits until backups have the writes that this member has sent. It asks each primary that has made such
  * writes since it last confirmed them.
  *
- *   A makes a write ─▶ A is noted ─▶ flush ─▶ A: k backups have it        ─▶ A is confirmed for k; with all, it is removed
+ *   A makes a write ─▶ A is noted ─▶ ask A ─▶ A: k backups have it        ─▶ A is confirmed for k; with all, it is removed
  *                                          ├▶ A: fewer have it in time    ─▶ too few, and A stays noted
  *                                          └▶ A has departed or restarted ─▶ unknown, and reported once
  *   A leaves, and has handed all records over ─▶ the remaining members are noted instead
@@ -43,7 +43,7 @@ interface PrimaryProcess {
   /** Tells a `waitForBackups` that more writes came while it waited. */
   writes: number
   hasHandedOver: boolean
-  /** Its answer to a flush that covered all these writes. It serves each flush that asks for no more backups. */
+  /** Its answer to a `waitForBackups` that covered all these writes. It serves each call that asks for no more backups. */
   confirmed: { readonly askedFor: number; readonly answer: AckCount } | undefined
 }
 
@@ -90,7 +90,10 @@ export class UnconfirmedWrites {
     }
   }
 
-  /** The departed member with the fewest confirmed backups stays, which is enough to make the next flush fail. */
+  /**
+   * The departed member with the fewest confirmed backups stays, which is enough to make the next `waitForBackups`
+   * fail.
+   */
   #forgetDeparted(primaries: Map<string, PrimaryProcess>): void {
     const departed = [...primaries].filter(([, primary]) => this.#hasDeparted(primary))
     departed.sort(([, a], [, b]) => (a.confirmed?.askedFor ?? 0) - (b.confirmed?.askedFor ?? 0))
@@ -119,7 +122,7 @@ export class UnconfirmedWrites {
     const [lacking, departed]: [PeerId[], PeerId[]] = [[], []]
     let acked = wanted
     for (const [i, [name, primary, writes]] of asked.entries()) {
-      // Another flush may have confirmed and removed the primary meanwhile. Then its hand-over goes unnoticed.
+      // Another `waitForBackups` may have confirmed and removed the primary meanwhile. Then its hand-over goes unnoticed.
       const answer = answers[i] ?? confirmedAnswer(primary, wanted) ?? null
       acked = Math.min(acked, answer?.acked ?? 0)
       if (answer === null) departed.push(primary.id)
@@ -131,7 +134,7 @@ export class UnconfirmedWrites {
       if (answer !== null && confirmedAnswer(primary, wanted) === undefined)
         primary.confirmed = { askedFor: wanted, answer }
       const hasAllBackups = wanted >= cache.backups || (answer !== null && answer.wanted < wanted)
-      // A departed member is reported once. The next flush does not ask about its writes.
+      // A departed member is reported once. The next `waitForBackups` does not ask about its writes.
       if (answer === null || hasAllBackups) primaries.delete(name)
     }
     if (departed.length > 0)
@@ -140,7 +143,7 @@ export class UnconfirmedWrites {
     return this.#possible(acked)
   }
 
-  /** An earlier flush may have confirmed the writes with fewer backups, because there are no more members. */
+  /** An earlier `waitForBackups` may have confirmed the writes with fewer backups, because there are no more members. */
   #possible(backups: number): number {
     return Math.min(backups, Math.max(0, this.#deps.topology.dataMembers().length - 1))
   }
@@ -170,7 +173,7 @@ type Shortfall = AckCount & { readonly missing: readonly PeerId[] }
 
 function notAllCopied(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
-    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${listOf(names, missing)}. A backup may be slow, or have no room. The writes stay and are copied as soon as possible. Flush again, raise timeout, or ask for fewer backups with backupAcks.`,
+    `Expected ${wanted} backups to have all writes of this member to '${name}', got ${acked}. These members have not copied all of them yet: ${listOf(names, missing)}. A backup may be slow, or out of memory. The writes stay and are copied as soon as possible. Call waitForBackups again, raise timeout, or ask for fewer backups with backupAcks.`,
     { written: true, acked, wanted, missing },
     { cache: name }
   )
@@ -178,7 +181,7 @@ function notAllCopied(names: Names, { name }: Cache, { acked, wanted, missing }:
 
 function membersDeparted(names: Names, { name }: Cache, { acked, wanted, missing }: Shortfall): BackupsError {
   return new BackupsError(
-    `Members that made writes for this member have departed since the last flush of '${name}': ${listOf(names, missing)}. It is unknown whether a backup has all of these writes. Read the important keys, or write them again. The next flush does not ask about these writes.`,
+    `Members that made writes for this member have departed since the last waitForBackups of '${name}': ${listOf(names, missing)}. It is unknown whether a backup has all of these writes. Read the important keys, or write them again. The next waitForBackups does not ask about these writes.`,
     { written: false, acked, wanted, missing },
     { cache: name, outcome: 'unknown', retryable: false }
   )

@@ -2,7 +2,7 @@
  * Limits the writes under way to each primary. The others wait here in order, so a burst is slowed down and does not
  * fail (PROTOCOL Q11).
  *
- *   write ─▶ its window has room, and no write waits ─▶ under way ─▶ it ends, and the oldest waiting write begins
+ *   write ─▶ its window has capacity, and no write waits ─▶ under way ─▶ it completes, and the oldest waiting write begins
  *         └▶ otherwise it waits ─▶ too many wait, or its time is up: it is refused
  *
  * Large writes have a window of their own, as they have a lane of their own. But a write follows a waiting write of its
@@ -31,7 +31,7 @@ const OPEN_BYTES_MIN = 512 * 1024
 const WAITING_MAX = 131_072
 const WAITING_BYTES_MAX = 256 * 1024 ** 2
 
-/** The room that a write needs. */
+/** The capacity that a write needs. */
 export interface Claim {
   readonly window: Window
   /** 0 once the primary has them. */
@@ -78,7 +78,7 @@ export class WriteWindows {
     return this.#lateKeys.size === 0 ? undefined : this.#lateKeys.get(recordName(namespace, key))?.window
   }
 
-  /** `primary` is undefined if it is no other member. Such a write mostly needs no room. */
+  /** `primary` is undefined if it is no other member. Such a write mostly needs no capacity. */
   claim(name: RecordKey, primary: PeerId | undefined, bytes: number): Claim | undefined {
     const window = this.waitingIn(name) ?? (primary === undefined ? undefined : this.#windowOf(primary, bytes))
     return window && { window, bytes, began: undefined }
@@ -89,7 +89,10 @@ export class WriteWindows {
     return claim.window.late === 0 && this.#takeCapacity(claim)
   }
 
-  /** Waits after `take` has failed. With room, `onEnd` must begin the write at once. It runs in the caller's async context. */
+  /**
+   * Waits after `take` has failed. With capacity, `onEnd` must begin the write at once. It runs in the caller's async
+   * context.
+   */
   wait({ namespace, key }: RecordKey, claim: Claim, waitMs: number, onEnd: (hasCapacity: boolean) => void): void {
     if (this.#deadlines.size >= WAITING_MAX || this.#waitingBytes >= WAITING_BYTES_MAX) return onEnd(false)
     const { window } = claim
@@ -131,7 +134,7 @@ export class WriteWindows {
     window.bytesMax = Math.min(Math.max(bytesPerMs * UNDER_WAY_MS, OPEN_BYTES_MIN), OPEN_BYTES_MAX)
   }
 
-  /** Beyond the total, each window keeps room for one request. So it never waits for the primaries of other windows. */
+  /** Beyond the total, each window keeps capacity for one request. So it never waits for the primaries of other windows. */
   #takeCapacity(claim: Claim): boolean {
     const { window, bytes } = claim
     const bytesMax = this.#openBytes < OPEN_BYTES_TOTAL_MAX ? window.bytesMax : BULK_FROM_BYTES

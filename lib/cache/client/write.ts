@@ -57,9 +57,9 @@ import type { SessionVersions } from './read-request.ts'
 import type { UnconfirmedWrites } from './unconfirmed-writes.ts'
 import { type Claim, WriteWindows } from './write-windows.ts'
 
-/** A writer asks again after this time if the key is busy. */
+/** A caller asks again after this time if the key is busy. */
 const AGAIN_MS = 50
-/** A write waits for room for this share of its time. If it began later, its outcome would often be unknown. */
+/** A write waits for capacity for this share of its time. If it began later, its outcome would often be unknown. */
 const WAIT_SHARE = 0.75
 /** The object of one argument of a command. */
 const ARGUMENT_BYTES = 128
@@ -118,15 +118,15 @@ const REPEATABLE: Readonly<Record<Change['type'], boolean>> = {
   add: false,
   apply: false,
   issueToken: false,
-  originStored: true
+  originWritten: true
 }
 
 /** An unused fencing token does no harm. So a request for one never has an unknown outcome. */
 const isHarmless = ({ type }: Change): boolean => type === 'issueToken'
 
-/** The origin has changed already. If this write were refused for lack of room, the cache would keep the old value. */
+/** The origin has changed already. If this write were refused for lack of capacity, the cache would keep the old value. */
 function followsOrigin(change: Change): boolean {
-  return change.type === 'originStored' || ('origin' in change && change.origin === 'through')
+  return change.type === 'originWritten' || ('origin' in change && change.origin === 'through')
 }
 
 type Result = ChangeReply | NotQueued
@@ -242,7 +242,7 @@ class WriteRequest {
   }
 
   /**
-   * Nearly every write ends with its first reply. So that way takes one promise, and everything else `#tryUntilDone`.
+   * Nearly every write completes with its first reply. So that way takes one promise, and everything else `#tryUntilDone`.
    * With a chain of promises, the next writes of many callers would all begin when the last reply is handled.
    */
   run(): Promise<Result> {
@@ -371,7 +371,7 @@ class WriteRequest {
     const { type } = reply
     const isNotQueued = type === 'noQueue' || type === 'keyBusy'
     if (isNotQueued || type === 'tooLarge' || type === 'replicasLost' || type === 'regionNotSynced') {
-      // This member did not make the write. A member that was asked before may have had the room, or the value.
+      // This member did not make the write. A member that was asked before may have had the capacity, or the value.
       this.#possibleMakers = this.#possibleMakers.filter(id => id !== peer)
       const error = this.#maybeMadeError(REFUSED_AFTERWARDS)
       if (error !== undefined) throw error

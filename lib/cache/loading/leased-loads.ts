@@ -18,9 +18,12 @@ import type { Loads } from './loads.ts'
 import type { Origin, OriginRun, Running } from './origin.ts'
 import type { LoadResult } from './run-loader.ts'
 
-/** `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for room in the link. */
+/**
+ * `refresh` and `warm` wait this long for the primary to take the result. A result waits as long for capacity in the
+ * link.
+ */
 const RESULT_MS_MAX = 3_000
-/** A primary is silent after so many timers without its bytes. A single timer would also end when this process blocks. */
+/** A primary is silent after so many timers without its bytes. A single timer would also fire when this process blocks. */
 const SILENT_PARTS_MAX = 4
 const AGAIN_MS = 50
 

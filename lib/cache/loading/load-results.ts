@@ -123,7 +123,10 @@ export class LoadResults {
     return tombstone !== undefined || hasOneOf(keep?.tags, staleTags)
   }
 
-  /** A result without a TTL still ends the old value: one that is too large, or a missing row with a `negativeTtl` of 0. */
+  /**
+   * A result without a TTL still invalidates the old value: one that is too large, or a missing row with a
+   * `negativeTtl` of 0.
+   */
   #isStorable({ namespace, key }: PendingLoad, { code, ttlMs }: LoadResult): boolean {
     return code === 'value' && (ttlMs > 0 || (ttlMs === 0 && this.#stored(namespace, key) !== undefined))
   }
@@ -153,7 +156,7 @@ export class LoadResults {
       lifetime
     }
     if (result.ttlMs === 0 || store.excess(namespace, record) !== undefined) {
-      // An empty record that is over at once ends the old value at the backups too.
+      // An empty record that is over at once invalidates the old value at the backups too.
       const ended = { bytes: NO_BYTES, negative: true, ...expiryFrom(meshClock.now(), 0, undefined) }
       if (this.#stored(namespace, key) !== undefined) this.#deps.keep({ ...record, ...ended })
       return undefined
@@ -183,7 +186,7 @@ export class LoadResults {
   /**
    * Callers may share a load without the primary for so long, and its result. The time counts from the beginning of the
    * load, because this member may not hear of changes since then. A later version that the caller has seen, or that is
-   * here, ends it at once.
+   * here, invalidates it at once.
    */
   isShared(namespace: string, key: string, stamp: number, seenStamp: number): boolean {
     const { meshClock, store } = this.#deps
@@ -295,7 +298,7 @@ export class LoadResults {
   }
 }
 
-/** Emits the `fill` event for a value that was loaded in this process. A missing value causes none. */
+/** Emits the `load` event for a value that was loaded in this process. A missing value causes none. */
 export function emitLoad(
   cacheEvents: CacheEventBus,
   { namespace, key }: { readonly namespace: string; readonly key: string },

@@ -15,7 +15,7 @@ export interface LoadRules {
   /** The origin does not have the last write of the key yet. A load would bring back the old value. */
   isOriginWritePending(namespace: string, key: string): boolean
   /** Calls `onEnd` when that is over, or when the key has moved. Undefined if no write is pending. */
-  whenStored(namespace: string, key: string, onEnd: () => void): Cancel | undefined
+  whenWritten(namespace: string, key: string, onEnd: () => void): Cancel | undefined
   /** Looks for the value outside of this mesh. `onEnd` gets undefined if there is none. Undefined if it does not look. */
   askOutside(target: RecordKey, onEnd: (result: LoadResult | undefined) => void): Cancel | undefined
   /** The longest TTL of a value whose load began at `beganMs`. A replica of a database may lag behind. */
@@ -26,7 +26,7 @@ export const PLAIN_LOADS: Readonly<LoadRules> = {
   mayExist: () => true,
   isInformed: () => true,
   isOriginWritePending: () => false,
-  whenStored: () => undefined,
+  whenWritten: () => undefined,
   askOutside: () => undefined,
   ttlMsMax: () => Number.POSITIVE_INFINITY
 }

@@ -67,7 +67,7 @@ export class Loads {
     deps.links.listen(['leaseAwaited'], (_, notice) => this.leaseAwaited.emit(notice))
   }
 
-  /** Waits for the load of a key, and begins one if none runs. The returned function ends the wait. */
+  /** Waits for the load of a key, and begins one if none runs. The returned function cancels the wait. */
   join(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     const { singleFlight, clock, meshClock, topology } = this.#deps
     const { namespace, key, mode, freshness } = request
@@ -154,7 +154,7 @@ export class Loads {
     const { versions, clock } = this.#deps
     const waitMs = versions.loadTimeoutMs(request.namespace)
     return clock.after(waitMs, () => {
-      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The store is slow or fails: look for the warning CACHEMESH_WRITER.`
+      const why = `A load waited ${waitMs} ms for a queued write of its key and was not started. The writer is slow or fails: look for the warning CACHEMESH_WRITER.`
       onLate(this.#results.withoutLoad(request, refused('ERR_MESH_OVERLOADED', why)))
     })
   }

@@ -74,7 +74,7 @@ export class Origin {
   begin(run: OriginRun): Running {
     const call = this.#openCalls.find(open => open.accepts(run)) ?? this.#open(run)
     const load = call.add(run)
-    // A process that stood still reads many requests at once, and then finds that their callers have gone.
+    // A process that was paused reads many requests at once, and then finds that their callers have given up.
     if (run.loader.loadMany === undefined) this.#deps.clock.defer(inThisContext<void>(() => call.start()))
     else if (call.isFull) this.#close(call)
     void load.done.then(result => this.#ended(run, result))
@@ -261,7 +261,7 @@ class LoaderCall {
         return this.#loads.every((_, index) => results[index] instanceof Error) ? 'failed' : 'ok'
       })
       .catch((thrown: unknown) => this.#fail(thrown))
-    // The listeners of the signal may call the cache. So they run when the load has ended, and no read can join it.
+    // The listeners of the signal may call the cache. So they run when the load has completed, and no read can join it.
     const abort = (): void => void Promise.resolve().then(() => this.#aborter.abort(new Error(ABORTED.failure)))
     return { over, abort }
   }

@@ -28,7 +28,7 @@ import type { LifetimeTerms } from '../../store/lifetime.ts'
 import { versionText } from '../../store/version.ts'
 
 /**
- * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still ends the old
+ * With a `ttlMs` of 0 or less the waiters get the value, and it is not stored. With 0, the result still invalidates the old
  * value.
  */
 export interface LoadResult extends LoadOutcome {
@@ -52,7 +52,7 @@ export interface Loader {
   readonly load: CacheDefinition['load']
   /** It replaces `load`, and loads the key together with others that are missing at the same time. */
   readonly loadMany: CacheDefinition['loadMany']
-  /** The TTL that the caller chose. It is asked when the load ends, because the value may have a fixed end. */
+  /** The TTL that the caller chose. It is asked when the load completes, because the value may have a fixed expiry. */
   readonly ownTtlMs?: (() => number) | undefined
   /** The tags that the caller chose. Without them, the cache finds the tags in the value. */
   readonly tags?: readonly string[] | undefined
@@ -113,7 +113,7 @@ function isChoice(given: unknown): boolean {
 export function warnUndecodable(throttledLog: ThrottledLog, error: Undecodable): void {
   throttledLog.warn(
     { err: error, type: `values of ${error.cache}`, code: 'CACHEMESH_UNDECODABLE' },
-    `this process calls the loader instead of using a stored value, until that is deleted or ends: ${error.message}`
+    `this process calls the loader instead of using a stored value, until that is deleted or expires: ${error.message}`
   )
 }
 
@@ -206,7 +206,7 @@ function fits(deps: LoadDeps, definition: CacheDefinition, bytes: Uint8Array): b
   return false
 }
 
-/** Shortens the TTL by chance, so that values that were loaded together do not expire together. */
+/** Shortens the TTL at random, so that values that were loaded together do not expire together. */
 function jittered(deps: LoadDeps, definition: CacheDefinition, keepMs: number): number {
   return keepMs === Number.POSITIVE_INFINITY ? keepMs : keepMs * (1 - definition.jitter * deps.random.float())
 }

@@ -151,7 +151,7 @@ export class SingleFlight {
     for (const load of this.#openLoads()) if (matches(load)) this.#close(load)
   }
 
-  /** The tags of a value are known only when its load ends. A load that has too many to remember is closed. */
+  /** The tags of a value are known only when its load completes. A load that has too many to remember is closed. */
   noteStaleTags(matches: (load: PendingLoad) => boolean, tags: readonly string[]): void {
     for (const load of this.#openLoads().filter(matches)) {
       if (load.staleTags.length + tags.length > STALE_TAGS_MAX) this.#close(load)

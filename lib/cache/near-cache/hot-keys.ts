@@ -6,12 +6,12 @@
  *                          └─ no ─▶ it gets one, if its partition was read more often than the key of the lightest one
  *
  * A key can be read often only if its partition is, and nearly all partitions are not. So nearly every read costs one
- * addition, and hashes no text. A counter never shows more reads than there were, so no key is hot by mistake.
+ * addition, and hashes no string. A counter never shows more reads than there were, so no key is hot by mistake.
  *
  * A key becomes hot at `HOT_PER_SECOND` reads, if that is also `HOT_TIMES` the mean of all keys. It stays hot down to
  * half of that, so that it does not change all the time.
  *
- * A near entry tells its reads when it ends, up to 2 s late and all at once. So these reads are spread over the next
+ * A near entry tells its reads when it expires, up to 2 s late and all at once. So these reads are spread over the next
  * windows, and a key that has become hot stays so until the first of them have counted.
  *
  * For the mean, the partitions that were read stand for the keys. In a large cache they are fewer, so fewer keys are

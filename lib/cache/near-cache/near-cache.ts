@@ -3,7 +3,7 @@
  * other member. The entries for this member's own keys only save the decoding (`entryFor`).
  *
  * An entry answers reads for 2 s after its own read began (PROTOCOL N2). So it is never further behind, even if all
- * gossip is lost. Then the next read asks the primary again, and renews it. Gossip of a change ends it at once.
+ * gossip is lost. Then the next read asks the primary again, and renews it. Gossip of a change invalidates it at once.
  *
  * A range or tag tombstone is noticed only by the next read of an entry. To search for its entries would cost more than
  * the reads.
@@ -28,7 +28,7 @@ export const LAG_MS_MAX = 2_000
 const OVERHEAD_BYTES = 200
 /** A decoded value may take so many times the bytes for which its entry counts. The entry keeps those bytes too. */
 const DECODED_FACTOR_MAX = 4
-/** One decoded value takes at most this share of the room. A few huge ones would push each other out with each read. */
+/** One decoded value takes at most this share of the space. A few huge ones would push each other out with each read. */
 const DECODED_SHARE_MAX = 1 / 8
 /** About what V8 needs for a part of a value, without its characters and its own parts. */
 const HEAP_BYTES = { scalar: 8, text: 24, object: 56 } as const
@@ -50,7 +50,7 @@ export interface FetchedValue {
 export interface NearEntry extends FetchedValue {
   /** The encoded key. */
   readonly key: string
-  /** The key as the application writes it, if it is a text. */
+  /** The key as the application writes it, if it is a string. */
   readonly text: string | undefined
   readonly from: 'near'
   readonly owner: Pick<NearCache, 'share'>
@@ -82,9 +82,9 @@ export class NearCache {
   /** Only hot keys are kept. */
   readonly isForHot: boolean
   readonly #entries: LRUCache<string, NearEntry>
-  /** The option `max` of `LRUCache` is not used, because it allocates room for all entries at once. */
+  /** The option `max` of `LRUCache` is not used, because it allocates memory for all entries at once. */
   readonly #entriesMax: number
-  /** Entries by the text of their key. To encode and hash a key takes longer than the rest of a near read. */
+  /** Entries by their string key. To encode and hash a key takes longer than the rest of a near read. */
   readonly #byText = new Map<string, NearEntry>()
   /** Entries that are kept only for their count of reads. */
   #dropped = 0
@@ -127,7 +127,7 @@ export class NearCache {
     return entry === undefined ? undefined : this.#usable(entry)
   }
 
-  /** The same for a text key that is not encoded yet. */
+  /** The same for a string key that is not encoded yet. */
   entryOfText(text: string): NearEntry | undefined {
     const entry = this.#byText.size === 0 ? undefined : this.#byText.get(text)
     return entry === undefined ? undefined : this.#usable(entry)
@@ -165,7 +165,7 @@ export class NearCache {
       tags: fetched.tags.length === 0 ? NO_TAGS : new Uint8Array(fetched.tags),
       bytes: new Uint8Array(fetched.bytes),
       key: encodedKey,
-      // A key that was cut from a long text would keep all of that text.
+      // A key that was cut from a long string would keep all of that string.
       text: typeof key === 'string' ? interned(key) : undefined,
       negative,
       stamp,
@@ -211,8 +211,8 @@ export class NearCache {
   }
 
   /**
-   * Ends an entry, and returns true if there was one. If it has answered reads, it stays like one whose time is over, until
-   * the next request tells them. Otherwise a key that is often written would seem to have few readers.
+   * Invalidates an entry, and returns true if there was one. If it has answered reads, it stays like one whose time is
+   * over, until the next request tells them. Otherwise a key that is often written would seem to have few readers.
    */
   drop(key: string): boolean {
     const entry = this.#peek(key)
@@ -231,7 +231,7 @@ export class NearCache {
     return isOld && this.drop(key)
   }
 
-  /** Ends the entries whose key has another primary now. */
+  /** Invalidates the entries whose key has another primary now. */
   dropMoved(primaryOf: (key: string) => PeerId | undefined): void {
     for (const [key, entry] of this.#entries.entries()) if (entry.primary !== primaryOf(key)) this.drop(key)
   }

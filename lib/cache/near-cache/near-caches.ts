@@ -172,8 +172,9 @@ export class NearCaches {
   }
 
   /**
-   * A write or a refresh of this process has ended. Even a failed one may have changed the key, so the near entry goes in
-   * any case. Without a key, all near entries of the cache go. A caller that knows the `partition` saves a hash.
+   * A write or a refresh of this process has completed. Even a failed one may have changed the key, so the near entry
+   * goes in any case. Without a key, all near entries of the cache go. A caller that knows the `partition` saves a
+   * hash.
    */
   written(namespace: string, encodedKey?: string, isRemoval = false, partition?: number): void {
     const near = this.#caches.get(namespace)

@@ -3,7 +3,7 @@
  * queue. The permits limit the calls of the whole mesh (`permits.ts`).
  *
  *   call ─▶ breaker open? ─ yes ─▶ refuse('open')
- *            └─ room in the queue? ─ no ─▶ refuse('full')
+ *            └─ space in the queue? ─ no ─▶ refuse('full')
  *                └─ wait ─┬▶ no permit is needed, or one comes ─▶ begin
  *                         ├▶ `loadTimeout` is over             ─▶ refuse('late')
  *                         └▶ the breaker opens                 ─▶ refuse('open')
@@ -44,7 +44,7 @@ interface GatedWork {
 export interface GatedCall {
   /** A call that loses its users keeps its place until its turn comes, because the next user of a popular key comes soon. */
   setUrgency(urgency: Urgency): void
-  /** The call keeps its permit until it has ended, because the origin is busy until then. */
+  /** The call keeps its permit until it has completed, because the origin is busy until then. */
   abort(): void
 }
 

@@ -6,9 +6,9 @@
  *                 └─ no ─▶ a permit is free? ─ no ─▶ wait in line
  *                           └─ yes ─▶ permit ─▶ the member calls the origin ─ permitOver ─▶ the next in line
  *
- * A permit also ends with the link of its holder, and when the call must be over. So nothing has to be counted again
- * after a crash. A new coordinator knows no permits of the one before. There may be more calls than `loadConcurrency`
- * until those have ended.
+ * A permit is also released when the link of its holder closes, and when the call must be over. So nothing has to be
+ * counted again after a crash. A new coordinator knows no permits of the one before. There may be more calls than
+ * `loadConcurrency` until those have completed.
  *
  * A few calls need no permit: a quarter of all is divided among the members. So most loads wait for no other member.
  * With a circuit breaker, each call needs one, because its end tells the coordinator how the origin is.

@@ -38,9 +38,15 @@ import { RowVersions } from './row-versions.ts'
 /** The touches of parallel requests overtake each other. A TTL that is shorter by so little is not worth a new version. */
 const TOUCH_SLACK_SHARE = 0.001
 const TOUCH_SLACK_MS_MAX = 1_000
-/** The shadows of a split take this part of the room for tombstones. The rest is for copies, deletes and new values. */
+/**
+ * Records that supersede older ones in a split may use this share of the tombstone capacity. The rest is for copies,
+ * deletes and new values.
+ */
 const SPLIT_TOMBSTONE_SHARE_MAX = 1 / 4
-/** A value whose TTL is `tombstoneTtl` needs no shadow, although the clock has moved since its expiry was set. */
+/**
+ * A value whose TTL is `tombstoneTtl` needs no `supersedesUntilMs`, although the clock has moved since its expiry was
+ * set.
+ */
 const SUPERSEDES_MS_MIN = 100
 
 /** A key, and the number of its backups if the request names one. */
@@ -52,7 +58,7 @@ export interface Target {
 
 /** How the record of a change is marked. */
 export interface Mark {
-  /** The tombstone of a delete keeps this text. */
+  /** The tombstone of a delete keeps this string. */
   readonly note?: string
   readonly isForRegions: boolean
   /** The mode of the record if no member has declared the cache. Without one, no region hears of it. */
@@ -91,7 +97,7 @@ export interface ChangeRules {
 /** Puts changes of other members off until a later turn. */
 export interface ChangeQueue {
   mustWait(peer: PeerId, change: Change): boolean
-  /** False if there is no room. */
+  /** False if there is no space. */
   add(peer: PeerId, signed: SignedChange, make: () => void): boolean
 }
 
@@ -106,7 +112,7 @@ export interface ChangesDeps extends Pick<Context, 'meshClock' | 'topology' | 'c
 export class Changes {
   readonly rowVersions: RowVersions
   readonly #deps: ChangesDeps
-  /** The tombstones that the shadows of this split will leave. */
+  /** The tombstones that the superseding records of this split will leave. */
   #splitTombstoneBytes = 0
 
   constructor(deps: ChangesDeps) {
@@ -191,7 +197,7 @@ export class Changes {
 
   /**
    * The value is the same, so its version stays. But of two records with one version, the later expiry wins. So an
-   * earlier expiry needs a new version (PROTOCOL C3). A shadow needs none, because it comes from older versions.
+   * earlier expiry needs a new version (PROTOCOL C3). `supersedesUntilMs` needs none, because it comes from older versions.
    */
   #touch(request: ChangeOf<'touch'>): Made {
     const { store, versions } = this.#deps
@@ -311,7 +317,7 @@ export class Changes {
     }
     const untilMs = meshClock.now() + tombstoneTtlMs
     if (expiry.expiresAtMs + SUPERSEDES_MS_MIN > untilMs) return expiry
-    // A key that has a shadow leaves a tombstone anyway.
+    // A record that still supersedes older ones leaves a tombstone anyway.
     if (store.supersedesUntilFor(namespace, key, expiry.expiresAtMs) === 0) {
       if (this.#splitTombstoneBytes >= store.tombstoneCapacity(namespace) * SPLIT_TOMBSTONE_SHARE_MAX) return expiry
       this.#splitTombstoneBytes += entryBytes({ key, bytes: NO_BYTES })
@@ -319,7 +325,10 @@ export class Changes {
     return withSupersedesUntil(expiry, untilMs)
   }
 
-  /** Keeps an untold change as a tombstone, before a record that is no news replaces it (PROTOCOL R3). */
+  /**
+   * Keeps an unacknowledged cross-region change as a tombstone, before a record that is not for other regions replaces
+   * it (PROTOCOL R3).
+   */
   setAside(namespace: string, key: string): void {
     const { store } = this.#deps
     const change = store.isUnacknowledged(namespace, key) ? store.record(namespace, key) : undefined
@@ -336,7 +345,7 @@ export class Changes {
 }
 
 /**
- * A value that has ended already deletes the one before it (PROTOCOL T1). A transaction deletes in this way. A comparison
+ * A value that has expired already deletes the one before it (PROTOCOL T1). A transaction deletes in this way. A comparison
  * that expects no value has nothing to delete.
  */
 export function isEndedWrite(change: Change): boolean {

@@ -1,7 +1,7 @@
 /**
  * Clears a cache, a part of it, or some tags at this member (PROTOCOL T4). A clear has a stamp, so it may arrive twice.
  *
- *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it ends (PROTOCOL F3)
+ *   clear      ─▶ a range tombstone: older records are dead, and a running load finds it when it completes (PROTOCOL F3)
  *   soft clear ─▶ tell running loads ─▶ a soft delete for each key (`soft-clears.ts`) ─▶ reply after the last one
  *
  * A clear also deletes the old values that have got a version above its tombstone meanwhile (`derived-values.ts`).
@@ -147,7 +147,7 @@ export class Clears {
   }
 }
 
-/** A clear has one tombstone for each of its texts, in each version of the cache. */
+/** A clear has one tombstone for each of its strings, in each version of the cache. */
 export function tombstonesOf(
   { kind, namespace, texts, stamp }: Omit<Clear, 'type'>,
   { topology, meshClock }: Pick<Context, 'topology' | 'meshClock'>

@@ -8,7 +8,7 @@ import { stampOf } from '../../store/version.ts'
 
 /** The second round of a clear has come by then. */
 const ROUND_MS_MAX = 60_000
-/** The size of one list. It has room for about 10,000 values with short keys. */
+/** The size of one list. It holds about 10,000 values with short keys. */
 const LIST_BYTES_MAX = 1024 * 1024
 const OVERHEAD_BYTES = 80
 

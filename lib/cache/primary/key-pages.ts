@@ -54,7 +54,7 @@ export class KeyPages {
     if (request.viewHash !== topology.viewHash()) return notPrimary(stats)
     const { namespace, prefix } = request
     const range = rangeOf(prefix)
-    // All keys of the range begin with this text.
+    // All keys of the range begin with this string.
     const commonPrefix = range.exact === undefined ? range.under : range.exact.slice(0, -1)
     const nowMs = meshClock.now()
     const keys: string[] = []

@@ -30,7 +30,7 @@ import { DerivedValues } from './derived-values.ts'
 const READ_WAIT_MS_MAX = 500
 
 /** A change that tells that the row of the key is another one now. */
-type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originStored'>
+type RowChange = ChangeOf<'write' | 'remove' | 'compareAndSet' | 'apply' | 'originWritten'>
 
 type Removal = Pick<ChangeOf<'remove'>, 'namespace' | 'key' | 'soft' | 'row' | 'backups'>
 
@@ -103,7 +103,7 @@ export class Primary {
     return !partitions.isSyncing(topology.partitionOf(namespace, key))
   }
 
-  /** Answers at once, or when the load of the key ends. The returned function ends the wait. */
+  /** Answers at once, or when the load of the key completes. The returned function cancels the wait. */
   read(peer: PeerId, request: LoadRequest, respond: Respond): Cancel | undefined {
     return this.#readWhileSyncing(peer, request, respond) ?? this.#readNow(peer, request, respond)
   }
@@ -164,7 +164,7 @@ export class Primary {
     const written = versions
       .othersOf(request.namespace)
       .find(other => loadRules.isOriginWritePending(other, request.key))
-    let withdraw = loadRules.whenStored(written ?? request.namespace, request.key, () => {
+    let withdraw = loadRules.whenWritten(written ?? request.namespace, request.key, () => {
       disarm()
       const isPrimary = topology.primaryOfKey(request.namespace, request.key) === topology.self
       withdraw = isPrimary ? this.read(peer, request, respond) : undefined
@@ -211,7 +211,7 @@ export class Primary {
   /** Makes a change in one turn, and tells others of it. `others`: the versions of the cache that it may reach too. */
   perform(change: Change, mark = OWN_CHANGE, others = this.#deps.versions.othersOf(change.namespace)): ChangeResult {
     const { reply, record } = this.changes.make(change, mark)
-    // A write-through is as old as its call of `store`.
+    // A write-through is as old as its call of `writer`.
     if (change.type !== 'write' || change.origin === 'through') this.derived.note(record)
     const isShared = others.length > 0 && this.#changesRow(change, record)
     const existed = isShared && this.#removeFrom(others, change, { ...mark, stamp: record?.stamp })
@@ -230,14 +230,14 @@ export class Primary {
         return (
           changed !== undefined && (changed.kind === 'tombstone' || this.#deps.versions.isLoadable(change.namespace))
         )
-      case 'originStored':
+      case 'originWritten':
         return true
       default:
         return false
     }
   }
 
-  /** Deletes the key from other versions of its cache, and ends their loads. Returns whether one of them had a value. */
+  /** Deletes the key from other versions of its cache, and cancels their loads. Returns whether one of them had a value. */
   #removeFrom(others: readonly string[], change: RowChange, mark: Mark): boolean {
     const { versions, store } = this.#deps
     const { key, soft, row } = { ...OUTRIGHT, ...change }

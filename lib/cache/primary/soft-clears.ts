@@ -5,10 +5,10 @@
  * through its partitions in slices, and serves other requests in between. Values that are written or loaded meanwhile
  * may become stale too.
  *
- * The soft clears of a cache share one walk, which goes in a circle. A clear joins it where it is, and ends one lap
+ * The soft clears of a cache share one walk, which goes in a circle. A clear joins it where it is, and completes one lap
  * later. Each cache has a walk of its own, because a lap takes long if it changes many values.
  *
- * Not promised: that the backups know of the changes when a clear ends. They hear of them shortly after.
+ * Not promised: that the backups know of the changes when a clear completes. They hear of them shortly after.
  */
 
 import { PARTITIONS } from '../../cluster/placement/hash.ts'
@@ -33,7 +33,7 @@ export interface SoftClearsDeps extends Pick<Context, 'clock' | 'stats' | 'topol
   readonly soften: (record: StoredRecord | undefined) => void
 }
 
-/** `isWhole` is false if a partition was left out, because its records had not come, or this member stood still. */
+/** `isWhole` is false if a partition was left out, because its records had not come, or this member was paused. */
 type OnEnd = (isWhole: boolean) => void
 
 interface RunningClear {
@@ -53,7 +53,7 @@ export class SoftClears {
     this.#deps = deps
   }
 
-  /** Begins a clear in a later turn. False if there is no room for it. */
+  /** Begins a clear in a later turn. False if there is no capacity for it. */
   add(namespace: string, ranges: readonly RangeTombstone[], onEnd: OnEnd): boolean {
     if (!this.#walks.has(namespace) && this.#walks.size < WALKS_MAX)
       this.#walks.set(namespace, new Walk(this.#deps, () => this.#walks.delete(namespace)))

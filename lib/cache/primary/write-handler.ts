@@ -60,7 +60,7 @@ type OnAnswer = (answer: ChangeAnswer | MessageOf<'waiting'>) => void
 
 export class WriteHandler {
   readonly #deps: WriteHandlerDeps
-  /** Changes whose request has ended. A later copy may have been refused, and its writer told that nothing was done. */
+  /** Changes whose request has ended. A later copy may have been refused, and its caller told that nothing was done. */
   readonly #withdrawn = new WeakSet<SignedChange>()
 
   constructor(deps: WriteHandlerDeps) {
@@ -84,7 +84,7 @@ export class WriteHandler {
     answers.send()
   }
 
-  /** An error ends the whole request, as it does for a change that is made at once. */
+  /** An error fails the whole request, as it does for a change that is made at once. */
   #putOff(queue: ChangeQueue, peer: PeerId, signed: SignedChange, onAnswer: OnAnswer, endRequest: Respond): void {
     const isQueued = queue.add(peer, signed, () => {
       try {
@@ -187,7 +187,7 @@ export class WriteHandler {
     const { store, topology, versions } = this.#deps
     const stamp = store.stampOf(change.namespace, change.key)
     const backups = 'backups' in change ? change.backups : 0
-    // A lost counter ends with its window. Any other lost value may last for ever.
+    // A lost counter expires with its window. Any other lost value may last for ever.
     const lifeMs = change.type === 'add' ? change.ttlMs : Number.POSITIVE_INFINITY
     const isPersisted = versions.isPersisted(change.namespace) !== false
     return topology.losses.unknownMs({ partition, backups, stamp, lifeMs, isPersisted })
@@ -269,7 +269,7 @@ function dependsOnTheValue(change: Change): boolean {
     case 'write':
     case 'remove':
     case 'touch':
-    case 'originStored':
+    case 'originWritten':
       return false
   }
 }

@@ -53,7 +53,7 @@ export class AloneWarning {
 }
 
 /**
- * The reasons as one text, for example `10.0.0.5:7700 and 3 more: nobody listens there`. It does not depend on the
+ * The reasons as one string, for example `10.0.0.5:7700 and 3 more: nobody listens there`. It does not depend on the
  * order of the addresses.
  */
 function reasonsOf(failed: ReadonlyMap<Address, unknown>): string {

@@ -147,7 +147,7 @@ export class Discovery {
     const { named } = this
     const hasNoAnswer = [...failed.values()].some(error => error instanceof NoAnswer)
     const mayOthersExist = isAnnouncing || found.includes(undefined) || hasNoAnswer
-    // A new link may be reported one turn after its dial has ended.
+    // A new link may be reported one turn after its dial has completed.
     clock.defer(() => {
       this.mayOthersExist = mayOthersExist && this.#rounds < SILENT_ROUNDS_MAX
       this.#refusals.roundOver(refusalsIn(named, failed, this.#own), others() + 1, this.#rounds >= EARLY_ROUNDS)
@@ -208,7 +208,7 @@ export class Discovery {
     try {
       this.knownAddresses.answered(address, await this.#deps.transport.connect(address))
     } catch (error) {
-      // Nobody or a stranger is there. The next round tries again.
+      // Nobody is there, or authentication failed. The next round tries again.
       failed.set(address, error)
       this.#deps.log.debug({ address, reason: errorText(error) }, 'a discovered address did not answer')
     }

@@ -2,8 +2,8 @@
  * Tells whether this process belongs to the mesh that it has found. With a wrong secret it would run a second cache, and
  * miss every `delete` of the others. So `health` calls it unready, and a deploy stops there.
  *
- * A stranger must not make a healthy process unready. The two cannot tell which of them has the wrong secret, so this
- * rule decides:
+ * An unauthenticated peer must not make a healthy process unready. The two cannot tell which of them has the wrong
+ * secret, so this rule decides:
  *
  *   1. A process is unready if, from its start on, at least as many members refuse it as it has in its own view.
  *   2. If that is not so after the first ten rounds of discovery, it is admitted, and stays so for good. Processes that
@@ -13,7 +13,7 @@
  *   three members run ─ a process with another secret starts ─ it is refused by 3, and has 1: unready
  *   one member runs   ─ a process with another secret starts ─ the first one was admitted long before, and stays ready
  *                     └ the first one restarts ─ now each is refused by 1: without rule 3, both would be unready for ever
- *   all others have gone ─ nobody refuses the process any more: ready
+ *   all others have departed ─ nobody refuses the process any more: ready
  *
  * A refusal proves nothing, because the two share no secret. So two kinds of addresses do not count:
  *
@@ -26,7 +26,10 @@ import { type Address, AUTH_FAILED } from '../../base/ports/transport.ts'
 /** About ten minutes. The usual deadlines of a deploy are over then. */
 export const TIED_ROUNDS_MAX = 120
 
-/** The number of addresses at which a stranger has refused this process. `own` has the addresses of this member. */
+/**
+ * The number of addresses at which an unauthenticated peer has refused this process. `own` has the addresses of this
+ * member.
+ */
 export function refusalsIn(
   named: readonly Address[],
   failed: ReadonlyMap<Address, unknown>,

@@ -16,13 +16,13 @@ export const FIND_MS_MAX = 2_000
 const TOO_SLOW = `it gave no answer within ${FIND_MS_MAX / 1_000} s`
 
 /**
- * Fixed addresses, `host:port` or `host:from-to`, as a list or as a text with commas. One member that answers is enough,
- * because it knows the others.
+ * Fixed addresses, `host:port` or `host:from-to`, as a list or as a comma-separated string. One member that answers is
+ * enough, because it knows the others.
  */
 export function seeds(addresses: readonly string[] | string | undefined): DiscoverySource {
   const given = listOf(addresses)
   const all = given.flatMap(expandRange)
-  // A range stays one text here, because it may belong to several meshes (`refusals.ts`).
+  // A range stays one string here, because it may belong to several meshes (`refusals.ts`).
   return remakeable({ name: 'seeds', addresses: all, find: () => given }, 'seeds', given)
 }
 
@@ -58,7 +58,7 @@ export async function findInTime(
   // A source may ignore the signal, and a plain function does not get it.
   const found = orAborted(signal, async () => source.find({ ...o, signal }))
   try {
-    // A source in JavaScript may return anything. As a text, it is refused like any other wrong address.
+    // A source in JavaScript may return anything. As a string, it is refused like any other wrong address.
     return [(await found) ?? []].flat().map(String)
   } finally {
     unsubscribe()

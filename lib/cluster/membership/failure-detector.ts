@@ -1,5 +1,5 @@
 /**
- * Finds members that are gone. One number decides: how long a peer has been silent, counted from the first ping without
+ * Finds failed members. One number decides: how long a peer has been silent, counted from the first ping without
  * an answer, or from the loss of its link (PROTOCOL M4).
  *
  *   0 ── 0.5 s ─────────────── 1 s ──────────────────── 2.5 s ────── 3 s ──▶
@@ -8,16 +8,16 @@
  *
  * After 1.5 s the peer is dialled too, in case only its connection is broken (`reconnect.ts`).
  *
- * A suspect counts for nothing until it answers. A process that stood still for 2.5 s distrusts itself too, so it stops
+ * A suspect counts for nothing until it answers. A process that was paused for 2.5 s distrusts itself too, so it stops
  * before others take its place. One exception makes a crash short: if the host of the peer refuses a connection, its
- * process has ended, and nobody has to wait.
+ * process has exited, and nobody has to wait.
  *
  * A member pings one peer at a time: the one whose link has been silent longest. So the cost does not grow with the
- * mesh, and a small mesh is watched closely. In a large mesh it picks the longest silent of a few peers drawn by
- * chance. Otherwise members that started together would all ping the same peer, and return to it minutes later. With
- * chance, some member always pings the dead one, and the ones that it asks ping it too.
+ * mesh, and a small mesh is watched closely. In a large mesh it picks the longest silent of a few peers drawn at
+ * random. Otherwise members that started together would all ping the same peer, and return to it minutes later. With
+ * randomness, some member always pings the dead one, and the ones that it asks ping it too.
  *
- * The time in which this process stood still does not count, because answers may lie unread in its sockets. A starved
+ * The time in which this process was paused does not count, because answers may lie unread in its sockets. A starved
  * process adds a grace to all times but that of the suspect (`starvation.ts`).
  */
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -117,7 +117,7 @@ export class FailureDetector {
     if (nowMs < this.#nextPingAtMs) return
     this.#nextPingAtMs = nowMs + PING_EVERY_MS
     const idle = this.#sample().filter(({ lastReceivedAtMs }) => nowMs - lastReceivedAtMs >= PING_EVERY_MS)
-    // With one process, its whole machine may be gone.
+    // With one process, its whole machine may be down.
     const pinged = this.isAnySilent(nowMs) ? idle : idle.slice(0, 1)
     for (const peerState of pinged) this.ping(peerState, nowMs)
   }
@@ -188,7 +188,7 @@ export class FailureDetector {
   /** A dial has failed. */
   unreachable(peerState: PeerState, nowMs: number): void {
     this.fallSilent(peerState, nowMs)
-    const gapMs = INQUIRY_GAP_MS + (peerState.hasEnded ? 0 : this.#memberTable.graceMs)
+    const gapMs = INQUIRY_GAP_MS + (peerState.hasExited ? 0 : this.#memberTable.graceMs)
     if (peerState.inquiry === undefined && nowMs - peerState.lastInquiryAtMs >= gapMs) this.#inquire(peerState, nowMs)
   }
 
@@ -237,11 +237,11 @@ export class FailureDetector {
   }
 
   #judge(peerState: PeerState, nowMs: number): void {
-    const { isLinked, isHeardByOthers, hasEnded } = peerState
+    const { isLinked, isHeardByOthers, hasExited } = peerState
     const silentMs = peerState.silentMs(nowMs)
     this.#suspect(peerState, isHeardByOthers !== true && silentMs >= LEASE_MS)
     const overdueMs = silentMs - this.#memberTable.graceMs
-    const hasDeparted = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasEnded && !isLinked))
+    const hasDeparted = isHeardByOthers === false && (overdueMs >= TAKEOVER_MS || (hasExited && !isLinked))
     if (hasDeparted && this.#isPresent(peerState)) this.#memberTable.declareDead(peerState.peer, nowMs)
     if (isLinked && overdueMs >= (isHeardByOthers === true ? BROKEN_PATH_MS : TAKEOVER_MS))
       this.#memberTable.closeSilent(peerState.peer)

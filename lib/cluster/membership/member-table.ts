@@ -41,7 +41,7 @@ export type Effect =
   | { type: 'gossip'; records: readonly MemberFields[] }
   /** The peer has become a suspect, or answers again. */
   | { type: 'suspicion'; peer: PeerId; isSuspect: boolean }
-  /** A view sync has ended, with or without success. */
+  /** A view sync has finished, with or without success. */
   | { type: 'viewSyncEnded'; peer: PeerId }
   | { type: 'viewChanged'; before: View; after: View }
   /**
@@ -123,7 +123,7 @@ export class MemberTable {
   }
 
   /**
-   * Up to `max` linked peers, drawn by chance. They are on different hosts if possible, because a path usually breaks
+   * Up to `max` linked peers, drawn at random. They are on different hosts if possible, because a path usually breaks
    * for all members of two hosts. On each host a data member comes first, because an application may block the
    * others (`thread: true`).
    */
@@ -148,7 +148,7 @@ export class MemberTable {
     return records.map(record => ({ ...record, firstHand: isFirstHand(record.id) }))
   }
 
-  /** The records of present members, chosen by their prints. */
+  /** The records of present members, chosen by their digests. */
   presentRecords(isWanted: (digest: number) => boolean): MemberFields[] {
     return this.#toFields(this.#view.present().filter(record => isWanted(recordHashOf(record))))
   }
@@ -232,8 +232,9 @@ export class MemberTable {
   }
 
   /**
-   * Reports a death of this member to the driver, at most twice. The first report comes with the news of the death, and
-   * the second with the news that others know of the refutation. Until then they went on without this member.
+   * Reports a death of this member to the driver, at most twice. The first report comes with the membership update
+   * about the death, and the second with the update that shows that others know of the refutation. Until then they went
+   * on without this member.
    */
   #reportOwnDeath(
     { id, instanceId, incarnation }: MemberFields,

@@ -58,7 +58,7 @@ export class Membership {
   certainUntilMs = Number.POSITIVE_INFINITY
   /**
    * The wall clock at the last tick, or Infinity before the start. It goes on while a machine sleeps, and the monotonic
-   * clock stands still.
+   * clock pauses.
    */
   tickedWallMs = Number.POSITIVE_INFINITY
   /** How late the event loop of this process has run lately. */
@@ -117,7 +117,7 @@ export class Membership {
     this.#step({ type: 'listening', addresses })
     this.#unsubscribe = this.#gossip.listen(message => this.#step({ type: 'gossip', ...message }))
     this.tickedWallMs = this.#deps.clock.wall()
-    this.#tickLater(this.#deps.clock.processorMs())
+    this.#tickLater(this.#deps.clock.cpuMs())
     await this.discovery.start(addresses)
     // A broken path must not keep this member out for ever.
     await this.#waits.until(() => this.#isComplete(), { timeoutMs: JOIN_MS_MAX })
@@ -172,7 +172,7 @@ export class Membership {
     this.#step({ type: 'linkDown', peer })
   }
 
-  /** A link ended before both sides had said hello. */
+  /** A link closed before both sides had said hello. */
   linkRefused(peer: PeerId): void {
     this.#step({ type: 'linkRefused', peer })
   }
@@ -288,7 +288,7 @@ export class Membership {
         void this.#relay(effect.peer, effect.relays)
         return
       case 'send':
-        // A message that finds no link or no room is lost. The protocol repeats it or does without it.
+        // A message that finds no link or no buffer space is lost. The protocol repeats it or does without it.
         this.#deps.outbox.post(effect.peer, 0, effect.message)
         return
       case 'close':
@@ -331,9 +331,9 @@ export class Membership {
     if (!isLatest()) return
     this.#latestDials.delete(peer)
     if (failure !== undefined) {
-      const { failed, foundOther, hasEnded } = failure
+      const { failed, foundOther, hasExited } = failure
       if (failed.size > 0 && !foundOther) this.#warnIfRelayed(peer, failed)
-      this.#step({ type: 'dialFailed', peer, foundOther, hasEnded })
+      this.#step({ type: 'dialFailed', peer, foundOther, hasExited })
     } else if (hasSilentLink) this.#step({ type: 'dialAnswered', peer })
   }
 
@@ -351,11 +351,11 @@ export class Membership {
     addresses: readonly Address[],
     anew: boolean,
     isLatest: () => boolean
-  ): Promise<{ failed: ReadonlyMap<Address, string>; foundOther: boolean; hasEnded: boolean } | undefined> {
+  ): Promise<{ failed: ReadonlyMap<Address, string>; foundOther: boolean; hasExited: boolean } | undefined> {
     const failed = new Map<Address, string>()
     let foundOther = false
     // Without an address, nobody can tell.
-    let hasEnded = addresses.length > 0
+    let hasExited = addresses.length > 0
     for (const address of addresses) {
       if (!isLatest()) break
       try {
@@ -365,11 +365,11 @@ export class Membership {
         foundOther = true
       } catch (error) {
         failed.set(address, errorText(error))
-        hasEnded &&= error instanceof NobodyListens
+        hasExited &&= error instanceof NobodyListens
         this.#deps.log.debug({ peer, address, reason: errorText(error) }, 'dial failed')
       }
     }
-    return { failed, foundOther, hasEnded }
+    return { failed, foundOther, hasExited }
   }
 
   /** Asks one relay after the other until one has made the link. The protocol asks again if none can. */
@@ -399,8 +399,8 @@ export class Membership {
     const { clock } = this.#deps
     const sinceMs = clock.monotonic()
     this.#disarmTick = clock.after(TICK_EVERY_MS, () => {
-      const [nowMs, processorMs] = [clock.monotonic(), clock.processorMs()]
-      const [lateMs, computedMs] = [nowMs - sinceMs - TICK_EVERY_MS, processorMs - processorBeforeMs]
+      const [nowMs, cpuMs] = [clock.monotonic(), clock.cpuMs()]
+      const [lateMs, computedMs] = [nowMs - sinceMs - TICK_EVERY_MS, cpuMs - processorBeforeMs]
       const graceMs = this.#starvation.ticked(lateMs, computedMs, nowMs)
       this.eventLoopDelayMs = Math.max(lateMs, this.eventLoopDelayMs * DELAY_FADES)
       // Nobody waits for a member without keys, or for one that is alone.
@@ -411,7 +411,7 @@ export class Membership {
       this.#deps.meshClock.steer(nowMs, this.tickedWallMs)
       this.#stepHeard(sinceMs)
       this.#step({ type: 'tick', awaited: this.#waits.isAnyOpen || this.#runningSyncs.size > 0, graceMs })
-      if (!this.#stopped.signal.aborted) this.#tickLater(processorMs)
+      if (!this.#stopped.signal.aborted) this.#tickLater(cpuMs)
     })
   }
 

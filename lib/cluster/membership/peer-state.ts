@@ -24,9 +24,9 @@ export class PeerState {
   dialFailures = 0
   /**
    * Since the last link, the host of the peer has refused a connection, or another process has answered there. So the
-   * process has ended, and is not cut off.
+   * process has exited, and is not cut off.
    */
-  hasEnded = false
+  hasExited = false
   nextDialAtMs: number
   /** The time of the last report by another member that the peer is back. */
   reportedBackAtMs = Number.NEGATIVE_INFINITY

@@ -45,8 +45,11 @@ export type MembershipEvent =
   | { type: 'unanswered'; peer: PeerId }
   | { type: 'message'; peer: PeerId; message: MembershipMessage }
   | { type: 'gossip'; teller: PeerId; records: readonly MemberFields[] }
-  /** `foundOther`: another member has answered at an address. `hasEnded`: each address has refused, or has another member. */
-  | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasEnded: boolean }
+  /**
+   * `foundOther`: another member has answered at an address. `hasExited`: each address has refused, or has another
+   * member.
+   */
+  | { type: 'dialFailed'; peer: PeerId; foundOther: boolean; hasExited: boolean }
   /** A peer whose link is silent has answered a dial. */
   | { type: 'dialAnswered'; peer: PeerId }
   /** A caller waits until the views of this member and the peer are equal. */
@@ -95,7 +98,7 @@ export class Protocol {
 
   /**
    * Since when the mesh serves without a break, by the mesh clock (PROTOCOL D2). `Infinity` if it does not serve. A data
-   * member without a link may have ended long ago.
+   * member without a link may have exited long ago.
    */
   get servesSinceMs(): number {
     let earliestMs = Number.POSITIVE_INFINITY
@@ -108,9 +111,9 @@ export class Protocol {
     return this.#memberTable.peerStates.get(peer)?.isLinked === true
   }
 
-  /** The process of the peer has certainly ended. Otherwise it may only be cut off. */
-  hasEnded(peer: PeerId): boolean {
-    return this.#memberTable.peerStates.get(peer)?.hasEnded === true
+  /** The process of the peer has certainly exited. Otherwise it may only be cut off. */
+  hasExited(peer: PeerId): boolean {
+    return this.#memberTable.peerStates.get(peer)?.hasExited === true
   }
 
   /** Listening members that accepted a frame of this one lately, and itself if it listens. In doubt, it hears nobody. */
@@ -120,8 +123,8 @@ export class Protocol {
     if (this.#viewSync.isInDoubt) return heard
     for (const { id } of view.listening()) {
       const peerState = id === self.id ? undefined : peerStates.get(id)
-      // The successor of a process that has ended may be here already, with a new id.
-      if (peerState?.hasEnded === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
+      // The successor of a process that has exited may be here already, with a new id.
+      if (peerState?.hasExited === false && peerState.acceptedAtMs > nowMs - LEASE_MS) heard++
     }
     return heard
   }
@@ -161,7 +164,7 @@ export class Protocol {
 
   /**
    * True if all members are alive, are linked to this one, and hold the same view. Its hash leaves out members of weight
-   * 0, which only a sync brings. A client waits for that, because it may list the members and end at once.
+   * 0, which only a sync brings. A client waits for that, because it may list the members and exit at once.
    */
   isAgreed(): boolean {
     const isClient = this.self.addresses.length === 0
@@ -345,12 +348,12 @@ export class Protocol {
 
   #dialFailed(
     peerState: PeerState,
-    { foundOther, hasEnded }: Extract<MembershipEvent, { type: 'dialFailed' }>,
+    { foundOther, hasExited }: Extract<MembershipEvent, { type: 'dialFailed' }>,
     nowMs: number
   ): void {
     this.#reconnects.dialFailed(peerState, nowMs)
     if (peerState.isLinked) return
-    peerState.hasEnded ||= hasEnded
+    peerState.hasExited ||= hasExited
     if (this.view.get(peerState.peer) === undefined) return this.#reconnects.forget(peerState.peer)
     // Another member has this address now, so there is nothing left to dial.
     if (foundOther) peerState.addresses = []
@@ -398,7 +401,7 @@ export class Protocol {
     this.#memberTable.prune(nowMs)
   }
 
-  /** No dial to a client can fail, and the members that had a link to it may end before they find it dead. */
+  /** No dial to a client can fail, and the members that had a link to it may exit before they find it dead. */
   #awaitsDialOf({ isLinked, addresses }: PeerState): boolean {
     return !isLinked && addresses.length === 0 && this.self.addresses.length > 0
   }
@@ -409,7 +412,7 @@ export class Protocol {
     if (this.self.weight > 0 && servesSinceMs < this.self.servesSinceMs) this.#updateSelf({ servesSinceMs })
   }
 
-  /** With too few members (`minMembers`), the others may go on without this one, as if it stood still. */
+  /** With too few members (`minMembers`), the others may go on without this one, as if it were paused. */
   #countMembers(nowMs: number): void {
     const hearsEnough = this.#minMembers <= 1 || this.membersHeard(nowMs) >= this.#minMembers
     if (!hearsEnough && this.#viewOfEnough !== undefined) this.#distrustSelf(nowMs, this.#viewOfEnough)

@@ -6,14 +6,14 @@
  * relay a link (PROTOCOL M9). The direct path is dialled again now and then, and its link replaces the relayed one.
  *
  * A peer whose link is silent is dialled too, because a firewall may have forgotten only that connection. The link stays
- * until the dial is answered. The peer may only stand still, and would lose its leases with the link.
+ * until the dial is answered. The peer may only be paused, and would lose its leases with the link.
  */
 import type { PeerId } from '../../base/ports/transport.ts'
 import type { MemberTable } from './member-table.ts'
 import type { PeerState } from './peer-state.ts'
 import { isPresentIn } from './view.ts'
 
-/** A link that ends sooner counts as a failed dial. */
+/** A link that closes sooner counts as a failed dial. */
 const STABLE_LINK_MS = 1_000
 const REDIAL_MS = 100
 /** A member without a link counts as dead after 3 s. So a present one is dialled several times before that. */
@@ -23,9 +23,9 @@ const REDIAL_MS_MAX = 2_000
 const RECENT_DEPARTURE_MS = 60_000
 const REDIAL_SELDOM_MS = 30_000
 const DIALS_MAX = 64
-/** A dial to a machine that is gone takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
+/** A dial to a machine that is down takes seconds. Hundreds of dead members must not hold up the dials to present ones. */
 const DIALS_MAX_FOR_ABSENT = 32
-/** A dial that times out still takes the processor time of both ends. So a starved member repeats few at a time. */
+/** A dial that times out still takes CPU time at both ends. So a starved member repeats few at a time. */
 const DIALS_MAX_IF_STARVED = 2
 const RELAYS_MAX = 3
 /** A peer with a relayed or silent link is dialled this often. New links must not keep a silent peer alive for ever. */
@@ -48,13 +48,13 @@ export class Reconnects {
     peerState.isLinked = true
     peerState.relay = relay
     peerState.nextDialAtMs = nowMs + DIRECT_EVERY_MS
-    peerState.hasEnded = false
+    peerState.hasExited = false
     peerState.linkedAtMs = nowMs
     this.#runningDials.delete(peerState.peer)
   }
 
   /**
-   * A lost link is redialled at once, because that tells whether the peer has ended. An unstable link after an earlier
+   * A lost link is redialled at once, because that tells whether the peer has exited. An unstable link after an earlier
    * failure has to wait, or two members that refuse each other would dial without a pause.
    */
   linkDown(peerState: PeerState, nowMs: number): void {
@@ -118,7 +118,7 @@ export class Reconnects {
     const hasDeparted = !isPresentIn(this.#memberTable.view, peerState.peer)
     if (known?.status === 'left' || (hasDeparted && peerState.addresses.length === 0)) {
       // Without its state, a killed process would count as cut off as soon as its successor has the address.
-      if (known?.status !== 'dead' || !peerState.hasEnded) this.forget(peerState.peer)
+      if (known?.status !== 'dead' || !peerState.hasExited) this.forget(peerState.peer)
       return false
     }
     // Another member has met the peer again, while this one still dials it rarely.

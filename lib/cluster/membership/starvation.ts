@@ -1,5 +1,5 @@
 /**
- * Notices that this process gets too little processor time, and says how much more time its peers get for that
+ * Notices that this process gets too little CPU time, and says how much more time its peers get for that
  * (PROTOCOL M4).
  *
  * Processes that share a machine or a limit are starved together. Their failure detectors then make it worse:
@@ -24,9 +24,9 @@ export class Starvation {
   #graceMs = 0
   #starvedAtMs = Number.NEGATIVE_INFINITY
 
-  /** A tick ran this late, and the process has computed for `processorMs` since the last one. Returns the grace. */
-  ticked(lateMs: number, processorMs: number, nowMs: number): number {
-    const stall = { ms: lateMs - processorMs, atMs: nowMs }
+  /** A tick ran this late, and the process has computed for `cpuMs` since the last one. Returns the grace. */
+  ticked(lateMs: number, cpuMs: number, nowMs: number): number {
+    const stall = { ms: lateMs - cpuMs, atMs: nowMs }
     if (stall.ms < LASTS_MS && this.#stalls.length === 0) return 0
     this.#stalls = [...this.#stalls, stall]
       .filter(({ ms, atMs }) => ms >= LASTS_MS && nowMs - atMs < REMEMBERED_MS)

@@ -1,11 +1,11 @@
 /**
  * Makes the views of two linked members equal. Gossip is fast but may be lost; a view sync closes every gap.
  *
- *   this member                                                     the peer
- *   view: the hash of its view                                ──▶
- *                                                             ◀──   digest: no difference, or prints of its records
- *   swap: records that the peer lacks, prints of missing ones ──▶
- *                                                             ◀──   swapped: the missing records
+ *   this member                                                      the peer
+ *   view: the hash of its view                                 ──▶
+ *                                                              ◀──   digest: no difference, or digests of its records
+ *   swap: records that the peer lacks, digests of missing ones ──▶
+ *                                                              ◀──   swapped: the missing records
  *
  * Every frame and every ping carries a hash of the sender's view, so nobody has to sync at regular times. Sometimes
  * both sides end a sync with the hashes they began with. Then they know something that they cannot pass on, and they

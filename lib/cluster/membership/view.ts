@@ -7,7 +7,7 @@
  * Two records of one member are ordered by incarnation, then alive < leaving < dead < left, then their other fields.
  * Only the member itself raises its incarnation, so it has the last word about itself.
  *
- * A view has two hashes. Each is the XOR of one print per record, so a change costs one print only.
+ * A view has two hashes. Each is the XOR of one digest per record, so a change costs one digest only.
  *
  *     hash       all that placement reads of the data members: equal hashes mean equal placement
  *     stateHash  all that is known of present members: equal hashes mean that there is nothing to sync
@@ -155,7 +155,7 @@ export function changesBetween(before: View, after: View): ViewChanges {
   }
 }
 
-/** Records with equal prints are equal. The fields that it leaves out change only with the incarnation or the process. */
+/** Records with equal digests are equal. The fields that it leaves out change only with the incarnation or the process. */
 export function recordHashOf(record: MemberRecord): number {
   return getOrMake(digests, record, () =>
     hash52(JSON.stringify([record.id, record.incarnation, record.status, detailsText(record)]))

@@ -1,5 +1,5 @@
 /**
- * Hashes text with HalfSipHash-2-4, and maps keys to partitions.
+ * Hashes strings with HalfSipHash-2-4, and maps keys to partitions.
  *
  * The hash is keyed. Somebody who chooses keys but does not know the salt cannot aim them all at one member.
  *
@@ -40,7 +40,7 @@ export function hash64(text: string, salt: Salt): { low: number; high: number } 
   return { low: halfSip(text, salt, 64, 0), high: halfSip(text, salt, 64, 1) }
 }
 
-/** 52 well mixed bits as one exact integer, to compare texts by their hashes. */
+/** 52 well mixed bits as one exact integer, to compare strings by their hashes. */
 export function hash52(text: string, salt: Salt = ROOT): number {
   const { low, high } = hash64(text, salt)
   return (high >>> 12) * 0x100000000 + low

@@ -24,7 +24,7 @@ const MEMBERS_MIN_FOR_CHANGES = 12
 
 export interface Placed {
   readonly id: string
-  /** Members with the same seat have the same partitions, one after the other. Default the id. */
+  /** Members with the same placement id have the same partitions, one after the other. Default the id. */
   readonly placementId?: string | undefined
   /**
    * The share of the partitions, in proportion to other members. 0 means no partitions. It is finite and never
@@ -131,7 +131,7 @@ export class PartitionTable {
     visit: (partition: number, from: string | undefined, to: string | undefined) => void
   ): void {
     const [rows, rowsBefore, ranks, ranksBefore] = [this.#rows, before.#rows, this.ranks, before.ranks]
-    // Indices are compared instead of ids, because ids are texts.
+    // Indices are compared instead of ids, because ids are strings.
     const indexNow = Int32Array.from(before.ids, id => this.#indexOf.get(id) ?? -1)
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const was = rowsBefore[partition * ranksBefore]
@@ -151,7 +151,7 @@ export class PartitionTable {
   }
 }
 
-/** Equal prints mean equal tables. A large mesh has many views, and a print costs much less than a look at the table. */
+/** Equal digests mean equal tables. A large mesh has many views, and a digest costs much less than a look at the table. */
 export function digestOf(members: readonly Placed[]): number {
   let sum = 0
   for (const member of members) if (member.weight > 0) sum = (sum + digestOfMember(member)) % 2 ** 52

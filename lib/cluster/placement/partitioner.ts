@@ -7,7 +7,7 @@
 import { PARTITIONS, partitionOf, type Salt, saltOf } from './hash.ts'
 
 /** The namespace whose keys choose their partition. They are lists that end with its number. */
-export const NUMBERED = '["filter","keyFilter",""]'
+export const NUMBERED = '["filter","exists",""]'
 
 /**
  * So many namespaces are kept: several versions of all caches that a process may declare. For any other one, the salt
@@ -74,7 +74,7 @@ export class Partitioner {
     const isNumbered = namespace === NUMBERED
     const salt = cacheSaltOf(namespace, this.salt)
     const cache = this.#byName.get(name) ?? { salt, isNumbered, namespaces: [], lastKey: undefined, lastPartition: 0 }
-    // A counter has no version, so it is kept only for speed. It is never forgotten, and must leave room for caches.
+    // A counter has no version, so it is kept only for speed. It is never forgotten, and must leave space for caches.
     const countMax = namespace.endsWith(NO_VERSION) ? NAMESPACES_MAX / 4 : NAMESPACES_MAX
     if (this.#byNamespace.size >= countMax) return cache
     cache.namespaces.push(namespace)
@@ -95,8 +95,8 @@ export function cacheSaltOf(namespace: string, meshSalt: Salt): Salt {
 }
 
 /**
- * A namespace is a JSON list of texts, and the last one is the version. A quote within a text is escaped, so this
- * separator stands only between two texts.
+ * A namespace is a JSON list of strings, and the last one is the version. A quote within a string is escaped, so this
+ * separator stands only between two strings.
  */
 export function withoutVersion(namespace: string): string {
   const end = namespace.lastIndexOf('","')

@@ -24,7 +24,7 @@
  * Members win in proportion to their weight. Let u be uniform in (0, 1). Then member m has the highest weight / -ln(u)
  * with probability weight(m) / sum of weights.
  *
- * `Math.log` may differ in the last digit between engines or processors, and then members would disagree on primaries.
+ * `Math.log` may differ in the last digit between engines or CPUs, and then members would disagree on primaries.
  * So `ln` is written here with the four basic operations, which the language defines to the bit. Equal weights do not
  * need it, because -1 / ln(u) rises with u.
  */

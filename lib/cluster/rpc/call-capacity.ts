@@ -6,9 +6,9 @@
 import type { Request } from './messages.ts'
 
 const CALLS_MAX = 16_384
-/** A refused read asks again, but a refused write fails. So a burst of reads leaves room for other calls. */
+/** A refused read asks again, but a refused write fails. So a burst of reads leaves capacity for other calls. */
 const READS_MAX = CALLS_MAX - 1_024
-/** Reads stay open while the origin of their cache hangs. So they leave room for the reads of other caches. */
+/** Reads stay open while the origin of their cache hangs. So they leave capacity for the reads of other caches. */
 const SHARED_MAX = READS_MAX - 1_024
 const SPARE_READS_MAX = 128
 
@@ -17,7 +17,7 @@ export class CallCapacity {
   /** The reads that began beyond `SHARED_MAX`, by their namespace. */
   readonly #spareReads = new Map<string, number>()
 
-  /** The namespace whose spare room the request needs. Nearly always, it needs none. */
+  /** The namespace whose spare capacity the request needs. Nearly always, it needs none. */
   spareFor(request: Request): string | undefined {
     return this.size >= SHARED_MAX && request.type === 'read' ? request.namespace : undefined
   }

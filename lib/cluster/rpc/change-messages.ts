@@ -37,8 +37,8 @@ export const keep = optional(
 )
 
 /**
- * How a write reaches the origin. `none`: not at all. `through`: the writer has stored it there already, under the
- * fencing token `fencingToken`. `behind`: the primary stores it there later.
+ * How a write reaches the origin. `none`: not at all. `through`: the caller has written it there already, under the
+ * fencing token `fencingToken`. `behind`: the primary writes it there later.
  */
 const origin = {
   origin: oneOf('none', 'through', 'behind'),
@@ -49,7 +49,7 @@ export const CHANGE_LAYOUTS = {
   write: { ...name, bytes: valueBytes, ttlMs: real, keep, ...backupFields, ...origin },
   /**
    * `soft`: the value becomes stale, and is deleted only if it has no stale window. `row`: the row version at the
-   * origin, or an empty text. Nothing is done unless it is higher than all before it (PROTOCOL T7).
+   * origin, or an empty string. Nothing is done unless it is higher than all before it (PROTOCOL T7).
    */
   remove: { ...name, soft: flag, row: text(ROW_DIGITS_MAX, 'row version'), ...backupFields, ...origin },
   compareAndSet: {
@@ -77,18 +77,18 @@ export const CHANGE_LAYOUTS = {
     ...backupFields
   },
   /**
-   * Asks for a fencing token, because the writer is about to store this key in the origin (PROTOCOL F7). `exclusive`:
+   * Asks for a fencing token, because the caller is about to write this key to the origin (PROTOCOL F7). `exclusive`:
    * no other token may be open, and the key must have the expected version.
    */
   issueToken: {
     ...name,
     exclusive: flag,
     expectedStamp: real,
-    /** After this time the writer does not return the token any more. */
+    /** After this time the caller does not return the token any more. */
     lifeMs: real
   },
   /** The origin has this version of the key now, or may have it. A cached value with another version may be older. */
-  originStored: { ...name, stamp: real }
+  originWritten: { ...name, stamp: real }
 } as const
 
 /** The replies to a change that was made. They travel with its record to other members. */
@@ -115,7 +115,7 @@ export const CHANGE_REPLY_LAYOUTS = {
   ...MADE_LAYOUTS,
   /** The fencing token (`fencingToken`), and a version that orders this write among other writes of the key to the origin. */
   tokenIssued: { state: oneOf('open', 'busy', 'differs', 'full'), issuer: peerText, fencingToken: real, stamp: real },
-  originStoredNoted: {},
+  originWrittenNoted: {},
   /** The write was made, and fewer backups have it than wanted (PROTOCOL P4). */
   underReplicated: { stamp: real, acked: count, wanted: count, missing: listOf(peerText, 16, 'missing') },
   /** The write was made here, and another member is primary now. Sent again, it is made there only if it was lost. */
@@ -130,9 +130,9 @@ export const CHANGE_REPLY_LAYOUTS = {
   replicasLost: { leftMs: real },
   /** Nothing was done. The write needs the old value, which another region may still have to tell (PROTOCOL R8). */
   regionNotSynced: { region: regionName, leftMs: real },
-  /** Nothing was done. The write is for the queue of write-behind, and this member has no `store` (PROTOCOL F8). */
+  /** Nothing was done. The write is for the queue of write-behind, and this member has no `writer` (PROTOCOL F8). */
   noQueue: {},
-  /** Nothing was done. The write is for that queue, and a write-through of the key must end first. */
+  /** Nothing was done. The write is for that queue, and a write-through of the key must complete first. */
   keyBusy: {}
 } as const
 

@@ -1,12 +1,12 @@
 /**
- * Calls to other members. Each call has a number and a deadline. It always ends: with a reply, at its deadline, when
+ * Calls to other members. Each call has a number and a deadline. It always completes: with a reply, at its deadline, when
  * its link is lost, or when the caller cancels it.
  *
- * Two kinds of replies do not end a call:
+ * Two kinds of replies do not complete a call:
  * - `waiting` says that a load of the value runs. From then on the call has the longer deadline of a load.
- * - `found` and `changed` may come in parts. The last part ends the call, or the one that answers the last change.
+ * - `found` and `changed` may come in parts. The last part completes the call, or the one that answers the last change.
  *
- * `begin` tells the end by a callback. It runs for every read, and a promise would cost as much as the call itself.
+ * `begin` reports completion by a callback. It runs for every read, and a promise would cost as much as the call itself.
  * `ask` returns a promise, for callers that are less frequent.
  *
  * A stall of this process is not blamed on the peer. After a stall, timers fire before sockets are read, so the reply
@@ -42,11 +42,11 @@ const TRANSFER_TIMEOUT_MS = 2_000
 export type CallEnd = 'lost' | 'timeout' | 'overloaded'
 
 /**
- * A call that ended without a reply. `sent` is false if the peer cannot have seen the request. It is no `Error`, because
- * a lost link ends thousands of calls in one turn, and each would take a stack trace.
+ * A call that completed without a reply. `sent` is false if the peer cannot have seen the request. It is no `Error`,
+ * because a lost link fails thousands of calls in one turn, and each would take a stack trace.
  */
 export class CallFailed {
-  /** A caller checks it like the type of a reply. `overloaded` is one too: this member had no room, or the peer. */
+  /** A caller checks it like the type of a reply. `overloaded` is one too: this member or the peer was at capacity. */
   readonly type: CallEnd
   readonly sent: boolean
 
@@ -61,7 +61,7 @@ type Part = MessageOf<'found' | 'changed'>
 
 export interface CallTerms {
   readonly timeoutMs: number
-  /** After a `waiting` reply the call ends `timeoutMs + loadMs` later. */
+  /** After a `waiting` reply the call times out `timeoutMs + loadMs` later. */
   readonly loadMs?: number
   /** Beyond this monotonic time, a `waiting` reply gives the call only `LATE_MS_MAX`. */
   readonly latestMs?: number
@@ -70,7 +70,7 @@ export interface CallTerms {
    * a second one would only wait longer (PROTOCOL Q9).
    */
   readonly untilMs?: number
-  /** A timeout before `untilMs` only reports the peer, and does not end the call. */
+  /** A timeout before `untilMs` only reports the peer, and does not complete the call. */
   readonly isTransfer?: boolean
   /**
    * Gets each part of a reply, except for the last `found`, which is the reply of the call. Returns true if it needs no
@@ -146,8 +146,8 @@ export class Client {
     // The peer gets it just before the request.
     if (trace?.traceparent !== undefined)
       outbox.post(peer, call.id, { type: 'traceparent', text: trace.traceparent.slice(0, TRACEPARENT_MAX) })
-    call.spare = latency.room.spareFor(request)
-    const departure = latency.room.has(call.spare) ? outbox.post(peer, call.id, request) : undefined
+    call.spare = latency.capacity.spareFor(request)
+    const departure = latency.capacity.has(call.spare) ? outbox.post(peer, call.id, request) : undefined
     if (departure === undefined) {
       if (outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
       call.endTrace?.('overloaded')
@@ -155,7 +155,7 @@ export class Client {
       return call
     }
     call.departure = departure
-    latency.room.count(call.spare, 1)
+    latency.capacity.count(call.spare, 1)
     if (known === undefined) this.#latencies.set(peer, latency)
     this.#openCalls.set(call.id, call)
     this.#deadlines.set(call, terms.timeoutMs)
@@ -207,7 +207,7 @@ export class Client {
     return this.#latencies.get(peer)?.answersWithinMs ?? ANSWERS_WITHIN_MS
   }
 
-  /** Takes a reply from the network. A reply to a call that has ended is late, not wrong. */
+  /** Takes a reply from the network. A reply to a call that has completed is late, not wrong. */
   reply(peer: PeerId, callId: number, reply: Reply): void {
     const call = this.#openCalls.get(callId)
     if (call?.peer !== peer) {
@@ -249,7 +249,7 @@ export class Client {
     call.measuredFromMs = 0
   }
 
-  /** Ends all calls to this peer, because their replies are lost with the link. */
+  /** Fails all calls to this peer, because their replies are lost with the link. */
   linkDown(peer: PeerId): void {
     this.#latencies.get(peer)?.stop()
     this.#latencies.delete(peer)
@@ -323,12 +323,12 @@ export class Client {
   #close(call: OpenCall, failure?: CallEnd): void {
     this.#deadlines.clear(call)
     this.#openCalls.delete(call.id)
-    call.latency.room.count(call.spare, -1)
+    call.latency.capacity.count(call.spare, -1)
     call.endTrace?.(failure)
   }
 }
 
-/** A part of another kind ends the call, like any reply that does not fit. */
+/** A part of another kind completes the call, like any reply that does not fit. */
 function isPartOf({ type }: OpenCall, reply: Reply): reply is Part {
   return type === 'change' ? reply.type === 'changed' : type === 'readMany' && reply.type === 'found' && !reply.last
 }
@@ -354,7 +354,7 @@ export class OpenCall extends Wait {
   isInGrace = false
   /** When the request was sent, if this call measures the speed of the peer; otherwise 0. */
   measuredFromMs = 0
-  /** Each call ends its trace. One that is cancelled, or that ends with a part, never calls `onEnd`. */
+  /** Each call ends its trace. One that is cancelled, or that completes with a part, never calls `onEnd`. */
   endTrace: EndTrace | undefined
   #seenHitId: number
 
@@ -425,7 +425,7 @@ const START_MS = 5_000
 const START_ANSWERS_WITHIN_MS = 2_000
 
 export class PeerLatency {
-  readonly room = new CallCapacity()
+  readonly capacity = new CallCapacity()
   isSilent = false
   /** The call that the peer has last answered with a stored value. */
   lastHitId = 0
@@ -439,7 +439,7 @@ export class PeerLatency {
   #requests = 0
   /** The peer is silent after this time without an answer. */
   #limitMs = SILENCE_MS_MIN
-  /** The last time for which the peer or this process stood still beyond the limit; 0 if that is forgotten. */
+  /** The last time for which the peer or this process was paused beyond the limit; 0 if that is forgotten. */
   #lastStallMs = 0
   #slowAtMs = 0
   #cancelTimer: Cancel | undefined

@@ -4,7 +4,7 @@
  * A mesh clock can jump forward, but it never goes back. So the member that is behind decides:
  *
  *   the two had the same clock while they were linked ─▶ this member was paused, and takes over the other clock,
- *                                                        because a clock can stand still, but it does not jump
+ *                                                        because a clock can pause, but it does not jump
  *   more members have this clock ──────────────────────▶ the peer is refused until it is restarted
  *   as many or more have the other clock ──────────────▶ this member takes it over
  *

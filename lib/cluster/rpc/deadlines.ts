@@ -5,7 +5,7 @@
  * timer for the first of them serves the whole queue. A wait that ends early leaves the queue, and the timer goes on.
  * When it fires, it is set again for the wait that is first by then.
  *
- * Not promised: an order between queues. Waits of different lengths that end at the same moment end in any order.
+ * Not promised: an order between queues. Waits of different lengths that expire at the same moment expire in any order.
  */
 import type { Cancel, Clock } from '../../base/ports/runtime.ts'
 

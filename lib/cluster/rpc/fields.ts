@@ -84,8 +84,9 @@ export const since = <T>(version: number, field: Field<T>, before: T): Field<T> 
 /**
  * The fields one after the other. `start` has values that are not sent.
  *
- * Each layout gets functions of its own, made from its text. A function for all layouts would see objects of a hundred
- * shapes, and the engine would look up each field by its slowest way. So a write with a backup took an eighth longer.
+ * Each layout gets functions of its own, compiled from generated source code. A function for all layouts would see
+ * objects of a hundred shapes, and the engine would look up each field by its slowest way. So a write with a backup
+ * took an eighth longer.
  */
 export const object = <L extends Layout, S extends object = object>(layout: L, start?: S): Field<Fields<L> & S> => {
   const names = Object.keys(layout)
@@ -93,7 +94,7 @@ export const object = <L extends Layout, S extends object = object>(layout: L, s
   return (generated(names, fields, start) ?? interpreted(names, fields, start)) as Field<Fields<L> & S>
 }
 
-/** Undefined in a process that forbids code from text (`node --disallow-code-generation-from-strings`). */
+/** Undefined in a process that forbids code generation from strings (`node --disallow-code-generation-from-strings`). */
 function generated(
   names: readonly string[],
   fields: readonly Field<unknown>[],
@@ -170,7 +171,7 @@ export type ValueOf<F> = F extends Field<infer T> ? T : never
 type Typed<L> = { [K in keyof L]: Fields<L[K]> & { readonly type: K } }[keyof L]
 export type Fields<L> = { readonly [K in keyof L]: L[K] extends Field<infer T> ? T : never }
 
-/** A key has at most 1 KiB as text in memory. Encoded, it has a prefix letter and JSON escapes on top. */
+/** A key has at most 1 KiB as a string in memory. Encoded, it has a prefix letter and JSON escapes on top. */
 const KEY_TEXT_MAX = 8 * 1024
 const NAMESPACE_TEXT_MAX = 1024
 const PEER_TEXT_MAX = 256
@@ -189,7 +190,7 @@ export const valueBytes = bytes(VALUE_BYTES_MAX, 'value')
 export const writeId = object({
   instanceId: real,
   number: real,
-  /** The lowest number that the writer may still send. The deduplication table may drop all lower ones. */
+  /** The lowest number that the caller may still send. The deduplication table may drop all lower ones. */
   openFrom: real,
   /** The deadline by the mesh clock. After it the write is never made. */
   untilMs: real

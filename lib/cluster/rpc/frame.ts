@@ -156,14 +156,14 @@ const WRITE_ID_BYTES = 32
 export const LOGGED_WRITE_BYTES = WRITE_ID_BYTES + ANSWER_BYTES
 /** A change for another region without its names, its value and its tags. */
 const REGION_CHANGE_BYTES = 40
-/** The name of a record without its texts. */
+/** The name of a record without its strings. */
 const NAME_BYTES = 16
 /** Any other message without a value. */
 const SMALL_BYTES = 256
 
 /** A key in `found`, without its value and its tags. */
 export const FOUND_KEY_BYTES = 30
-/** Each print in a message. */
+/** Each digest in a message. */
 export const DIGEST_BYTES = 8
 
 /** Estimates the size of a message before it is written, to choose its lane and the first capacity of its frame. */
@@ -183,7 +183,7 @@ export function roughBytes(message: Message): number {
       const plainBytes = SMALL_BYTES + message.bytes.length + message.states.length * FOUND_KEY_BYTES
       return message.near.reduce((bytes, { tags }) => bytes + tags.length, plainBytes)
     }
-    // A page has all keys of a partition, however many they are. So this counts the most bytes that a text can take.
+    // A page has all keys of a partition, however many they are. So this counts the most bytes that a string can take.
     case 'page':
       return message.keys.reduce((bytes, key) => bytes + 3 * key.length + 4, SMALL_BYTES)
     case 'reported':
@@ -225,7 +225,7 @@ export function regionPartBytes({ changes, forgotten, copies }: MessageOf<'regio
   return bytes
 }
 
-/** The names of records that are gone. A key may be much longer than its value. */
+/** The names of purged records. A key may be much longer than its value. */
 export function namesBytes(names: readonly { readonly namespace: string; readonly key: string }[]): number {
   let bytes = 0
   for (const { namespace, key } of names) bytes += NAME_BYTES + namespace.length + key.length

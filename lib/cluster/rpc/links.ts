@@ -35,8 +35,8 @@ const ANSWERED_BYTES = 4_096
 /** The answers are at least this far apart. Others are asked about a peer only after twice as long. */
 const ANSWER_EVERY_MS = 250
 /**
- * A stranger is logged again after this time. It may dial every second, because two meshes may look for their members in
- * one range of ports.
+ * A peer that fails authentication is logged again after this time. It may dial every second, because two meshes may
+ * look for their members in one range of ports.
  */
 const AUTH_WARNING_QUIET_MS = 600_000
 /** All that a member of another region may send (`region-messages.ts`). */
@@ -94,7 +94,7 @@ export class Links implements LinkEvents {
   readonly contactDown = new Signal<PeerId>()
   /** The hash of the peer's view has changed, or differs from that of this member. */
   readonly viewHashReceived = new Signal<{ readonly peer: PeerId; readonly viewHash: number }>()
-  /** A link ended before both ends had accepted each other. */
+  /** A link closed before both ends had accepted each other. */
   readonly refused = new Signal<PeerId>()
   readonly #deps: LinksDeps
   readonly #listeners = new Map<string, (peer: PeerId, message: never) => void>()
@@ -191,7 +191,7 @@ export class Links implements LinkEvents {
     this.#deps.log.debug({ peer, reason }, 'link down')
     if (link?.hello === undefined || !link.isUp) return this.refused.emit(peer)
     this.#clockVote.linkDown(peer, link.hello.record.instanceId)
-    // Its requests end first. Otherwise one of them could get the lease that the peer has just lost.
+    // Its requests are cancelled first. Otherwise one of them could get the lease that the peer has just lost.
     this.#deps.server.linkDown(peer)
     // The calls fail last, because their callers try again at once. They must not choose this peer.
     if (link.region === undefined) this.down.emit(peer)
@@ -199,7 +199,7 @@ export class Links implements LinkEvents {
     this.#deps.client.linkDown(peer)
   }
 
-  /** A transport that stops reports no end of its links. Open calls would then wait until their deadlines. */
+  /** A transport that stops does not report its links as closed. Open calls would then wait until their deadlines. */
   stop(): void {
     for (const peer of [...this.#links.keys()]) this.onDown(peer, 'this member has left')
   }
@@ -410,7 +410,7 @@ function isStored(request: Message, reply: Reply | undefined): boolean {
  * same time. That makes 256 concurrent reads a fifth faster. And a peer that asks for much delays others by one slice
  * at most.
  *
- * Messages keep their order. When a link ends, `finish` handles all that is left. If too many messages wait, all of
+ * Messages keep their order. When a link closes, `finish` handles all that is left. If too many messages wait, all of
  * them are handled at once. Then reading from the sockets slows down with the work, and that holds a flood back.
  */
 
@@ -467,7 +467,7 @@ export class Inbox {
     const frame = this.#frames[0] as WaitingFrame
     const { peer, messages } = frame
     const { call, message } = messages[this.#handledOfFirst++] as FramedMessage
-    // All counts change first, because the handler may add messages, or end a link, which calls `finish`.
+    // All counts change first, because the handler may add messages, or close a link, which calls `finish`.
     this.#waitingMessages--
     this.#handledInTurn++
     if (this.#handledOfFirst === messages.length) {
@@ -481,7 +481,7 @@ export class Inbox {
     try {
       return this.#deps.onMessage(peer, call, message)
     } catch (err) {
-      // No caller here could catch the error. It must neither end the process nor stop the next message.
+      // No caller here could catch the error. It must neither crash the process nor stop the next message.
       const complaint = { err, peer, type: message.type }
       this.#deps.throttledLog.error(complaint, 'a message of another member failed inside cachemesh')
       return false

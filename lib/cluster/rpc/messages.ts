@@ -148,8 +148,8 @@ export const OUTRIGHT = { soft: false, row: '' } as const
 export const TRACEPARENT_MAX = 128
 const TRACEPARENT_BYTES_MAX = 4 * TRACEPARENT_MAX
 /**
- * All numbers of one member as JSON. Releases differ in their numbers, and must still understand each other.
- * A process may have 4,096 caches, each with up to 1,000 characters of numbers. A character may take three bytes.
+ * All metrics of one member as JSON. Releases differ in their metrics, and must still understand each other.
+ * A process may have 4,096 caches, each with up to 1,000 characters of metrics. A character may take three bytes.
  */
 export const REPORT_TEXT_MAX = 15 * 1024 ** 2
 
@@ -286,7 +286,7 @@ export const LAYOUTS = {
   cleared: { viewHash: real },
   /** The next page begins with `partition`. */
   page: { keys: listOf(keyText, PAGE_KEYS_MAX, 'keys'), partition: count },
-  /** Asks for all numbers of a member. */
+  /** Asks for all metrics of a member. */
   report: {},
   reported: { json: text(REPORT_TEXT_MAX, 'report') },
   /** Asks the primary for all it knows of a key, to show it to a person. */
@@ -318,7 +318,7 @@ export const CHANGES = {
   add: 'added',
   apply: 'applied',
   issueToken: 'tokenIssued',
-  originStored: 'originStoredNoted'
+  originWritten: 'originWrittenNoted'
 } as const
 type ChangeKind = keyof typeof CHANGE_LAYOUTS
 /** The reply to a change that was made. */

@@ -15,12 +15,12 @@ export const ORIGIN_LAYOUTS = {
     loadConcurrency: count,
     breakerFailures: count,
     breakerOpenMs: real,
-    /** The permit ends after this time. */
+    /** The permit expires after this time. */
     lifeMs: real
   },
   /** 0 is no permit. The circuit breaker is open for `retryAfterMs`. If that is 0, the question has waited too long. */
   permit: { permit: count, retryAfterMs: real },
-  /** The call has ended, and its permit is free again. */
+  /** The call has completed, and its permit is free again. */
   permitOver: { namespace: namespaceText, permit: count, outcome: oneOf('ok', 'failed', 'aborted') },
   /** Tells a newcomer which members were lost, and may go on behind a split (PROTOCOL F10). */
   lost: { members: listOf(peerText, LOST_MAX, 'lost members') },
@@ -28,6 +28,6 @@ export const ORIGIN_LAYOUTS = {
   originWritePending: { ...name, kind: oneOf('queued', 'shared', 'exclusive'), stamp: real },
   /** A call waits for the queued write of the receiver. If `laterStamp` is not 0, a later queued write does so. */
   originWriteAwaited: { ...name, laterStamp: real },
-  /** Tells the issuer of a fencing token that its write has ended, perhaps at another primary. */
+  /** Tells the issuer of a fencing token that its write has completed, perhaps at another primary. */
   tokenOver: { ...name, fencingToken: real }
 } as const

@@ -36,12 +36,12 @@ const QUEUED_BYTES_MAX = 32 * 1024 * 1024
 const QUEUED_BYTES_TOTAL_MAX = 128 * 1024 * 1024
 /** With so many bytes of answers to changes on their way to a peer, the next large one should wait. */
 const ANSWERS_BYTES_MAX = 4 * 1024 * 1024
-/** Beyond both limits, there is this much room for these answers. A read is repeated, but a change was made. */
+/** Beyond both limits, there is this much space for these answers. A read is repeated, but a change was made. */
 const ANSWERS_RESERVE_BYTES = ANSWERS_BYTES_MAX + FRAME_BYTES_MAX
-/** Beyond that, there is room for refusals. Without a reply, a transfer would wait for minutes. */
+/** Beyond that, there is space for refusals. Without a reply, a transfer would wait for minutes. */
 const REFUSALS_RESERVE_BYTES = ANSWERS_RESERVE_BYTES + 1024 * 1024
 /** For the header of a frame and its first message. */
-const HEADER_ROOM_BYTES = 64
+const HEADER_RESERVE_BYTES = 64
 /** Most frames fit into memory of this size. */
 const FRAME_MEMORY_BYTES = 64 * 1024
 /** A question to each of 300 members would take 19 MB. So only the first frames of a turn begin with that much memory. */
@@ -146,7 +146,7 @@ export class Outbox {
     )
   }
 
-  /** True if an answer of any size would find room. Other messages cannot take that. */
+  /** True if an answer of any size would fit. Other messages cannot take that space. */
   hasCapacityForAnswer(peer: PeerId): boolean {
     const lanes = this.#lanes.get(peer)
     const bytes = this.heldAnswerBytes + (lanes === undefined ? 0 : lanes.data.answerBytes + lanes.bulk.answerBytes)
@@ -161,7 +161,7 @@ export class Outbox {
     this.#flushLater(lanes)
   }
 
-  /** The transport has room again in this lane. */
+  /** The transport has space again in this lane. */
   drained(peer: PeerId, lane: Lane): void {
     const lanes = this.#lanes.get(peer)
     if (lanes === undefined) return
@@ -226,7 +226,7 @@ export class Outbox {
   }
 
   #memoryFor(messageBytes: number): Uint8Array {
-    const bytes = messageBytes + HEADER_ROOM_BYTES
+    const bytes = messageBytes + HEADER_RESERVE_BYTES
     const bytesMin = this.#peersToFlush.length < ROOMY_FRAMES_MAX ? FRAME_MEMORY_BYTES : 0
     return this.#memory.take(Math.max(bytesMin, Math.min(bytes, FRAME_BYTES_MAX)))
   }

@@ -35,11 +35,11 @@ import {
 const RECORDS_MAX = 4_096
 /** The writes in the deduplication table of a member, with those that it has as a backup. All may belong to one record. */
 export const WRITES_MAX = 131_072
-/** The records of one partition. So many prints have 8 MB. */
+/** The records of one partition. So many digests have 8 MB. */
 export const DIGESTS_MAX = 2 ** 20
 /** Partitions in one message. */
 const PARTITIONS_MAX = 4_096
-/** Writers that a member remembers: two for each process. */
+/** Callers that a member remembers: two for each process. */
 const WRITERS_MAX = 8_192
 /** Range and tag tombstones in one message. A member keeps about half as many (PROTOCOL T5). */
 const TOMBSTONES_MAX = 65_536
@@ -72,7 +72,7 @@ const record: Field<StoredRecord> = object(
   { partition: 0 }
 )
 
-/** A write and the reply to its writer. So the next primary does not make the write again (PROTOCOL Q1). */
+/** A write and the reply to its caller. So the next primary does not make the write again (PROTOCOL Q1). */
 const loggedWrite = object({ id: writeId, reply: anyOf(MADE_LAYOUTS) })
 
 /** The last change of a key, and the writes in it that may still be sent again. */
@@ -83,7 +83,7 @@ const base = optional(object({ stamp: real, bytes: count }))
 const grownEntry = object({ position: real, record, writes: listOf(loggedWrite, WRITES_MAX, 'writes'), base })
 /** Writes below these numbers are closed, so they must not be made again. */
 const writers = listOf(object({ instanceId: real, openFrom: real, untilMs: real }), WRITERS_MAX, 'writers')
-/** A print stands for the name of a record (`replication/log.ts`). */
+/** A digest stands for the name of a record (`replication/log.ts`). */
 const digests = optional(listOf(real, DIGESTS_MAX, 'digests'))
 /** The epochs of a log (`replication/state/history.ts`). */
 const history = listOf(
@@ -92,7 +92,7 @@ const history = listOf(
   'history'
 )
 
-/** The records that are gone without a tombstone (`PurgeMark` in `replication/state/entries.ts`). */
+/** The records that were purged without a tombstone (`PurgeMark` in `replication/state/entries.ts`). */
 const purged = object({
   position: real,
   caches: listOf(object({ namespace: namespaceText, stamp: real, position: real }), 16, 'caches'),
@@ -181,7 +181,7 @@ export const REPLICA_LAYOUTS = {
    */
   fetch: { stamp: real, partition: count, after: real, below: backups, from: real, bytesMax: count },
   /**
-   * With the last page come the prints of all records, if some were dropped behind `after`. `writers` comes with it too,
+   * With the last page come the digests of all records, if some were dropped behind `after`. `writers` comes with it too,
    * because a write may have been closed since `states`. Then it is no longer in the entries.
    */
   fetched: { entries, isComplete: flag, purged, digests, writers },
@@ -208,7 +208,7 @@ export const REPLICA_LAYOUTS = {
   },
   /** An answer for each part. */
   followed: {
-    receipts: listOf(oneOf('held', 'refused', 'behind', 'room'), PARTITIONS_MAX, 'receipts'),
+    receipts: listOf(oneOf('held', 'refused', 'behind', 'full'), PARTITIONS_MAX, 'receipts'),
     /** If the follower is nearly full of copies: its memory limit (PROTOCOL P7). Otherwise 0. */
     memoryIfFull: real,
     lastEpoch: real,
@@ -225,7 +225,7 @@ export const REPLICA_LAYOUTS = {
   /** Asks whether so many backups have all changes until now. The answer comes when they have, or at `untilMs`. */
   waitForBackups: { backupAcks: count, untilMs: real },
   backupsConfirmed: { acked: count, wanted: count },
-  /** The sender has given its copies of these partitions up, and has room for them now. */
+  /** The sender has given its copies of these partitions up, and has capacity for them now. */
   capacityFreed: { partitions: listOf(count, PARTITIONS_MAX, 'partitions') }
 } as const
 

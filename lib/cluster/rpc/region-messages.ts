@@ -77,7 +77,7 @@ export const REGION_LAYOUTS = {
   },
   /**
    * A member has started. Has its region all that the other one can tell? `sinceMs`: the region serves since then, by the
-   * mesh clock. If that is news, it has lost what it was told before.
+   * mesh clock. If the receiver did not know that time yet, the region has lost what it was told before.
    */
   regionStarted: { sinceMs: real },
   /** `sinceMs`: the same of the region that answers. */

@@ -1,4 +1,4 @@
-/** The clocks, numbers and logs of one member, and who it is. */
+/** The clocks, metrics and logs of one member, and who it is. */
 import type { CacheEventBus } from '../../base/observe/cache-events.ts'
 import type { ThrottledLog } from '../../base/observe/log.ts'
 import type { Stats } from '../../base/observe/stats.ts'

@@ -181,7 +181,7 @@ export class Server {
     }
   }
 
-  /** An error here must neither end the process nor leave the caller without a reply. */
+  /** An error here must neither crash the process nor leave the caller without a reply. */
   #guarded(peer: PeerId, request: Request, respond: Respond, hasWaited = false): Cancel | undefined {
     try {
       return this.serve(peer, request, respond, hasWaited)
@@ -197,11 +197,13 @@ export class Server {
     return { type: 'internalError', reason: `${(error as Error).name} while serving ${type}` }
   }
 
-  /** If even this message finds no room, the caller waits until its deadline. */
+  /** If even this message does not fit, the caller waits until its deadline. */
   #refuse(peer: PeerId, call: number, mayHaveChanged = false): void {
     if (this.#deps.outbox.isOpen(peer)) this.#deps.stats.requestsOverloadedTotal++
     // After `overloaded`, the caller would take its changes for not made.
-    const reply = mayHaveChanged ? ({ type: 'internalError', reason: 'no room for the answer' } as const) : OVERLOADED
+    const reply = mayHaveChanged
+      ? ({ type: 'internalError', reason: 'no capacity for the answer' } as const)
+      : OVERLOADED
     this.#deps.outbox.post(peer, call, reply)
   }
 }

@@ -21,9 +21,10 @@ import type { LoadReason } from '../rpc/messages.ts'
 
 export const DEFAULT_LOAD_TIMEOUT = '10s'
 
+/** A value or a promise of it. Callbacks with this return type, such as loaders, may be synchronous or async. */
 export type Awaitable<T> = T | PromiseLike<T>
 
-/** The version of a value as text. Later versions are greater. It can serve as an ETag. */
+/** The version of a value as a string. Later versions are greater. It can serve as an ETag. */
 export type Version = string & { readonly __version: unique symbol }
 
 export interface Entry<V> {
@@ -87,13 +88,13 @@ export type LoadMany = (
   within?: Within
 ) => Awaitable<readonly unknown[]>
 
-/** The last argument of `store`. */
+/** The last argument of `writer`. */
 export interface WriterContext {
   /** Aborts at `writerTimeout`, or earlier at the `timeout` of a write-through. */
   readonly signal: AbortSignal
   /**
-   * The version of the write as text. Later writes of a key have greater versions. An origin can store it with the row and
-   * refuse a lower one. Then a late write does no harm.
+   * The version of the write as a string. Later writes of a key have greater versions. An origin can store it with the
+   * row and refuse a lower one. Then a late write does no harm.
    */
   readonly version: string
 }
@@ -107,7 +108,7 @@ export interface BehindTerms {
   /** The most keys that may wait, and the most bytes of their values. */
   readonly pendingMax: number
   readonly pendingBytesMax: number
-  /** Calls of `store` that run at once. */
+  /** Calls of `writer` that run at once. */
   readonly atOnce: number
   /** After this time without success, a value is given up. */
   readonly retryForMs: number
@@ -122,7 +123,7 @@ export interface NearTerms {
 
 export interface CacheDefinition {
   readonly name: string
-  /** Name and version as one text. Records and requests carry it. */
+  /** Name and version as one string. Records and requests carry it. */
   readonly namespace: string
   readonly codec: ValueCodec
   readonly ttlMs: number
@@ -165,14 +166,14 @@ export interface CacheDefinition {
   readonly loadMany: LoadMany | undefined
   readonly writer: WriterFunction | undefined
   readonly writerTimeoutMs: number
-  /** Undefined means that a write waits for `store`. */
+  /** Undefined means that a write waits for `writer`. */
   readonly writeBehind: BehindTerms | undefined
   /** The values may lie on the disks of the members. */
   readonly persist: boolean
   readonly regions: RegionMode
   /** The cache is known by name alone. A later declaration replaces this definition. */
   readonly isBare: boolean
-  /** The numbers of the cache in this process. Later declarations keep them. */
+  /** The metrics of the cache in this process. Later declarations keep them. */
   readonly counters: CacheCounters
 }
 
@@ -201,7 +202,7 @@ export function cacheNameOf(namespace: string): string {
 const WORD = String.raw`"(?:[^"\\\p{Cc}]|\\["\\])*"`
 const OF_CACHE = new RegExp(String.raw`^\[${WORD},${WORD}\]$`, 'u')
 
-/** False for the namespaces of counters and of features, and for any other text that a peer has sent. */
+/** False for the namespaces of counters and of features, and for any other string that a peer has sent. */
 export function isCache(namespace: string): boolean {
   return OF_CACHE.test(namespace)
 }

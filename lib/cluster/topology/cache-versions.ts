@@ -5,7 +5,7 @@
  * rows. So a change in one version has to reach the values of the other. The primary of a key has all versions of it. It
  * learns of a version from requests and records, and from the members that have declared it:
  *
- *   a cache is declared, or a link is up ─▶ `declared` to the peers ─▶ in use until the last of these members is gone
+ *   a cache is declared, or a link is up ─▶ `declared` to the peers ─▶ in use until the last of these members has departed
  *                                                                       └─ and `tombstoneTtl` longer, for splits
  *
  * A member also stores values of caches that only others have declared. It learns their options in the same way.
@@ -84,7 +84,7 @@ export class CacheVersions {
     return !this.isInUse(namespace) && this.othersOf(namespace).some(version => this.isInUse(version))
   }
 
-  /** A member has declared the cache with a loader or a `store`, in whatever version. */
+  /** A member has declared the cache with a loader or a `writer`, in whatever version. */
   isLoadable(namespace: string): boolean {
     return this.#deps.topology.versionsOf(namespace).some(version => this.#declared.get(version)?.isLoadable)
   }

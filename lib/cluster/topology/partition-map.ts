@@ -76,7 +76,7 @@ export class PartitionMap {
       minMembers: deps.minMembers,
       hasDeparted: peer => !isPresentIn(membership.view, peer),
       isSuspect: peer => membership.peers.isSuspect(peer),
-      hasEnded: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasEnded(peer),
+      hasExited: peer => membership.view.get(peer)?.status === 'left' || membership.peers.hasExited(peer),
       countMembers: () => this.table.ids.length,
       sinceStallMs: () => deps.clock.monotonic() - membership.peers.stallEndedAtMs,
       deathDelayMs: () => membership.deathDelayMs,
@@ -165,7 +165,7 @@ function placedIn(view: View, when: keyof Places): Placed[] {
     .filter(({ status }) => status === 'alive')
     .map(record => getOrMake(places, record, placesOf)[when])
   const placed = members.filter(({ weight }) => weight > 0)
-  // Somebody may have copied the files of a member. Then the first one has the seat.
+  // Somebody may have copied the files of a member. Then the first one holds the placement id.
   const holders = new Map<string, PeerId>()
   for (const { id, placementId } of placed)
     if (placementId !== undefined && id <= (holders.get(placementId) ?? id)) holders.set(placementId, id)
@@ -179,7 +179,7 @@ interface Places {
   readonly next: Placed
 }
 
-/** A view shares nearly all records with the one before. So their places, and the prints of these, are made once. */
+/** A view shares nearly all records with the one before. So their places, and the digests of these, are made once. */
 const places = new WeakMap<MemberRecord, Places>()
 
 function placesOf({ id, placementId, weight, nextWeight, zone, host }: MemberRecord): Places {

@@ -10,7 +10,7 @@
  *
  * So a key whose replicas are all lost is unknown for a minute, and not absent. Writes that depend on the old value are
  * refused until one of the replicas is back. The crash of one member makes no key with a backup unknown. If the hosts of
- * all replicas refuse a connection, the processes have ended. Then nothing comes back, and the key is absent.
+ * all replicas refuse a connection, the processes have exited. Then nothing comes back, and the key is absent.
  *
  * A member that leaves counts as lost too, unless it says that others have all its records. A primary that hangs makes no
  * new copies, so the leaving backup may take the only other one with it.
@@ -26,8 +26,8 @@
  *
  * A member that joins later has not seen the loss. The others tell it when it asks them for a partition.
  *
- * Not promised: a majority that stalled together trusts its old records, and so does a machine whose clocks stood still.
- * After a minute all of this ends, and only `minMembers` protects against it.
+ * Not promised: a majority that stalled together trusts its old records, and so does a machine whose clocks were paused.
+ * After a minute all of this expires, and only `minMembers` protects against it.
  */
 
 import type { PeerId } from '../../base/ports/transport.ts'
@@ -53,8 +53,8 @@ export interface RecentLossesDeps {
   readonly hasDeparted: (peer: PeerId) => boolean
   /** A second lost member may not count as dead yet. */
   readonly isSuspect: (peer: PeerId) => boolean
-  /** Its process has left, or has certainly ended. */
-  readonly hasEnded: (peer: PeerId) => boolean
+  /** Its process has left, or has certainly exited. */
+  readonly hasExited: (peer: PeerId) => boolean
   /** The members that have partitions. One that still reads its files has brought nothing back yet. */
   readonly countMembers: () => number
   readonly sinceStallMs: () => number
@@ -265,11 +265,11 @@ export class RecentLosses {
   isAnyCutOff(): boolean {
     // Each write asks this.
     if (this.#departures.size + this.#told.size === 0) return false
-    const { hasDeparted, hasEnded } = this.#deps
+    const { hasDeparted, hasExited } = this.#deps
     for (const [id, { atMs }] of this.#recent())
-      if (hasDeparted(id) && !hasEnded(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      if (hasDeparted(id) && !hasExited(id) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
     for (const [group, { holders, atMs }] of this.#told) {
-      if (!holders.every(hasEnded) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
+      if (!holders.every(hasExited) && this.#leftMs(UNKNOWN_MS_MAX, atMs) > 0) return true
       this.#told.delete(group)
     }
     return false
@@ -293,20 +293,20 @@ export class RecentLosses {
   #lostHolders(partition: number, backups: number): LostHolders | undefined {
     // A cache without backups loses values with each crash.
     if (backups === 0) return undefined
-    const { hasEnded } = this.#deps
+    const { hasExited } = this.#deps
     const told = this.#told.get(groupOf(partition, backups))
-    let latest = told === undefined || told.holders.every(hasEnded) ? undefined : told
+    let latest = told === undefined || told.holders.every(hasExited) ? undefined : told
     for (const { tables, atMs } of this.#recent().values())
       for (const table of tables) {
         const holders = table.replicas(partition).slice(0, backups + 1)
         const lastMs = Math.max(atMs, ...holders.map(id => this.#lostAtMs(id)))
-        if (lastMs - atMs <= this.#togetherMs && !holders.every(hasEnded) && lastMs > (latest?.atMs ?? NEVER))
+        if (lastMs - atMs <= this.#togetherMs && !holders.every(hasExited) && lastMs > (latest?.atMs ?? NEVER))
           latest = { partition, backups, holders, atMs: lastMs }
       }
     return latest
   }
 
-  /** Members that have ended count too. Their changes are gone, but the older records here are still outdated. */
+  /** Members that have exited count too. Their changes are gone, but the older records here are still outdated. */
   #lostAfterStall(): PeerId[] {
     const lost: PeerId[] = []
     for (const [id, { isAfterStall }] of this.#recent()) if (isAfterStall && this.#deps.hasDeparted(id)) lost.push(id)

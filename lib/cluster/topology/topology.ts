@@ -69,7 +69,7 @@ export class Topology {
     // A member that is alone does not have to read the clock for each read.
     if (certainUntilMs === Number.POSITIVE_INFINITY) return true
     const { clock } = this.#deps
-    // Each clock may hide a stall. The monotonic one stands still while a machine sleeps, and the other can be set back.
+    // Each clock may hide a stall. The monotonic one pauses while a machine sleeps, and the other can be set back.
     return clock.turnMs() < certainUntilMs && clock.wall() - tickedWallMs < LEASE_MS
   }
 

@@ -33,5 +33,5 @@ function filterCacheDefinition(): CacheDefinition {
   }
   // An old filter from the disk would deny keys that were added in the last second.
   const options = { ttl: 'forever', near: false, persist: false, backupAcks: 'all', merge, regions: 'copy' } as const
-  return Object.freeze({ ...cacheDefinition('keyFilter', options as never), namespace: NUMBERED, mergeOlder })
+  return Object.freeze({ ...cacheDefinition('exists', options as never), namespace: NUMBERED, mergeOlder })
 }

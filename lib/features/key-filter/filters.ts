@@ -33,7 +33,7 @@ export class KeyFilters {
     const { clock, links, outbox, membership } = deps
     const { peers } = membership
     this.#quorum = new FilterQuorum(
-      peer => peers.hasEnded(peer),
+      peer => peers.hasExited(peer),
       peer => (peers.isSilent(peer) ? peers.lastReceivedAtMs(peer) : Number.POSITIVE_INFINITY)
     )
     links.up.on(({ peer }) => {

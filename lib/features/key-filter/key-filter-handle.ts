@@ -65,7 +65,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
       const mark: Change = before => (isKept(before) ? undefined : { ...before, keptFromMs: beganMs })
       const marks = Array.from({ length: PARTITIONS }, (_, partition) => [partition, mark] as const)
       const marked = this.#change(definition, marks, timeoutMs)
-      // The keys are asked for at once. A stream without a reader drops its lines, and its error ends the process.
+      // The keys are asked for at once. A stream without a reader drops its lines, and its error crashes the process.
       const [filters] = await Promise.all([this.#filtersOf(definition, keys, beganMs, marked, options?.signal), marked])
       const changes = filters.map((filter, partition): [number, Change] => [
         partition,
@@ -176,7 +176,7 @@ export class KeyFilterHandle implements KeyFilter<Key> {
     if (definition.filterKeys > 0 || call === 'clear') return definition
     throw new MeshError(
       'ERR_MESH_OPTION',
-      `The cache '${this.#name}' is declared without exists, so it has no filter. Declare it with keyFilter: { keys: 1_000_000 }, about the number of keys that exist.`,
+      `The cache '${this.#name}' is declared without keyFilter, so it has no filter. Declare it with keyFilter: { keys: 1_000_000 }, about the number of keys that exist.`,
       { cache: this.#name }
     )
   }

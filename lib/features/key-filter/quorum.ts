@@ -5,10 +5,10 @@
  *   here ─ says that it leaves ─▶ departed
  *     └─── is declared dead ────▶ lost ─ GRACE_MS later ─▶ departed; if it is alive, it has noticed the split too
  *
- * So no member denies a key for `GRACE_MS` after a loss (PROTOCOL F10). After that,
+ * So no member denies a key for `GRACE_MS` after losing a member (PROTOCOL F10). After that,
  * the majority goes on without the lost ones. The minority denies nothing and confirms no `add`, until the others are
  * back. If both halves are equal, the one with the lowest id is the majority. Otherwise every crash in a mesh of two
- * would switch the filter off, and not just half of them. A process that has certainly ended counts for no side, and
+ * would switch the filter off, and not just half of them. A process that has certainly exited counts for no side, and
  * nobody waits for it. Otherwise a crash loop would switch the filter off.
  *
  * A newcomer may bring a whole mesh with it, whose members know ids that are unknown here. For `JOIN_MS` no member

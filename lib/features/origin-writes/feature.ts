@@ -1,7 +1,7 @@
 /**
- * Write-through and write-behind: the writes of a cache with a `store` reach the origin too.
+ * Write-through and write-behind: the writes of a cache with a `writer` reach the origin too.
  *
- *   the writer (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
+ *   the caller (`origin-writes.ts`) ─▶ the primary (`origin-changes.ts`) ─┬─ through: `fencing-tokens.ts` ─┬─ `moved-writes.ts`
  *                                                                         └─ behind: `write-behind.ts` ────┘
  */
 import { errorText } from '../../base/thrown.ts'
@@ -26,11 +26,11 @@ export function originWrites(modules: Modules): Feature {
   const onAbandoned = (write: OpenWrite) => tellAbandoned(modules, write)
   const moved = new MovedWrites({ ...modules, onAbandoned })
   const later = laterWrites(modules)
-  const onStored = (write: PendingWrite) =>
+  const onWritten = (write: PendingWrite) =>
     later.wasAwaySince(write) && !later.isReplaced(write)
-      ? tellStored(modules, asCached(modules, write), 'self too')
-      : tellStored(modules, write)
-  const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onStored })
+      ? reportOriginWrite(modules, asCached(modules, write), 'self too')
+      : reportOriginWrite(modules, write)
+  const behind = new WriteBehind({ ...modules, ...later, random: random.fork('behind'), moved, onWritten })
   const tokens = new FencingTokens({ ...modules, random: random.fork('owner'), moved, onAbandoned })
   const writes = new OriginWrites({ ...modules, random: random.fork('writes'), tokens })
   /** The tokens that no next primary will take back. The files would keep the old values of their keys. */
@@ -43,7 +43,7 @@ export function originWrites(modules: Modules): Feature {
     changes: new OriginChanges({ ...modules, behind, tokens, moved }),
     loads: {
       isOriginWritePending: (namespace, key) => behind.isPending(namespace, key),
-      whenStored: (namespace, key, onEnd) => behind.whenStored(namespace, key, onEnd)
+      whenWritten: (namespace, key, onEnd) => behind.whenWritten(namespace, key, onEnd)
     },
     life: {
       gauges: () => ({ originWritesPending: behind.size }),
@@ -103,11 +103,12 @@ function laterWrites(modules: Modules): LaterWrites {
 /** Whether the change that has left this record gives the origin another row than the write does. */
 function changesRow(found: StoredRecord, { namespace, bytes }: PendingWrite): boolean {
   if (!found.isForRegions) return false
-  // An invalidation leaves a tombstone too, but stores nothing.
+  // An invalidation leaves a tombstone too, but does not write to the origin.
   if (found.kind === 'tombstone') return found.negative && bytes !== undefined
-  // A soft delete stores nothing. In another version of the cache, it may have met an old row that was loaded.
+  // A soft delete does not write to the origin. In another version of the cache, it may have met an old row that was
+  // loaded.
   if (found.namespace !== namespace && freshUntil(found) <= stampMs(found.stamp)) return false
-  // A `touch` or a soft delete gives the same value a later version, and stores nothing.
+  // A `touch` or a soft delete gives the same value a later version, and does not write to the origin.
   return bytes === undefined || Buffer.compare(bytes, found.bytes) !== 0
 }
 
@@ -118,18 +119,19 @@ function asCached({ store }: Modules, write: PendingWrite): OpenWrite {
   return isSame ? { ...write, stamp: found.stamp } : write
 }
 
-/** A primary needs no request for this. It could be refused, because the writer has died (`minMembers`). */
+/** A primary needs no request for this. It could be refused, because the caller has died (`minMembers`). */
 function tellAbandoned(modules: Modules, write: OpenWrite): Promise<void> | undefined {
   const { namespace, key, partition, stamp } = write
-  if (!modules.topology.isPrimaryOf(partition)) return tellStored(modules, write)
-  return void modules.primary.perform({ type: 'originStored', namespace, key, stamp })
+  if (!modules.topology.isPrimaryOf(partition)) return reportOriginWrite(modules, write)
+  return void modules.primary.perform({ type: 'originWritten', namespace, key, stamp })
 }
 
 /**
- * Tells the primary of a value that was stored, because the old row may have been loaded meanwhile.
+ * Tells the primary of a value that was written to the origin, because the old row may have been loaded
+ * meanwhile.
  * Undefined if no other member has been primary since the write, and no other region may have loaded it.
  */
-function tellStored(
+function reportOriginWrite(
   { writeClient, topology, meshClock, settings, versions, timeoutMs, throttledLog }: Modules,
   { namespace, key, partition, stamp }: OpenWrite,
   whom: 'others' | 'self too' = 'others'
@@ -138,14 +140,17 @@ function tellStored(
   const mustTellRegions = isLate && settings.regions.size > 0 && !sendsValues(versions.regionsOf(namespace))
   const primary = topology.primaryOf(partition) ?? topology.self
   if (primary === topology.self && whom === 'others' && !mustTellRegions) return undefined
-  const notice = { type: 'originStored', namespace, key, stamp } as const
+  const notice = { type: 'originWritten', namespace, key, stamp } as const
   return writeClient.run({ name: cacheNameOf(namespace) }, notice, timeoutMs).then(
     () => {},
     (err: unknown) => {
       // All data members have left meanwhile, so none serves the old value.
       if (topology.primaryOf(partition) === undefined && !mustTellRegions) return
-      const message = `a value was stored late, and its primary may still serve the old one, because it could not be told: ${errorText(err)}`
-      throttledLog.warn({ err, type: `late stores of ${namespace}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' }, message)
+      const message = `a value was written to the origin late, and its primary may still serve the old one, because it could not be told: ${errorText(err)}`
+      throttledLog.warn(
+        { err, type: `late origin writes of ${namespace}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' },
+        message
+      )
     }
   )
 }

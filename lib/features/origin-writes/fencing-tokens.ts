@@ -1,14 +1,14 @@
 /**
- * Fencing tokens show the primary who is storing a key in the origin (PROTOCOL F7).
+ * Fencing tokens show the primary who is writing a key to the origin (PROTOCOL F7).
  *
- * A write-through first stores the value in the origin, and then in the cache. Two writers may overtake each other in
+ * A write-through first writes the value to the origin, and then to the cache. Two callers may overtake each other in
  * between:
  *
- *   1. A stores 1 ─ B stores 2 ─ B caches 2 ─ A caches 1: the cache has 1 and the origin has 2, until the TTL ends.
- *   2. A stores 1 and dies: the cache keeps the value from before.
- *   3. A stores 1 while B stores 2: only the origin knows which one came last.
+ *   1. A writes 1 ─ B writes 2 ─ B caches 2 ─ A caches 1: the cache has 1 and the origin has 2, until the TTL expires.
+ *   2. A writes 1 and dies: the cache keeps the value from before.
+ *   3. A writes 1 while B writes 2: only the origin knows which one came last.
  *
- * So a writer takes a fencing token before it calls the origin, and returns it with the value. Tokens of one key that
+ * So a caller takes a fencing token before it calls the origin, and returns it with the value. Tokens of one key that
  * are open at the same time are contested. The value of a contested token is not cached. The key is left empty, and the
  * next read loads it. The same happens if a token is not returned in time.
  *
@@ -16,14 +16,14 @@
  * contested, and so do the open ones. When a key moves, its tokens stay with their issuer (`moved-writes.ts`).
  *
  * A comparison needs the only token of the key. Otherwise two comparisons with the same version could both reach the
- * origin. Other writers are told to try again. After a split, each side has its own tokens.
+ * origin. Other callers are told to try again. After a split, each side has its own tokens.
  *
  *   no token ─▶ open ─▶ returned: cached
- *                └─ another writer takes a token ─▶ contested ─▶ returned: not cached
+ *                └─ another caller takes a token ─▶ contested ─▶ returned: not cached
  *   no token ─▶ exclusive ─▶ returned: cached
- *                └─ another writer asks for a token ─▶ busy
+ *                └─ another caller asks for a token ─▶ busy
  *
- * Not promised: the order in an origin that still runs an old `store` call. Its time may be over, or its writer dead.
+ * Not promised: the order in an origin that still runs an old `writer` call. Its time may be over, or its caller dead.
  */
 import { LRUCache } from 'lru-cache'
 import { BusyMap } from '../../base/busy-map.ts'
@@ -39,14 +39,14 @@ const TOKENS_MAX = 65_536
 const LIFE_MS_MAX = 60 * 60_000
 /** Notices for issuers without a link. Beyond that, the oldest one is dropped, and its token expires. */
 const UNSENT_MAX = 1_024
-/** A refused writer asks again within half of this time (`origin-writes.ts`). */
+/** A refused caller asks again within half of this time (`origin-writes.ts`). */
 const RESERVED_MS = 200
 const RESERVED_MAX = 1_024
 
 /** The open tokens of one key. `stamp` is the version of the first one. */
 interface KeyTokens extends OpenWrite {
   readonly kind: 'shared' | 'exclusive'
-  /** By their numbers, with the function that ends their timers. */
+  /** By their numbers, with the function that cancels their timers. */
   readonly open: Map<number, Cancel>
   isContested: boolean
 }
@@ -88,7 +88,7 @@ export class FencingTokens {
   }
 
   /**
-   * Whether the writer must ask again. A refused `set` or `delete` reserves the key. Otherwise a loop of updates would keep
+   * Whether the caller must ask again. A refused `set` or `delete` reserves the key. Otherwise a loop of updates would keep
    * it out for ever.
    */
   refuses(namespace: string, key: string, exclusive: boolean): boolean {
@@ -128,7 +128,7 @@ export class FencingTokens {
     return this.#byKey.get(rowName(namespace, key))?.stamp ?? 0
   }
 
-  /** A writer returns its token. False if the value must not be cached. */
+  /** A caller returns its token. False if the value must not be cached. */
   close(namespace: string, key: string, number: number): boolean {
     const tokens = this.#byKey.get(rowName(namespace, key))
     if (tokens === undefined) return false
@@ -137,7 +137,7 @@ export class FencingTokens {
     return !tokens.isContested
   }
 
-  /** A write has ended, and may have gone to another primary. So its issuer need not wait for the token any more. */
+  /** A write has completed, and may have gone to another primary. So its issuer need not wait for the token any more. */
   end(issuer: PeerId, notice: MessageOf<'tokenOver'>): void {
     if (issuer !== this.#deps.self) return this.#send(issuer, notice)
     const tokens = this.#byKey.get(rowName(notice.namespace, notice.key))

@@ -42,7 +42,7 @@ export class OriginChanges implements ChangeRules {
     this.#deps = deps
     this.#changes = deps.primary.changes
     this.#tokens = deps.tokens
-    // Widening these removes no stored value, so it does not count in the numbers of the member.
+    // Widening these removes no stored value, so it does not count in the metrics of the member.
     this.#softClears = new RangeTombstones(deps.tombstoneTtlMs, { rangeTombstonesFoldedTotal: 0 })
     deps.clears.softened.on(tombstone => {
       this.#softClears.expire(tombstone.atMs)
@@ -52,7 +52,7 @@ export class OriginChanges implements ChangeRules {
 
   make(change: Change): Made | undefined {
     if (change.type === 'issueToken') return only(this.#issueToken(change))
-    if (change.type === 'originStored') return this.#originStored(change)
+    if (change.type === 'originWritten') return this.#originWritten(change)
     if (!('origin' in change)) return undefined
     return change.origin === 'behind' ? this.#behind(change) : this.#through(change)
   }
@@ -81,13 +81,13 @@ export class OriginChanges implements ChangeRules {
     return !behind.pendingStamps(namespace, key).includes(store.stampOf(namespace, key))
   }
 
-  /** The primary that made a write-behind may have died with its queue, before the writer had the reply. */
+  /** The primary that made a write-behind may have died with its queue, before the caller had the reply. */
   repeated(change: Change, reply: ChangeResult): ChangeAnswer | undefined {
     if (!('origin' in change) || change.origin !== 'behind' || !('stamp' in reply) || this.#queued.has(reply))
       return undefined
     const { behind, store, topology } = this.#deps
     const { namespace, key } = change
-    // A backup knows the id too. But its queue would store the write over later ones of the primary.
+    // A backup knows the id too. But its queue would overwrite later origin writes of the primary.
     if (!topology.isPrimaryOf(topology.partitionOf(namespace, key))) return { type: 'moved' }
     const isFailedComparison = reply.stamp === 0
     // A later write may be in the origin already, even if its record was cleared or evicted.
@@ -116,10 +116,10 @@ export class OriginChanges implements ChangeRules {
     const { namespace, key } = write
     const issuedStamp = this.#tokens.stampOf(namespace, key)
     const isGood = this.#tokens.close(namespace, key, write.fencingToken)
-    // A writer that has stored nothing returns its token in this way too. So the row may still be there.
+    // A caller that has not written to the origin returns its token in this way too. So the row may still be there.
     if (write.type === 'remove') return this.#changes.remove(write)
     const { bytes, ttlMs, keep } = write
-    // The value may have been touched while `store` ran. If it has ended, the new one ends at once: `ttlMs` is 0.
+    // The value may have been touched while `writer` ran. If it has expired, the new one expires at once: `ttlMs` is 0.
     const kept = write.type === 'compareAndSet' && write.keepTtl ? this.#changes.valueAt(write) : undefined
     const expiry = kept === undefined ? expiryFrom(this.#deps.meshClock.now(), ttlMs, keep) : expiryWithTags(kept, keep)
     const isCleared = this.#isClearedSince(issuedStamp, { namespace, key, lifetime: expiry.lifetime })
@@ -133,12 +133,12 @@ export class OriginChanges implements ChangeRules {
     }
   }
 
-  /** The row may have changed again after the call of `store`, and a clear or a tag has told of that. */
+  /** The row may have changed again after the call of `writer`, and a clear or a tag has told of that. */
   #isClearedSince(stamp: number, target: TombstoneTarget): boolean {
     return [this.#deps.store, this.#softClears].some(clears => clears.tombstoneOver(target, stamp) !== undefined)
   }
 
-  /** The version is made before the writer calls the origin, so that a later call has a higher one. */
+  /** The version is made before the caller calls the origin, so that a later call has a higher one. */
   #issueToken(request: ChangeOf<'issueToken'>): MessageOf<'tokenIssued'> {
     const { namespace, key, exclusive, lifeMs } = request
     const { behind, versions, topology, meshClock } = this.#deps
@@ -157,14 +157,14 @@ export class OriginChanges implements ChangeRules {
   }
 
   /**
-   * A write was stored late or under a previous primary, or its token was abandoned. A value here may have been loaded
-   * before that, so only this version may stay, or a pending one. It counts as a change again, because other regions may
-   * have loaded too.
+   * A write reached the origin late or under a previous primary, or its token was abandoned. A value here
+   * may have been loaded before that, so only this version may stay, or a pending one.
+   * It counts as a change again, because other regions may have loaded too.
    */
-  #originStored({ namespace, key, stamp }: ChangeOf<'originStored'>): Made {
+  #originWritten({ namespace, key, stamp }: ChangeOf<'originWritten'>): Made {
     const { primary, store, behind } = this.#deps
     const found = store.record(namespace, key)
-    const reply = { type: 'originStoredNoted' } as const
+    const reply = { type: 'originWrittenNoted' } as const
     if (found?.stamp !== stamp) {
       if (found !== undefined && behind.pendingStamps(namespace, key).includes(found.stamp)) return only(reply)
       const hasValue = primary.stored(namespace, key) !== undefined

@@ -1,20 +1,20 @@
 /**
- * Writes of caches with a `store`: stored in the origin first, or later (PROTOCOL F7, F8).
+ * Writes of caches with a `writer`: they go to the origin first, or later (PROTOCOL F7, F8).
  *
- *   through: fencing token from the primary ─▶ `store`, in this process ─▶ cached with the token ─▶ answer
- *              ├─ busy: another writer compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
- *              └─ the version differs ─▶ false, nothing was stored
- *   behind:  cached at the primary ─▶ answer; the primary stores it later
- *              ├─ busy: another writer has a token ─▶ again
- *              └─ the primary has no `store`, or a comparison expects no row ─▶ through
+ *   through: fencing token from the primary ─▶ `writer` in this process ─▶ cached with the token ─▶ answer
+ *              ├─ busy: another caller compares ─▶ again  ├─ failed ─▶ the key is left empty ─▶ ERR_MESH_WRITER
+ *              └─ the version differs ─▶ false, nothing was written
+ *   behind:  cached at the primary ─▶ answer; the primary writes it to the origin later
+ *              ├─ busy: another caller has a token ─▶ again
+ *              └─ the primary has no `writer`, or a comparison expects no row ─▶ through
  *
- * If this process has not declared a `store`, the write goes to the cache alone.
+ * If this process has not declared a `writer`, the write goes to the cache alone.
  *
- * A failed `store` leaves the key empty. A database may throw after its commit, and then the old value would be served
- * until its TTL ends. An empty key only costs a load. A call that commits after its timeout leaves the key empty again,
+ * A failed `writer` leaves the key empty. A database may throw after its commit, and then the old value would be served
+ * until its TTL expires. An empty key only costs a load. A call that commits after its timeout leaves the key empty again,
  * because a read may have loaded the old row meanwhile.
  *
- * If the value is stored and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
+ * If the origin has the value and the primary cannot be reached, the outcome is unknown. The fencing token then expires at
  * the primary, and the key is left empty.
  */
 import { defaultTimeoutMs } from '../../api/call-options.ts'
@@ -32,7 +32,7 @@ import type { Context } from '../../cluster/topology/context.ts'
 import type { FencingTokens } from './fencing-tokens.ts'
 import { callWriter } from './write-behind.ts'
 
-/** The pause before a writer asks again for a busy key. */
+/** The pause before a caller asks again for a busy key. */
 const BUSY_PAUSE_MS_MIN = 5
 const BUSY_PAUSE_MS_MAX = 100
 /** The reply to a comparison if the key has another version. */
@@ -52,7 +52,7 @@ type IssuedToken = MessageOf<'tokenIssued'>
 
 interface Limits {
   readonly leftMs: () => number
-  /** After an abort, the writer does not ask for its key again. A write with a token goes on. */
+  /** After an abort, the caller does not ask for its key again. A write with a token goes on. */
   readonly signal: AbortSignal | undefined
 }
 
@@ -88,7 +88,7 @@ export class OriginWrites {
     return reply.type === 'noQueue' ? through() : (reply as ReplyTo<W>)
   }
 
-  /** A primary without a `store` is not asked. If it crashed before its refusal, the outcome would be unknown. */
+  /** A primary without a `writer` is not asked. If it crashed before its refusal, the outcome would be unknown. */
   #mayHaveQueue({ namespace, key }: Write): boolean {
     const primary = this.#deps.topology.primaryOfKey(namespace, key)
     return primary === undefined || this.#deps.versions.hasWriter(namespace, primary)
@@ -122,17 +122,17 @@ export class OriginWrites {
     stamp: number,
     { leftMs }: Limits
   ): Promise<ReplyTo<W>> {
-    let isStored = false
+    let isWritten = false
     try {
       if (expectsNoRow(write) && (await this.#hasRow(definition, write, leftMs()))) return DIFFERS as never
-      const stored = { key: write.key, bytes: bytesOf(write), stamp }
+      const row = { key: write.key, bytes: bytesOf(write), stamp }
       const writerMs = Math.min(definition.writerTimeoutMs, leftMs())
       const onLateEnd = (): void => this.#invalidate(definition, write.key)
-      const writerError = await callWriter(this.#deps, definition, stored, writerMs, onLateEnd).failed
+      const writerError = await callWriter(this.#deps, definition, row, writerMs, onLateEnd).failed
       if (writerError !== undefined) throw writerError
-      isStored = true
+      isWritten = true
     } finally {
-      if (!isStored) await this.#leaveEmpty(definition, write, leftMs())
+      if (!isWritten) await this.#leaveEmpty(definition, write, leftMs())
     }
     try {
       return await this.#deps.writeClient.run(definition, write, leftMs())
@@ -185,9 +185,9 @@ export class OriginWrites {
     const { writeClient, timeoutMs, throttledLog } = this.#deps
     const remove = removeOf(definition, decodeKey(key), undefined)
     writeClient.run(definition, remove, defaultTimeoutMs(timeoutMs)).catch((err: unknown) => {
-      const message = `a call of the store of cache '${definition.name}' ended late, and the mesh has not confirmed that its key is dropped: it may still serve the old value`
+      const message = `a call of the writer of cache '${definition.name}' settled late, and the mesh has not confirmed that its key is dropped: it may still serve the old value`
       throttledLog.warn(
-        { err, type: `late stores of ${definition.name}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' },
+        { err, type: `late origin writes of ${definition.name}`, code: 'CACHEMESH_LATE_ORIGIN_WRITE' },
         message
       )
     })
@@ -210,12 +210,12 @@ export function bytesOf(write: Write): Uint8Array | undefined {
   return write.type === 'remove' ? undefined : write.bytes
 }
 
-/** A key without a value has no version. So only a load under the token shows whether another writer has made the row. */
+/** A key without a value has no version. So only a load under the token shows whether another caller has made the row. */
 function expectsNoRow(write: Write): boolean {
   return write.type === 'compareAndSet' && write.expectedStamp === 0
 }
 
-/** A write-through asks the primary twice. In between, it calls `store`, and for a new row also the loader. */
+/** A write-through asks the primary twice. In between, it calls `writer`, and for a new row also the loader. */
 function throughMs({ writerTimeoutMs, loadTimeoutMs }: CacheDefinition, write: Write, callMs: number): number {
   return writerTimeoutMs + Math.max(2 * callMs, expectsNoRow(write) ? loadTimeoutMs : 0)
 }
@@ -229,7 +229,7 @@ function tokenRequest(write: Write, lifeMs: number): ChangeOf<'issueToken'> {
 function keyIsBusy({ name }: CacheDefinition, key: string): MeshError {
   return new MeshError(
     'ERR_MESH_CONFLICT',
-    `Other writers were storing this key until the write to cache '${name}' timed out. Nothing was changed. Try again, or raise timeout.`,
+    `Other callers were writing this key to the origin until the write to cache '${name}' timed out. Nothing was changed. Try again, or raise timeout.`,
     { cache: name, key: String(decodeKey(key)) }
   )
 }
@@ -237,7 +237,7 @@ function keyIsBusy({ name }: CacheDefinition, key: string): MeshError {
 function memberIsClosing({ name }: CacheDefinition): MeshError {
   return new MeshError(
     'ERR_MESH_LEFT',
-    `This member is leaving the mesh, and begins no more calls of the store of cache '${name}'. Nothing was changed. Call leave() after the last write.`,
+    `This member is leaving the mesh, and begins no more calls of the writer of cache '${name}'. Nothing was changed. Call leave() after the last write.`,
     { cache: name }
   )
 }
@@ -248,7 +248,7 @@ function unconfirmed({ name }: CacheDefinition, cause: unknown, isRepeatable: bo
   if (!isMeshError(cause) || cause.code === 'ERR_MESH_BACKUPS') return cause
   return new MeshError(
     'ERR_MESH_TIMEOUT',
-    `The store of cache '${name}' has taken the write, but the cache has not confirmed it: ${cause.message}`,
+    `The writer of cache '${name}' has taken the write, but the cache has not confirmed it: ${cause.message}`,
     { cache: name, member: cause.member, cause, outcome: 'unknown', retryable: isRepeatable }
   )
 }

@@ -1,23 +1,23 @@
 /**
  * The writes that the origin does not have yet: only the latest one of each key (PROTOCOL F8).
  *
- *   taken ─▶ waiting (delay) ─▶ due ─▶ storing ─▶ stored ─▶ removed from the queue
+ *   taken ─▶ waiting (delay) ─▶ due ─▶ writing ─▶ written ─▶ removed from the queue
  *              ▲                         ├─ a newer write was taken meanwhile ─▶ waiting
  *              └─ after a pause ◀────────┴─ failed ─▶ for longer than retryFor: given up, counted and logged
  *
  * The primary queues the writes of a key, because it orders them. The queue copies the bytes, because the record may
- * be evicted, expire or move. Only one call of `store` runs for a key at a time, so newer values are stored later.
+ * be evicted, expire or move. Only one call of `writer` runs for a key at a time, so newer values are written later.
  *
- * A load would bring back the old value of the origin. So it waits until the write is stored, and such writes get
- * every second call. When a partition moves, its waiting writes are stored at once. The new primary knows of them
+ * A load would bring back the old value of the origin. So it waits until the write reaches the origin, and such writes get
+ * every second call. When a partition moves, its waiting writes are sent at once. The new primary knows of them
  * (`moved-writes.ts`), and its loads and later writes wait for them.
  *
- * After a stall, another primary may have stored a later write. So this member first hears the others.
+ * After a stall, another primary may have sent a later write to the origin. So this member first hears the others.
  *
  * The queue is limited in keys and bytes. Beyond that, writes of other keys are refused.
  *
  * Not promised: that the queue survives the death of the process. Nor the order in an origin that ignores the version,
- * if the previous primary cannot be heard. Its call may end after that of the new one.
+ * if the previous primary cannot be heard. Its call may complete after that of the new one.
  */
 import { orAborted } from '../../base/async.ts'
 import { decodeKey } from '../../base/codec/keys.ts'
@@ -45,8 +45,8 @@ const NO_CALL: WriterCall = { failed: Promise.resolve(undefined), abort: () => {
 export interface WriteBehindDeps
   extends Pick<Context, 'clock' | 'random' | 'stats' | 'throttledLog' | 'detach' | 'catalog' | 'tracing'> {
   readonly moved: Pick<MovedWrites, 'tell' | 'urge' | 'stampsOf' | 'whenChanged' | 'wakeAll'>
-  /** Called when the last queued write of a key is stored. Undefined if nobody must be told. */
-  readonly onStored: (write: PendingWrite) => Promise<void> | undefined
+  /** Called when the last queued write of a key has reached the origin. Undefined if nobody must be told. */
+  readonly onWritten: (write: PendingWrite) => Promise<void> | undefined
   /** Other members may have changed the key in place of this one, and this one has not heard them yet. */
   readonly mayBeReplaced: (write: PendingWrite) => boolean
   /** They have changed it, so the write would land over a later one. */
@@ -61,13 +61,13 @@ export interface PendingWrite extends OpenWrite {
 class QueuedWrite {
   readonly queue: CacheQueue
   write: PendingWrite
-  /** `blocked`: another member must store an older write of the key first. */
-  state: 'waiting' | 'due' | 'blocked' | 'storing' = 'waiting'
+  /** `blocked`: another member must send an older write of the key to the origin first. */
+  state: 'waiting' | 'due' | 'blocked' | 'writing' = 'waiting'
   /** When the latest value was queued. */
   queuedAtMs: number
   failures = 0
   failedAtMs = 0
-  /** The version of the last successful call of `store`. */
+  /** The version of the last successful call of `writer`. */
   storedStamp = 0
   /** Another member has queued this version of the row, and waits for this write. */
   laterStamp = 0
@@ -75,7 +75,7 @@ class QueuedWrite {
   awaitedUntilMs = Number.NEGATIVE_INFINITY
   disarm: Cancel = () => {}
   call: (WriterCall & { readonly stamp: number }) | undefined
-  /** Loads that wait until the write is stored. */
+  /** Loads that wait until the write has reached the origin. */
   readonly readers = new Waiters()
 
   constructor(queue: CacheQueue, write: PendingWrite, queuedAtMs: number) {
@@ -93,17 +93,17 @@ class QueuedWrite {
 /** The queued writes of one cache. */
 interface CacheQueue {
   readonly byKey: Map<string, QueuedWrite>
-  /** In the order in which they are stored. */
+  /** In the order in which they are written to the origin. */
   readonly due: QueueSet<QueuedWrite>
   /** The due writes that calls wait for. They get every second call, so that the others go on too. */
   readonly awaited: QueueSet<QueuedWrite>
   bytes: number
-  storing: number
+  writing: number
   calls: number
 }
 
 function emptyQueue(): CacheQueue {
-  return { byKey: new Map(), due: new QueueSet(), awaited: new QueueSet(), bytes: 0, storing: 0, calls: 0 }
+  return { byKey: new Map(), due: new QueueSet(), awaited: new QueueSet(), bytes: 0, writing: 0, calls: 0 }
 }
 
 export class WriteBehind {
@@ -135,7 +135,7 @@ export class WriteBehind {
     if (queue === undefined) return true
     const known = queue.byKey.get(key)
     const after = queue.bytes + bytes - (known?.write.bytes?.length ?? 0)
-    // A single value always fits, or a large one could never be stored.
+    // A single value always fits, or a large one could never be written.
     const fits = after <= terms.pendingBytesMax || queue.byKey.size === (known === undefined ? 0 : 1)
     const hasCapacity = fits && (known !== undefined || queue.byKey.size < terms.pendingMax)
     if (!hasCapacity) this.#deps.stats.originWritesRefusedTotal++
@@ -146,7 +146,7 @@ export class WriteBehind {
   take(write: PendingWrite): void {
     const terms = this.#termsOf(write.namespace) as BehindTerms
     const queue = getOrMake(this.#queues, write.namespace, emptyQueue)
-    // The memory of these bytes is freed or used again when the writer has its reply.
+    // The memory of these bytes is freed or used again when the caller has its reply.
     const copy = { ...write, bytes: write.bytes?.slice() }
     const known = queue.byKey.get(write.key)
     if (known === undefined) {
@@ -190,19 +190,19 @@ export class WriteBehind {
   }
 
   /**
-   * Calls `onStored` when a pending write has left its queue, or when the key has moved. The write is stored without a
+   * Calls `onWritten` when a pending write has left its queue, or when the key has moved. The write is sent without a
    * delay. The returned function cancels the callback. It is undefined if no write is pending.
    */
-  whenStored(namespace: string, key: string, onStored: () => void): (() => void) | undefined {
+  whenWritten(namespace: string, key: string, onWritten: () => void): (() => void) | undefined {
     if (!this.hurry(namespace, key)) return undefined
     const queued = this.#find(namespace, key)
-    const onEnd = (): void => onStored()
+    const onEnd = (): void => onWritten()
     if (queued === undefined) return this.#deps.moved.whenChanged(namespace, key, onEnd)
     queued.readers.add(onEnd)
     return () => queued.readers.delete(onEnd)
   }
 
-  /** Partitions have other primaries. Their waiting writes are stored at once, and waiting loads ask the new primaries. */
+  /** Partitions have other primaries. Their waiting writes are sent at once, and waiting loads ask the new primaries. */
   tableChanged(): void {
     for (const queued of this.#all()) {
       if (!this.#tellIfMoved(queued)) continue
@@ -213,7 +213,7 @@ export class WriteBehind {
     this.#deps.moved.wakeAll()
   }
 
-  /** Stores waiting writes now, and later ones without a delay. */
+  /** Sends waiting writes to the origin now, and later ones without a delay. */
   beginLeaving(deadlineMs: number): void {
     this.#isLeaving = true
     this.#blockedUntilMs = this.#deps.clock.monotonic() + deadlineMs / 2
@@ -223,9 +223,9 @@ export class WriteBehind {
 
   /** This member has left. Queued writes are lost, counted and logged. */
   stop(): void {
-    // Some writes are stored, and only wait until their primary has heard of it.
+    // Some writes have reached the origin, and only wait until their primary has heard of it.
     const lost = this.#all().filter(({ write, storedStamp }) => write.stamp !== storedStamp).length
-    this.#lost(lost, `${lost} values were not stored before this member left`)
+    this.#lost(lost, `${lost} values were not written to the origin before this member left`)
     this.#isStopped = true
     for (const queued of this.#all()) {
       queued.disarm()
@@ -251,7 +251,7 @@ export class WriteBehind {
   #schedule(queued: QueuedWrite, ms: number): void {
     queued.disarm()
     queued.state = 'waiting'
-    // The timer would keep the async context of the writer, with its whole request, until the value is stored.
+    // The timer would keep the async context of the caller, with its whole request, until the value is written.
     queued.disarm = this.#deps.detach(() => this.#deps.clock.after(ms, () => this.#makeDue(queued)))
   }
 
@@ -282,11 +282,11 @@ export class WriteBehind {
     for (let oldest = queue.due.first; oldest !== undefined; oldest = queue.due.first) {
       const queued = queue.calls % 2 === 0 ? (queue.awaited.first ?? oldest) : oldest
       const definition = this.#deps.catalog.definition(queued.write.namespace)
-      if (definition?.writeBehind === undefined || queue.storing >= definition.writeBehind.atOnce) return
+      if (definition?.writeBehind === undefined || queue.writing >= definition.writeBehind.atOnce) return
       queue.due.delete(queued)
       queue.awaited.delete(queued)
       if (this.#waitForOlder(queued) || this.#waitForLater(queued)) continue
-      queue.storing++
+      queue.writing++
       queue.calls++
       void this.#write(queued, definition)
     }
@@ -327,7 +327,7 @@ export class WriteBehind {
 
   async #write(queued: QueuedWrite, definition: CacheDefinition): Promise<void> {
     const { queue, write } = queued
-    queued.state = 'storing'
+    queued.state = 'writing'
     const start = (): WriterCall => callWriter(this.#deps, definition, write, definition.writerTimeoutMs)
     const isReplaced = this.#deps.isReplaced(write)
     if (isReplaced)
@@ -340,16 +340,16 @@ export class WriteBehind {
     const failed = await call.failed
     queued.call = undefined
     if (failed === undefined) queued.storedStamp = write.stamp
-    queue.storing--
+    queue.writing--
     this.#writeNext(queue)
-    if (failed === undefined && queued.write === write) await this.#deps.onStored(write)
+    if (failed === undefined && queued.write === write) await this.#deps.onWritten(write)
     // This member has left meanwhile, and `stop` has counted the write as lost.
     if (this.#queues.get(write.namespace) !== queue) return
-    if (failed === undefined) this.#stored(queued, write, definition)
+    if (failed === undefined) this.#written(queued, write, definition)
     else this.#failed(queued, write, failed, definition)
   }
 
-  #stored(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
+  #written(queued: QueuedWrite, write: PendingWrite, definition: CacheDefinition): void {
     queued.failures = 0
     if (queued.write === write) return this.#remove(queued)
     const isUrgent = this.#tellIfMoved(queued) || this.#isLeaving || this.#isAwaited(queued)
@@ -360,7 +360,10 @@ export class WriteBehind {
     const { throttledLog, clock } = this.#deps
     queued.failures++
     queued.failedAtMs = clock.monotonic()
-    throttledLog.warn({ err: error, type: `stores of ${definition.name}`, code: 'CACHEMESH_WRITER' }, error.message)
+    throttledLog.warn(
+      { err: error, type: `origin writes of ${definition.name}`, code: 'CACHEMESH_WRITER' },
+      error.message
+    )
     if (queued.isOutdated) return this.#remove(queued)
     const { retryForMs } = definition.writeBehind as BehindTerms
     const isUntried = queued.write.stamp !== tried.stamp
@@ -395,19 +398,19 @@ export class WriteBehind {
   }
 }
 
-/** `failed` never rejects. It is undefined if the origin has stored the write. */
+/** `failed` never rejects. It is undefined if the origin has accepted the write. */
 export interface WriterCall {
   readonly failed: Promise<MeshError | undefined>
   readonly abort: () => void
 }
 
 /**
- * Calls the `store` of a cache once. An error becomes the result, and is never thrown.
+ * Calls the `writer` of a cache once. An error becomes the result, and is never thrown.
  *
- * `store` gets a value that is decoded from the cached bytes. The caller may have changed its own object since, and the
+ * `writer` gets a value that is decoded from the cached bytes. The caller may have changed its own object since, and the
  * origin would get another value than the cache.
  *
- * Not promised: that a `store` which failed has not written. A database may commit and then lose the connection, and an
+ * Not promised: that a `writer` which failed has not written. A database may commit and then lose the connection, and an
  * aborted call may still run. `onLateEnd` is called when such a call settles.
  */
 export function callWriter(
@@ -449,18 +452,18 @@ export function callWriter(
 }
 
 function timeoutReason({ name }: CacheDefinition, timeoutMs: number): Error {
-  return new Error(`the store of cache '${name}' did not settle within ${Math.round(timeoutMs)} ms and was aborted`)
+  return new Error(`the writer of cache '${name}' did not settle within ${Math.round(timeoutMs)} ms and was aborted`)
 }
 
 function abortedError({ name }: CacheDefinition, cause: Error): MeshError {
   return new MeshError(
     'ERR_MESH_WRITER',
-    `The store of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise writerTimeout or the timeout of the call, or make the store honour its signal.`,
+    `The writer of cache '${name}' did not settle in time: ${cause.message}. The origin may have the value. Raise writerTimeout or the timeout of the call, or make the writer honour its signal.`,
     { cache: name, cause, outcome: 'unknown' }
   )
 }
 
 function failedError({ name }: CacheDefinition, cause: unknown): MeshError {
   const reason = errorText(cause)
-  return new MeshError('ERR_MESH_WRITER', `The store of cache '${name}' failed: ${reason}`, { cache: name, cause })
+  return new MeshError('ERR_MESH_WRITER', `The writer of cache '${name}' failed: ${reason}`, { cache: name, cause })
 }

@@ -146,7 +146,7 @@ export class DiskFollower {
     const last = this.#deps.store.lastPosition(partition)
     if (last === 0 && this.#positions[partition] === 0) return false
     const { partitions, topology } = this.#deps
-    // If only the files have it, they must hear that it is gone. But they keep what a leaving member gives to others,
+    // If only the files have it, they must hear that it was purged. But they keep what a leaving member gives to others,
     // because those may have no disk.
     if (last === 0 && topology.state === 'leaving') return false
     const isSame =

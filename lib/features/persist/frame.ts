@@ -1,7 +1,7 @@
 /**
  * The frames in the files of a member. Each one has what has changed since the one before.
  *
- *     wire version u8 · placement · mesh clock · seat · members · checkpoints · range tombstones · parts of logs
+ *     wire version u8 · placement · mesh clock · placement id · members · checkpoints · range tombstones · parts of logs
  *
  * Records, tombstones and states have the same bytes as in messages, so they have a wire version too. A member starts
  * without its files if a later release has written them, or if keys lie in other partitions than when they were written.

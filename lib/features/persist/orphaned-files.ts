@@ -1,5 +1,5 @@
 /**
- * Removes the files that no process has taken over (PROTOCOL D5). Each deploy with an overlap leaves some. They take room,
+ * Removes the files that no process has taken over (PROTOCOL D5). Each deploy with an overlap leaves some. They take space,
  * keep deleted values on the disk, and may bring these back at a later start.
  *
  * A member counts the time by its own clock. The dates of files would be wrong after a long downtime.
@@ -8,7 +8,7 @@ import type { Disk } from '../../base/ports/disk.ts'
 import type { Context } from '../../cluster/topology/context.ts'
 import type { Store } from '../../store/store.ts'
 
-/** Members that leave together have ended within this time, even with long deadlines and clocks that differ. */
+/** Members that leave together have exited within this time, even with long deadlines and clocks that differ. */
 export const TOGETHER_MS_MAX = 5 * 60_000
 const SWEEP_EVERY_MS = 60_000
 

@@ -4,10 +4,10 @@
  *   join ─┬─ a mesh has gone on without this member ─▶ its files are void
  *         └─ nobody serves ─▶ read the files ─▶ wait for the others ─▶ all take their partitions together
  *
- * A member that comes back is like one that stood still since its last frame. Its logs have their histories and their
+ * A member that comes back is like one that was paused since its last frame. Its logs have their histories and their
  * positions. So a new primary learns what each of them is worth, as after a split (`replication/state/partition.ts`).
  *
- * That holds only if the mesh has ended meanwhile. One that has gone on may have lost a tombstone with another member, and
+ * That holds only if the mesh has stopped meanwhile. One that has gone on may have lost a tombstone with another member, and
  * an old file would bring the deleted value back. So members know since when their mesh serves (PROTOCOL D2).
  */
 import { waitUntil } from '../../base/async.ts'
@@ -23,7 +23,7 @@ import { PersistedCaches } from './persisted-caches.ts'
 import { Replay, type ReplayDeps } from './replay.ts'
 import { DiskWriter } from './writer.ts'
 
-/** Files of another container may belong to a running process. One that writes nothing for so long has ended. */
+/** Files of another container may belong to a running process. One that writes nothing for so long has exited. */
 const OPEN_MS_MAX = 3_500
 /** After its start, a member waits this long for those that were here with it. */
 const OTHERS_MS_MAX = 5_000
@@ -68,8 +68,8 @@ export class Persistence {
   }
 
   /**
-   * The member has joined. Resolves when it may take its partitions. If its files count, the result is the seat that it
-   * had. So its records are where they belong, and need not move.
+   * The member has joined. Resolves when it may take its partitions. If its files count, the result is the placement id
+   * that it had. So its records are where they belong, and need not move.
    */
   async restore(): Promise<string | undefined> {
     const { disk, clock, topology, partitions } = this.#deps
@@ -77,7 +77,7 @@ export class Persistence {
     try {
       const left = await this.#inTime(disk.open(topology.isServed() ? 0 : OPEN_MS_MAX))
       restored = left && (await this.#read(left))
-      // With records, this member must take its partitions right after its answer. Primaries may lack the room for them.
+      // With records, this member must take its partitions right after its answer. Primaries may lack the capacity for them.
       if (restored === undefined) partitions.requests.release()
       await this.#inTime(disk.begin())
     } catch (error) {

@@ -2,7 +2,7 @@
  * Brings the files of a member back into its store.
  *
  * The store lives through its past once more: each frame is applied at the time when it was written. So a value that a
- * tombstone had replaced stays gone, even if the tombstone is over by now.
+ * tombstone had replaced stays deleted, even if the tombstone has expired by now.
  */
 import { pause } from '../../base/async.ts'
 import { DamagedFile } from '../../base/ports/disk.ts'
@@ -13,14 +13,17 @@ import { entryBytes } from '../../store/record.ts'
 import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
 
-/** The last second before the end may be missing here, and another member may have it. */
+/** The last second before the process exited may be missing here, and another member may have it. */
 const CLOCK_AHEAD_MS = 2_000
 /** A sweep takes much longer than a small frame. So an idle store is swept only once in this time of the files. */
 const SWEEP_EVERY_MS = 60_000
-/** Only new records need the room of covered ones. So a sweep waits until they make up this share of the used memory. */
+/** Only new records need the memory of covered ones. So a sweep waits until they make up this share of the used memory. */
 const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
-/** Below all real stamps, so such a loss ends no record in a merge. Followers only drop the records that their primary lacks. */
+/**
+ * Below all real stamps, so such a purge removes no record in a merge. Followers only drop the records
+ * that their primary lacks.
+ */
 const VOID_STAMP = 1
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'dedupTable'> {
@@ -43,7 +46,7 @@ export class Replay {
     this.#deps = deps
     // There may be less memory than before.
     deps.partitions.removals.emptied.on(partition => this.#logs.delete(partition))
-    // The partition has no log yet, so it cannot remember the loss (PROTOCOL P7).
+    // The partition has no log yet, so it cannot remember the purge (PROTOCOL P7).
     deps.partitions.removals.purged.on(({ partition, position, purge }) => {
       const log = this.#logs.get(partition)
       if (log !== undefined)
@@ -100,10 +103,10 @@ export class Replay {
     }
     if (!this.#logs.has(partition)) return
     for (const { namespace, key } of dropped) store.drop(namespace, key)
-    // If an entry finds no room, the partition is given up. Its remaining values would miss their later deletes.
+    // If an entry does not fit, the partition is given up. Its remaining values would miss their later deletes.
     for (const entry of withPartition(entries, partition)) if (this.#logs.has(partition)) this.#follow(entry, atMs)
     const before = this.#logs.get(partition)
-    // There has been no room.
+    // An entry did not fit.
     if (before === undefined) return
     const last = entries.at(-1)
     const upTo = isComplete ? (log?.upTo ?? last?.position ?? before.upTo) : before.upTo
@@ -136,7 +139,7 @@ export class Replay {
     }
   }
 
-  /** The logs count from now on, as those of a member that has stood still. */
+  /** The logs count from now on, as those of a member that was paused. */
   async end(atMs: number): Promise<void> {
     const { store, clock, meshClock, partitions } = this.#deps
     // A crash loop would move the clock further ahead with each start (PROTOCOL D4).
@@ -144,7 +147,7 @@ export class Replay {
     // New versions must be above those in the files, even if the clock of this machine was set back.
     this.#raiseClock(atMs, CLOCK_AHEAD_MS)
     meshClock.isFromFiles = true
-    // Range tombstones must remove their records before they end.
+    // Range tombstones must remove their records before they expire.
     while (store.mayHaveCovered || store.isBehind) {
       store.expire(atMs)
       await pause(clock, 0)

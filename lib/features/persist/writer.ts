@@ -125,14 +125,14 @@ export class DiskWriter {
     this.#mustBeginFile = true
   }
 
-  /** Writes what is missing, and ends. The files keep the records that this member hands over to others. */
+  /** Writes what is missing, and stops. The files keep the records that this member hands over to others. */
   async close(): Promise<void> {
     this.#isClosing = true
     this.#endPause()
     await Promise.race([this.#writing, pause(this.#deps.clock, CLOSE_MS_MAX)])
   }
 
-  /** The member ends. It warns if the files still lack something. */
+  /** The member is stopping. It warns if the files still lack something. */
   stop(): void {
     const { log, disk } = this.#deps
     if (!this.#isClosing || !this.#isWriting) return
@@ -157,7 +157,7 @@ export class DiskWriter {
     this.#olderBytes = 0
   }
 
-  /** The files begin anew as soon as this call ends. A late `open` takes over files whose values are old by then. */
+  /** The files begin anew as soon as this call completes. A late `open` takes over files whose values are old by then. */
   retryAfter(lateCall: Promise<unknown>): void {
     this.#lateCalls.push(lateCall)
   }
@@ -276,7 +276,7 @@ export class DiskWriter {
     return frame.length
   }
 
-  /** Members that end together leave one after the other, and all of them will be back. So the highest number counts. */
+  /** Members that stop together leave one after the other, and all of them will be back. So the highest number counts. */
   #countMembers(): number {
     const { clock, topology } = this.#deps
     const [count, nowMs] = [countWithKeys(topology.members()), clock.monotonic()]

@@ -2,7 +2,8 @@
  * Keeps in the files of a member what other regions have heard (PROTOCOL R9). A *checkpoint* has the same cursors and clears
  * that members tell each other. The disk writes it as bytes, and hands it back at the next start.
  *
- *     wire version u8 · region · since when it serves · cursors that have changed · untold clears · whether they replace all others
+ *     wire version u8 · region · since when it serves · cursors that have changed · unacknowledged clears ·
+ *     whether they replace all others
  */
 import { flag, object } from '../../cluster/rpc/fields.ts'
 import { readStored, writeStored } from '../../cluster/rpc/frame.ts'
@@ -91,13 +92,13 @@ export class Checkpoints {
     this.#found.set(region, { sinceMs, cursors })
   }
 
-  /** A change from the files has found no room. Only the last checkpoint tells whether a region lacks it. */
+  /** A change from the files did not fit in memory. Only the last checkpoint tells whether a region lacks it. */
   dropped(change: DroppedChange): void {
     const name = `${change.partition} ${change.namespace}`
     if (change.position > (this.#dropped.get(name)?.position ?? 0)) this.#dropped.set(name, change)
   }
 
-  /** Ends the reading. A cursor counts only if its partition has come back too. */
+  /** Finishes reading. A cursor counts only if its partition has come back too. */
   take(): { readonly regions: readonly Progress[]; readonly dropped: readonly DroppedChange[] } {
     const regions = [...this.#found].map(([region, { sinceMs, cursors }]) => {
       const held = [...cursors.values()].filter(({ partition }) => this.#deps.store.lastPosition(partition) > 0)

@@ -44,7 +44,7 @@ export class Contacts {
   readonly #lastFound = new Map<DiscoverySource, Address[]>()
   #cancelTick: Cancel = () => {}
   #isRunning = false
-  /** The running searches that the end of a contact has begun. */
+  /** The running searches that began when a contact was lost. */
   #replacements = 0
   readonly #stopped = new AbortController()
 
@@ -121,7 +121,7 @@ export class Contacts {
     return Promise.all(missing.map(region => this.#dialOneIn(region, isFirst)))
   }
 
-  /** Any member will do. So each one picks by chance, and they spread over the region. A dial that hangs blocks no other. */
+  /** Any member will do. So each one picks at random, and they spread over the region. A dial that hangs blocks no other. */
   async #dialOneIn(region: string, isFirst: boolean): Promise<void> {
     const { clock, random, transport, log } = this.#deps
     const found = await this.#addressesIn(region)

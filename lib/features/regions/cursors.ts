@@ -122,7 +122,7 @@ export class Cursors {
   /** The unannounced cursors of the logs that this member has led last, or all of them. */
   announce(isForNewcomer: boolean): readonly Cursor[] {
     const { topology } = this.#deps
-    // If all members leave, the last primary of a log may have ended before the newcomer has started.
+    // If all members leave, the last primary of a log may have exited before the newcomer has started.
     const tellsAll = isForNewcomer && topology.state === 'leaving' && topology.dataMembers().length === 0
     const cursors = [...(isForNewcomer ? this.#positions.keys() : this.#unannounced)]
       .filter(partition => tellsAll || this.#announces(partition))

@@ -119,7 +119,7 @@ export class ForeignChanges {
     if (value === undefined || value.freshUntilMs <= meshClock.now()) return true
     const target = { namespace, key, lifetime: value }
     if ([store, softClears].some(clears => clears.tombstoneOver(target, stamp))) return true
-    // If the region has not heard of the clear, its tombstone in the store may have ended.
+    // If the region has not heard of the clear, its tombstone in the store may have expired.
     return followerOf(region)?.isCleared(target, stamp) === true
   }
 
@@ -208,7 +208,7 @@ export class ForeignChanges {
 
   #lastsLonger(value: ForeignChange['value'], own: StoredRecord): boolean {
     if (value === undefined) return false
-    // The copy has ended here, and its tombstone may last longer than the touched value (PROTOCOL C3).
+    // The copy has expired here, and its tombstone may last longer than the touched value (PROTOCOL C3).
     return own.kind === 'tombstone' || value.freshUntilMs > freshUntil(own) + SAME_END_MS
   }
 

@@ -9,8 +9,8 @@
  *                      ▲                              └─ refused, late or lost ─┐
  *                      └────────────────────────────────────────────────────────┘
  *
- * Only the primary tells the region, and `cursors.ts` has the positions. Records that are no news are passed over: they were
- * loaded, or came from another region.
+ * Only the primary tells the region, and `cursors.ts` has the positions. Records that are not cross-region changes are
+ * skipped: they were loaded, or came from another region.
  */
 import { LRUCache } from 'lru-cache'
 import { recordName } from '../../base/bytes.ts'
@@ -55,7 +55,7 @@ const RECEIVED_MAX = 4_096
 type Part = MessageOf<'regionChanges'>['parts'][number]
 type Version = Pick<StoredRecord, 'namespace' | 'key' | 'stamp'>
 
-/** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not end. */
+/** Range and tag tombstones that the region has not heard of. They have the limits of the store, and do not expire. */
 interface Clears {
   /** When the first of them was made. */
   sinceMs: number
@@ -97,7 +97,7 @@ export class RegionFollower {
   readonly #unacknowledgedMs = new Float64Array(PARTITIONS)
   /** Partitions in which a value of the region was refused, and the end of the log at the first refusal. */
   readonly #refused = new Map<number, number>()
-  /** The latest copies from the region that are news for a third one. If they went back, each would look like a conflict. */
+  /** The latest copies from the region that a third one must get. If they went back, each would look like a conflict. */
   readonly #received = new LRUCache<string, { readonly stamp: number; readonly position: number }>({
     max: RECEIVED_MAX
   })
@@ -451,7 +451,10 @@ export class RegionFollower {
     return undefined
   }
 
-  /** The region keeps these keys, although changes were forgotten. An untold change replaces its older value by itself. */
+  /**
+   * The region keeps these keys, although changes were forgotten. An unacknowledged change replaces its older value
+   * by itself.
+   */
   #copiesIn(partition: number): Part['copies'] {
     const { store } = this.#deps
     const names = store.namesIn(partition, 0).filter(({ namespace }) => takesValues(modeOf(this.#deps, namespace)))

@@ -1,5 +1,5 @@
 /**
- * The start of a region, at both ends (PROTOCOL R8). A region whose processes all ended has lost what it was told, and no
+ * The start of a region, at both ends (PROTOCOL R8). A region whose processes all exited has lost what it was told, and no
  * other one notices that. So each member that starts tells the others since when its region serves, and asks for the rest.
  *
  *   here ── serves since 9:14 ─▶ contact there ─▶ all members there: 9:14 is new, so tell everything again
@@ -37,7 +37,7 @@ export interface RegionStartDeps
 export class RegionStart {
   readonly #deps: RegionStartDeps
   /** The regions that may have more to tell, and when this member last had a contact there. */
-  readonly #untold = new Map<RegionFollower, number>()
+  readonly #unsynced = new Map<RegionFollower, number>()
   readonly #asked = new Set<RegionFollower>()
   /** Since when this member has had a contact in each region. */
   readonly #linkedMs = new Map<RegionFollower, number>()
@@ -45,7 +45,7 @@ export class RegionStart {
   constructor(deps: RegionStartDeps) {
     this.#deps = deps
     const { links, server, topology, waits, followers } = deps
-    for (const follower of followers) this.#untold.set(follower, Number.POSITIVE_INFINITY)
+    for (const follower of followers) this.#unsynced.set(follower, Number.POSITIVE_INFINITY)
     server.handle('regionStarted', (peer, { sinceMs }, respond) => {
       const region = links.regionOf(peer) ?? ''
       void waits.missing([{ region, sinceMs }], TELL_MS_MAX).then(missing => {
@@ -63,8 +63,8 @@ export class RegionStart {
   start(): Promise<void> {
     const { clock, contacts, topology } = this.#deps
     const beganMs = clock.monotonic()
-    for (const follower of this.#untold.keys()) this.#untold.set(follower, beganMs)
-    const hasContact = (): boolean => [...this.#untold.keys()].some(({ region }) => contacts.in(region) !== undefined)
+    for (const follower of this.#unsynced.keys()) this.#unsynced.set(follower, beganMs)
+    const hasContact = (): boolean => [...this.#unsynced.keys()].some(({ region }) => contacts.in(region) !== undefined)
     return waitUntil(
       clock,
       beganMs + ALONE_MS,
@@ -75,13 +75,13 @@ export class RegionStart {
   /** Asks all regions that may have more to tell. */
   look(): void {
     const { clock, contacts, topology } = this.#deps
-    for (const follower of this.#untold.keys()) {
+    for (const follower of this.#unsynced.keys()) {
       const contact = contacts.in(follower.region)
       if (contact === undefined) {
         this.#linkedMs.delete(follower)
         continue
       }
-      this.#untold.set(follower, clock.monotonic())
+      this.#unsynced.set(follower, clock.monotonic())
       if (this.#mustTellFirst(follower)) continue
       const sinceMs = topology.servesSinceMs()
       if (Number.isFinite(sinceMs) && !this.#asked.has(follower)) void this.#ask(follower, contact, sinceMs)
@@ -103,15 +103,15 @@ export class RegionStart {
     this.#asked.delete(follower)
     if (reply.type !== 'regionTold') return
     follower.servesSince(reply.sinceMs)
-    if (reply.isTold) this.#untold.delete(follower)
+    if (reply.isTold) this.#unsynced.delete(follower)
   }
 
   /** A region that may still tell this one a missing value, and for how long a write has to wait for that at most. */
-  untold(): MessageOf<'regionNotSynced'> | undefined {
-    if (this.#untold.size === 0) return undefined
+  notSynced(): MessageOf<'regionNotSynced'> | undefined {
+    if (this.#unsynced.size === 0) return undefined
     const { clock, meshClock, topology } = this.#deps
     const leftMs = Math.min(SYNC_WAIT_MS_MAX, topology.servesSinceMs() + SYNC_WAIT_MS_MAX - meshClock.now())
-    const reachable = [...this.#untold].find(([, reachedMs]) => clock.monotonic() - reachedMs < ALONE_MS)
+    const reachable = [...this.#unsynced].find(([, reachedMs]) => clock.monotonic() - reachedMs < ALONE_MS)
     return reachable && leftMs > 0 ? { type: 'regionNotSynced', region: reachable[0].region, leftMs } : undefined
   }
 }

@@ -1,5 +1,5 @@
 /**
- * `flush({ regions: true })`: waits until the other regions have heard of all changes so far.
+ * `waitForBackups({ regions: true })`: waits until the other regions have heard of all changes so far.
  *
  * Each member answers for the partitions that it is primary of. This counts only while all members have the same view,
  * because each partition then has one of them. Otherwise all are asked again.
@@ -35,7 +35,7 @@ export class RegionWaits {
   constructor(deps: RegionWaitsDeps) {
     this.#deps = deps
     deps.server.handle('waitForRegions', (_, request, respond) => {
-      void this.#untold(request).then(missing => respond({ type: 'regionsConfirmed', missing }))
+      void this.#unconfirmed(request).then(missing => respond({ type: 'regionsConfirmed', missing }))
       return undefined
     })
   }
@@ -68,13 +68,13 @@ export class RegionWaits {
     const { client, meshClock, topology } = this.#deps
     const untilMs = meshClock.now() + leftMs - Math.min(RETURN_MS_MAX, leftMs / 4)
     const request = { type: 'waitForRegions', viewHash: topology.viewHash(), untilMs, regions } as const
-    if (member === topology.self) return this.#untold(request)
+    if (member === topology.self) return this.#unconfirmed(request)
     // A member that cannot answer does not know. It is asked again until the deadline.
     const reply = await client.ask(member, request, { timeoutMs: leftMs })
     return reply.type === 'regionsConfirmed' ? reply.missing : [member]
   }
 
-  async #untold({ viewHash, untilMs, regions }: MessageOf<'waitForRegions'>): Promise<readonly string[]> {
+  async #unconfirmed({ viewHash, untilMs, regions }: MessageOf<'waitForRegions'>): Promise<readonly string[]> {
     const { clock, meshClock, topology, store, partitions } = this.#deps
     const followers = this.#deps.followers.filter(follower => {
       const asked = regions.find(({ region }) => region === follower.region)
@@ -96,7 +96,7 @@ export class RegionWaits {
 
 function notHeard(cache: string, acked: number, missing: readonly string[]): BackupsError {
   return new BackupsError(
-    `Expected all regions to have heard of the changes to '${cache}', and these have not confirmed it: ${missing.join(', ')}. The changes stay, and are told as soon as the region can be reached. Flush again, or raise timeout.`,
+    `Expected all regions to have heard of the changes to '${cache}', and these have not confirmed it: ${missing.join(', ')}. The changes stay, and are told as soon as the region can be reached. Call waitForBackups() again, or raise timeout.`,
     { written: true, acked, wanted: acked, missing },
     { cache }
   )

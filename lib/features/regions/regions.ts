@@ -1,9 +1,9 @@
 /**
  * Several regions, each with a mesh of its own. A change in one of them makes the values in all others old.
  *
- *   write ─▶ primary here ─▶ follower ─▶ contact there ─▶ primary there: the value is gone, and the next read loads it
+ *   write ─▶ primary here ─▶ follower ─▶ contact there ─▶ primary there: the value is removed, and the next read loads it
  *
- * No change goes in circles, because the primary there marks nothing as news of its own region.
+ * No change goes in circles, because the primary there does not mark it as a cross-region change of its own.
  */
 import type { MemberStats } from '../../api/mesh.ts'
 import { waitUntil } from '../../base/async.ts'
@@ -117,7 +117,10 @@ export class Regions implements ChangeFeed, Life {
     links.listen(['regionPositions'], (peer, notice) => this.#followerOf(notice.region)?.heard(peer, notice))
   }
 
-  /** The record that has won may be no news, such as a loaded value. With copies, some region tells it (PROTOCOL R3). */
+  /**
+   * The winning record may not be a cross-region change, for example a loaded value. With copies, some region sends it
+   * (PROTOCOL R3).
+   */
   #lost(change: StoredRecord): void {
     const { store, primary } = this.#deps
     const { namespace, key, stamp } = change
@@ -218,18 +221,18 @@ export class Regions implements ChangeFeed, Life {
    */
   get knowsOthers(): boolean {
     const isSteady = this.#followers.every(({ region }) => this.contacts.isSteadyIn(region))
-    return this.#followers.length < 2 && isSteady && this.#start.untold() === undefined
+    return this.#followers.length < 2 && isSteady && this.#start.notSynced() === undefined
   }
 
   /** Another region may still have to tell this value, because this one has started a moment ago. */
   refusal(namespace: string): MessageOf<'regionNotSynced'> | undefined {
-    return sendsValues(this.#deps.versions.regionsOf(namespace)) ? this.#start.untold() : undefined
+    return sendsValues(this.#deps.versions.regionsOf(namespace)) ? this.#start.notSynced() : undefined
   }
 
   /** Resolves when the other regions have told this one everything, or cannot go on without the application. */
   async serving(): Promise<void> {
     const { clock } = this.#deps
-    const isTold = (): boolean => this.#hasAwaitedCaches || this.#start.untold() === undefined
+    const isTold = (): boolean => this.#hasAwaitedCaches || this.#start.notSynced() === undefined
     await waitUntil(clock, clock.monotonic() + READY_MS_MAX, isTold)
     this.#declaredByMs = clock.monotonic() + DECLARED_MS_MAX
   }

@@ -1,4 +1,4 @@
-/** Commands on the single bits of a text. Bit 0 is the highest one of the first byte. */
+/** Commands on the single bits of a string. Bit 0 is the highest one of the first byte. */
 import { bytesOf, type Command, countOf, integerOf, Refusal, SYNTAX_ERROR, textOf, wordOf } from './outcome.ts'
 import { written } from './strings.ts'
 

@@ -19,7 +19,7 @@ import * as strings from './strings.ts'
 /**
  * - `enlarges`: the command can turn a small value into a large value or a large reply (PROTOCOL Q10).
  * - `readsOrWrites`: it may return a large value and change nothing, but write in a second run (Q10).
- * - `readsTime`, `readsType`: it suits a cache with `store` or `tags`. The time needs no decoding, so any `codec` suits.
+ * - `readsTime`, `readsType`: it suits a cache with `writer` or `tags`. The time needs no decoding, so any `codec` suits.
  */
 type Trait = 'enlarges' | 'readsOrWrites' | 'readsTime' | 'readsType'
 /** A row begins with the least and the greatest number of arguments. */

@@ -1,5 +1,5 @@
 /**
- * The commands of Redis on one value: hashes, lists, sets, sorted sets, texts and bits.
+ * The commands of Redis on one value: hashes, lists, sets, sorted sets, strings and bits.
  *
  *   apply        ─▶ a request (`requests.ts`) ─▶ the primary runs the command (`command-runner.ts`)
  *   transaction  ─▶ the caller runs the commands on a copy, and writes the result (`transaction.ts`)

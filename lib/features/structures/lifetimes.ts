@@ -54,7 +54,7 @@ export const persist: Command = (_, held) => {
   return { reply: 1, change: { lifetime: Number.POSITIVE_INFINITY } }
 }
 
-/** The time until the value ends, in units of so many milliseconds. A stale value has no time left. */
+/** The time until the value expires, in units of so many milliseconds. A stale value has no time left. */
 export function timeLeft(unitMs: number): Command {
   return (_, held, { now }) => {
     if (held === undefined) return { reply: -2 }
@@ -63,7 +63,7 @@ export function timeLeft(unitMs: number): Command {
   }
 }
 
-/** When the value ends, in units of so many milliseconds since 1970. */
+/** When the value expires, in units of so many milliseconds since 1970. */
 export function endTime(unitMs: number): Command {
   return (_, held) => {
     if (held === undefined) return { reply: -2 }

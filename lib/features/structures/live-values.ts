@@ -25,7 +25,7 @@ export class LiveValues {
     return found.stamp === stamp ? live : undefined
   }
 
-  /** A text or a number is decoded faster than it is found here. */
+  /** A string or a number is decoded faster than it is found here. */
   keep({ namespace, key }: RecordKey, stamp: number, live: LiveValue | undefined, bytes: Uint8Array): void {
     if (live === undefined || kindOf(live.value) === 'string') return
     const size =

@@ -8,7 +8,7 @@ export interface Held {
   readonly expiresAt: number
 }
 
-/** A command is a pure function, so the time, the limits and chance come from outside. */
+/** A command is a pure function, so the time, the limits and randomness come from outside. */
 export interface Terms {
   /** Comparable with `Date.now()`. */
   readonly now: number
@@ -17,7 +17,7 @@ export interface Terms {
 }
 
 export type CommandArguments = readonly Buffer[]
-/** A text is a status, like `OK`, or a score. Parts of a value are bytes. */
+/** A string is a status, like `OK`, or a score. Parts of a value are bytes. */
 export type CommandReply =
   | number
   | string
@@ -72,7 +72,7 @@ export function countOf(given: Buffer | undefined, refusal = 'ERR value is out o
   throw new Refusal(refusal)
 }
 
-/** The bytes of a text, of a number, or of a part of a structure. */
+/** The bytes of a string, of a number, or of a part of a structure. */
 export function bytesOf(value: unknown): Buffer {
   if (value instanceof Uint8Array) return bufferOf(value)
   if (typeof value === 'string' || typeof value === 'number') return Buffer.from(String(value))

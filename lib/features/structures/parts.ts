@@ -6,7 +6,7 @@
  *   sorted set   a Map from member to score    new Map([['ada', 42]])
  *   list         an array of Buffers           [Buffer.from('first')]
  *
- * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are texts,
+ * Any other array is a value like an object, because Node stores lists of products as well. Fields and members are strings,
  * so that Node finds them. A command returns edits, and never changes the value itself.
  */
 import { type Edit, edit } from '../../base/codec/edits.ts'
@@ -131,7 +131,7 @@ export function isEmpty(value: unknown): boolean {
   return countOfParts(value) === 0
 }
 
-/** A name that is no text begins with a zero character. Its bytes follow in Latin-1. */
+/** A name that is not valid UTF-8 begins with a zero character. Its bytes follow in Latin-1. */
 export function nameOf(given: Buffer | undefined): string {
   const text = String(given)
   return /^\0|\ufffd/.test(text) ? `\0${given?.toString('latin1')}` : text
@@ -143,7 +143,7 @@ export function bytesOfName(name: string): Buffer {
   return name.startsWith('\0') ? Buffer.from(name.slice(1), 'latin1') : Buffer.from(name)
 }
 
-/** The shortest text for this number. */
+/** The shortest string for this number. */
 export function textOfScore(score: number): string {
   return String(score).replace('Infinity', 'inf')
 }
@@ -168,7 +168,7 @@ export function randomParts(kind: Named, option?: string): Command {
   }
 }
 
-/** Chooses by chance. A negative count may choose a part several times. */
+/** Chooses at random. A negative count may choose a part several times. */
 export function chosenFrom<T>(parts: Iterable<T>, count: number, random: Pick<Random, 'integer'>): T[] {
   if (count < -PARTS_MAX) throw new Refusal('ERR value is out of range')
   const left = [...parts]

@@ -15,7 +15,7 @@ import { VALUE_TOO_LARGE } from './outcome.ts'
 const ARGUMENTS_BYTES_MAX = 15 * 1024 ** 2
 const ARGUMENT_OVERHEAD_BYTES = 16
 
-/** The request for a command. Its arguments are bytes, as a client of the Redis door sends them. */
+/** The request for a command. Its arguments are bytes, as a client of our Redis server sends them. */
 export function applyOf(
   definition: CacheDefinition,
   key: Key,
@@ -70,7 +70,7 @@ export function bytesOfArgument(given: unknown, { name }: CacheDefinition): Uint
   if (typeof given === 'string' || typeof given === 'number') return Buffer.from(String(given))
   return refuse(
     `each argument of a command of cache '${name}'`,
-    'a text, a number or bytes',
+    'a string, a number or bytes',
     given,
     "Write cache.apply(key, 'INCRBY', 5)."
   )

@@ -7,7 +7,7 @@
  */
 import { NO_BYTES } from '../../base/bytes.ts'
 import type { Edit } from '../../base/codec/edits.ts'
-import { grownBy, memoryOf, withRoom } from '../../base/codec/growing-value.ts'
+import { grownBy, memoryOf, withHeadroom } from '../../base/codec/growing-value.ts'
 import { beginEdits, defaultCodec, encodeEdited, encodeEdits } from '../../base/codec/values.ts'
 import { isMeshError } from '../../base/errors.ts'
 import { outcomeOf } from './commands.ts'
@@ -28,7 +28,7 @@ import { reorder } from './sorted-sets.ts'
 /** A decoded value. Commands change it, so nobody else may hold it. */
 export interface LiveValue {
   readonly value: unknown
-  /** Its bytes, with room for edits. Undefined if this member has not encoded the value. */
+  /** Its bytes, with free space for edits. Undefined if this member has not encoded the value. */
   readonly growing?: Uint8Array
 }
 
@@ -58,10 +58,10 @@ interface EncodedOutcome {
 }
 
 /**
- * The room for edits, as a share of the value. When it is used up, all of the value is encoded again. The room does not
+ * The space for edits, as a share of the value. When it is used up, all of the value is encoded again. The space does not
  * count as memory of the cache, so only a value that has used it up gets more.
  */
-const ROOM_SHARE = { first: 1 / 16, later: 1 / 2 } as const
+const HEADROOM_SHARE = { first: 1 / 16, later: 1 / 2 } as const
 const AT = { cache: 'commands', key: '' }
 /** A refusal may quote an argument. */
 const REFUSAL_LENGTH_MAX = 256
@@ -147,10 +147,10 @@ function whole(
   value: unknown,
   bytes: Uint8Array,
   lifetime: Lifetime,
-  room: keyof typeof ROOM_SHARE
+  headroom: keyof typeof HEADROOM_SHARE
 ): Pick<EncodedOutcome, 'change' | 'live'> {
   if (kindOf(value) === 'string') return { change: { bytes, lifetime } }
-  const growing = withRoom(bytes, bytes.length * ROOM_SHARE[room])
+  const growing = withHeadroom(bytes, bytes.length * HEADROOM_SHARE[headroom])
   beginEdits(growing)
   return { change: { bytes: growing, lifetime }, live: { value, growing } }
 }

@@ -16,7 +16,7 @@ export const hasMembers: Command = (given, held) => {
 
 export const listMembers: Command = (_, held) => ({ reply: new Set([...partsOf('set', held)].map(bytesOfName)) })
 
-/** Takes members out by chance. Without a count it takes one, and returns it alone. */
+/** Takes members out at random. Without a count it takes one, and returns it alone. */
 export const popMembers: Command = ([count], held, { random }) => {
   const wanted = count === undefined ? 1 : countOf(count)
   const chosen = chosenFrom(partsOf('set', held), wanted, random)

@@ -1,6 +1,6 @@
 /**
- * Commands on a text or a number. A number of Node counts as its text, and a sum is a number again. So an application can
- * calculate with it.
+ * Commands on a string or a number. A number of Node counts as its string form, and a sum is a number again.
+ * So an application can calculate with it.
  */
 import { exactSum, sumOf } from './decimals.ts'
 import { futureOf } from './lifetimes.ts'

@@ -132,7 +132,7 @@ export class ThreadedMember extends LocalMember {
     await Promise.all([super.ready(options), unlessAborted(signal, keysReady)])
   }
 
-  /** A leave ends the thread before this member, and that is no crash. */
+  /** A leave stops the thread before this member, and that is no crash. */
   #threadReady(options: ReadyOptions): Promise<void> {
     return this.#thread.ask('ready', options).catch((error: unknown) => {
       throw this.#isLeaving ? this.modules.topology.leftError() : error
@@ -182,7 +182,7 @@ export class ThreadedMember extends LocalMember {
     let isOver = false
     const tooLate = waitUntil(clock, untilMs + time.extraMs, () => isOver || hangs()).then(() => undefined)
     const handedOver = await Promise.race([leaving, tooLate])
-    // A thread cannot end while one of its calls of the disk hangs.
+    // A thread cannot exit while one of its calls of the disk hangs.
     await Promise.race([this.#thread.stop(), tooLate])
     isOver = true
     this.#threadHealth = undefined

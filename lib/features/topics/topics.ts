@@ -92,7 +92,7 @@ export class Topics {
     return () => !this.#outgoing.hasFirst(message => (this.#publishNumbers.get(message) as number) <= last)
   }
 
-  /** Each listener gets a copy of its own. The returned function ends the subscription. */
+  /** Each listener gets a copy of its own. The returned function cancels the subscription. */
   listen(topic: string, onMessage: OnMessage): Cancel {
     const listened = this.#listened.get(topic) ?? this.#beginListening(topic)
     const since = this.#published

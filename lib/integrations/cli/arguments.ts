@@ -9,8 +9,8 @@ import { WrongUsage } from './call.ts'
 const MS_PER_HOUR = 3_600_000
 
 /**
- * A key is text. If it begins with a bracket or a quote, it is JSON: `["user",42]` is a list key. So every key can be
- * written, also a text that begins with a bracket.
+ * A key is a string. If it begins with a bracket or a quote, it is JSON: `["user",42]` is a list key. So every key can be
+ * written, also a string that begins with a bracket.
  */
 export function parseKey(text: string): Key {
   if (!/^["[]/.test(text)) return text
@@ -28,7 +28,7 @@ export function parseValue(text: string): unknown {
     return JSON.parse(text)
   } catch {
     throw new WrongUsage(
-      `Expected the value as JSON, got ${text}. Write it in single quotes: '{"price":30}', or for a text '"lamp"'`
+      `Expected the value as JSON, got ${text}. Write it in single quotes: '{"price":30}', or for a string '"lamp"'`
     )
   }
 }

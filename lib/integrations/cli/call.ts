@@ -1,6 +1,6 @@
 /**
- * The input and the output of a command. Commands neither print nor end the process. So one place decides how an answer
- * looks on a terminal, in a pipe and as JSON, and another one which exit code a failure has.
+ * The input and the output of a command. Commands neither print nor terminate the process. So one place decides how an
+ * answer looks on a terminal, in a pipe and as JSON, and another one which exit code a failure has.
  */
 import type { Options } from './options.ts'
 
@@ -23,7 +23,7 @@ export interface Call {
   readonly timeoutMs: number
   readonly env: NodeJS.ProcessEnv
   show(answer: Answer): void
-  /** Waits for a slow reader. False once the output is closed. A command that only prints ends then. */
+  /** Waits for a slow reader. False once the output is closed. A command that only prints exits then. */
   isRead(): Promise<boolean>
 }
 

@@ -64,7 +64,7 @@ function parse(argv: readonly string[]) {
 function checkOptions(name: string, { options }: Command, given: readonly OptionName[]): void {
   const unknown = given.find(option => !options.includes(option))
   if (unknown !== undefined) throw new WrongUsage(`The command ${name} takes no --${unknown}. ${seeHelp(name)}`)
-  // Node would keep the last value, and drop the others without a word.
+  // Node would keep the last value, and silently drop the others.
   const repeated = given.find((option, place) => OPTIONS[option].type === 'string' && given.indexOf(option) < place)
   if (repeated !== undefined)
     throw new WrongUsage(
@@ -90,7 +90,7 @@ function checkNotEmpty({ arguments: names }: Command, args: readonly string[], o
   ]
   if (empty === undefined) return
   throw new WrongUsage(
-    `Expected a value for ${empty}, got an empty text. If it is a variable of the shell, check that it is set.`
+    `Expected a value for ${empty}, got an empty string. If it is a variable of the shell, check that it is set.`
   )
 }
 

@@ -32,7 +32,7 @@ const ASKING = ['timeout', 'json', ...MESH] as const
 /** Every command that runs a member by itself takes these. */
 const JOINING = ['listen', 'announce', 'memory', 'region', 'regions', ...MESH] as const
 
-const KEYS = `A key is text. If it begins with [ or ", it is read as JSON: '["user",42]' is a list key.`
+const KEYS = `A key is a string. If it begins with [ or ", it is read as JSON: '["user",42]' is a list key.`
 
 export const COMMANDS: { readonly [name: string]: Command } = {
   top: {
@@ -40,7 +40,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: [],
     options: ['once', ...ASKING],
     details:
-      'The rates are those of the last five seconds. HITS is the share of reads that a stored value answered, and LOADS/S the calls of your loaders. DISK is the size of the files, if your mesh has the option persist. Ctrl-C ends it.',
+      'The rates are those of the last five seconds. HITS is the share of reads that a stored value answered, and LOADS/S the calls of your loaders. DISK is the size of the files, if your mesh has the option persist. Ctrl-C stops it.',
     json: '{ members: [{ id, name, state, keyShare, readsPerSecond, loadsPerSecond, hitRatio, memoryBytes, memoryLimitBytes, diskBytes, safeToStop: { ok, reasons } }], caches: [{ name, readsPerSecond, loadsPerSecond, hitRatio, records, bytes }] }, once a second. Shares are from 0 to 1, and hitRatio is null without reads. A member that does not answer is suspect or silent, and has no safeToStop.',
     examples: ['cachemesh top --mesh shop', 'cachemesh top --mesh shop --once'],
     run: top
@@ -109,7 +109,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     summary: 'Delete all values with a tag, in all caches.',
     arguments: ['<tag>'],
     options: ASKING,
-    details: 'A tag is a text that your application gives to values.',
+    details: 'A tag is a string that your application gives to values.',
     json: '{ invalidated: true }',
     examples: ['cachemesh tag category:mugs --mesh shop'],
     run: tag
@@ -119,7 +119,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: ['<cache>'],
     options: [...ASKING, 'prefix'],
     details: 'It reads the keys of all members, so a large cache takes a while.',
-    json: 'each key: a text or a list.',
+    json: 'each key: a string or a list.',
     examples: ['cachemesh keys products --mesh shop', 'cachemesh keys products --prefix lamp: --mesh shop'],
     run: keys
   },
@@ -133,12 +133,12 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     run: hot
   },
   token: {
-    summary: 'Print the word that opens the dashboard.',
+    summary: 'Print the access token for the dashboard.',
     arguments: [],
     options: ['json', 'mesh', 'secret-file'],
     details:
-      'The word comes from the name and the secret of the mesh, so no process needs to run. It does not open a page with a rule of its own (authorize).',
-    json: '{ word }',
+      'The token is derived from the name and the secret of the mesh, so no process needs to run. It does not open a dashboard with its own access rule (authorize).',
+    json: '{ token }',
     examples: ['cachemesh token --mesh shop'],
     run: token
   },
@@ -169,7 +169,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: [],
     options: ['bind', 'min-members', ...JOINING],
     details:
-      "Programs in other languages share the cache 'memcached' with your application. The door is a socket file, because Memcached has no password.",
+      "Programs in other languages share the cache 'memcached' with your application. The server listens on a socket file, because Memcached has no password.",
     examples: ['cachemesh memcached --mesh shop', 'cachemesh memcached --mesh shop --bind /srv/shop/memcached.sock'],
     run: memcached
   },
@@ -191,7 +191,7 @@ export const COMMANDS: { readonly [name: string]: Command } = {
     arguments: [],
     options: ['members', 'port', 'seconds', 'no-load'],
     details:
-      'The page has buttons that send 1,000 readers after one missing key, kill one process or all, or split the network. Ctrl-C ends it.',
+      'The dashboard has buttons that send 1,000 readers after one missing key, kill one process or all, or split the network. Ctrl-C stops it.',
     examples: ['cachemesh demo', 'cachemesh demo --members 3 --port 8080'],
     run: demo
   }

@@ -1,5 +1,5 @@
 /**
- * The way into a mesh for a command that asks something and ends. It joins as a client: it dials others, nobody dials
+ * The way into a mesh for a command that asks something and exits. It joins as a client: it dials others, nobody dials
  * it, and it takes no keys.
  *
  * If no member answers, the user should learn within seconds what was tried. So the search notes which addresses
@@ -65,7 +65,7 @@ async function findMesh(call: Call): Promise<Mesh> {
   }
   try {
     const joining = joinMesh(call, { discovery: [noting(sourceOf(call), named)], listen: false, log })
-    // A dial cannot be called back. The process ends soon after, and with it the dial.
+    // A dial cannot be called back. The process exits soon after, and with it the dial.
     const mesh = await Promise.race([joining, rejection(search.signal)])
     if (mesh.members.length > 1) return mesh
     if (named.size === 0) throw nobodyHere(name)

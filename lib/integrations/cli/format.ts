@@ -47,7 +47,7 @@ export function listText(items: readonly string[]): string {
   return [items.slice(0, -1).join(', '), ...items.slice(-1)].filter(part => part !== '').join(' and ')
 }
 
-/** Caches also store what JSON does not know. Maps and Sets become lists, bytes Base64, and large integers text. */
+/** Caches also store what JSON does not know. Maps and Sets become lists, bytes Base64, and large integers strings. */
 export function jsonText(value: unknown, indent?: number): string {
   const replace = function (this: Record<string, unknown>, name: string, plain: unknown): unknown {
     // JSON has asked the value for its own form already, and that of a Buffer is a list of numbers.

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 /** One Ctrl-C may arrive twice within this time: from the terminal, and from `npx`, which passes it on. */
 const REPEAT_MS = 1_000
 
-/** Aborts at the first Ctrl-C, SIGTERM or SIGHUP. A later Ctrl-C or SIGTERM ends the process at once. */
+/** Aborts at the first Ctrl-C, SIGTERM or SIGHUP. A later Ctrl-C or SIGTERM terminates the process at once. */
 export function interruption(): AbortSignal {
   const controller = new AbortController()
   for (const signal of ['SIGINT', 'SIGTERM'] as const) {

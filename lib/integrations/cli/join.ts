@@ -50,7 +50,7 @@ export async function join(call: Call, open?: (mesh: Mesh) => Promise<Service>):
     log
   })
   const address = mesh.members.find(({ self }) => self)?.addresses.join(', ')
-  say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and ends it.`)
+  say(`This member of the mesh '${mesh.name}' listens on ${address}. Ctrl-C hands its values over and stops it.`)
   try {
     const service = await open?.(mesh)
     for (const line of service?.text.split('\n') ?? []) say(line)

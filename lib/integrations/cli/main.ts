@@ -1,8 +1,8 @@
 /**
  * The program `cachemesh`. It shows people and scripts what a running mesh does. `cachemesh.mjs` starts it.
  *
- * Only this file ends the process. Each failure that a user can cause is one line on stderr and an exit code. Any other
- * one is a bug, and keeps its stack.
+ * Only this file terminates the process. Each failure that a user can cause is one line on stderr and an exit code. Any
+ * other one is a bug, and keeps its stack.
  */
 import { createRequire } from 'node:module'
 import { type ErrorCode, isMeshError } from '../../index.ts'
@@ -22,7 +22,7 @@ const MISTAKES: ReadonlySet<ErrorCode> = new Set([
   'ERR_MESH_LISTEN'
 ])
 
-// A broken output does not end the process, because a member must hand its values over and leave first.
+// A broken output does not terminate the process, because a member must hand its values over and leave first.
 let outputError: NodeJS.ErrnoException | undefined
 process.stdout.on('error', error => {
   outputError ??= error
@@ -62,7 +62,7 @@ function exitCodeOf(error: unknown): number | undefined {
   return MISTAKES.has(error.code) ? EXIT_CODES.wrongUsage : EXIT_CODES.refused
 }
 
-/** A dial without an answer would keep the process alive, so it is ended. The empty write waits for all output. */
+/** A dial without an answer would keep the process alive, so it is terminated. The empty write waits for all output. */
 function end(exitCode: number): void {
   process.stdout.write('', error => {
     const failure: NodeJS.ErrnoException | null | undefined = outputError ?? error

@@ -7,10 +7,10 @@ import { type Column, keyText, table } from './format.ts'
 import { othersIn, reportsOf } from './reports.ts'
 
 const HOT_LINES_MAX = 20
-/** News always takes a moment. */
+/** Replication always lags a little. */
 const LAG_MS_MIN = 1_000
 
-/** The numbers of the members that have answered. */
+/** The metrics of the members that have answered. */
 type Reports = ReadonlyMap<string, MemberStats>
 
 const MEMBER_COLUMNS: readonly Column<Member>[] = [

@@ -36,8 +36,8 @@ export const OPTIONS = {
     value: '<time>',
     help: "How long the value is fresh: 30s, 10m, 12h, 7d or 'forever'. Required."
   },
-  prefix: { type: 'string', value: '<key>', help: 'Only keys that begin with this text or list. Default: all keys.' },
-  once: { type: 'boolean', help: 'Measure for one second, print one table, and end.' },
+  prefix: { type: 'string', value: '<key>', help: 'Only keys that begin with this string or list. Default: all keys.' },
+  once: { type: 'boolean', help: 'Measure for one second, print one table, and exit.' },
   listen: {
     type: 'string',
     value: '<host:port>',
@@ -73,7 +73,7 @@ export const OPTIONS = {
   apply: { type: 'boolean', help: 'Run the SQL in the database of DATABASE_URL.' },
   members: { type: 'string', value: '<number>', help: 'The processes of the shop, from 2 to 9. Default: 5.' },
   port: { type: 'string', value: '<port>', help: 'The port of the dashboard, or the next free one. Default: 4100.' },
-  seconds: { type: 'string', value: '<number>', help: 'End after this time. Default: at Ctrl-C.' },
+  seconds: { type: 'string', value: '<number>', help: 'Exit after this time. Default: at Ctrl-C.' },
   'no-load': { type: 'boolean', help: 'The shop has no visitors.' },
   help: { type: 'boolean', short: 'h', help: 'Explain the command.' },
   version: { type: 'boolean', help: 'Print the version of cachemesh.' }

@@ -1,5 +1,5 @@
 /**
- * The numbers of `top`, computed from snapshots of all members.
+ * The metrics of `top`, computed from snapshots of all members.
  *
  * Members count since their start, and people want to know about now. So the latest snapshot is compared with one from
  * a few seconds ago. With a single second, the hit ratio of a quiet cache would jump.
@@ -9,7 +9,7 @@ import type { CacheStats, Health, Member, MemberStats } from '../../index.ts'
 /** `primaryPartitions` counts of so many. */
 const PARTITIONS = 4_096
 
-/** All numbers of one moment. */
+/** All metrics of one moment. */
 export interface Snapshot {
   readonly atMs: number
   readonly members: readonly Member[]

@@ -1,4 +1,4 @@
-/** The other members of the mesh: who they are, their numbers, and their caches. */
+/** The other members of the mesh: who they are, their metrics, and their caches. */
 import type { Cache, Key, Member, MemberStats, Mesh } from '../../index.ts'
 import { type Call, Refused } from './call.ts'
 
@@ -10,7 +10,7 @@ export function othersIn({ members }: Mesh): readonly Member[] {
   return members.filter(({ self }) => !self).sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }))
 }
 
-/** The numbers of the other members, by id. Members that do not answer in time are missing. */
+/** The metrics of the other members, by id. Members that do not answer in time are missing. */
 export async function reportsOf(mesh: Mesh, { timeoutMs }: Call): Promise<ReadonlyMap<string, MemberStats>> {
   const reports = await mesh.allMemberStats({ timeout: Math.min(timeoutMs, REPORT_MS_MAX) })
   return new Map(reports.filter(({ member }) => member !== mesh.id).map(report => [report.member, report]))

@@ -1,4 +1,4 @@
-/** `redis` and `memcached`: a member by itself, with a door for clients in other languages. */
+/** `redis` and `memcached`: a standalone member, with a protocol server for clients in other languages. */
 import { serveMemcached } from '../memcached.ts'
 import { serveRedis } from '../redis.ts'
 import { type Call, WrongUsage } from './call.ts'

@@ -1,7 +1,7 @@
 /**
- * `page`: the word that opens the dashboard of an application.
+ * `token`: prints the access token for the dashboard of an application.
  *
- * All processes with the secret of the mesh compute the same word. So this one asks nobody, and it works for a mesh of
+ * All processes with the secret of the mesh compute the same token. So this one asks nobody, and it works for a mesh of
  * one process too.
  */
 import { Lock } from '../dashboard/token.ts'
@@ -10,18 +10,18 @@ import { joinMesh } from './connect.ts'
 
 export async function token(call: Call): Promise<void> {
   const mesh = await joinMesh(call, { listen: false, discovery: [] })
-  const word = await new Lock(mesh).word()
+  const accessToken = await new Lock(mesh).token()
   await mesh.leave()
   call.show({
-    json: { word },
+    json: { token: accessToken },
     lines: [
-      ...textLines([`The dashboard of the mesh '${mesh.name}' opens with this word:`, '']),
-      { text: `  ${word}`, style: 'bold' },
+      ...textLines([`The access token for the dashboard of the mesh '${mesh.name}':`, '']),
+      { text: `  ${accessToken}`, style: 'bold' },
       ...textLines([
         '',
-        'Open the page in your application, usually at /cachemesh, and enter the word. Or add it to the address:',
+        'Open the dashboard in your application, usually at /cachemesh, and enter the token. Or add it to the address:',
         '',
-        `  http://localhost:3000/cachemesh/#${word}`
+        `  http://localhost:3000/cachemesh/#${accessToken}`
       ])
     ]
   })

@@ -1,4 +1,4 @@
-/** Decides who may see the page and press its buttons, if the application has a rule of its own (`authorize`). */
+/** Decides who may see the dashboard and press its buttons, if the application has a rule of its own (`authorize`). */
 import { text } from './responses.ts'
 import type { Visitor } from './visit.ts'
 
@@ -6,14 +6,18 @@ export type Authorize = (request: Visitor) => boolean | Promise<boolean>
 
 const AUTHORIZE_MS_MAX = 10_000
 
-/** Returns undefined if the visitor may see the page. */
+/** Returns undefined if the visitor may see the dashboard. */
 export async function refusalOf(visitor: Visitor, authorize: Authorize): Promise<Response | undefined> {
   if (await inTime(authorize(visitor))) return undefined
   // With this header, a browser asks for a name and a password.
-  return text(401, 'You may not see this page.', { 'www-authenticate': 'Basic realm="cachemesh", charset="UTF-8"' })
+  return text(401, 'You may not see this dashboard.', {
+    'www-authenticate': 'Basic realm="cachemesh", charset="UTF-8"'
+  })
 }
 
-/** True if the page itself has sent the request. Another site could otherwise press buttons in a visitor's browser. */
+/**
+ * True if the dashboard itself has sent the request. Another site could otherwise press buttons in a visitor's browser.
+ */
 export function isSameOrigin({ headers }: Pick<Visitor, 'headers'>): boolean {
   if (headers['sec-fetch-site'] !== undefined) return headers['sec-fetch-site'] === 'same-origin'
   const { origin } = headers
@@ -37,7 +41,7 @@ async function inTime(answer: boolean | Promise<boolean>): Promise<boolean> {
     timer = setTimeout(() => reject(error), AUTHORIZE_MS_MAX)
   })
   try {
-    // Only true opens the page. A function that returns a user or a text by mistake must not.
+    // Only true opens the dashboard. A function that returns a user or a string by mistake must not.
     return (await Promise.race([answer, late])) === true
   } finally {
     clearTimeout(timer)

@@ -1,9 +1,9 @@
-/** The buttons of the page. Each runs one function of the application, and never twice at the same time. */
+/** The buttons of the dashboard. Each runs one function of the application, and never twice at the same time. */
 import { isMeshError } from '../../index.ts'
 import type { Journal } from './journal.ts'
 import { text } from './responses.ts'
 
-/** Returns the result as one line. `report` shows a line on the page while the action runs. */
+/** Returns the result as one line. `report` shows a line on the dashboard while the action runs. */
 export type Action = (report: (line: string) => void) => Promise<string>
 
 export interface ActionState {
@@ -11,7 +11,7 @@ export interface ActionState {
   readonly isRunning: boolean
 }
 
-/** A loop that reports each of its steps must not push everything else off the page. */
+/** A loop that reports each of its steps must not push everything else off the dashboard. */
 const REPORTS_MAX = 100
 
 export class Actions {
@@ -42,7 +42,7 @@ export class Actions {
         `There is no action '${label.slice(0, 100)}'. There are: ${[...this.#actions.keys()].join(', ')}`
       )
     }
-    if (this.#running.has(label)) return text(409, `'${label}' is running already. Wait until it has ended.`)
+    if (this.#running.has(label)) return text(409, `'${label}' is running already. Wait until it has completed.`)
     this.#running.add(label)
     this.#journal.write('action', label)
     this.#onChange(this.states())

@@ -1,7 +1,7 @@
 /**
- * The address of the page, and the line that tells it to a developer.
+ * The address of the dashboard, and the line that tells it to a developer.
  *
- * The line has the word that opens the page. So it goes to a terminal, and never to a log that others may read.
+ * The line contains the access token. So it goes to a terminal, and never to a log that others may read.
  */
 import cluster from 'node:cluster'
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
@@ -25,8 +25,8 @@ export function originOf(server: Listener): string | undefined {
 }
 
 /**
- * Writes one line to the terminal when the page has its first server. A server whose listener is the page itself is known
- * as soon as it listens. Any other one is known with its first request.
+ * Writes one line to the terminal when the dashboard has its first server. A server whose listener is the dashboard
+ * itself is known as soon as it listens. Any other one is known with its first request.
  */
 export class TerminalLine {
   readonly #lineFor: (server: Listener, mountedAt?: string) => Promise<string>

@@ -2,8 +2,8 @@
  * `cachemesh/dashboard`: a dashboard of the mesh, served by the application itself. One line mounts it:
  * `server.on('request', dashboard(mesh))`.
  *
- *   request ─▶ is it for the page? ─ no ─▶ left to the application
- *                └─ yes ─▶ may this visitor see it? ─▶ page file, live events, numbers, explanation or action
+ *   request ─▶ is it for the dashboard? ─ no ─▶ left to the application
+ *                └─ yes ─▶ may this visitor see it? ─▶ static file, live events, metrics, explanation or action
  *
  * The answers are web-standard responses. `node-server.ts` turns them into those of Node.
  */
@@ -30,16 +30,17 @@ export type { MemberSample, Sample } from './sample.ts'
 export type { Connection, Visitor } from './visit.ts'
 
 export interface DashboardOptions {
-  /** The address of the page. Default '/cachemesh'. */
+  /** The address of the dashboard. Default '/cachemesh'. */
   readonly path?: string | undefined
   /**
-   * Decides who may see the page and press its buttons. Without it, a visitor needs the word that `npx cachemesh token`
-   * prints. A refused browser asks for a name and a password, which arrive in `headers.authorization`.
+   * Decides who may see the dashboard and press its buttons. Without it, a visitor needs the access token that
+   * `npx cachemesh token` prints. A refused browser asks for a name and a password, which arrive in
+   * `headers.authorization`.
    */
   readonly authorize?: Authorize | undefined
   /**
-   * The buttons of the page, by label. An action may report lines while it runs, and returns its result as a line.
-   * Without actions the page only reads.
+   * The buttons of the dashboard, by label. An action may report lines while it runs, and returns its result as a line.
+   * Without actions the dashboard only reads.
    */
   readonly actions?: Readonly<Record<string, Action>> | undefined
 }
@@ -49,12 +50,15 @@ export interface Dashboard {
   (request: IncomingMessage, response: ServerResponse, next: (error?: unknown) => void): void
   /**
    * For `server.on('request')`, `createServer`, and inside of another handler. Returns true if the request was for the
-   * page, and false if it is left to the application.
+   * dashboard, and false if it is left to the application.
    */
   (request: IncomingMessage, response: ServerResponse): boolean
   /** For Hono and other web-standard routers. With the socket as `connection`, an open page lets the server close. */
   fetch(request: Request, connection?: Connection): Promise<Response>
-  /** Returns the address of the page on a server that listens on a port. It contains the word, so keep it out of logs. */
+  /**
+   * Returns the address of the dashboard on a server that listens on a port. It contains the access token, so keep it
+   * out of logs.
+   */
   addressOn(server: Listener): Promise<string>
 }
 
@@ -73,7 +77,7 @@ export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard
 
   async function addressAt(server: Listener, mountedAt = ''): Promise<string> {
     const address = `${originOf(server)}${mountedAt}${path}/`
-    return options.authorize === undefined ? `${address}#${await lock.word()}` : address
+    return options.authorize === undefined ? `${address}#${await lock.token()}` : address
   }
 
   function addressOn(server: Listener): Promise<string> {
@@ -108,11 +112,11 @@ export function dashboard(mesh: Mesh, options: DashboardOptions = {}): Dashboard
   return Object.assign(handle, { fetch: answer, addressOn }) as Dashboard
 }
 
-/** The page of one mesh: its viewers, its numbers and its buttons. */
+/** The dashboard of one mesh: its viewers, its metrics and its buttons. */
 class LivePage {
   readonly #mesh: Mesh
-  /** Returns undefined if the visitor may see the page. */
-  readonly #answerStranger: (visit: Visit) => Promise<Response | undefined>
+  /** Returns undefined if the visitor may see the dashboard. */
+  readonly #answerUnauthenticated: (visit: Visit) => Promise<Response | undefined>
   readonly #journal: Journal
   readonly #sampler: Sampler
   readonly #viewers: Viewers
@@ -120,7 +124,8 @@ class LivePage {
 
   constructor(mesh: Mesh, lock: Lock, { authorize, actions = {} }: DashboardOptions) {
     this.#mesh = mesh
-    this.#answerStranger = authorize === undefined ? visit => lock.answer(visit) : visit => refusalOf(visit, authorize)
+    this.#answerUnauthenticated =
+      authorize === undefined ? visit => lock.answer(visit) : visit => refusalOf(visit, authorize)
     this.#viewers = new Viewers(isWatched => (isWatched ? this.#sampler.start() : this.#sampler.stop()))
     this.#journal = new Journal(mesh, line => this.#viewers.send('line', line))
     this.#sampler = new Sampler(
@@ -133,7 +138,7 @@ class LivePage {
   }
 
   async answer(visit: Visit): Promise<Response> {
-    const answer = await this.#answerStranger(visit)
+    const answer = await this.#answerUnauthenticated(visit)
     if (answer !== undefined) return answer
     try {
       return visit.name === 'actions' ? await this.#act(visit) : await this.#show(visit)
@@ -155,7 +160,8 @@ class LivePage {
           .at(-1)}/`
       )
     // An image of another site could otherwise take the place of a viewer.
-    if (name === 'events' && isFromElsewhere(visit)) return text(403, 'Only the page itself may follow the events.')
+    if (name === 'events' && isFromElsewhere(visit))
+      return text(403, 'Only the dashboard itself may follow the events.')
     if (name === 'events' && this.#mesh.state === 'left') return text(503, 'This member has left the mesh.')
     if (name === 'events') return this.#viewers.open(this.#greeting(), isServing)
     if (name === 'stats') return json(await this.#sampler.current())
@@ -168,11 +174,14 @@ class LivePage {
     return text(404, `No member has a cache '${cache.slice(0, 100)}'. There are: ${caches.join(', ') || 'none'}.`)
   }
 
-  /** Runs a button. The request ends with it, so that a script can wait for the result. */
+  /** Runs a button. The request completes with it, so that a script can wait for the result. */
   async #act(visit: Visit): Promise<Response> {
     if (visit.method !== 'POST') return text(405, 'An action needs POST.', { allow: 'POST' })
     if (!isSameOrigin(visit)) {
-      return text(403, 'Only the page itself may start an action. A script sends the header Origin with this address.')
+      return text(
+        403,
+        'Only the dashboard itself may start an action. A script sends the header Origin with this address.'
+      )
     }
     return this.#actions.run(visit.query.get('run') ?? '')
   }
@@ -208,7 +217,7 @@ async function exampleOf(mesh: Mesh, cache: string): Promise<{ example?: Key | n
   }
 }
 
-/** People type a list as JSON, like `["acme", 42]`. Anything else is a text. */
+/** People type a list as JSON, like `["acme", 42]`. Anything else is a string. */
 export function keyOf(typed: string): Key {
   if (!typed.startsWith('[')) return typed
   try {

@@ -18,7 +18,7 @@ export interface Line {
 export class Journal {
   readonly #onLine: (line: Line) => void
   readonly #suspects = new Set<string>()
-  /** The time of the last warning of each member. It stays when the member is gone, because it may come back. */
+  /** The time of the last warning of each member. It stays when the member has departed, because it may come back. */
   readonly #warnedAt = new Map<string, number>()
   #lines: readonly Line[] = []
   #written = 0
@@ -59,7 +59,7 @@ export class Journal {
 
   #noteLeave(member: Member): void {
     this.#suspects.delete(member.id)
-    const how = member.status === 'dead' ? 'was given up, and others answer for it' : 'has gone'
+    const how = member.status === 'dead' ? 'was given up, and others answer for it' : 'has departed'
     this.write('mesh', `${member.name} ${how}`)
   }
 

@@ -21,14 +21,14 @@ export async function serve(
 function send({ status, headers, body }: Response, request: IncomingMessage, response: ServerResponse): void {
   if (response.headersSent) {
     throw new Error(
-      'Another handler has answered a request for the dashboard. Mount the page before it, or let it skip this path.'
+      'Another handler has answered a request for the dashboard. Mount the dashboard before it, or let it skip this path.'
     )
   }
   for (const [name, value] of headers) response.setHeader(name, value)
   // A closing server waits for connections that could be used again.
   if (request.httpVersionMajor === 1 && isEndless(headers)) response.setHeader('connection', 'close')
   response.writeHead(status)
-  // In Node 24, `pipeline` throws if the visitor has gone already, and nobody handles later errors of the body.
+  // In Node 24, `pipeline` throws if the visitor has disconnected already, and nobody handles later errors of the body.
   // With HTTP/2, only the socket tells that.
   if (body === null || request.method === 'HEAD' || response.destroyed || request.socket.destroyed) {
     void body?.cancel()

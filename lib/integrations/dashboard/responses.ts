@@ -1,4 +1,7 @@
-/** The answers of the page: texts, numbers and its files. All of them forbid scripts and styles of other origins. */
+/**
+ * The responses of the dashboard: plain text, metrics and its files. All of them forbid scripts and styles of other
+ * origins.
+ */
 import { createHash } from 'node:crypto'
 import { readFile } from 'node:fs/promises'
 import { createRequire } from 'node:module'
@@ -40,7 +43,7 @@ export function entrance(cookie: string): Response {
   })
 }
 
-/** The page for a visitor without the word. It may run its own script, and load nothing. */
+/** The page for a visitor without the access token. It may run its own script, and load nothing. */
 export async function lockedPage(): Promise<Response> {
   const html = await readFile(pathOf('locked.html'), 'utf8')
   const hashOf = (tag: string): string => {
@@ -68,7 +71,7 @@ export function events(stream: ReadableStream<Uint8Array>): Response {
   })
 }
 
-/** A file of the page. The name is a single word, so nothing outside of the folder can be asked for. */
+/** A file of the dashboard. The name is a single word, so nothing outside of the folder can be asked for. */
 export async function pageFile(name: string): Promise<Response> {
   const file = name === '' ? 'index.html' : name
   const type = TYPES[extname(file)]
@@ -82,7 +85,7 @@ export async function pageFile(name: string): Promise<Response> {
 }
 
 async function readPageFile(file: string): Promise<Uint8Array<ArrayBuffer>> {
-  // The build copies the chart library into the page. Without a build, it comes from its package.
+  // The build copies the chart library into the dashboard. Without a build, it comes from its package.
   if (import.meta.filename.endsWith('.ts') && file.startsWith('uplot.')) {
     const chart = dirname(createRequire(import.meta.url).resolve('uplot/package.json'))
     return new Uint8Array(

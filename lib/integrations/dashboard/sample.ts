@@ -1,8 +1,9 @@
 /**
  * One look at the whole mesh, made of the reports of all members. `Tallies` compares each report with the one before, so
- * that the page shows what has happened since then.
+ * that the dashboard shows what has happened since then.
  *
- * Counters of a member end with it. Its last ones stay in the totals, which therefore never fall while the page runs.
+ * A member's counters disappear with it. Its last ones stay in the totals, which therefore never fall while the
+ * dashboard runs.
  */
 import {
   type CacheStats,
@@ -25,7 +26,7 @@ export interface MemberSample {
   readonly status: Member['status']
   /** 0 for a member that holds no keys. */
   readonly weight: number
-  /** True if it has missed several samples. Its numbers are older then. */
+  /** True if it has missed several samples. Its metrics are older then. */
   readonly isSilent: boolean
   /** Its share of the keys, from 0 to 1. */
   readonly share: number
@@ -185,7 +186,7 @@ function tallyOf({ caches, calls, stats }: MemberStats): Tally {
   }
 }
 
-/** The page begins with the first cache, and that should be one of the application. */
+/** The dashboard begins with the first cache, and that should be one of the application. */
 function ownLast(a: string, b: string): number {
   return Number(a.startsWith('cachemesh/')) - Number(b.startsWith('cachemesh/'))
 }
@@ -275,7 +276,7 @@ function contentsOf(
   }
 }
 
-/** Members of other releases may lack these numbers. */
+/** Members of other releases may lack these metrics. */
 function lagsOf(
   known: readonly Known[],
   lagsIn: (report: MemberStats) => MemberStats['origins'] | undefined,

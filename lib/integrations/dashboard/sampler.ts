@@ -61,7 +61,7 @@ export class Sampler {
         const sample = await this.#take()
         if (!stopped.aborted) this.#onSample(sample)
       } catch (error) {
-        // The page must never take the application down, whatever a member has reported.
+        // The dashboard must never take the application down, whatever a member has reported.
         const why = error instanceof Error ? error : new Error(String(error))
         if (!isMeshError(error)) process.emitWarning(why)
         this.#journal.write('warning', why.message)
@@ -87,7 +87,7 @@ export class Sampler {
     return this.#last
   }
 
-  /** Writes one line when a move of keys has ended. */
+  /** Writes one line when a move of keys has completed. */
   #noteMoves(moved: number): void {
     if (moved === 0 && this.#moved > 0) {
       const values = this.#moved === 1 ? '1 value has' : `${this.#moved.toLocaleString('en')} values have`

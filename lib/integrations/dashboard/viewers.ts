@@ -18,14 +18,14 @@ export type Greeting = readonly (readonly [event: string, data: unknown])[]
 class Viewer {
   readonly isServing: () => boolean
   readonly #greeting: Uint8Array
-  readonly #onGone: (viewer: Viewer) => void
+  readonly #onDisconnect: (viewer: Viewer) => void
   #controller: ReadableStreamDefaultController<Uint8Array> | undefined
   #waiting = 0
 
-  constructor(greeting: Uint8Array, isServing: () => boolean, onGone: (viewer: Viewer) => void) {
+  constructor(greeting: Uint8Array, isServing: () => boolean, onDisconnect: (viewer: Viewer) => void) {
     this.#greeting = greeting
     this.isServing = isServing
-    this.#onGone = onGone
+    this.#onDisconnect = onDisconnect
   }
 
   /** The stream calls it when it is made. */
@@ -41,7 +41,7 @@ class Viewer {
 
   /** The stream calls it when the page is closed. */
   cancel(): void {
-    this.#onGone(this)
+    this.#onDisconnect(this)
   }
 
   get isTooSlow(): boolean {
@@ -67,16 +67,16 @@ export class Viewers {
   readonly #viewers = new Set<Viewer>()
   readonly #onWatched: (isWatched: boolean) => void
 
-  /** `onWatched` is told when the first viewer comes and when the last one has gone. */
+  /** `onWatched` is told when the first viewer comes and when the last one has disconnected. */
   constructor(onWatched: (isWatched: boolean) => void) {
     this.#onWatched = onWatched
   }
 
   open(greeting: Greeting, isServing: () => boolean): Response {
     if (this.#viewers.size >= VIEWERS_MAX) {
-      return text(503, `${VIEWERS_MAX} pages are open already. Close one of them, and try again.`)
+      return text(503, `${VIEWERS_MAX} dashboards are open already. Close one of them, and try again.`)
     }
-    const viewer = new Viewer(bytesOf(greeting), isServing, gone => this.#remove(gone))
+    const viewer = new Viewer(bytesOf(greeting), isServing, closed => this.#remove(closed))
     const stream = new ReadableStream<Uint8Array>(viewer)
     this.#viewers.add(viewer)
     if (this.#viewers.size === 1) this.#onWatched(true)

@@ -1,4 +1,4 @@
-/** A request for the page, the same for servers of Node and for web-standard routers. */
+/** A request for the dashboard, the same for servers of Node and for web-standard routers. */
 import type { Server } from 'node:http'
 
 /** A request, as `authorize` sees it. */
@@ -11,14 +11,14 @@ export interface Visitor {
 }
 
 export interface Visit extends Visitor {
-  /** The rest of the path. Undefined if the slash after the address of the page is missing. */
+  /** The rest of the path. Undefined if the slash after the address of the dashboard is missing. */
   readonly name: string | undefined
   readonly query: URLSearchParams
   /** False once the server takes no more connections. An open page must not keep it from closing. */
   readonly isServing: () => boolean
 }
 
-/** The socket of a request, as far as the page needs it. */
+/** The socket of a request, as far as the dashboard needs it. */
 export interface Connection {
   readonly remoteAddress?: string | undefined
   /** Node sets it on each socket that a server has accepted. */
@@ -32,7 +32,7 @@ export interface Asked {
   readonly socket: Connection
 }
 
-/** Returns undefined if the request is not for the page at `path`. */
+/** Returns undefined if the request is not for the dashboard at `path`. */
 export function visitOf({ url = '/', method = 'GET', headers, socket }: Asked, path: string): Visit | undefined {
   const [pathname = '', query = ''] = url.split('?', 2)
   if (pathname !== path && !pathname.startsWith(`${path}/`)) return undefined

@@ -64,7 +64,7 @@ export const COMMANDS: ReadonlyMap<string, Command> = new Map(
  */
 export function useOf([name = '', ...words]: Line, data?: Buffer): Use | undefined {
   const { kind } = COMMANDS.get(name) as Command
-  // The reply of `gat` may be large, and a write is not repeated if its reply finds no room.
+  // The reply of `gat` may be large, and a write is not repeated if its reply does not fit in memory.
   if (kind === 'plain' || kind === 'readAndTouch') return undefined
   const keys = (kind === 'read' ? words : words.slice(0, 1)).map(word => hashOf(bytesIn(word)))
   return { keys, isWrite: kind !== 'read', group: name, bytes: data?.length ?? 0 }
@@ -168,7 +168,7 @@ async function readAndTouch(cache: Database, [name, time = '', ...names]: Line):
   return last ?? get()
 }
 
-/** The numbers of this process. A health check should not wait for other members. */
+/** The metrics of this process. A health check should not wait for other members. */
 async function stats(cache: Database): Promise<string> {
   const { reads, writes, evictions, bytes } = cache.stats()
   const hits = reads.local + reads.primary + reads.backup
@@ -205,7 +205,7 @@ function itemOf(value: unknown): Item {
   return { flags: 0, data: Buffer.from(bytesOf(value)) }
 }
 
-/** When a value ends. 0 means never, and a negative time is over. */
+/** When a value expires. 0 means never, and a negative time is over. */
 function endOf(time = '0'): number {
   const seconds = Number(time)
   if (seconds === 0) return Number.POSITIVE_INFINITY

@@ -104,7 +104,7 @@ export class MemcachedConversation implements Conversation<Request, string> {
   }
 }
 
-/** True for a line that ends the connection. */
+/** True for a line that closes the connection. */
 function isLast(text: string, [name = '']: Line): boolean {
   // A request of the binary protocol begins with this byte. Its value may have lines that look like commands.
   if (name === 'quit' || text.startsWith('\x80')) return true
@@ -126,7 +126,7 @@ function checked(line: Line): Partial<Pick<Request, 'blockBytes' | 'refusal'>> {
   const place = LENGTH_PLACES.get(name)
   if (place !== undefined) {
     const blockBytes = /^\+?\d+$/.test(line[place] ?? '') ? Number(line[place]) + 2 : 0
-    return { blockBytes, refusal: `SERVER_ERROR this door does not know ${name}. Use set, or gets and cas.` }
+    return { blockBytes, refusal: `SERVER_ERROR this server does not know ${name}. Use set, or gets and cas.` }
   }
   const command = COMMANDS.get(name)
   if (command === undefined || line.length <= command.least || line.length > command.most + 1)

@@ -63,7 +63,7 @@ export class NextMesh {
     return within(WAIT_MS_MAX, this.write(work))
   }
 
-  /** Waits for the work to end. A failure costs only the cached value. */
+  /** Waits for the work to complete. A failure costs only the cached value. */
   async write<T>(work: (joined: Joined) => Promise<T>): Promise<T | undefined> {
     try {
       return await work(await this.joined())

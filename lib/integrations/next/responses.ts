@@ -42,7 +42,7 @@ export type ResponseHandler = new (context: BuildContext) => ResponseCache
 export function responseHandler(mesh: NextMesh): ResponseHandler {
   return class implements ResponseCache {
     readonly #build: Build
-    /** Next asks for a key before it renders. A revalidation from then on must end the result. */
+    /** Next asks for a key before it renders. A revalidation from then on must invalidate the result. */
     readonly #askedAt = new Map<string, number>()
     /** This time counts if Next has asked another handler of the request, or none. */
     readonly #madeAt = nowMs()

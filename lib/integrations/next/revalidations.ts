@@ -44,7 +44,7 @@ const NEVER: Revalidation = { staleAt: 0, staleUntil: 0, expiredAt: 0 }
 /** The key of the record that counts for all values, and the beginning of all other keys. */
 const ALL = 'all'
 const TAG = 'tag '
-/** The use of a tag is needed only until its render has ended. */
+/** The use of a tag is needed only until its render has completed. */
 const USES_MAX = 10_000
 /** A render that has used more answers for one tag is outdated by the later ones anyway. */
 const ANSWERS_MAX = 2
@@ -80,7 +80,7 @@ export class Revalidations {
 
   /**
    * Adds the tags twice. Next stores a result without the tags of its path, so `knownSince` misses them. Processes render
-   * such results from old data until the first write is made. The second write ends most of them.
+   * such results from old data until the first write is made. The second write invalidates most of them.
    */
   async revalidate(tags: readonly string[], durations?: Durations): Promise<void> {
     await this.add(tags, durations)

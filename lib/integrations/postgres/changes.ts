@@ -31,14 +31,17 @@ export interface Change {
   readonly xid: string
   readonly id: string
   readonly source: string
-  /** The columns of the primary key as text. A null stands for a row that does not exist, and for a column that has gone. */
+  /**
+   * The columns of the primary key as text. A null stands for a row that does not exist, and for a column that was
+   * dropped.
+   */
   readonly old_key: readonly (string | null)[]
   readonly new_key: readonly (string | null)[]
   readonly old_row: Row | null
   readonly new_row: Row | null
 }
 
-/** A row with its values as in JSON: dates are texts. */
+/** A row with its values as in JSON: dates are strings. */
 // biome-ignore lint/suspicious/noExplicitAny: only the caller knows the columns
 export type Row = any
 
@@ -49,7 +52,7 @@ interface Span {
   readonly end: bigint
 }
 
-// An answer is one text of JSON, because the clients turn other types into different values.
+// An answer is one JSON string, because the clients turn other types into different values.
 const AT = `'at', extract(epoch FROM clock_timestamp())`
 
 const NOW = `SELECT json_build_object(${AT}, 'snapshot', pg_current_snapshot()::text)::text AS answer`
@@ -78,7 +81,8 @@ export async function placeNow(connection: Connection): Promise<Place> {
 /**
  * Gives all changes since a place to `use`, page by page, and returns the place after them.
  *
- * Undefined: changes since that place may be gone. The place is too old, or the database was set back to a backup.
+ * Undefined: changes since that place may have been deleted. The place is too old, or the database was set back to a
+ * backup.
  */
 export async function readChanges(
   connection: Connection,
@@ -87,7 +91,7 @@ export async function readChanges(
 ): Promise<Place | undefined> {
   const now = await placeNow(connection)
   if (isOld(since, now) || snapshotOf(now).next < snapshotOf(since).next) return undefined
-  // Most of the time no transaction has ended, and no second query is needed.
+  // Most of the time no transaction has completed, and no second query is needed.
   let spans = endedBetween(since, now)
   while (spans.length > 0) {
     const lists = (['first', 'afterId', 'end'] as const).map(field => `{${spans.map(span => span[field]).join()}}`)
@@ -99,7 +103,10 @@ export async function readChanges(
   return now
 }
 
-/** The transactions that have ended between two places, in their order. Open ones are left out, because they may be huge. */
+/**
+ * The transactions that have completed between two places, in their order. Open ones are left out, because they may be
+ * huge.
+ */
 function endedBetween(since: Place, now: Place): Span[] {
   const [before, later] = [snapshotOf(since), snapshotOf(now)]
   const spans = before.open
@@ -131,7 +138,10 @@ export async function removeChanges(connection: Connection, before: Place): Prom
   await connection.query(REMOVE, before.snapshot)
 }
 
-/** A snapshot is written as `first open:next:all open`. All transactions before `next` have ended, except the open ones. */
+/**
+ * A snapshot is written as `first open:next:all open`. All transactions before `next` have completed, except the open
+ * ones.
+ */
 function snapshotOf({ snapshot }: Place): { readonly next: bigint; readonly open: readonly bigint[] } {
   const [, next = '', open = ''] = snapshot.split(':')
   return { next: BigInt(next), open: open === '' ? [] : open.split(',').map(BigInt) }

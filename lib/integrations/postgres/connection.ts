@@ -4,7 +4,7 @@
  */
 import { MeshError } from '../../index.ts'
 
-/** A query that takes longer has lost its connection. A firewall may drop the packets without a word. */
+/** A query that takes longer has lost its connection. A firewall may drop the packets silently. */
 const QUERY_MS_MAX = 5_000
 
 type Rows = readonly object[]
@@ -51,7 +51,7 @@ export class Connection {
       async (sql, params) => (await client.query(sql, params)).rows,
       () => client.end?.()
     )
-    // A lost connection makes the next query fail. Without a listener, it would also end the process.
+    // A lost connection makes the next query fail. Without a listener, it would also terminate the process.
     client.on?.('error', () => {})
     try {
       if (client.connect !== undefined) await inTime(client.connect())
@@ -62,14 +62,14 @@ export class Connection {
     return connection
   }
 
-  /** All parameters are texts, which the three clients pass on alike. */
+  /** All parameters are strings, which the three clients pass on alike. */
   async query<Row extends object>(sql: string, ...params: readonly string[]): Promise<readonly Row[]> {
     return (await inTime(this.#query(sql, params as never))) as readonly Row[]
   }
 
   /** It does not wait, because a lost connection may not answer. */
   close(): void {
-    // The connection may be lost already, and then there is nothing to end.
+    // The connection may be lost already, and then there is nothing to close.
     this.#end()?.catch(() => {})
   }
 }

@@ -2,7 +2,7 @@
  * One member of the mesh reads the changes. All members share a record in a cache of the mesh: who reads, and how far.
  *
  *   reader    ── reads ── drops ── saves its place ── dies
- *   others    ── see the record move ─────────────── see it stand still ── read on from the place
+ *   others    ── see the record move ─────────────── see it stall ──────── read on from the place
  *
  * This is no lock, and needs none. Two readers drop some values twice, which does no harm. Then one of them finds that the
  * other one has moved the record, and stops. On both sides of a split, somebody reads.
@@ -50,7 +50,7 @@ interface Shared {
   readonly savedAtMs: number
   /** The newest place comes first. */
   readonly places: readonly Place[]
-  /** The print of the triggers. */
+  /** The digest of the triggers. */
   readonly digest: string
 }
 
@@ -310,7 +310,7 @@ export class Follower {
     )
   }
 
-  /** A pause does not keep the process alive, and `stop` ends it. */
+  /** A pause does not keep the process alive, and `stop` stops it. */
   async #pause(ms: number): Promise<void> {
     const { signal } = this.#stopped
     await setTimeout(ms, undefined, { ref: false, signal }).catch(() => signal.aborted)

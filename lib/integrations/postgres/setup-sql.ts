@@ -6,7 +6,7 @@
  * mesh asks for new changes instead.
  *
  * A trigger must never make a write fail. So it finds the columns of the primary key by name at run time. If a column
- * has gone, or the row cannot become JSON, the key is null, and the reader clears the whole cache.
+ * was dropped, or the row cannot become JSON, the key is null, and the reader clears the whole cache.
  */
 
 /**
@@ -29,7 +29,7 @@ CREATE TABLE IF NOT EXISTS cachemesh.changes (
   PRIMARY KEY (xid, id)
 );
 
--- Long texts would fill the table, and no key or tag comes from them. JavaScript would round numbers from 2^53 on.
+-- Long strings would fill the table, and no key or tag comes from them. JavaScript would round numbers from 2^53 on.
 CREATE OR REPLACE FUNCTION cachemesh.kept_of(whole jsonb) RETURNS jsonb LANGUAGE plpgsql STRICT AS $$
 BEGIN
   RETURN jsonb_object_agg(key, CASE

@@ -50,7 +50,7 @@ const NUMBERS = ['smallint', 'integer', 'real', 'double precision']
 
 /**
  * Drops all values of a cache that depend on the changed rows. Each of these calls waits for the backups. A `waitForBackups` would
- * add nothing, and would fail for as long as a backup has no room.
+ * add nothing, and would fail for as long as a backup is out of memory.
  */
 export async function dropChanged(
   mesh: Mesh,
@@ -89,7 +89,7 @@ async function dropRows(
   for (let i = 0; i < tagged.length; i += TAGS_AT_ONCE) await cache.invalidateTag(tagged.slice(i, i + TAGS_AT_ONCE))
 }
 
-/** After TRUNCATE, or if a column of the primary key has gone. */
+/** After TRUNCATE, or if a column of the primary key was dropped. */
 function isWholeTable({ old_key, new_key }: Change): boolean {
   return [old_key, new_key].every(key => key.includes(null))
 }

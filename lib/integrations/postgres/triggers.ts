@@ -40,7 +40,7 @@ LEFT JOIN pg_proc ON pg_proc.oid = of_rows.tgfoid AND of_truncate.oid IS NOT NUL
 
 /**
  * The removal of nothing needs the same rights as that of old changes. Each connection begins with it, so it must not
- * wait long for a lock: PostgreSQL would go on waiting after the client has gone.
+ * wait long for a lock: PostgreSQL would go on waiting after the client has disconnected.
  */
 const TRY_RIGHTS = `DO $$ BEGIN SET LOCAL lock_timeout = '2s'; DELETE FROM cachemesh.changes WHERE xid < '0'::xid8; END $$`
 

@@ -15,7 +15,7 @@ export class Hits {
     checkMesh(mesh)
     if (typeof limiter !== 'string' || limiter === '') {
       throw new TypeError(
-        `Expected the name of a rate limiter to be a text, got ${JSON.stringify(limiter)}. Write expressStore(mesh, 'api'), for example. Limiters with the same name share their counts.`
+        `Expected the name of a rate limiter to be a string, got ${JSON.stringify(limiter)}. Write expressStore(mesh, 'api'), for example. Limiters with the same name share their counts.`
       )
     }
     this.#limiter = limiter
@@ -39,7 +39,7 @@ export class Hits {
   async takeBack(key: string): Promise<Count | undefined> {
     const count = await this.get(key)
     if (count === undefined || count.value <= 0) return count
-    // If the window has just ended, this begins a count of -1. It must not give the next window a free hit.
+    // If the window has just expired, this begins a count of -1. It must not give the next window a free hit.
     const rest = await this.add(key, -1, '1ms')
     // Another call may have taken the last hit meanwhile.
     return rest.value < 0 ? this.add(key, 1, '1ms') : rest

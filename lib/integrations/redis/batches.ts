@@ -39,7 +39,7 @@ export async function finish(session: Session): Promise<Reply> {
   return runEach(session, batch, request => session.execute(request))
 }
 
-/** A command whose reply finds no room has taken effect all the same. */
+/** A command whose reply does not fit in memory has taken effect all the same. */
 async function runEach(session: Session, batch: readonly Request[], run: (request: Request) => Answer): Promise<Reply> {
   const replies: Reply[] = []
   let bytes = 0

@@ -1,6 +1,6 @@
 /**
- * `PUBLISH` and `SUBSCRIBE`. All doors of a cache share one topic of the mesh, so a message reaches the clients of each
- * door. A door listens to it only while one of its clients has subscribed.
+ * `PUBLISH` and `SUBSCRIBE`. All servers of a cache share one topic of the mesh, so a message reaches the clients of each
+ * server. A server listens to it only while one of its clients has subscribed.
  */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
@@ -17,7 +17,7 @@ const PATTERNS_BYTES_MAX = 16 * 1024
 /** After so many bytes, publishers wait until the topic has sent them. Otherwise it would drop the rest of a burst. */
 const FLUSH_EVERY_BYTES = 1024 ** 2
 const MESSAGE_OVERHEAD_BYTES = 128
-/** While so many bytes of messages wait, they get more time in each turn, and the publishers of this door wait. */
+/** While so many bytes of messages wait, they get more time in each turn, and the publishers of this server wait. */
 const HURRY_BYTES = 8 * 1024 ** 2
 const HURRY_MS_MAX = 100
 /** More messages are dropped, because other processes go on publishing. */
@@ -53,7 +53,7 @@ export class Channels {
     this.#onDrop = onDrop
   }
 
-  /** Returns how often the clients of this door get the message. */
+  /** Returns how often the clients of this server get the message. */
   publish(channel: Buffer, text: Buffer): number | Promise<number> {
     checkName(channel)
     if (this.#flushing !== undefined) return this.#flushing.then(() => this.publish(channel, text))
@@ -73,8 +73,8 @@ export class Channels {
   }
 
   /**
-   * The client has other channels or patterns now, or has gone. Its commands may still run after that. `changed` has at
-   * least the channels that it has begun or ended.
+   * The client has other channels or patterns now, or has disconnected. Its commands may still run after that.
+   * `changed` has at least the channels that it has subscribed to or unsubscribed from.
    */
   update(client: Session, changed: Iterable<string>): void {
     const isConnected = client.databases.clients.has(client)
@@ -133,7 +133,7 @@ export class Channels {
     return this.#waitingBytes > 0 && this.#clients.has(client)
   }
 
-  /** The names that the clients of this door have subscribed to, once for each client. */
+  /** The names that the clients of this server have subscribed to, once for each client. */
   namesOf(group: 'channels' | 'patterns'): string[] {
     return [...this.#clients].flatMap(client => [...client[group].keys()])
   }
@@ -151,7 +151,7 @@ export function publish({ databases }: Session, [, channel, text]: Request): Ans
   return databases.channels.publish(channel as Buffer, text as Buffer)
 }
 
-/** `PUBSUB`. Like `PUBLISH`, it knows only the clients of this door. */
+/** `PUBSUB`. Like `PUBLISH`, it knows only the clients of this server. */
 export function describeChannels({ databases }: Session, [, action, ...given]: Request): Reply {
   const word = wordOf(action)
   if (word === 'NUMPAT' && given.length === 0) return new Set(databases.channels.namesOf('patterns')).size
@@ -189,7 +189,7 @@ export function subscribe(session: Session, [command, ...names]: Request): Reply
   return new Push(confirmed)
 }
 
-/** Without names, all channels or all patterns end. */
+/** Without names, it unsubscribes from all channels or all patterns. */
 export function unsubscribe(session: Session, [command, ...names]: Request): Reply {
   const word = wordOf(command).toLowerCase()
   const group = word === 'unsubscribe' ? 'channels' : 'patterns'

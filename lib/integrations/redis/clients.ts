@@ -3,7 +3,7 @@ import { type BackupsError, isMeshError } from '../../index.ts'
 import { OK, type Protocol, Refusal, type Reply, Status } from './replies.ts'
 import { type Database, integerOf, type Request, type Session, SYNTAX_ERROR, wordOf } from './session.ts'
 
-/** The release of Redis whose replies the door gives. Libraries choose their commands by it. */
+/** The release of Redis whose replies this server emulates. Libraries choose their commands by it. */
 const REDIS_VERSION = '7.0.15'
 const NO_PASSWORD =
   'ERR AUTH <password> called without any password configured for the default user. Are you sure your configuration is correct?'

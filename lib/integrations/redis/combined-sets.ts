@@ -85,7 +85,7 @@ export async function countCommon(session: Session, [, count, ...given]: Request
 export function combineScores(combine: Combine, ...allowed: readonly string[]) {
   return async (session: Session, [command, ...given]: Request): Promise<Reply> => {
     const { scores, withScores } = await combined(session, command, given, combine, [...allowed, 'WITHSCORES'])
-    // Texts in Latin-1 have the order of their bytes.
+    // Strings in Latin-1 have the order of their bytes.
     const ranked = [...scores].sort(([a, low], [b, high]) => (low === high ? (a < b ? -1 : 1) : low - high))
     if (!withScores) return ranked.map(([member]) => bytesOf(member))
     return new Pairs(ranked.map(([member, score]) => [bytesOf(member), new Score(textOf(score))]))

@@ -1,4 +1,4 @@
-/** `LCS`: the longest text whose bytes are in two values in the same order, perhaps with gaps. */
+/** `LCS`: the longest string whose bytes are in two values in the same order, perhaps with gaps. */
 import { bytesOf, isStructure, valuesOf } from './keys.ts'
 import { Refusal, type Reply } from './replies.ts'
 import { integerOf, optionsIn, type Request, type Session } from './session.ts'
@@ -37,7 +37,7 @@ export async function findCommonText({ cache }: Session, [, ...given]: Request):
   ])
 }
 
-/** The parts of the common text, from the last one to the first. */
+/** The parts of the common string, from the last one to the first. */
 function matchesOf(a: Buffer, b: Buffer): Match[] {
   if (a.length * b.length > PAIRS_MAX) throw new Refusal('ERR the values are too long for LCS')
   const width = b.length + 1

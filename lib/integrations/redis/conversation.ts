@@ -13,7 +13,7 @@ import type { Answer, Databases, Request, Session } from './session.ts'
 /** A request with more would hold up the process, and so would its reply. */
 const KNOWN: RequestLimits = { argumentsMax: 2 ** 16, bytesMax: 15 * 1024 ** 2, beyond: 'invalid' }
 /** The client has not given the password yet. */
-const STRANGER: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
+const UNAUTHENTICATED: RequestLimits = { argumentsMax: 10, bytesMax: 16 * 1024, beyond: 'unauthenticated' }
 
 /** Serves a new client. `admit` is called when it has given the password. */
 export function serve(socket: Socket, databases: Databases, backlog: Backlog, admit: () => void): Client {
@@ -40,14 +40,14 @@ class RedisConversation implements Conversation<Request, Reply> {
   constructor(session: Session, admit: () => void) {
     this.#session = session
     this.#admit = admit
-    this.#requests = new RequestReader(session.isAuthenticated ? KNOWN : STRANGER)
+    this.#requests = new RequestReader(session.isAuthenticated ? KNOWN : UNAUTHENTICATED)
   }
 
   get isOver(): boolean {
     return this.#session.isLeaving
   }
 
-  get isStranger(): boolean {
+  get isUnauthenticated(): boolean {
     return !this.#session.isAuthenticated
   }
 
@@ -75,14 +75,14 @@ class RedisConversation implements Conversation<Request, Reply> {
     // In a batch, a wrong read keeps the writes from running.
     if (this.isDisconnected && this.#session.batch === undefined && isRead(request)) return null
     const answer = this.#session.execute(request)
-    if (this.#requests.limits === STRANGER && this.#session.isAuthenticated) {
+    if (this.#requests.limits === UNAUTHENTICATED && this.#session.isAuthenticated) {
       this.#requests.limits = KNOWN
       this.#admit()
     }
     return answer
   }
 
-  /** A large value goes out as it is. As text it would be copied twice more. */
+  /** A large value goes out as it is. As a string it would be copied twice more. */
   write(reply: Reply, output: Output): void {
     if (reply instanceof Uint8Array && reply.length >= PIECE_BYTES)
       for (const part of [`$${reply.length}\r\n`, reply, '\r\n']) output.write(part)

@@ -76,7 +76,7 @@ export class ClientSession implements Session {
   }
 
   #checked(name: string, request: Request): Command {
-    // A web page can make a browser talk to this machine. The words of HTTP end the connection.
+    // A web page can make a browser talk to this machine. The words of HTTP close the connection.
     if (name === 'POST' || name === 'HOST:') this.isLeaving = true
     try {
       const command = commandOf(name, request)

@@ -2,7 +2,7 @@
  * Patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-z]`, `[^a]` and `\*`.
  *
  * A pattern is no regular expression, because one with many stars would block the process for minutes. All ways to match
- * are followed at once, with one bit for each place of the pattern. So each byte of a text is looked at once:
+ * are followed at once, with one bit for each place of the pattern. So each byte of a string is looked at once:
  *
  *   a*b?   "a" ─▶ place 1, which stays because of the star ─▶ "b" ─▶ also place 2 ─▶ "c" ─▶ also place 3: a match
  */
@@ -13,7 +13,7 @@ type Place = (byte: number) => boolean
 
 /** A longer pattern, or a longer name of a channel, would take too long to compare with many others. */
 const NAME_BYTES_MAX = 1_024
-/** Steps for one text, which take about 50 ms. */
+/** Steps for one string, which take about 50 ms. */
 const STEPS_MAX = 2 ** 25
 const WORD_BITS = 32
 
@@ -21,7 +21,7 @@ const [STAR, QUESTION, OPEN, CLOSE, BACKSLASH, CARET, DASH] = [...Buffer.from('*
   ...[number, number, number, number, number, number, number]
 ]
 
-/** Returns a function that tells whether a text matches. */
+/** Returns a function that tells whether a string matches. */
 export function matcherOf(pattern: Uint8Array): (text: Uint8Array) => boolean {
   checkName(pattern)
   const { places, stars } = partsOf(pattern)

@@ -1,8 +1,8 @@
 /**
  * Keys and values of clients as those of the cache, and back.
  *
- * A key in UTF-8 is a text, so that Node finds it by the same name. Any other key is a list of two texts. Values of
- * clients are bytes. A client reads a text or a number of Node as text, and everything else as JSON.
+ * A key in UTF-8 is a string, so that Node finds it by the same name. Any other key is a list of two strings. Values of
+ * clients are bytes. A client reads a string or a number of Node as text, and everything else as JSON.
  */
 import { isUtf8 } from 'node:buffer'
 import { isMeshError } from '../../index.ts'

@@ -1,5 +1,5 @@
 /**
- * Limits the memory for reads of several keys, at all doors together. Hundreds of clients may each ask for megabytes.
+ * Limits the memory for reads of several keys, at all servers together. Hundreds of clients may each ask for megabytes.
  *
  * The size of a read is known only when its values arrive. So each read gets a share of the memory. A read that
  * needs more waits in a line, and begins again.
@@ -20,7 +20,7 @@ type Read<T> = (bytesMax: number) => Promise<T | undefined>
 class LargeReads {
   #running = 0
   #freePlaces = PLACES
-  /** This line is bounded, because a door limits its clients and their running commands. */
+  /** This line is bounded, because a server limits its clients and their running commands. */
   readonly #line = new Set<() => void>()
 
   async run<T>(read: Read<T>, bytesMax: number): Promise<T | undefined> {
@@ -41,7 +41,7 @@ class LargeReads {
     return new Promise((resolve, reject) => {
       const timer = setTimeout(() => {
         this.#line.delete(begin)
-        reject(new Refusal('TRYAGAIN too many large reads are waiting at this door. Ask for fewer keys.'))
+        reject(new Refusal('TRYAGAIN too many large reads are waiting at this server. Ask for fewer keys.'))
       }, WAIT_MS_MAX).unref()
       const begin = (): void => {
         this.#line.delete(begin)

@@ -1,18 +1,18 @@
 /**
  * Replies as a client reads them. RESP 3 has types of its own for null, maps and others, and RESP 2 sends them as lists
- * and texts.
+ * and strings.
  *
- * A reply is built as text with one character for each byte. Node writes such text as it is, so that a reply needs no
- * buffer of its own.
+ * A reply is built as a string with one character for each byte. Node writes such a string as it is, so that a reply
+ * needs no buffer of its own.
  */
 import { isMeshError } from '../../index.ts'
 
 /** An error may quote an argument. One with millions of line ends would hold up the process for seconds. */
 const LINE_LENGTH_MAX = 8_192
-/** A shorter text has too few pieces to be worth a copy. */
+/** A shorter string has too few pieces to be worth a copy. */
 const FLAT_LENGTH_MIN = 32
 
-/** A short text without a length, like `OK`. */
+/** A short string without a length, like `OK`. */
 export class Status {
   readonly text: string
   readonly wire: string
@@ -50,13 +50,13 @@ export class Push {
   }
 }
 
-/** A reply that has to wait, as one flat text. Its objects would take many times as much memory. */
+/** A reply that has to wait, as one flat string. Its objects would take many times as much memory. */
 export class Written {
   readonly wire: string
 
   constructor(reply: Reply, protocol: Protocol) {
     const wire = wireOf(reply, protocol)
-    // A joined text keeps all its pieces.
+    // A joined string keeps all its pieces.
     this.wire = wire.length < FLAT_LENGTH_MIN ? wire : Buffer.from(wire, 'latin1').toString('latin1')
   }
 }
@@ -69,7 +69,7 @@ export function refusalOf(error: unknown): Refusal {
   if (error instanceof Refusal) return error
   if (!isMeshError(error)) {
     process.emitWarning(error as Error)
-    return new Refusal('ERR internal error. The log of the door says more.')
+    return new Refusal('ERR internal error. The server log says more.')
   }
   // The cause of a refused command has the words of Redis.
   if (error.cause instanceof Error && /^[A-Z]+ /.test(error.cause.message)) return new Refusal(error.cause.message)
@@ -152,7 +152,7 @@ function sizeOf(reply: Reply, partBytes: number): number {
   return bytes
 }
 
-/** The bytes of a reply, as text in Latin-1. */
+/** The bytes of a reply, as a Latin-1 string. */
 export function wireOf(reply: Reply, protocol: Protocol): string {
   if (typeof reply === 'number' || typeof reply === 'bigint') return `:${reply}\r\n`
   if (reply === null) return protocol === 2 ? '$-1\r\n' : '_\r\n'
@@ -174,7 +174,7 @@ export function wireOf(reply: Reply, protocol: Protocol): string {
   return partsOf(`*${list.length}`, list, protocol)
 }
 
-/** A line end in the text would begin another reply. */
+/** A line end in the string would begin another reply. */
 function lineOf(text: string): string {
   return `${Buffer.from(text.slice(0, LINE_LENGTH_MAX).replace(/[\r\n]/g, ' ')).toString('latin1')}\r\n`
 }

@@ -4,17 +4,17 @@ import type { Use } from '../server/pipeline.ts'
 import { type Protocol, Refusal, type Reply } from './replies.ts'
 import type { Scripts } from './scripts/scripts.ts'
 
-/** A key whose name is no text has its bytes in Latin-1. */
+/** A key whose name is no string has its bytes in Latin-1. */
 export type StoredKey = string | readonly [kind: 'bytes', latin1: string]
 export type Database = Cache<unknown, StoredKey>
 
-/** The options of each cache behind a door. */
+/** The options of each cache behind a server. */
 export const SERVER_CACHE = {
   // No region could load these values.
   regions: 'copy',
   ttl: 'forever',
   maxValueBytes: '14mb',
-  // Clients of two doors expect to read at once what the other one has written.
+  // Clients of two servers expect to read at once what the other one has written.
   near: false
 } as const
 
@@ -22,9 +22,9 @@ export interface Databases {
   readonly count: number
   /** The cache of a database. */
   at(number: number): Database
-  /** The clients of this door. */
+  /** The clients of this server. */
   readonly clients: Set<Session>
-  /** Undefined if the door has no password. */
+  /** Undefined if the server has no password. */
   readonly isPassword: ((given: Uint8Array) => boolean) | undefined
   readonly scripts: Scripts
   readonly channels: {
@@ -66,7 +66,7 @@ export interface Session {
   watched: Watched | undefined
   /** The databases that may have lost writes of this client since its last `WAIT`. */
   readonly unconfirmed: Set<Database>
-  /** The connection ends behind the next reply. */
+  /** The connection closes behind the next reply. */
   isLeaving: boolean
   /** The names that the client has subscribed to, in Latin-1. */
   readonly channels: Set<string>

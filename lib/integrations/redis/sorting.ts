@@ -49,7 +49,7 @@ export async function sort({ cache }: Session, [, name, ...given]: Request, comm
 function partsIn(run: RunCommand): readonly Buffer[] {
   const type = run('TYPE')
   if (type === 'set') return [...run('SMEMBERS')]
-  // A text has no parts, and is refused.
+  // A string has no parts, and is refused.
   return type === 'zset' ? (run('ZRANGE', 0, -1) as readonly Buffer[]) : run('LRANGE', 0, -1)
 }
 

@@ -50,7 +50,7 @@ export function set(session: Session, request: Request, command: string): Answer
   return session.cache.set(keyOf(name as Buffer), value, options).then(() => OK)
 }
 
-/** The reply of `apply` to a client. A text in it is a status or a score, and a list in a list is a pair. */
+/** The reply of `apply` to a client. A string in it is a status or a score, and a list in a list is a pair. */
 export function replyFrom(reply: unknown): Reply {
   if (typeof reply === 'string') return /^-?(\d|inf)/.test(reply) ? new Score(reply) : new Status(reply)
   if (!Array.isArray(reply)) return reply as Reply

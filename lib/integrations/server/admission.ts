@@ -7,7 +7,7 @@
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 
-/** With less time, a door in a busy application would serve too few clients. */
+/** With less time, a server in a busy application would serve too few clients. */
 const TURN_MS_MAX = 25
 
 class Admission {
@@ -49,5 +49,5 @@ class Admission {
   }
 }
 
-/** All doors share it, as they share the thread of the application. */
+/** All servers share it, as they share the thread of the application. */
 export const admission = new Admission()

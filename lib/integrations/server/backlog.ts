@@ -1,8 +1,8 @@
 /**
- * Limits the memory of all clients of a door together. Each client has limits of its own, but a few dozen that stop
+ * Limits the memory of all clients of a server together. Each client has limits of its own, but a few dozen that stop
  * reading would use up the memory of the application.
  *
- *   too many replies ──▶ the door begins no commands ─▶ no room after 2 s ─▶ it cuts off those that are furthest behind
+ *   too many replies ──▶ no new commands begin ─▶ still full after 2 s ─▶ the server cuts off the slowest readers
  *   too many messages ─▶ it does so at once, because other processes go on publishing
  *   too many requests ─▶ it cuts off the client that holds the most, because half a request cannot be run
  */
@@ -10,7 +10,10 @@ import type { Trouble } from './warnings.ts'
 
 /** For replies, and as many for the messages of subscribers. */
 const BYTES_MAX = 128 * 1024 ** 2
-/** For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap ends the process. */
+/**
+ * For the objects of waiting requests and subscriptions. A few bytes of a client make one, and a full heap terminates
+ * the process.
+ */
 const HELD_BYTES_MAX = 256 * 1024 ** 2
 /** The bytes of values lie outside of the heap, and many clients may send large ones at once. So they may take 1 GB. */
 export const VALUE_BYTE_WEIGHT = 1 / 4
@@ -20,7 +23,7 @@ const CHECK_EVERY_MS = 250
 const CHECK_EVERY_MS_IF_FULL = 10
 
 export interface Reader {
-  /** 0 if its socket has taken everything, or has ended. */
+  /** 0 if its socket has taken everything, or has closed. */
   readonly unreadBytes: number
   readonly isSubscriber: boolean
   cutOff(trouble: Trouble): void
@@ -77,7 +80,7 @@ export class Backlog {
     if (beyond(BYTES_MAX, readers).length > 0) {
       this.#fullSinceMs ??= performance.now()
       if (performance.now() - this.#fullSinceMs < FULL_MS_MAX) return
-      // With less room, the next large reply would stop the door again.
+      // With less headroom, the next large reply would stop the server again.
       for (const reader of beyond(BYTES_MAX / 2, readers)) reader.cutOff('replies')
     }
     if (this.isFull) this.#resumeNext()

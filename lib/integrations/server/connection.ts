@@ -3,7 +3,8 @@
  *
  *   bytes ─▶ conversation ─▶ commands ─▶ pipeline ─▶ replies ─▶ conversation ─▶ bytes, once in each turn
  *
- * Many clients write a whole pipeline before they read. So the door reads ahead while their replies wait, up to a limit.
+ * Many clients write a whole pipeline before they read. So the server reads ahead while their replies wait, up to a
+ * limit.
  */
 import type { Socket } from 'node:net'
 import { admission } from './admission.ts'
@@ -14,7 +15,7 @@ import { CutOff, type Trouble } from './warnings.ts'
 
 /** Bytes that the client has not read yet. */
 const UNREAD_BYTES_MAX = 1024 ** 2
-/** Bytes of commands that the door reads while replies wait. Beyond that, both sides may wait for each other. */
+/** Bytes of commands that the server reads while replies wait. Beyond that, both sides may wait for each other. */
 const AHEAD_BYTES_MAX = 16 * 1024 ** 2
 /** Such a deadlock ends after this time. Other clients have no deadline, because a slow reader looks idle with TLS. */
 const STUCK_MS_MAX = 60_000
@@ -23,19 +24,19 @@ const UNHEARD_BYTES_MAX = 32 * 1024 ** 2
 const UNHEARD_MAX = 2 ** 16
 /** So many bytes are worth a write of their own. */
 export const PIECE_BYTES = 64 * 1024
-/** Shorter texts wait for more while the socket is full, because each waiting write takes some hundred bytes. */
+/** Shorter strings wait for more while the socket is full, because each waiting write takes some hundred bytes. */
 const WAITING_BYTES_MIN = 4 * 1024
 
-/** The talk with one client, in the protocol of its door. */
+/** The talk with one client, in the protocol of its server. */
 export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
-  /** The client has said goodbye. The connection ends behind the last reply. */
+  /** The client has said goodbye. The connection closes behind the last reply. */
   readonly isOver: boolean
-  /** Clients may send without reading. They notice that a door has closed only when a write fails. */
+  /** Clients may send without reading. They notice that a server has closed only when a write fails. */
   readonly hasQuietCommands: boolean
   /** The connection sets it when no reply can reach the client any more. Then reads need not run. */
   isDisconnected?: boolean
   /** The client has not given the password yet. */
-  readonly isStranger?: boolean
+  readonly isUnauthenticated?: boolean
   /** Messages of channels wait for a later turn, and some may be for this client. */
   readonly awaitsMessages?: boolean
   /** The memory of waiting requests and subscriptions. The bytes of values count with `VALUE_BYTE_WEIGHT`. */
@@ -47,7 +48,7 @@ export interface Conversation<Command, Reply> extends Runner<Command, Reply> {
 }
 
 export interface Output {
-  /** A text has one character for each byte. */
+  /** A string has one character for each byte. */
   write(part: string | Uint8Array): void
 }
 
@@ -108,8 +109,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   untilServed(): Promise<void> {
     return new Promise(resolve => {
-      // The commands of a client that is cut off never run. Strangers must keep nobody out.
-      if (!this.#isServing || this.#isCutOff || this.#conversation.isStranger) resolve()
+      // The commands of a client that is cut off never run. Unauthenticated clients must not lock others out.
+      if (!this.#isServing || this.#isCutOff || this.#conversation.isUnauthenticated) resolve()
       else this.#onServed = resolve
     })
   }
@@ -122,18 +123,18 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
   /** The client does not read as fast as it asks. One that is cut off stays behind, because it repeats its commands elsewhere. */
   get isBehind(): boolean {
     if (this.#socket.destroyed) return this.#isCutOff
-    // Strangers must not fill the backlog that all clients share.
-    return this.#socket.writableLength > (this.#conversation.isStranger ? PIECE_BYTES : UNREAD_BYTES_MAX)
+    // Unauthenticated clients must not fill the backlog that all clients share.
+    return this.#socket.writableLength > (this.#conversation.isUnauthenticated ? PIECE_BYTES : UNREAD_BYTES_MAX)
   }
 
-  /** The door has ended the connection. If the client has, the writes that were received still run. */
+  /** The server has closed the connection. If the client has, the writes that were received still run. */
   get #isCutOff(): boolean {
     const { destroyed, errored } = this.#socket
     return destroyed && (errored === null || errored instanceof CutOff)
   }
 
   get #readsAhead(): boolean {
-    return this.#socket.writableNeedDrain && this.#aheadBytes < AHEAD_BYTES_MAX && !this.#conversation.isStranger
+    return this.#socket.writableNeedDrain && this.#aheadBytes < AHEAD_BYTES_MAX && !this.#conversation.isUnauthenticated
   }
 
   async #serve(): Promise<void> {
@@ -145,8 +146,8 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
       // A socket that resumes emits several pieces in one turn. So one may come between the end of `take` and its `await`.
       while (this.#hasNewBytes) {
         if (this.#backlog.isFull) await this.#backlog.untilCapacity()
-        // A stranger would lose its connection while its password waits in line (`unauthenticated.ts`).
-        if (!this.#conversation.isStranger && !admission.enter()) await admission.wait()
+        // An unauthenticated client would lose its connection while its password waits in line (`unauthenticated.ts`).
+        if (!this.#conversation.isUnauthenticated && !admission.enter()) await admission.wait()
         this.#hasNewBytes = false
         await this.#pipeline.take(() => this.#nextCommand())
         this.#countHeld()
@@ -206,7 +207,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
 
   #toSocket(part: string | Uint8Array): void {
     if (!this.#socket.writable) return
-    // A joined text keeps all its pieces while it waits, and they take eight times its length.
+    // A joined string keeps all its pieces while it waits, and they take eight times its length.
     const mustWait = typeof part === 'string' && this.#socket.writableLength > 0
     this.#socket.write(mustWait ? Buffer.alloc(part.length, part, 'latin1') : part, 'latin1')
     // The event `close` comes only after the work of this turn.
@@ -239,7 +240,7 @@ export class Connection<Command, Reply> implements Client, Output, Receiver<Repl
     if (!isOver || this.#pipeline.length > 0 || this.#isServing) return
     if (this.#isServerClosing && this.#conversation.awaitsMessages) return this.#flushSoon()
     this.#flush()
-    // A closing door goes on reading, because a client whose write fails drops the replies that it has not read.
+    // A closing server goes on reading, because a client whose write fails drops the replies that it has not read.
     if (this.#isServerClosing && !this.#conversation.hasQuietCommands) this.#socket.end()
     else this.#socket.destroySoon()
   }

@@ -12,7 +12,7 @@ import { randomInt } from 'node:crypto'
 const COPIES_MAX = 8
 
 export interface KeyUse {
-  /** Their hashes. If two keys share one by chance, a command only waits longer than it has to. */
+  /** Their hashes. If two keys collide, a command only waits longer than it has to. */
   readonly keys: readonly number[]
   readonly isWrite: boolean
   /** The primary runs the command, so the value stays there. */
@@ -25,7 +25,7 @@ export class KeyOrder<User extends { readonly use: KeyUse }> {
   /** The keys of all users. A command that lacks its key counts too. */
   size = 0
 
-  /** Returns the earlier users that must end before this one begins. Some may have ended already. */
+  /** Returns the earlier users that must complete before this one begins. Some may have completed already. */
   add(user: User): User[] {
     const { keys } = user.use
     const earlier: User[] = []

@@ -1,6 +1,6 @@
 /**
- * Opens the door: a socket file for this user alone, or a port with a password. Other machines also need TLS, because
- * the protocol sends the password as it is.
+ * Starts a protocol server on a socket file for this user alone, or on a port with a password. Other machines also need
+ * TLS, because the protocol sends the password as it is.
  */
 import { once } from 'node:events'
 import { lstat, unlink } from 'node:fs/promises'
@@ -8,7 +8,7 @@ import { type AddressInfo, connect, createServer, isIPv4, type ListenOptions, ty
 import { createServer as createTlsServer, type TlsOptions } from 'node:tls'
 import { type Mesh, MeshError } from '../../index.ts'
 import { Backlog } from './backlog.ts'
-import { Strangers } from './unauthenticated.ts'
+import { UnauthenticatedClients } from './unauthenticated.ts'
 import { warnOfTroubles } from './warnings.ts'
 
 export interface ServerAddress {
@@ -30,13 +30,18 @@ export interface ServerAddress {
 const ONLY_OWNER = 0o177
 const PASSWORD_LENGTH_MIN = 16
 const CLIENTS_MAX = 10_000
-/** Clients that have gone while their commands wait. One that gives up and tries again would add them without end. */
-const GONE_MAX = 256
+/**
+ * Clients that have disconnected while their commands wait. One that gives up and tries again would add them endlessly.
+ */
+const DISCONNECTED_MAX = 256
 /** As `maxConnections`. Node 20 takes 0 for no limit. */
 const NO_CLIENTS = -1
-/** After this time without a byte, the system asks the machine of a client. One that is gone would keep its place for ever. */
+/**
+ * After this time without a byte, the system asks the machine of a client. One that is down would keep its place for
+ * ever.
+ */
 const KEEP_ALIVE_MS = 60_000
-/** A door that closes waits this long for its clients. An idle one in a pool does not notice the end. */
+/** A server that closes waits this long for its clients. An idle one in a pool does not notice the shutdown. */
 const CLOSE_MS_MAX = 2_000
 
 /** Throws for an address that would be open to others. */
@@ -49,7 +54,7 @@ export function checkAddress({ path, port, host = '127.0.0.1', password, tls, in
     throw refusal('a port for tls. A socket file needs none, because only this user can open it. Leave tls out')
   // Deno goes on reading from a TLS socket that is paused.
   if (tls !== undefined && 'deno' in process.versions)
-    throw refusal('no tls in Deno, because any client could fill the memory. Open this door in a process of Node.js')
+    throw refusal('no tls in Deno, because any client could fill the memory. Start this server in a Node.js process')
   if (port === undefined) return
   if (password === undefined)
     throw refusal('a password, because all users of this machine can reach a port. Write { port: 6379, password }')
@@ -61,30 +66,30 @@ export function checkAddress({ path, port, host = '127.0.0.1', password, tls, in
 }
 
 function refusal(expected: string): MeshError {
-  return new MeshError('ERR_MESH_OPTION', `Expected the Redis door to have ${expected}.`)
+  return new MeshError('ERR_MESH_OPTION', `Expected the Redis server to have ${expected}.`)
 }
 
 export interface ProtocolServer extends AsyncDisposable {
   /** The path of the socket file, or host and port. */
   readonly address: string
   /**
-   * Answers the commands under way, reads no others, and ends all connections within 2 s. Call it before `mesh.leave()`,
-   * so that clients look for another door.
+   * Answers the commands under way, reads no others, and closes all connections within 2 s. Call it before
+   * `mesh.leave()`, so that clients look for another server.
    */
   close(): Promise<void>
 }
 
 export interface Client {
   /**
-   * Reads no more commands, and ends the connection after the last reply. Clients repeat an unanswered command at the
-   * next door, so an `INCR` would count twice.
+   * Reads no more commands, and closes the connection after the last reply. Clients repeat an unanswered command at the
+   * next server, so an `INCR` would count twice.
    */
   end(): void
   /** After the socket has closed: resolves when no command waits to begin. */
   untilServed(): Promise<void>
 }
 
-/** Calls `onSocket` for each client until the door closes. A client with the password must be admitted. */
+/** Calls `onSocket` for each client until the server closes. A client with the password must be admitted. */
 export async function startServer(
   mesh: Pick<Mesh, 'warn'>,
   address: ServerAddress,
@@ -93,36 +98,36 @@ export async function startServer(
   const sockets = new Set<Socket>()
   const clients = new Set<Client>()
   const backlog = new Backlog()
-  const strangers = new Strangers()
+  const unauthenticated = new UnauthenticatedClients()
   const server = createServerFor(address)
-  let gone = 0
-  const countGone = (change: number): void => {
-    gone += change
-    server.maxConnections = gone < GONE_MAX ? CLIENTS_MAX : NO_CLIENTS
+  let disconnected = 0
+  const countDisconnected = (change: number): void => {
+    disconnected += change
+    server.maxConnections = disconnected < DISCONNECTED_MAX ? CLIENTS_MAX : NO_CLIENTS
   }
-  // With TLS, a client is a stranger before it has said a word that the door can read.
+  // With TLS, a client counts as unauthenticated even before it has sent anything that the server can read.
   server.on('connection', socket => {
     sockets.add(socket)
     socket.setKeepAlive(true, KEEP_ALIVE_MS)
     socket.on('close', () => sockets.delete(socket))
-    if (address.password !== undefined) strangers.enter(socket)
+    if (address.password !== undefined) unauthenticated.enter(socket)
   })
   server.on(address.tls === undefined ? 'connection' : 'secureConnection', socket => {
-    // A client may end its side before its commands have run.
+    // A client may close its side before its commands have run.
     socket.allowHalfOpen = true
     // Otherwise the second reply to a pipeline waits 40 ms, until the client confirms the first one.
     socket.setNoDelay()
     // After an error of TLS, Node leaves the socket open.
     socket.on('error', () => socket.destroy())
-    const client = onSocket(socket, backlog, () => strangers.admit(socket))
+    const client = onSocket(socket, backlog, () => unauthenticated.admit(socket))
     clients.add(client)
     socket.on('close', async () => {
       clients.delete(client)
-      countGone(1)
+      countDisconnected(1)
       await client.untilServed()
-      countGone(-1)
+      countDisconnected(-1)
     })
-    // A handshake of TLS may end while the door closes.
+    // A handshake of TLS may complete while the server closes.
     if (!server.listening) client.end()
   })
   await listen(server, address)
@@ -152,7 +157,7 @@ async function listen(server: Server, { path, port, host = '127.0.0.1' }: Server
     if (path === undefined || (error as NodeJS.ErrnoException).code !== 'EADDRINUSE' || !(await isAbandoned(path)))
       throw new MeshError(
         'ERR_MESH_LISTEN',
-        `The door cannot listen on ${path ?? `${host}:${port}`}: ${(error as Error).message}. Give it another address.`,
+        `The server cannot listen on ${path ?? `${host}:${port}`}: ${(error as Error).message}. Give it another address.`,
         { cause: error }
       )
     // The process that made the file has crashed.
@@ -173,7 +178,7 @@ async function listenAt(server: Server, where: ListenOptions): Promise<void> {
   await once(server, 'listening')
 }
 
-/** True for the socket file of a process that has ended. Any other file is left alone. */
+/** True for the socket file of a process that has exited. Any other file is left alone. */
 async function isAbandoned(path: string): Promise<boolean> {
   if (!(await lstat(path)).isSocket()) return false
   const socket = connect(path)

@@ -4,7 +4,7 @@
  *
  *   added ─▶ waits for its keys (`key-order.ts`) ─▶ due ─▶ running ─▶ done ─▶ sent, when all before it are
  *                                                    ▲         │
- *                                                    └─────────┘ the reply of a read finds no room
+ *                                                    └─────────┘ the reply of a read does not fit in memory
  *
  * A client that does not read holds up its own commands. Large replies wait as values, and few of them at a time.
  */
@@ -15,13 +15,13 @@ import { Turns } from './turns.ts'
 /** The size of a value is known only when it is here. More keys would hardly save time. */
 const KEYS_MAX = 256
 const COMMANDS_BYTES_MAX = 16 * 1024 ** 2
-/** Commands that wait for each other. A door that closes needs time for so many round trips. */
+/** Commands that wait for each other. A server that closes needs time for so many round trips. */
 const DEPTH_MAX = 16
 /** Bytes of replies that wait for one before them. */
 const REPLIES_BYTES_MAX = 16 * 1024 ** 2
 /** The clients with commands under way have equal shares of so many keys, and at least one command each. */
 const RUNNING_KEYS_MAX = 2_048
-/** All doors share it, as they share the thread of the application. */
+/** All servers share it, as they share the thread of the application. */
 let runningClients = 0
 
 /** The things that a command uses while it is under way. */
@@ -43,9 +43,12 @@ export interface Runner<Command, Reply> {
 }
 
 export interface Receiver<Reply> {
-  /** While this is true, no reply is sent and no waiting command begins. The receiver calls `advance` when it has room again. */
+  /**
+   * While this is true, no reply is sent and no waiting command begins. The receiver calls `advance` when it has
+   * capacity again.
+   */
   readonly isBehind: boolean
-  /** The reply of a read has to wait. False if the replies of other clients leave no room for it. */
+  /** The reply of a read has to wait. False if the replies of other clients leave no capacity for it. */
   mayHold?(bytes: number): boolean
   send(reply: Reply): void
 }
@@ -187,7 +190,7 @@ export class Pipeline<Command, Reply> {
     answer.then(onReply, error => onReply(this.#runner.refusalOf(error)))
   }
 
-  /** A read whose reply finds no room runs again when it is the first step. */
+  /** A read whose reply does not fit in memory runs again when it is the first step. */
   #end(step: Step<Command, Reply>, reply: Reply): void {
     const bytes = this.#runner.bytesIn(reply)
     const isKept = step.use.isWrite || step === this.#steps[0] || this.#mayHold(bytes)
@@ -232,7 +235,7 @@ export class Pipeline<Command, Reply> {
     }
   }
 
-  /** The first step needs no room, because its reply waits for no other one. */
+  /** The first step needs no capacity, because its reply waits for no other one. */
   #takeDue(): Step<Command, Reply> | undefined {
     if (this.#isResting || this.#receiver.isBehind) return undefined
     while (this.#due.length > 0 && this.#hasCapacityFor(0)) {

@@ -1,5 +1,5 @@
 /**
- * Long work of a client, in pieces. Others are answered in between, because a door runs in the process of the
+ * Long work of a client, in pieces. Others are answered in between, because a server runs in the process of the
  * application.
  */
 import { performance } from 'node:perf_hooks'
@@ -8,7 +8,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises'
 const PIECE_MS_MAX = 10
 /** In a shorter piece, the write of the replies costs more than the commands. */
 const PIECE_MS_MIN = 0.25
-/** All clients share the room for calls under way with the application. */
+/** All clients share the capacity for calls under way with the application. */
 const PIECE_ITEMS_MAX = 512
 
 /** The items that are wanted. Each of them may take a while to look at. */

@@ -1,18 +1,18 @@
 /**
  * The connections of clients that have not given the password yet. Each has some seconds for it, whatever it sends. They
- * share a few places, and the oldest makes room for a new one. So strangers keep nobody else out.
+ * share a few places, and the oldest makes room for a new one. So they cannot lock other clients out.
  */
 import type { Socket } from 'node:net'
 
-const STRANGERS_MAX = 256
+const UNAUTHENTICATED_MAX = 256
 const PASSWORD_MS_MAX = 10_000
 
-export class Strangers {
+export class UnauthenticatedClients {
   readonly #waiting = new Map<Socket, NodeJS.Timeout>()
 
   enter(socket: Socket): void {
     const [oldest] = this.#waiting.keys()
-    if (oldest !== undefined && this.#waiting.size >= STRANGERS_MAX) this.#refuse(oldest)
+    if (oldest !== undefined && this.#waiting.size >= UNAUTHENTICATED_MAX) this.#refuse(oldest)
     this.#waiting.set(
       socket,
       setTimeout(() => this.#refuse(socket), PASSWORD_MS_MAX)

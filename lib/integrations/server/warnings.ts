@@ -1,4 +1,4 @@
-/** Tells the operator why a door has cut a client off. The client itself sees only that its connection has ended. */
+/** Tells the operator why a server has cut a client off. The client itself sees only that its connection has closed. */
 import type { Server, Socket } from 'node:net'
 import type { Mesh } from '../../index.ts'
 
@@ -8,18 +8,18 @@ const MESSAGES = {
   requests:
     'has disconnected a client with too many waiting arguments or subscriptions. Use shorter batches, smaller values, or fewer channels.',
   clients:
-    'has refused a client, because too many clients are connected, or have gone while their commands wait. Use smaller pools, or more doors.',
+    'has refused a client, because too many clients are connected, or have disconnected while their commands wait. Use smaller pools, or more servers.',
   accept: 'cannot accept a client. Check the free memory, and the limit of open files.'
 } as const
 
 export type Trouble = keyof typeof MESSAGES
 
-/** The door ends a socket with this error. */
+/** The server closes a socket with this error. */
 export class CutOff extends Error {
   readonly trouble: Trouble
 
   constructor(trouble: Trouble) {
-    super(`The door ${MESSAGES[trouble]}`)
+    super(`The protocol server ${MESSAGES[trouble]}`)
     this.trouble = trouble
   }
 }
@@ -27,7 +27,7 @@ export class CutOff extends Error {
 /** Clients connect again at once, so each trouble is logged once a minute. */
 export function warnOfTroubles(mesh: Pick<Mesh, 'warn'>, server: Server, address: string): void {
   const warn = (trouble: Trouble, detail: string | undefined): void => {
-    const message = `The door at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
+    const message = `The protocol server at ${address} ${MESSAGES[trouble]}${detail ? ` (${detail})` : ''}`
     mesh.warn('CACHEMESH_SERVER', message, `${trouble} at ${address}`)
   }
   const watch = (socket: Socket): void => {

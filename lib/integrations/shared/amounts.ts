@@ -12,7 +12,7 @@ const TIMES = [
   ['ms', 1]
 ] as const
 
-/** The milliseconds of a text like '30s', or undefined if it is none. */
+/** The milliseconds of a string like '30s', or undefined if it is none. */
 export function msOf(text: string): number | undefined {
   const match = /^(\d+(?:\.\d+)?)(ms|s|m|h|d)$/.exec(text)
   return match === null ? undefined : Number(match[1]) * MS_PER[match[2] as keyof typeof MS_PER]

@@ -28,11 +28,11 @@ export function keyReportOf(explanation: Explanation, names: Names, nowMs: numbe
 function answerOf({ entry, deletedAt }: Explanation, nowMs: number): string {
   if (entry === undefined) {
     if (deletedAt === undefined) return 'There is no value.'
-    return `It was deleted ${timeText(nowMs - deletedAt)} ago, or written then and has ended since.`
+    return `It was deleted ${timeText(nowMs - deletedAt)} ago, or written then and has expired since.`
   }
   const what = entry.negative ? 'The database has nothing for this key. That is known' : 'There is a value. It is fresh'
   if (!entry.stale) return `${what} ${untilText(entry.expiresAt - nowMs)}.`
-  return `There is an old value. Its time ended ${timeText(nowMs - entry.expiresAt)} ago. It may still be used ${untilText(entry.overAt - nowMs)}.`
+  return `There is an old value. It expired ${timeText(nowMs - entry.expiresAt)} ago. It may still be used ${untilText(entry.overAt - nowMs)}.`
 }
 
 function placeOf({ primary, replicas, relay }: Explanation, name: (id: string) => string): string[] {

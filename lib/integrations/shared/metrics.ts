@@ -77,7 +77,7 @@ export const METRICS: readonly Metric[] = [
   ofMember(
     'partitionsWithoutBackup',
     'Partitions with too few copies.',
-    'Stays above 0: the next crash could lose values. Start another process, or look for an overloaded one (`CACHEMESH_BUSY`). Copies that find no room do not count here, so watch the evictions too.'
+    'Stays above 0: the next crash could lose values. Start another process, or look for an overloaded one (`CACHEMESH_BUSY`). Copies that do not fit in memory do not count here, so watch the evictions too.'
   ),
   ofMember(
     'requestsTimedOutTotal',
@@ -146,7 +146,7 @@ export const METRICS: readonly Metric[] = [
   ofMember('transferBytesTotal', 'Bytes of records that have moved between members.'),
   {
     name: 'cachemesh_safe_to_stop',
-    help: '1 if no value would be lost if this process ended now.',
+    help: '1 if no value would be lost if this process exited now.',
     type: 'gauge',
     samples: ({ health }) => [{ labels: {}, value: health.safeToStop.ok ? 1 : 0 }]
   }

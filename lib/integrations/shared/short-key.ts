@@ -1,9 +1,9 @@
 /**
  * Keys of other libraries may have any length, and those of cachemesh have at most 8,000 bytes. A longer one keeps its
- * beginning, so that a prefix still finds it, and gets a hash of the whole text. So do the texts that cachemesh
+ * beginning, so that a prefix still finds it, and gets a hash of the whole string. So do the strings that cachemesh
  * refuses: an empty one, and one with half of a surrogate pair.
  *
- * A client may choose a key, and write the short form of another one. So a text of this form gets a hash too. For that
+ * A client may choose a key, and write the short form of another one. So a string of this form gets a hash too. For that
  * reason, a list of all keys has short forms by which no value is found.
  */
 import { createHash } from 'node:crypto'

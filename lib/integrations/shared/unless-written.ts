@@ -1,4 +1,4 @@
-/** The value is stored, and only its copy is late or has no room. That is no reason to fail a request. */
+/** The value is stored, and only its copy is late or does not fit in memory. That is no reason to fail a request. */
 import { isMeshError } from '../../index.ts'
 
 export function unlessWritten(error: unknown): void {

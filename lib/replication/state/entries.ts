@@ -35,15 +35,15 @@ export interface LogState extends Course {
 
 export type LostRecord = EvictedRecord & Purge
 
-/** The records that were evicted or cleared, or whose tombstones have ended (`purge-marks.ts`). */
+/** The records that were evicted or cleared, or whose tombstones have expired (`purge-marks.ts`). */
 export interface PurgeMark {
-  /** The position of the last loss. */
+  /** The position of the last purge. */
   readonly position: number
-  /** The highest version of them in each of a few caches, and the position of its last loss. */
+  /** The highest version of them in each of a few caches, and the position of its last purge. */
   readonly caches: readonly (Omit<Purge, 'backups'> & { readonly position: number })[]
   /** The highest version in all other caches together. */
   readonly stamp: number
-  /** The most backups that one of them had. So many followers must know of the losses, even without any record. */
+  /** The most backups that one of them had. So many followers must know of the purges, even without any record. */
   readonly backups: number
 }
 
@@ -67,7 +67,7 @@ export interface Part {
   readonly epoch: Epoch
   /** The follower begins to follow: it drops what lies behind the fork, and takes over the history. */
   readonly start: Start | undefined
-  /** The follower drops all records that have none of these prints. */
+  /** The follower drops all records that have none of these digests. */
   readonly digests: readonly number[] | undefined
   readonly evicted: readonly EvictedRecord[]
   readonly entries: readonly Entry[]
@@ -103,7 +103,7 @@ export function isRelease({ start }: Pick<Part, 'start'>): boolean {
 }
 
 /** The answer of a follower. `behind`: it does not follow this epoch, so the primary must ask for its state again. */
-export type Receipt = 'held' | 'refused' | 'behind' | 'room'
+export type Receipt = 'held' | 'refused' | 'behind' | 'full'
 
 /** How a primary takes in the entries of another log. */
 export interface MergeTerms {
@@ -113,13 +113,13 @@ export interface MergeTerms {
   readonly sinceStamp: number
   /** The same of this side. */
   readonly ownSinceStamp: number
-  /** Since then, records up to these versions were evicted here, or have ended. */
+  /** Since then, records up to these versions were evicted here, or have expired. */
   readonly purged: PurgeMark
-  /** The prints of records that are certainly not gone. */
+  /** The digests of records that were certainly not purged. */
   readonly held?: ReadonlySet<number> | undefined
 }
 
-/** The records of another log. It may have replaced or deleted each record that it has no print of. */
+/** The records of another log. It may have replaced or deleted each record that it has no digest for. */
 export interface OtherRecords {
   readonly digests: readonly number[]
   /** Its member gets only the changes behind this position. */
@@ -140,7 +140,7 @@ export interface PageOptions {
 /** Reads and changes the logs of this member. */
 export interface Log {
   read(partition: number, lack: Lack, options: PageOptions): EntryPage
-  /** Stores an entry as its primary has it. False if there is no room. */
+  /** Stores an entry as its primary has it. False if it does not fit. */
   follow(partition: number, entry: Entry): boolean
   /** Stores an entry of the log that a new primary begins with. False if it has to be merged instead. */
   adopt(partition: number, entry: Entry): boolean
@@ -149,7 +149,7 @@ export interface Log {
   /** Removes the records with fewer backups than this, or only the values among them. */
   dropBelow(partition: number, backups: number, only?: 'values'): void
   dropNamed(partition: number, evicted: readonly EvictedRecord[]): void
-  /** The prints of the records with at least `rank` backups. A print stands for the name of a record. */
+  /** The digests of the records with at least `rank` backups. A digest stands for the name of a record. */
   digestsIn(partition: number, rank: number): readonly number[]
   /** Removes the records that another log no longer has. */
   dropOthers(partition: number, other: OtherRecords): readonly LostRecord[]

@@ -82,16 +82,16 @@ export class Other {
   lack = NO_LACK
   /** The entries of the log with which this primary begins, until all of them are here. */
   copied: readonly Entry[] = NONE
-  /** Until its log is merged: the records and the losses with which this primary began, if it has dropped some records. */
+  /** Until its log is merged: the records and the purges with which this primary began, if it has dropped some records. */
   beforeDrop: { readonly held: ReadonlySet<number>; readonly purged: PurgeMark } | undefined
   start: Start | undefined
   sent = 0
-  /** The losses that it was told last. */
+  /** The purges that it was told last. */
   purgedSent = NOTHING_PURGED
   /** While it gets the log in several parts: the last position when the first one left. */
   end = NO_END
   held = 0
-  /** The position of the last loss that it has to confirm. */
+  /** The position of the last purge that it has to confirm. */
   lastPurge = 0
   /** It has everything except for changes under way. */
   isInSync = false
@@ -180,7 +180,8 @@ export class Followers<P extends Primary> {
     const rank = this.has(0) ? this.#rankOf(other.id) : -1
     const isReplica = rank >= 0 && this.has(rank)
     if (isReplica && (state.last === 0 || state.depth >= rank)) this.#lead(other, rank, state)
-    // A log without records may still know of losses. Unless it is released, they would end old records many epochs later.
+    // A log without records may still know of purges. Unless it is released, they would remove old records many epochs
+    // later.
     else if (state.last === 0 && state.purged.position === 0) this.remove(one => one === other)
     else {
       other.phase = 'surplus'
@@ -210,7 +211,7 @@ export class Followers<P extends Primary> {
     return hasOlderRecords && !store.hasChanges(this.#number, rank, lack.after)
   }
 
-  /** The log has changes or losses that a member of this rank needs (PROTOCOL P7). */
+  /** The log has changes or purges that a member of this rank needs (PROTOCOL P7). */
   has(rank: number): boolean {
     const { position, backups } = this.#primary.log.purged.last
     return (position > 0 && rank <= backups) || this.#deps.store.hasChanges(this.#number, rank, 0)
@@ -252,13 +253,13 @@ export class Followers<P extends Primary> {
       if (rank <= backups) this.#call(id, rank, replicas.length <= backups)
   }
 
-  /** A record with so many backups is gone. These backups may have an older one until they confirm this position. */
+  /** A record with so many backups was purged. These backups may have an older one until they confirm this position. */
   notePurge(position: number, backups: number): void {
     for (const other of this.all)
       if (other.phase === 'following' && other.rank <= backups) other.lastPurge = Math.max(other.lastPurge, position)
   }
 
-  /** A record is gone, and each follower has to hear of it. */
+  /** A record was purged, and each follower has to hear of it. */
   tellAll(): void {
     this.notePurge(this.#last, this.#primary.log.purged.last.backups)
     for (const { id, phase } of this.all) if (phase === 'following') this.#deps.follow(this.#primary, id)
@@ -292,17 +293,17 @@ export class Followers<P extends Primary> {
     other.end = isComplete ? NO_END : Math.min(end, this.#last)
     // Otherwise each change of a key would bring the ids of all its open writes again.
     if (isComplete) other.lack = { after: position, below: 0 }
-    const losses = start === undefined && purged.last === other.purgedSent ? undefined : purged.last
+    const purges = start === undefined && purged.last === other.purgedSent ? undefined : purged.last
     other.purgedSent = purged.last
-    return { partition, epoch, start, digests, evicted, entries, position, isComplete, stamp, purged: losses }
+    return { partition, epoch, start, digests, evicted, entries, position, isComplete, stamp, purged: purges }
   }
 
-  /** The last entries may have ended meanwhile. Then the follower still has to confirm their positions. */
+  /** The last entries may have expired meanwhile. Then the follower still has to confirm their positions. */
   #hasPartFor({ start, sent, end }: Other): boolean {
     return start !== undefined || this.#last > sent || this.#primary.log.purged.last.position > sent || end !== NO_END
   }
 
-  /** The follower may have records that are gone here, and whose eviction is no longer listed. */
+  /** The follower may have records that were purged here, and whose eviction is no longer listed. */
   #digestsFor({ sent, rank }: Other): readonly number[] | undefined {
     return this.#primary.log.purged.isListedSince(sent) ? undefined : this.#deps.log.digestsIn(this.#number, rank)
   }
@@ -319,7 +320,7 @@ export class Followers<P extends Primary> {
       this.callReplicas()
     } else if (receipt === 'behind') this.askAgain(id, false)
     // The answer is outdated if the follower begins anew. It may have sent `capacityFreed` since, and sends that only once.
-    else if (receipt === 'room') other.isFull = other.phase === 'following' && other.start === undefined
+    else if (receipt === 'full') other.isFull = other.phase === 'following' && other.start === undefined
     else if (other.phase === 'following') {
       // An entry that the follower still lacks may have been at a lower position before its last change.
       if (isComplete) other.held = position
@@ -350,7 +351,7 @@ export class Followers<P extends Primary> {
 
   // ── copies ──
 
-  /** The followers before this rank have all changes up to this position, or have no room. */
+  /** The followers before this rank have all changes up to this position, or have no capacity. */
   #isHeldBefore(end: number, position: number): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
     for (let rank = 1; rank < end && rank < replicas.length && this.has(rank); rank++) {
@@ -368,11 +369,11 @@ export class Followers<P extends Primary> {
   }
 
   /** The position that this follower has confirmed. Undefined if it does not follow now. */
-  heldOf(id: PeerId): number | 'room' | undefined {
+  heldOf(id: PeerId): number | 'full' | undefined {
     const other = this.find(id)
-    // The records may have ended. Then an empty replica lacks nothing, and is never called.
+    // The records may have expired. Then an empty replica lacks nothing, and is never called.
     if (other === undefined && !this.has(this.#rankOf(id))) return this.#last
-    if (other?.isFull === true) return 'room'
+    if (other?.isFull === true) return 'full'
     return other?.phase === 'following' ? other.held : undefined
   }
 
@@ -381,13 +382,13 @@ export class Followers<P extends Primary> {
     return other?.phase === 'following' && other.isInSync
   }
 
-  /** Each needed follower has the records, or has no room. Changes under way count as held, unless one is late. */
+  /** Each needed follower has the records, or has no capacity. Changes under way count as held, unless one is late. */
   isBackedUp(isLate: (id: PeerId) => boolean): boolean {
     const replicas = this.#deps.replicasOf(this.#number)
     return replicas.length > 1 && this.#isHeldBefore(RANKS_MAX, this.all.some(({ id }) => isLate(id)) ? this.#last : 0)
   }
 
-  /** The members that get a higher rank soon have the records for it, or have no room. */
+  /** The members that get a higher rank soon have the records for it, or have no capacity. */
   isPrepared(): boolean {
     const isReady = ({ id, rank }: Ranked): boolean =>
       !this.has(rank) || this.isInSyncAt(id) || this.find(id)?.isFull === true
@@ -406,12 +407,12 @@ export class Followers<P extends Primary> {
     return { held, needed }
   }
 
-  /** The follower had no room a minute ago. */
+  /** The follower was full a minute ago. */
   retryFullBackup(id: PeerId): void {
     if (this.#primary.role === 'primary' && this.find(id)?.isFull === true) this.askAgain(id, false)
   }
 
-  /** The follower has given its copy up, and has room for it now. */
+  /** The follower has given its copy up, and has capacity for it now. */
   capacityFreed(id: PeerId): void {
     if (this.#primary.role === 'primary' && this.find(id)?.phase === 'following') this.askAgain(id, false)
   }

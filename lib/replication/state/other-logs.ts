@@ -55,14 +55,14 @@ export interface OtherLogsDeps<P> {
   fetch(partition: P, peer: PeerId, lack: Lack): void
 }
 
-/** The losses are left out, because they may change during a merge. */
+/** The purges are left out, because they may change during a merge. */
 type Terms = Omit<MergeTerms, 'purged'>
 
 /** The rest of the own log, after the primary has copied another one. */
 interface Leftover {
   readonly entries: readonly Entry[]
   readonly terms: Terms
-  /** The losses that the copied log does not know. */
+  /** The purges that the copied log does not know. */
   readonly purged: PurgeMark
   /** The own log lacked the records before the fork with fewer backups than this. */
   readonly lacked: number
@@ -159,13 +159,13 @@ export class OtherLogs<P extends NewPrimary> {
     if (before.depth === 0 && !isBefore(lastEpoch(before.history), this.#lastForeign)) this.#lastForeign = NO_EPOCH
     const { log } = this.#deps
     const { number, epoch } = this.#primary
-    // An unfinished copy knows the losses of its primary, but lacks records that the primary still has.
+    // An unfinished copy knows the purges of its primary, but lacks records that the primary still has.
     const purged = purgedSince(this.#own.purged.against(state), knownUpTo(state, before))
     const ownDigests = purged.position > 0 ? log.digestsIn(number, 0) : undefined
     const entries = this.#own.adopt(state, since, copied)
     other.copied = NONE
     other.phase = 'heard'
-    // The losses of both logs count, as in a merge.
+    // The purges of both logs count, as in a merge.
     if (ownDigests !== undefined)
       log.dropOthers(number, { digests: ownDigests, fork: 0, depth: changesFrom(epoch.member, before), purged })
     if (digests !== undefined) this.#dropMissing(other, digests, purgedSince(state.purged, since))
@@ -183,7 +183,7 @@ export class OtherLogs<P extends NewPrimary> {
     for (const other of followers.all) other.wasAhead = other.state !== undefined && this.#isAhead(other.state)
     const lacksBelow = this.#primary.begin(leftover.lacked)
     this.#mergeAll(leftover.entries, leftover.terms)
-    // Other logs may still have records that are gone here, or were cleared here. Those that never came count as gone too.
+    // Other logs may still have records that were purged or cleared here. Those that never came count as purged too.
     const purged = joined(leftover.purged, own.purged.takeCleared())
     if (lacksBelow > 0 || purged.caches.length > 0 || purged.stamp > 0) this.#primary.notePurged(purged)
     own.purged.unlist()
@@ -224,7 +224,7 @@ export class OtherLogs<P extends NewPrimary> {
   }
 
   #merge({ known: since, state, beforeDrop }: Other, entries: readonly Entry[]): void {
-    // A later loss may be one of these keys.
+    // A later purge may be one of these keys.
     const held = beforeDrop?.purged === this.#own.purged.last ? beforeDrop.held : undefined
     // A later primary may have changed an older record without backups (PROTOCOL P6).
     const isLast = this.#isFromLastPrimary(state as LogState)

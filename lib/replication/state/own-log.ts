@@ -83,7 +83,7 @@ export class OwnLog implements Course {
     return this.#lacksBelow
   }
 
-  /** There are no records, and none that a new primary must know to be gone. */
+  /** There are no records, and none that a new primary must know to be purged. */
   get isEmpty(): boolean {
     return this.purged.last.position === 0 && this.#deps.store.lastEntry(this.#number) === 0
   }
@@ -104,13 +104,14 @@ export class OwnLog implements Course {
     return this.#lacksBelow > 1 ? this.#lacksBelow : 0
   }
 
-  /** This member had the log when its process ended. It has not led since it started. */
+  /** This member had the log when its process exited. It has not led since it started. */
   restore({ history, upTo, depth, purged, stamp }: LogState): void {
     const { store } = this.#deps
     this.#history = history
     this.#upTo = upTo
     this.#depth = depth
-    // The files also tell of partitions that were given away. Records that their replay has cleared would end those of others.
+    // The files also tell of partitions that were given away. Records that their replay has cleared would remove those
+    // of others.
     if (history.length === 0 && store.lastEntry(this.#number) === 0) this.purged.forgetCleared()
     this.purged.adopt(purged)
     this.#stamp = stamp
@@ -118,7 +119,7 @@ export class OwnLog implements Course {
   }
 
   /**
-   * A page for a new primary. The last one has the prints of all records, if some are gone since its fork. Undefined if
+   * A page for a new primary. The last one has the digests of all records, if some were purged since its fork. Undefined if
    * this member has dropped the partition since it told its state.
    */
   pageFor(lack: Lack, from: number, bytesMax: number): LogPage | undefined {
@@ -163,7 +164,7 @@ export class OwnLog implements Course {
     log.cut(this.#number, fork)
     // The records without enough backups may have changed since this member was primary.
     if (!isSameEpoch(lastEpoch(history), lastEpoch(this.#history))) log.dropBelow(this.#number, depth)
-    // A backup may not have heard that a tombstone before the fork has ended, if it has never had that tombstone.
+    // A backup may not have heard that a tombstone before the fork has expired, if it has never had that tombstone.
     this.purged.adopt(joined(purged, purgedUpTo(this.purged.last, fork)))
     // A merge gives followers the newer record of this member, or a tombstone.
     const outdated = entries.filter(entry => !log.adopt(this.#number, entry))
@@ -188,7 +189,7 @@ export class OwnLog implements Course {
 
   /**
    * Another member was primary after this log ended. Only that one has its changes of records without backups. Returns the
-   * prints from before: the dropped records may come back from there, so a merge must not take them for gone.
+   * digests from before: the dropped records may come back from there, so a merge must not treat them as purged.
    */
   dropWithoutBackups(): ReadonlySet<number> {
     const { log } = this.#deps
@@ -206,7 +207,8 @@ export class OwnLog implements Course {
     const lacksBelow = Math.max(lacked, this.#lackedWithBackups)
     this.#history = withEpoch(this, epoch, lacksBelow)
     this.#upTo = undefined
-    // A loss may lie behind the end of the log: in a half copy, or after the time of its primary. Followers must get past it.
+    // A purge may lie behind the end of the log: in a half copy, or after the time of its primary. Followers must get
+    // past it.
     this.#deps.store.raisePosition(this.#number, this.purged.last.position)
     return lacksBelow
   }
@@ -227,7 +229,7 @@ export class OwnLog implements Course {
     this.#stamp = Math.max(this.#stamp, stamp)
   }
 
-  /** The loss of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
+  /** The purge of a record has a position of its own, so it lies behind the fork of each log that still has the record. */
   notePurged(purged: PurgeMark, from?: LogState): void {
     const position = this.lastPosition + 1
     this.#deps.store.raisePosition(this.#number, position)
@@ -242,14 +244,14 @@ export class OwnLog implements Course {
     // This member has told what it has, and has given the partition up since.
     if (start !== undefined && start.fork > this.upTo) return 'behind'
     if (start !== undefined) this.#followFrom(start)
-    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.isFull ? 'room' : 'behind'
+    else if (!isSameEpoch(lastEpoch(this.#history), epoch)) return this.isFull ? 'full' : 'behind'
     if (digests !== undefined) log.dropOthers(this.#number, { digests, fork: 0, depth: 0, purged: ALL_PURGED })
     log.dropNamed(this.#number, evicted)
     for (const entry of entries)
       if (!log.follow(this.#number, entry)) {
         // A copy that lacks a record would be wrong, so the whole partition goes.
         this.giveUp()
-        return 'room'
+        return 'full'
       }
     if (purged !== undefined) this.purged.followed(purged, this.upTo)
     if (isComplete) {
@@ -267,7 +269,7 @@ export class OwnLog implements Course {
     log.cut(this.#number, fork)
     this.purged.cut(fork)
     // A second backup forgets what it has cleared ahead of the primary, which has the range tombstones by now. If it
-    // noted these losses after a takeover, the older values that it lacks would count as gone.
+    // noted these purges after a takeover, the older values that it lacks would count as purged.
     if (depth > 1) this.purged.forgetCleared()
     log.dropBelow(this.#number, depth)
     this.#upTo = fork
@@ -279,7 +281,7 @@ export class OwnLog implements Course {
     if (history.length === 0) this.purged.forget()
   }
 
-  /** This member has no room for its copy. The store never gives up the log of a primary. */
+  /** This member has no capacity for its copy. The store never gives up the log of a primary. */
   giveUp(): void {
     this.#followFrom({ fork: 0, depth: 0, history: NO_HISTORY })
     this.isFull = true

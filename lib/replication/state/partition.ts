@@ -16,7 +16,7 @@
  *   `own-log.ts`        how far the log has come here, and what it lacks
  *   `other-logs.ts`     how a new primary makes one log of those of all members
  *   `followers.ts`      what the primary sends to each other member after that
- *   `purge-marks.ts`   the records that must not come back
+ *   `purge-marks.ts`    the records that must not come back
  *
  * The files of this folder do no I/O and know no time. `partitions.ts` carries the messages.
  * `test/property/partition.test.ts` plays random crashes, pauses, splits and joins against them.
@@ -89,7 +89,10 @@ export class Partition {
     return this.epoch !== NO_NEW_EPOCH && lastEpoch(this.log.history).member === this.#deps.self
   }
 
-  /** This member has passed the partition to a level follower, and has heard of no later epoch. So it counts as level. */
+  /**
+   * This member has passed the partition to a follower that was in sync, and has heard of no later epoch. So it counts
+   * as in sync.
+   */
   get isHandedOver(): boolean {
     return this.#handedOver === this.promised
   }
@@ -166,21 +169,22 @@ export class Partition {
   }
 
   /**
-   * This member stays first in rank, and others have come or gone. Newcomers are asked before anything is decided, because
-   * they may have entries of their own. `placed`: members that have partitions from now on, so they may change records.
+   * This member stays first in rank, and others have joined or departed. Newcomers are asked before anything is
+   * decided, because they may have entries of their own. `placed`: members that have partitions from now on, so they
+   * may change records.
    */
   othersChanged(
     newcomers: readonly PeerId[],
     departed: readonly PeerId[] = NONE,
     placed: readonly PeerId[] = newcomers
   ): void {
-    const purged: readonly Other[] =
+    const removed: readonly Other[] =
       departed.length === 0 ? NONE : this.followers.all.filter(({ id }) => departed.includes(id))
-    if (purged.length > 0) this.followers.remove(other => purged.includes(other))
+    if (removed.length > 0) this.followers.remove(other => removed.includes(other))
     for (const id of newcomers) this.followers.askAgain(id, placed.includes(id))
     for (const other of this.followers.all) if (other.phase === 'asked') other.mayBeNewer ||= placed.includes(other.id)
     if (this.role === 'taking') this.otherLogs.chooseIfHeard()
-    const isUnchanged = purged.length + this.followers.all.length === 0 && !this.followers.has(0)
+    const isUnchanged = removed.length + this.followers.all.length === 0 && !this.followers.has(0)
     if (this.role === 'primary' && !isUnchanged) this.followers.ranksChanged()
   }
 
@@ -192,7 +196,7 @@ export class Partition {
     this.followers.changed(backups)
   }
 
-  /** A record of this primary has made room, or one of its unread log. */
+  /** A record of this primary or of its unread log was evicted. */
   evicted(record: LostRecord): void {
     this.log.notePurged(purgeMarkOf(record))
     const positions = this.followers.all.map(({ sent }) => sent)
@@ -200,33 +204,33 @@ export class Partition {
     this.followers.tellAll()
   }
 
-  /** Records of this primary are gone without a tombstone. `from`: the merged log that has lost them. */
+  /** Records of this primary were purged without a tombstone. `from`: the merged log that has purged them. */
   notePurged(purged: PurgeMark, from?: LogState): void {
     this.log.notePurged(purged, from)
     this.followers.tellAll()
   }
 
-  /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has ended. */
+  /** A range tombstone has removed a record. The other side of a split may still have it when the tombstone has expired. */
   cleared(position: number, purge: Purge, isLate: boolean): void {
     const { log } = this
-    this.recordEnded(position, purge)
+    this.recordPurged(position, purge)
     if (this.role !== 'primary') return log.purged.clearedAhead(purge)
     this.notePurged(purgeMarkOf(purge))
-    // A follower may have got the record without the tombstone, so it needs the prints.
+    // A follower may have got the record without the tombstone, so it needs the digests.
     if (isLate) log.purged.unlist()
   }
 
   /** A record has left no tombstone. A log that has not followed up to it may still have an older record of the key. */
-  recordEnded(position: number, purge: Purge): void {
-    // A follower that still catches up cannot tell which of the later records are gone.
+  recordPurged(position: number, purge: Purge): void {
+    // A follower that still catches up cannot tell which of the later records were purged.
     if (this.role !== 'follower' || position <= this.log.upTo) this.log.purged.ended(position, purge)
-    else this.log.purged.endedAhead(position, purge)
+    else this.log.purged.purgedAhead(position, purge)
     this.followers.notePurge(position, purge.backups)
   }
 
   // ── following ──
 
-  /** This member had the log when its process ended. Others may have gone on. */
+  /** This member had the log when its process exited. Others may have gone on. */
   restored(state: LogState): void {
     this.isDoubted = true
     this.log.restore(state)
@@ -242,7 +246,7 @@ export class Partition {
   /** Takes in the changes of the primary. */
   followed(part: Part): Receipt {
     if (!this.#accept(part.epoch)) return 'refused'
-    // The primary has read this log, and may not know of the records that have made room since.
+    // The primary has read this log, and may not know of the records that were evicted since.
     if (part.start !== undefined && this.isUnread && this.log.purged.last.position > this.log.upTo) this.dropped()
     const receipt = this.log.follow(part)
     if (receipt === 'behind') return receipt
@@ -259,7 +263,7 @@ export class Partition {
     return true
   }
 
-  /** This member has no copy any more, because it has no room. */
+  /** This member has no copy any more, because it is full. */
   dropped(): void {
     this.log.giveUp()
     this.isInSync = false

@@ -24,7 +24,7 @@ export function verdictOf(
   const { stamp, kind, expiresAtMs } = other.record
   if (own === undefined) return !isHeld && mayBePurged(purged, other.record) ? 'keep' : 'take'
   if (stamp === own.record.stamp) {
-    // A tombstone with the version of a value only stands for its end, and a `touch` may have put that off.
+    // A tombstone with the version of a value only stands for its expiry, and a `touch` may have put that off.
     if (kind === own.record.kind ? expiresAtMs > own.record.expiresAtMs : kind === 'value') return 'take'
     return own.position > since ? 'keep' : 'renew'
   }

@@ -15,7 +15,7 @@ const REPORT = `const report = reportOf(reply.json);
 
 const PLACEMENT = `#tableOf(placed, known, members = this.view.present()) {
     if (members.every(({ speaks }) => speaks >= 2))
-      placed = placed.map(member => ({ ...member, seat: 'new ' + (member.seat ?? member.id) }));`
+      placed = placed.map(member => ({ ...member, placementId: 'new ' + (member.placementId ?? member.id) }));`
 
 const EDITS: readonly Edit[] = [
   ['cluster/rpc/frame.js', 'WIRE_VERSION = 1;', 'WIRE_VERSION = 2;'],

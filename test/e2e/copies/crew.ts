@@ -36,7 +36,7 @@ export class Crew {
 
   private constructor(plan: Omit<CopyPlan, 'dir'>) {
     this.plan = { ...plan, dir: this.dir }
-    // A stalled process does not notice that its parent has ended, so it must be killed.
+    // A stalled process does not notice that its parent has exited, so it must be killed.
     process.once('exit', this.#cleanUp)
   }
 
@@ -47,7 +47,7 @@ export class Crew {
       crew.members = Array.from({ length: count }, (_, i) => crew.start(hosts[i]))
       await Promise.all(crew.members.map((member, i) => member.ask('create', { ...crew.plan, ...listenOn(hosts[i]) })))
       await Promise.all(crew.members.map(member => member.ask('ready', count)))
-      await crew.level()
+      await crew.untilInSync()
       return crew
     } catch (error) {
       await crew.end()
@@ -94,7 +94,7 @@ export class Crew {
    * Waits until all views have the same `count` members, each has its partitions, none is syncing, and no value lacks a
    * backup. Returns the time that this took.
    */
-  async level(count = this.members.length): Promise<number> {
+  async untilInSync(count = this.members.length): Promise<number> {
     const beganMs = performance.now()
     await Promise.all(this.members.map(member => member.ask('ready', 1, 1)))
     await this.#until(
@@ -114,7 +114,7 @@ export class Crew {
     await Promise.all(
       this.members.map((member, i) => member.ask('fill', shares[i] as string[], i % 2 === 0 ? 'load' : 'set'))
     )
-    await this.level()
+    await this.untilInSync()
     this.originCalls.length = 0
   }
 

@@ -33,7 +33,7 @@ export class Hosts {
       ip('netns', 'add', this.#switch)
       ip('-n', this.#switch, 'link', 'add', 'bridge', 'type', 'bridge')
       ip('-n', this.#switch, 'link', 'set', 'bridge', 'up')
-      for (const i of numbers) this.#register(i)
+      for (const i of numbers) this.#plugIn(i)
     } catch (error) {
       this.end()
       throw error
@@ -74,7 +74,7 @@ export class Hosts {
     return `${this.#prefix}-${i}`
   }
 
-  #register(i: number): void {
+  #plugIn(i: number): void {
     const [host, port] = [this.#host(i), `port${i}`]
     ip('netns', 'add', host)
     ip('-n', this.#switch, 'link', 'add', port, 'type', 'veth', 'peer', 'name', 'eth0', 'netns', host)

@@ -23,7 +23,7 @@ export interface Joined {
   readonly alone: boolean
   /** Keys that were loaded again, although the mesh had a value. */
   readonly loadedAgain: readonly string[]
-  /** A text about the cart that the new member changed, if items are missing in it. */
+  /** A message about the cart that the new member changed, if items are missing in it. */
   readonly lostUpdates: readonly string[]
   /** Keys for which the new member got a wrong value or an error. */
   readonly failures: readonly string[]
@@ -69,16 +69,16 @@ export async function lastKilled(count: number): Promise<readonly string[]> {
   try {
     const carts = keysOf(count)
     await crew.members[0]?.ask('fillCarts', carts, CART)
-    await crew.level()
+    await crew.untilInSync()
     for (let i = 0; i < 2; i++) {
       await crew.add({ zone: 'east' })
-      await crew.level()
+      await crew.untilInSync()
     }
     await until('each cart has exactly one backup', async () => {
       return (await crew.states()).reduce((sum, { records }) => sum + records, 0) === 2 * count
     })
     await crew.remove(crew.members.at(-1) as CopyMember)
-    await crew.level()
+    await crew.untilInSync()
     const found = await crew.members[0]?.ask('carts', carts)
     return carts.filter((_, i) => found?.[i]?.join() !== CART.join())
   } finally {

@@ -284,7 +284,7 @@ const commands = {
     await Promise.all(Array.from({ length: CALLERS }, caller))
     return times
   },
-  async processorMs(): Promise<number> {
+  async cpuMs(): Promise<number> {
     const { user, system } = process.cpuUsage()
     return (user + system) / 1_000
   },

@@ -1,6 +1,6 @@
 /**
  * Scenarios for a mesh with backups. Members are killed, stall, are replaced one by one, or join, while all members
- * read. Each scenario returns counts and times. The tests judge the counts, and `npm run bench:copies` also judges the
+ * read. Each scenario returns counts and times. The tests judge the counts, and `npm run bench -- copies` also judges the
  * times.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -28,7 +28,7 @@ export interface Try extends Losses {
   readonly atRest: Latency
   readonly after: Latency
   /** The time until the mesh is in sync. It begins when the replacement has joined, or when the stall ends. */
-  readonly inSyncAtMs: number
+  readonly syncMs: number
 }
 
 export interface LoadPlan {
@@ -51,22 +51,18 @@ export async function killed(crew: Crew, { keys, readsPerSecond, restMs }: LoadP
   const lost = await lostOf(crew, keys)
   await crew.waitForMembers(crew.members.length)
   await crew.add()
-  const inSyncAtMs = await crew.level()
-  return { ...measured(crew, began, calls, killMs), lost, inSyncAtMs }
+  const syncMs = await crew.untilInSync()
+  return { ...measured(crew, began, calls, killMs), lost, syncMs }
 }
 
-export interface StoodStill extends Try {
+export interface Paused extends Try {
   /** The failures and the origin calls of the stalled member. It has no links when the stall ends. */
   readonly own: Pick<Losses, 'failures' | 'originCalls'>
   readonly others: Latency
 }
 
 /** The oldest member stalls for `stallMs`, with open sockets, while all members read. */
-export async function stoodStill(
-  crew: Crew,
-  { keys, readsPerSecond, restMs }: LoadPlan,
-  stallMs: number
-): Promise<StoodStill> {
+export async function paused(crew: Crew, { keys, readsPerSecond, restMs }: LoadPlan, stallMs: number): Promise<Paused> {
   const began = crew.originCalls.length
   const [stalled, ...others] = crew.members as [CopyMember, ...CopyMember[]]
   await crew.startReading(keys, readsPerSecond)
@@ -76,7 +72,7 @@ export async function stoodStill(
   await sleep(stopMs + stallMs - machineMs())
   stalled.resume()
   const resumeMs = machineMs()
-  const inSyncAtMs = await crew.level()
+  const syncMs = await crew.untilInSync()
   await sleep(Math.max(0, resumeMs + AFTER_MS - machineMs()))
   const own = await stalled.ask('stopReading')
   const calls = await crew.stopReading(others)
@@ -89,7 +85,7 @@ export async function stoodStill(
     others: latencyOf(calls, stopMs),
     own: { failures: failuresOf([own]), originCalls: result.originCalls.filter(isOwn) },
     lost,
-    inSyncAtMs
+    syncMs
   }
 }
 
@@ -102,14 +98,14 @@ export async function restarted(crew: Crew, { keys, readsPerSecond }: LoadPlan, 
   const load = (members: readonly CopyMember[]): Promise<unknown> =>
     Promise.all(members.map(member => member.ask('startReading', keys, readsPerSecond)))
   await load(crew.members)
-  const inSyncAtMs: number[] = []
+  const syncMs: number[] = []
   for (let i = 0; i < kills; i++) {
     await crew.remove(crew.members[0] as CopyMember)
     const next = await crew.add()
     // A server takes requests only after `ready`. An earlier read may call the origin.
     await next.ask('ready', crew.members.length)
     await load([next])
-    inSyncAtMs.push(await crew.level())
+    syncMs.push(await crew.untilInSync())
   }
   const calls = await crew.stopReading()
   const lost = await lostOf(crew, keys)
@@ -118,23 +114,23 @@ export async function restarted(crew: Crew, { keys, readsPerSecond }: LoadPlan, 
     failures: failuresOf(calls),
     originCalls: crew.originCalls.slice(began),
     lost,
-    inSyncAtMs
+    syncMs
   }
 }
 
 export interface Restarted extends Losses {
   readonly reads: Latency
-  readonly inSyncAtMs: readonly number[]
+  readonly syncMs: readonly number[]
 }
 
 export interface Rolled extends Losses {
   readonly reads: Latency
   readonly writes: Latency
   readonly writeFailures: readonly Failure[]
-  /** A text for each key whose last acknowledged write was lost. */
+  /** A message for each key whose last acknowledged write was lost. */
   readonly lostWrites: readonly string[]
   readonly drainMs: readonly number[]
-  readonly inSyncAtMs: readonly number[]
+  readonly syncMs: readonly number[]
 }
 
 /** Each member leaves and is replaced, oldest first. Meanwhile the others and a member with weight 0 read and write. */
@@ -148,7 +144,7 @@ export async function rolled(
   await weightless.ask('create', { ...crew.plan, weight: 0 })
   await crew.waitForMembers(crew.members.length + 1)
   const [reads, written]: [Calls[], Written[]] = [[], []]
-  const [drainMs, inSyncAtMs]: [number[], number[]] = [[], []]
+  const [drainMs, syncMs]: [number[], number[]] = [[], []]
   const load = async (member: CopyMember): Promise<void> => {
     await member.ask('startReading', keys, readsPerSecond)
     await member.ask('startWriting', ownKeysOf(member), writesPerSecond)
@@ -168,7 +164,7 @@ export async function rolled(
     drainMs.push(performance.now() - beganMs)
     await crew.remove(leaver)
     const next = await crew.add()
-    inSyncAtMs.push(await crew.level(crew.members.length + 1))
+    syncMs.push(await crew.untilInSync(crew.members.length + 1))
     await load(next)
   }
   await Promise.all([...crew.members, weightless].map(stopLoad))
@@ -186,7 +182,7 @@ export async function rolled(
     lostWrites,
     originCalls,
     drainMs,
-    inSyncAtMs
+    syncMs
   }
 }
 
@@ -201,7 +197,7 @@ export interface Grown extends Losses {
   readonly highest: number
   /** The records that the others have sent. */
   readonly sent: number
-  readonly inSyncAtMs: number
+  readonly syncMs: number
 }
 
 /** A new member joins while all members read. */
@@ -218,7 +214,7 @@ export async function grown(crew: Crew, { keys, readsPerSecond, restMs }: LoadPl
   const joinMs = machineMs()
   await joiner.ask('create', crew.plan)
   crew.members.push(joiner)
-  const inSyncAtMs = await crew.level()
+  const syncMs = await crew.untilInSync()
   const overMs = machineMs()
   const calls = await crew.stopReading(oldMembers)
   const after = await primariesOf(crew, keys)
@@ -236,7 +232,7 @@ export async function grown(crew: Crew, { keys, readsPerSecond, restMs }: LoadPl
     originCalls: crew.originCalls.slice(began),
     sent: sent - sentBefore,
     lost,
-    inSyncAtMs
+    syncMs
   }
 }
 
@@ -245,7 +241,7 @@ async function pushedBy(members: readonly CopyMember[]): Promise<number> {
   return states.reduce((sum, { pushed }) => sum + pushed, 0)
 }
 
-function measured(crew: Crew, began: number, calls: readonly Calls[], atMs: number): Omit<Try, 'lost' | 'inSyncAtMs'> {
+function measured(crew: Crew, began: number, calls: readonly Calls[], atMs: number): Omit<Try, 'lost' | 'syncMs'> {
   return {
     atRest: latencyOf(calls, atMs - REST_MS_MAX, atMs),
     after: latencyOf(calls, atMs, atMs + AFTER_MS),

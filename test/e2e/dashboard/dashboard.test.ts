@@ -49,7 +49,7 @@ describe.skipIf(isMissing)('the dashboard', () => {
     const opened = await newPage(browser, options)
     opened.on('pageerror', error => problems.push(String(error)))
     opened.on('console', message => {
-      // The browser logs by itself that an action has failed, and that a visitor has not shown the word.
+      // The browser logs by itself that an action has failed, and that a visitor has not presented the access token.
       if (message.type() === 'error' && !/status of (500|403)/.test(message.text())) problems.push(message.text())
     })
     opened.on('request', request => {
@@ -76,24 +76,24 @@ describe.skipIf(isMissing)('the dashboard', () => {
     rmSync(dir, { recursive: true, force: true })
   })
 
-  it('opens with its address, and the word does not stay in it', async () => {
+  it('opens with its address, and the token does not stay in it', async () => {
     expect(`${page.url()}#`).toBe(address.replace(/\w+$/, ''))
     expect(await page.evaluate('document.cookie')).toBe('')
   })
 
-  it('asks others for the word, which the command line prints', async () => {
+  it('asks others for the access token, which the command line prints', async () => {
     for (const width of [1440, 390]) {
       const opened = await newPage(browser, { viewport: { width, height: 900 } })
       expect((await opened.goto(address.replace(/#.*/, '')))?.status()).toBe(403)
       await opened.screenshot({ path: join(PICTURES, `locked-${width}.png`) })
       expect(await opened.evaluate(FAINT_TEXTS)).toEqual([])
       expect(await opened.evaluate('document.documentElement.scrollWidth')).toBeLessThanOrEqual(width)
-      await opened.getByLabel('Word').fill('wrong')
+      await opened.getByLabel('Access token').fill('wrong')
       await opened.getByRole('button', { name: 'Open' }).click()
-      await opened.getByText('This is not the word of this page.').waitFor()
+      await opened.getByText('This is not the access token for this dashboard.').waitFor()
       const args = [join(PROGRAMS, '../../commonjs/cli.js'), 'token', '--mesh', 'shop', '--json']
       const { stdout } = await promisify(execFile)(process.execPath, args, { env: plainEnv(dir) })
-      await opened.getByLabel('Word').fill(JSON.parse(stdout).word)
+      await opened.getByLabel('Access token').fill(JSON.parse(stdout).token)
       await opened.keyboard.press('Enter')
       await opened.getByText('3 processes share').waitFor()
       await opened.close()
@@ -115,7 +115,7 @@ describe.skipIf(isMissing)('the dashboard', () => {
     expect(await page.locator('#members li', { hasText: 'on the disk' }).count()).toBe(1)
   })
 
-  it('its numbers and charts move', async () => {
+  it('its metrics and charts move', async () => {
     const chart = page.locator('#charts canvas').first()
     const look = async () => ({
       saved: await savedOn(page),
@@ -149,11 +149,11 @@ describe.skipIf(isMissing)('the dashboard', () => {
   it('explains a key in sentences', async () => {
     await page.getByLabel('Key', { exact: true }).fill('1')
     await page.getByRole('button', { name: 'Explain' }).click()
-    await page.locator('#key-story', { hasText: 'There is a value. It is fresh for another' }).waitFor()
-    await page.locator('#key-story', { hasText: /\[\d+\] is the primary of this key/ }).waitFor()
+    await page.locator('#key-report', { hasText: 'There is a value. It is fresh for another' }).waitFor()
+    await page.locator('#key-report', { hasText: /\[\d+\] is the primary of this key/ }).waitFor()
     await page.getByLabel('Key', { exact: true }).fill('no such product')
     await page.getByLabel('Key', { exact: true }).press('Enter')
-    await page.locator('#key-story', { hasText: 'There is no value.' }).waitFor()
+    await page.locator('#key-report', { hasText: 'There is no value.' }).waitFor()
   })
 
   it('can be used with the keyboard alone, in the order of the page', async () => {
@@ -217,9 +217,9 @@ describe.skipIf(isMissing)('the dashboard', () => {
     return opened
   }
 
-  it.each([7, 11, 20])('has room on a phone for the names of %i members, of which the last one joins', async count => {
+  it.each([7, 11, 20])('has space on a phone for the names of %i members, of which the last one joins', async count => {
     const sample = crowdedSample()
-    // The first member only shows the page, and stands beside the last one.
+    // The first member only shows the dashboard, and stands beside the last one.
     const members = sample.members.slice(0, count).map((member, i) => {
       const weight = i === 0 || i === count - 1 ? 0 : 1
       return {
@@ -251,12 +251,12 @@ describe.skipIf(isMissing)('the dashboard', () => {
   it('shows who leaves and who joins', async () => {
     const [, , last] = shops
     await last?.ask('leave')
-    await page.locator('#events .mesh', { hasText: 'has gone' }).waitFor()
+    await page.locator('#events .mesh', { hasText: 'has departed' }).waitFor()
     await page.getByText('2 processes share').waitFor()
-    // The page may still show the process as leaving.
+    // The dashboard may still show the process as leaving.
     await page.locator('#members li').nth(2).waitFor({ state: 'detached' })
     expect(await page.locator('#members li').count()).toBe(2)
-    await page.locator('#members-ring .gone').waitFor()
+    await page.locator('#members-ring .departed').waitFor()
     const newcomer = startShop()
     await newcomer.ask('ready', 3)
     await page.locator('#events .mesh', { hasText: `[${newcomer.pid}] has joined` }).waitFor()

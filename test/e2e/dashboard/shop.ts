@@ -1,6 +1,6 @@
 /**
  * The program of a process in the test of the dashboard: a member, a loader that takes a few milliseconds, and readers
- * who like some products more than others. One of the processes also serves the page.
+ * who like some products more than others. One of the processes also serves the dashboard.
  */
 import { createServer } from 'node:http'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -42,7 +42,7 @@ const commands = {
   async ready(members: number): Promise<void> {
     await mesh.ready({ members, timeout: '5m' })
   },
-  /** Returns the address that opens the page. */
+  /** Returns the address that opens the dashboard. */
   async openPage(): Promise<string> {
     const page = dashboard(mesh, { actions })
     const server = createServer(page)

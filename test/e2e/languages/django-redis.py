@@ -1,4 +1,4 @@
-"""django-redis: the cache of Django, with the additions that most applications use. The argument is a door."""
+"""django-redis: the cache of Django, with the additions that most applications use. The argument is the server's address."""
 import sys
 
 from django.conf import settings

@@ -1,4 +1,4 @@
-# The cache store of Rails. The argument is a door.
+# The cache store of Rails. The argument is the server's address.
 require 'active_support'
 require 'active_support/cache/redis_cache_store'
 

@@ -1,4 +1,4 @@
-"""redis-py: counters, and locks that two clients want at the same time. The arguments are two doors of one mesh."""
+"""redis-py: counters, and locks that two clients want at the same time. The arguments are two servers of one mesh."""
 import sys
 from threading import Thread
 

@@ -33,7 +33,9 @@ declare global {
 export {}
 `
 
-/** A minimal web framework. It calls its one route once. A proxy keeps one connection busy, until the server ends it. */
+/**
+ * A minimal web framework. It calls its one route once. A proxy keeps one connection busy, until the server closes it.
+ */
 const STANDINS = `
 import { createServer } from 'node:http'
 import { connect } from 'node:net'
@@ -121,7 +123,7 @@ describe('the code on the pages', () => {
     expect(run).not.toThrow()
   })
 
-  it('serves a request and ends on SIGTERM behind a busy proxy, in the first block', async () => {
+  it('serves a request and exits on SIGTERM behind a busy proxy, in the first block', async () => {
     const program = start(0)
     const served = await program.line('served')
     expect(served).toBe('served {"id":"42","name":"Product 42"}')
@@ -188,7 +190,7 @@ function start(block: number) {
           if (line !== undefined) resolve(line)
         }
         listeners.add(check)
-        void ended.then(() => reject(new Error(`it ended without a line '${beginning}': ${err}`)))
+        void ended.then(() => reject(new Error(`it exited without a line '${beginning}': ${err}`)))
         check()
       })
   }

@@ -36,7 +36,7 @@ const numbered = (name: string, from: number, count: number): string[] =>
 const denied = (filter: PartitionFilter, keys: Iterable<string>): string[] =>
   [...keys].filter(key => !mayExist(filter, key))
 
-/** Two sides of a split. Each adds keys and fills its filter, and sometimes the split ends. */
+/** Two sides of a split. Each adds keys and fills its filter, and sometimes the split heals. */
 const anyStep = fc.oneof(
   { weight: 8, arbitrary: fc.record({ side: fc.nat(1), add: fc.array(anyKey, { maxLength: 12 }) }) },
   { weight: 2, arbitrary: fc.record({ side: fc.nat(1), takesMs: fc.nat(200_000) }) },

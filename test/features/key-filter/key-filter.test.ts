@@ -1,5 +1,5 @@
 /**
- * The key filter. It keeps missing keys from the origin, and never denies a key that exists. These stories run in the
+ * The key filter. It keeps missing keys from the origin, and never denies a key that exists. These scenarios run in the
  * project `few-partitions`. Those that depend on the number of records are in `all-partitions.test.ts`.
  */
 import { createInterface } from 'node:readline'
@@ -50,7 +50,7 @@ describe('a key filter', () => {
     expect(await countLoaded(setup, 1, times(50, missingKey))).toBe(50)
     const bare = await startMesh(2, { cache: { keyFilter: undefined } })
     const error = await errorOf(bare.t, products(bare.t, 0).keyFilter.add('k'))
-    expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('without exists') })
+    expect(error).toMatchObject({ code: 'ERR_MESH_OPTION', message: expect.stringContaining('without keyFilter') })
   })
 
   it('has an added key in every member as soon as the `add` is confirmed', { tags: ['long'] }, async () => {
@@ -77,7 +77,7 @@ describe('a key filter', () => {
     }
   })
 
-  it('takes in keys that are added during a `fill`, and the old filter counts until its end', async () => {
+  it('takes in keys that are added during a `fill`, and the old filter counts until it completes', async () => {
     const setup = await startMesh(3)
     const { t } = setup
     await t.until(products(t, 0).keyFilter.fill(times(100, existingKey)))
@@ -98,7 +98,7 @@ describe('a key filter', () => {
     expect((await withoutValue(t, 0, replacedKeys)).length).toBeGreaterThan(40)
   })
 
-  it('has the keys of the `fill` that began last, even if another one ends later', async () => {
+  it('has the keys of the `fill` that began last, even if another one completes later', async () => {
     const { t } = await startMesh(3)
     async function* slowly(): AsyncGenerator<string> {
       yield 'first'

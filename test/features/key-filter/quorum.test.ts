@@ -17,8 +17,8 @@ function view(
   quorum.update(dataMembers, id => departed[id], nowMs)
 }
 
-function quorumOf(members: string, ended = ''): FilterQuorum {
-  const quorum = new FilterQuorum(id => ended.includes(id), allAnswer)
+function quorumOf(members: string, exited = ''): FilterQuorum {
+  const quorum = new FilterQuorum(id => exited.includes(id), allAnswer)
   view(quorum, members, -10_000)
   return quorum
 }
@@ -66,13 +66,13 @@ describe('the quorum of a filter', () => {
     expect(quorum.lost(0)).toHaveLength(1_024)
   })
 
-  it('does not wait for a process that has ended', () => {
+  it('does not wait for a process that has exited', () => {
     const quorum = quorumOf('abc', 'c')
     view(quorum, 'ab', 0, { c: 'dead' })
     expect(quorum.mayDeny(0)).toBe(true)
   })
 
-  it('neither counts a process that has ended nor tells others of it', () => {
+  it('neither counts a process that has exited nor tells others of it', () => {
     const quorum = quorumOf('abcde', 'cd')
     view(quorum, 'ab', 0, { c: 'dead', d: 'dead', e: 'dead' })
     expect(quorum.lost(0)).toEqual(['e'])

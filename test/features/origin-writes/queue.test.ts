@@ -12,7 +12,7 @@ import { ManualClock } from '../../unit/cluster/rpc/manual-clock.ts'
 
 let clock: ManualClock
 let behind: WriteBehind
-/** The calls of `store` in their order. `end` settles one of them. */
+/** The calls of `writer` in their order. `end` settles one of them. */
 let calls: { key: string; value: unknown; end: (error?: Error) => Promise<void> }[]
 let stamp: number
 
@@ -42,7 +42,7 @@ function declare(terms: WriteBehindOptions = {}): void {
     wakeAll: () => {}
   }
   const later = { mayBeReplaced: () => false, isReplaced: () => false }
-  behind = new WriteBehind({ ...context, ...later, moved, detach: fn => fn(), onStored: () => undefined })
+  behind = new WriteBehind({ ...context, ...later, moved, detach: fn => fn(), onWritten: () => undefined })
 }
 
 beforeEach(() => {
@@ -81,7 +81,7 @@ it('a write waits while as many calls run as `concurrency` allows', async () => 
   expect(calls.map(({ key }) => key)).toEqual(['a', 'b', 'c'])
 })
 
-it('the queue has room for `maxPendingBytes`, and always for a single value', async () => {
+it('the queue has capacity for `maxPendingBytes`, and always for a single value', async () => {
   declare({ maxPendingBytes: 1_000 })
   const hasCapacity = (key: string, bytes: number): boolean => behind.hasCapacity(namespace, `s${key}`, bytes)
   expect(hasCapacity('a', 5_000)).toBe(true)
@@ -109,7 +109,7 @@ it('the pause doubles with each failure in a row, less a random share', async ()
   }
 })
 
-it('the next write is found without a new loop over a long `Set`, which would pass all stored ones', async () => {
+it('the next write is found without a new loop over a long `Set`, which would pass all completed ones', async () => {
   declare({ concurrency: 1 })
   for (let i = 0; i < 1_000; i++) take(`k${i}`, encode(i))
   await pass(100)

@@ -26,7 +26,7 @@ import { withSeeds } from '../../support/seeds.ts'
 interface StartOptions
   extends Partial<Omit<CacheOptions<unknown, string>, 'load' | 'loadMany' | 'keyFilter' | 'writeBehind'>> {
   members?: number
-  /** Members that have declared the cache without a store. */
+  /** Members that have declared the cache without a writer. */
   withoutWriter?: readonly number[]
   writeBehind?: WriteBehindOptions
   faults?: ClusterOptions['faults']
@@ -44,8 +44,8 @@ async function startMesh(
     faults,
     start: (member, index) => {
       member.on('warning', ({ code }) => warnings.push(`${index} ${code}`))
-      const store = { writer: origin.writer(index), writeBehind: { delay: '300ms', ...writeBehind } } as const
-      const declared = withoutWriter.includes(index) ? {} : store
+      const withWriter = { writer: origin.writer(index), writeBehind: { delay: '300ms', ...writeBehind } } as const
+      const declared = withoutWriter.includes(index) ? {} : withWriter
       member.cache<unknown, string>('products', { ttl: '1h', jitter: 0, load: origin.load(), ...declared, ...rest })
     }
   })
@@ -56,7 +56,7 @@ async function startMesh(
 const stats = (t: Cluster, index: number) => mesh(t, index).stats()
 
 describe('write-behind', () => {
-  it('resolves when the cache has the value, and stores only the latest one later', async () => {
+  it('resolves when the cache has the value, and writes only the latest one to the origin later', async () => {
     const { t, origin } = await startMesh(3000)
     const key = keyOf(t, 0)
     for (const value of [1, 2, 3]) await t.until(products(t, 1 + (value % 2)).set(key, value))
@@ -68,7 +68,7 @@ describe('write-behind', () => {
     expect(stats(t, 0)).toMatchObject({ originWritesPending: 0, originWritesTotal: 1, originWritesLostTotal: 0 })
   })
 
-  it('stores each kind of write, and undefined for a delete', async () => {
+  it('calls the writer for each kind of write, with undefined for a delete', async () => {
     const { t, origin } = await startMesh(3001)
     const cache = products(t, 1)
     const version = await t.until(cache.set('a', 1))
@@ -87,7 +87,7 @@ describe('write-behind', () => {
     })
   })
 
-  it('calls the store outside the async context of the write, with rising versions', async () => {
+  it('calls the writer outside the async context of the write, with rising versions', async () => {
     const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(3002, {
@@ -103,7 +103,7 @@ describe('write-behind', () => {
     expect((versions[0] as string) < (versions[1] as string)).toBe(true)
   })
 
-  it('calls the store outside the async context of a read that waits for it', async () => {
+  it('calls the writer outside the async context of a read that waits for it', async () => {
     const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(3007, { writer: () => void seen.push(requests.getStore()) })
@@ -113,7 +113,7 @@ describe('write-behind', () => {
     expect(seen).toEqual([undefined])
   })
 
-  it('stores a write at most once if the writer sends it again', async () => {
+  it('passes a write to the origin at most once if the caller sends it again', async () => {
     const { t, origin } = await startMesh(3003, { faults: { delayMsMin: 10, delayMsMax: 10 } })
     const key = keyOf(t, 0)
     const writing = watch(t, products(t, 1).set(key, 'mine'))
@@ -128,7 +128,7 @@ describe('write-behind', () => {
     expect(origin.valuesOf(key).filter(value => value === 'mine').length).toBeLessThanOrEqual(1)
   })
 
-  it('stores a write whose primary has died before its reply', async () => {
+  it('sends a write to the origin although its primary has died before its reply', async () => {
     const { t, origin } = await startMesh(3091, { backupAcks: 1 })
     const keys = keysOf(t, 1, 10)
     t.cutOneWay([1], [0])
@@ -150,7 +150,7 @@ describe('write-behind', () => {
     await t.until(products(t, 0).set(key, 1))
     const resent = handle.mock.lastCall![0]
     handle.mockRestore()
-    // A writer with an older view sends the write again, to a member that knows its id as a backup.
+    // A caller with an older view sends the write again, to a member that knows its id as a backup.
     const respond = vi.fn()
     backup.handle(resent, respond)
     await t.until(products(t, 0).set(key, 2))
@@ -159,7 +159,7 @@ describe('write-behind', () => {
     expect(respond.mock.calls).toEqual([[{ type: 'moved' }]])
   })
 
-  it('does not store such a write over a later one that was cleared', async () => {
+  it('does not let such a write overwrite a later one that was cleared', async () => {
     const { t, origin } = await startMesh(3093, { writeBehind: { delay: '50ms' } })
     const keys = keysOf(t, 1, 10)
     t.cutOneWay([1], [0])
@@ -176,7 +176,7 @@ describe('write-behind', () => {
     expect(new Set(repeated.map(key => origin.valuesOf(key).join()))).toEqual(new Set(['1,2']))
   })
 
-  it('stores a write whose primary has died, if no primary has a queue', async () => {
+  it('sends a write to the origin although its primary has died, if no primary has a queue', async () => {
     const { t, origin } = await startMesh(3095, { withoutWriter: [1, 2] })
     const key = keysHeldBy(t, 1, 1, 2)[0] as string
     t.cutOneWay([1], [0])
@@ -187,7 +187,7 @@ describe('write-behind', () => {
     expect(origin.valuesOf(key)).toEqual([1])
   })
 
-  it('stores a write whose primary has died, when the key is free at the next one', async () => {
+  it('sends a write to the origin although its primary has died, when the key is free at the next one', async () => {
     const { t, origin } = await startMesh(3096)
     const key = keysHeldBy(t, 1, 1, 2)[0] as string
     t.pause(1)
@@ -212,14 +212,14 @@ describe('write-behind', () => {
     expect(origin.calls).toBe(0)
   })
 
-  it.each(['stood still', 'was cut off from all'])(
-    'stores no write over a later one, after its primary %s',
+  it.each(['was paused', 'was cut off from all'])(
+    'overwrites no later write in the origin, after its primary %s',
     async fault => {
       const { t, origin } = await startMesh(3098)
       const keys = keysOf(t, 0, 5)
       const [changed, deleted, invalidated, touched] = keys as [string, string, string, string]
       await t.until(products(t, 1).setMany(keys.map(key => [key, 'old'] as const)))
-      if (fault === 'stood still') t.pause(0)
+      if (fault === 'was paused') t.pause(0)
       else t.cut([0], [1, 2])
       origin.fails = (_key, value) => value === 'old'
       await t.run('8s')
@@ -229,7 +229,7 @@ describe('write-behind', () => {
       await t.until(products(t, 1).touch(touched, '10m'))
       await t.run('1s')
       t.heal()
-      if (fault === 'stood still') t.resume(0)
+      if (fault === 'was paused') t.resume(0)
       else await t.run('3s')
       origin.fails = () => false
       await t.run('30s')
@@ -242,14 +242,14 @@ describe('write-behind', () => {
   it.each([
     ['with', [['new'], [undefined], ['old']]],
     ['without', [['old'], ['old'], ['old']]]
-  ])('heeds only stored changes of another version %s a store, after its primary stood still', async (has, stored) => {
+  ])('heeds only origin writes of another version %s a writer, after its primary was paused', async (has, written) => {
     const origin = new Rows()
     const terms = { ttl: '1h', staleIfError: '1h', load: origin.load() } as const
     const t = await formed(3, {
       seed: 3097,
       start: (member, index) => {
-        const store = index === 0 || has === 'with' ? { writer: origin.writer(index), writeBehind: true } : {}
-        member.cache('products', { ...terms, ...store, version: index === 0 ? 1 : 2 })
+        const withWriter = index === 0 || has === 'with' ? { writer: origin.writer(index), writeBehind: true } : {}
+        member.cache('products', { ...terms, ...withWriter, version: index === 0 ? 1 : 2 })
       }
     })
     origin.within(t)
@@ -265,10 +265,10 @@ describe('write-behind', () => {
     await t.run('1s')
     t.resume(0)
     await t.run('10s')
-    expect(keys.map(key => origin.valuesOf(key))).toEqual(stored)
+    expect(keys.map(key => origin.valuesOf(key))).toEqual(written)
   })
 
-  it('stores the writes of a hung primary if later writes of their keys have stored nothing', async () => {
+  it('sends the writes of a hung primary to the origin if later writes of their keys did not go there', async () => {
     const { t, origin } = await startMesh(3099, { backups: 0 })
     const keys = keysOf(t, 0, 2)
     const [taken, failed] = keys as [string, string]
@@ -284,23 +284,26 @@ describe('write-behind', () => {
     expect(keys.map(key => origin.rows.get(key))).toEqual(['confirmed', 'confirmed'])
   })
 
-  it.each(['invalidated', 'merged'])('stores a write whose key is %s after a split has healed', async change => {
-    const { t, origin } = await startMesh(3099, { merge: (a, b) => `${a.value} and ${b.value}` })
-    const key = keyOf(t, 0)
-    origin.fails = () => true
-    t.cut([0], [1, 2])
-    await t.run('6s')
-    if (change === 'merged') await t.until(products(t, 1).set(key, 'other'))
-    await t.until(products(t, 0).set(key, 'value'))
-    t.heal()
-    await t.run('5s')
-    if (change === 'invalidated') await t.until(products(t, 1).invalidate(key))
-    origin.fails = () => false
-    await t.run('30s')
-    expect(origin.valuesOf(key)).toContain('value')
-  })
+  it.each(['invalidated', 'merged'])(
+    'sends a write to the origin although its key is %s after a split has healed',
+    async change => {
+      const { t, origin } = await startMesh(3099, { merge: (a, b) => `${a.value} and ${b.value}` })
+      const key = keyOf(t, 0)
+      origin.fails = () => true
+      t.cut([0], [1, 2])
+      await t.run('6s')
+      if (change === 'merged') await t.until(products(t, 1).set(key, 'other'))
+      await t.until(products(t, 0).set(key, 'value'))
+      t.heal()
+      await t.run('5s')
+      if (change === 'invalidated') await t.until(products(t, 1).invalidate(key))
+      origin.fails = () => false
+      await t.run('30s')
+      expect(origin.valuesOf(key)).toContain('value')
+    }
+  )
 
-  it('deletes once, however late it stores', async () => {
+  it('deletes once, however late it writes to the origin', async () => {
     const { t } = await startMesh(3092, { members: 1, writeBehind: { delay: '10s' } })
     let deletes = 0
     products(t, 0).on('invalidate', () => deletes++)
@@ -309,7 +312,7 @@ describe('write-behind', () => {
     expect(deletes).toBe(1)
   })
 
-  it('writes through if the primary has not declared the store, so the writes of a key keep their order', async () => {
+  it('writes through if the primary has not declared the writer, so the writes of a key keep their order', async () => {
     const { t, origin } = await startMesh(3004, { withoutWriter: [0] })
     const key = keyOf(t, 0)
     for (const [value, by] of [1, 2, 1].entries()) await t.until(products(t, by).set(key, value))
@@ -317,7 +320,7 @@ describe('write-behind', () => {
     expect(origin.stored.map(({ value, member }) => `${value} by ${member}`)).toEqual(['0 by 1', '1 by 2', '2 by 1'])
     await t.until(products(t, 2).delete(key))
     expect(await t.until(products(t, 1).get(key))).toBeUndefined()
-    // A member without a store writes to the cache only.
+    // A member without a writer writes to the cache only.
     await t.until(products(t, 0).set('x', 1))
     await t.run('1s')
     expect(origin.rows.has('x')).toBe(false)
@@ -436,7 +439,7 @@ describe('a read of a pending write', () => {
     expect(await t.until(products(t, 0).get('k'), '11s')).toBe('new')
   })
 
-  it('asks the new primary if the key moves, or ends at its timeout', async () => {
+  it('asks the new primary if the key moves, or times out', async () => {
     const { t, origin } = await startMesh(3012, { members: 4, writeBehind: { delay: '60s' } })
     const key = keyOf(t, 3)
     t.crash(3)
@@ -485,7 +488,7 @@ describe('an origin that is down', () => {
 })
 
 describe('a member with pending writes', () => {
-  it('stores all of them before it leaves', async () => {
+  it('sends all of them to the origin before it leaves', async () => {
     const { t, origin } = await startMesh(3030, { writeBehind: { delay: '60s' } })
     const keys = times(200, i => `k${i}`)
     await t.until(products(t, 1).setMany(keys.map(key => [key, `of ${key}`] as const)))
@@ -501,7 +504,7 @@ describe('a member with pending writes', () => {
     expect(await t.until(products(t, 1).getMany(keys))).toEqual(keys.map(key => `of ${key}`))
   })
 
-  it('stores them at once when it leaves, without the pause after a failure', async () => {
+  it('sends them at once when it leaves, without the pause after a failure', async () => {
     const { t, origin } = await startMesh(3034)
     const key = keyOf(t, 0)
     origin.fails = () => true
@@ -514,7 +517,7 @@ describe('a member with pending writes', () => {
     expect(origin.rows.get(key)).toBe(1)
   })
 
-  it('stores them even if it is the only member, and refuses new writes', async () => {
+  it('sends them even if it is the only member, and refuses new writes', async () => {
     const { t, origin, warnings } = await startMesh(3031, { members: 1, writeBehind: { delay: '60s' } })
     const cache = products(t, 0)
     await t.until(cache.set('k', 1))
@@ -527,7 +530,7 @@ describe('a member with pending writes', () => {
     expect((await errorOf(t, cache.set('k', 3))).code).toBe('ERR_MESH_LEFT')
   })
 
-  it('names the cache if it cannot tell the next primary of a stored write', async () => {
+  it('names the cache if it cannot tell the next primary of an origin write', async () => {
     const { t, origin } = await startMesh(3035, { members: 2 })
     const messages: string[] = []
     mesh(t, 0).on('warning', ({ message }) => messages.push(message))
@@ -537,10 +540,10 @@ describe('a member with pending writes', () => {
     await t.run('1990ms')
     t.pause(1)
     await t.run('2200ms')
-    expect(messages.join()).toMatch(/stored late.*cache 'products'/)
+    expect(messages.join()).toMatch(/written to the origin late.*cache 'products'/)
   })
 
-  it('stores the write that a read waits for before a long queue', async () => {
+  it('sends the write that a read waits for before a long queue', async () => {
     const { t, origin } = await startMesh(3060, { members: 1 })
     origin.beforeMs = () => 200
     await t.until(products(t, 0).setMany(times(1_000, i => [`k${i}`, 1])))
@@ -575,7 +578,7 @@ describe('a member with pending writes', () => {
     expect(await t.until(products(t, 0).compareAndSet('k99', null, 1), '1s')).toBeTruthy()
   })
 
-  it('stores other writes too while reads wait for many', async () => {
+  it('sends other writes too while reads wait for many', async () => {
     const { t, origin } = await startMesh(3063, { members: 1 })
     origin.beforeMs = () => 200
     const cache = products(t, 0)
@@ -599,7 +602,7 @@ describe('a member with pending writes', () => {
     expect(writer.mock.calls.length).toBeLessThan(10)
   })
 
-  it('counts no stored value as lost, and warns once, if the next primary hangs', async () => {
+  it('counts no completed origin write as lost, and warns once, if the next primary hangs', async () => {
     const { t, origin, warnings } = await startMesh(3062)
     origin.beforeMs = () => 200
     await t.until(products(t, 0).setMany(keysOf(t, 0, 150).map(key => [key, 1])))
@@ -661,7 +664,7 @@ describe('a key that moves with a pending write', () => {
     return { ...started, key, primary: primaryOfKey(t, key) }
   }
 
-  it('is stored at once by the previous primary, before later values', async () => {
+  it('is written to the origin at once by the previous primary, before later values', async () => {
     const { t, origin, key, primary } = await startMoving(3040, { delay: '20s' })
     await t.until(products(t, primary).set(key, 'before'))
     t.restart(3)
@@ -673,7 +676,7 @@ describe('a key that moves with a pending write', () => {
     expect(origin.valuesOf(key)).toEqual(['before', 'after'])
   })
 
-  it('has its new value even before the previous primary has stored it', async () => {
+  it('has its new value even before the previous primary has written it to the origin', async () => {
     const { t, origin, key, primary } = await startMoving(3041, { delay: '60s' })
     origin.rows.set(key, 'old')
     await t.until(products(t, primary).set(key, 'new'))
@@ -690,7 +693,7 @@ describe('a key that moves with a pending write', () => {
 
   const addOne = (now: unknown): number => (now as number) + 1
 
-  /** The origin has 1 and takes 3 s to store 2, which the cache has dropped. */
+  /** The origin has 1 and takes 3 s to write 2, which the cache has dropped. */
   async function writeSlowly(t: Cluster, origin: Rows, key: string): Promise<void> {
     origin.rows.set(key, 1)
     origin.beforeMs = (_key, value) => (value === 2 ? 3_000 : 0)
@@ -704,7 +707,7 @@ describe('a key that moves with a pending write', () => {
     expect(weight()).toBe(1)
   }
 
-  it('is not loaded by the new primary before the previous one has stored it', async () => {
+  it('is not loaded by the new primary before the previous one has written it to the origin', async () => {
     const { t, origin, key } = await startMoving(3043)
     await writeSlowly(t, origin, key)
     t.restart(3)
@@ -715,7 +718,7 @@ describe('a key that moves with a pending write', () => {
     expect(await t.until(cache.update(key, addOne))).toBe(3)
   })
 
-  it('gets no update on a row that was loaded while the previous primary stood still', async () => {
+  it('gets no update on a row that was loaded while the previous primary was paused', async () => {
     const { t, origin, key, primary } = await startMoving(3044)
     await writeSlowly(t, origin, key)
     t.restart(3)
@@ -752,7 +755,7 @@ describe('a key that moves with a pending write', () => {
     expect(await t.until(products(t, 1).update(key, addOne))).toBe(3)
   })
 
-  it('is stored in the order of its writes, also if it comes back', async () => {
+  it('reaches the origin in the order of its writes, also if it comes back', async () => {
     const { t, origin, key, primary } = await startMoving(3046)
     origin.beforeMs = (_key, value) => (value === 1 ? 6_000 : 100)
     await t.until(products(t, primary).set(key, 1))
@@ -767,7 +770,7 @@ describe('a key that moves with a pending write', () => {
     expect(origin.valuesOf(key)).toEqual([1, 2, 3])
   })
 
-  it('keeps a later value in the cache when the previous primary has stored its own', async () => {
+  it('keeps a later value in the cache when the previous primary has written its own to the origin', async () => {
     const { t, origin, key, primary } = await startMoving(3048)
     origin.beforeMs = () => 2_000
     await t.until(products(t, primary).set(key, 1))
@@ -885,7 +888,7 @@ describe('a cache with write-behind', () => {
   })
 
   it('would end with such values if loads did not wait for pending writes', { tags: ['long'] }, async () => {
-    const spy = vi.spyOn(WriteBehind.prototype, 'whenStored').mockReturnValue(undefined)
+    const spy = vi.spyOn(WriteBehind.prototype, 'whenWritten').mockReturnValue(undefined)
     const wrong: string[] = []
     for (let seed = 3100; seed < 3120 && wrong.length === 0; seed++) wrong.push(...(await wrongValuesAfterChaos(seed)))
     expect(wrong.length).toBeGreaterThan(0)
@@ -893,7 +896,7 @@ describe('a cache with write-behind', () => {
   })
 })
 
-it('a primary that stores a write after a stall drops the old row that others have loaded meanwhile', async () => {
+it('a primary that writes to the origin after a stall drops the old row that others have loaded meanwhile', async () => {
   const { t, origin } = await startMesh(3090, { backups: 0 })
   const key = keyOf(t, 1)
   await t.until(products(t, 0).set(key, 'old'))
@@ -907,7 +910,7 @@ it('a primary that stores a write after a stall drops the old row that others ha
   expect([origin.stored.at(-1)?.value, await t.until(products(t, 0).get(key))]).toEqual(['new', 'new'])
 })
 
-it('a primary that stores a write after a stall keeps the value if others have only touched it', async () => {
+it('a primary that writes to the origin after a stall keeps the value if others have only touched it', async () => {
   const { t } = await startMesh(3092)
   const key = keyOf(t, 1)
   await t.until(products(t, 0).set(key, 'new'))

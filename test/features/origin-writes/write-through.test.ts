@@ -59,7 +59,7 @@ describe('a write that waits for a busy key', () => {
     return { t, origin, key, first }
   }
 
-  it('does not call store after its caller has aborted it', async () => {
+  it('does not call the writer after its caller has aborted it', async () => {
     const { t, origin, key, first } = await withBusyKey()
     const aborter = new AbortController()
     void t.sleep('1s').then(() => aborter.abort(new Error('gone')))
@@ -118,7 +118,7 @@ describe('write-through', () => {
     expect(events).toEqual([{ key }])
   })
 
-  it('resolves when origin and cache have the value, and calls the store of the caller', async () => {
+  it('resolves when origin and cache have the value, and calls the writer of the caller', async () => {
     const { t, origin } = await startMesh(2000)
     for (const primary of [0, 1]) {
       const key = keyOf(t, primary)
@@ -134,7 +134,7 @@ describe('write-through', () => {
     })
   })
 
-  it('stores each kind of write, but not touch, getOrSet and clear', async () => {
+  it('calls the writer for each kind of write, but not for touch, getOrSet and clear', async () => {
     const { t, origin } = await startMesh(2001)
     const cache = products(t, 1)
     await t.until(cache.setMany([['a', 1], ['b', 2]])) // biome-ignore format: short
@@ -157,7 +157,7 @@ describe('write-through', () => {
     expect(origin.calls).toBe(calls)
   })
 
-  it('stores the value as it was at the call, with rising versions', async () => {
+  it('writes the value as it was at the call, with rising versions', async () => {
     const { t, origin } = await startMesh(2002)
     const row = { n: 1 }
     const writing = products(t, 1).set('k', row)
@@ -169,7 +169,7 @@ describe('write-through', () => {
     expect(first < second).toBe(true)
   })
 
-  it('calls the store in the async context of the write', async () => {
+  it('calls the writer in the async context of the write', async () => {
     const requests = asyncContext()
     const seen: unknown[] = []
     const { t } = await startMesh(2003, { writer: () => void seen.push(requests.getStore()) })
@@ -178,14 +178,14 @@ describe('write-through', () => {
     expect(seen).toEqual(['request 7'])
   })
 
-  it('does not apply to a member that has not declared the store', async () => {
+  it('does not apply to a member that has not declared the writer', async () => {
     const { t, origin } = await startMesh(2004, { withoutWriter: [2] })
     await t.until(products(t, 2).set('k', 1))
     expect(origin.calls).toBe(0)
     expect(await cached(t, 'k')).toBe(1)
   })
 
-  it('calls the store for 32 keys of a setMany at a time', async () => {
+  it('calls the writer for 32 keys of a setMany at a time', async () => {
     const { t, origin } = await startMesh(2005)
     let running = 0
     let runningMax = 0
@@ -212,7 +212,7 @@ describe('write-through', () => {
     expect(origin.rows.size).toBe(0)
   })
 
-  it('stores the last entry of a key that a setMany has twice', async () => {
+  it('writes the last entry of a key that a setMany has twice', async () => {
     const { t, origin } = await startMesh(2006)
     let calls = 0
     origin.beforeMs = () => (++calls === 1 ? 50 : 5)
@@ -221,7 +221,7 @@ describe('write-through', () => {
   })
 })
 
-describe('a store that fails', () => {
+describe('a writer that fails', () => {
   it.each(['before', 'after'] as const)(
     'with an error %s its commit rejects the write, and drops the cached value',
     async when => {
@@ -302,7 +302,7 @@ describe('two writes of one key', () => {
     const { t, origin } = await startMesh(2020)
     const key = keyOf(t, 0)
     await t.until(products(t, 1).set(key, 'before'))
-    // The origin stores A first, but the cache hears of A last.
+    // The origin commits A first, but the cache hears of A last.
     origin.beforeMs = (_key, value) => (value === 'A' ? 10 : 20)
     origin.afterMs = (_key, value) => (value === 'A' ? 50 : 0)
     await t.until(Promise.all([products(t, 1).set(key, 'A'), products(t, 2).set(key, 'B')]))
@@ -334,7 +334,7 @@ describe('two writes of one key', () => {
     expect(await t.until(products(t, 1).get(key))).toBeUndefined()
   })
 
-  it('keep the stored value if the other writer has no store', async () => {
+  it('keep the value of the origin if the other caller has no writer', async () => {
     const { t, origin } = await startMesh(2024, { withoutWriter: [2] })
     const key = keyOf(t, 0)
     origin.beforeMs = () => 50
@@ -346,7 +346,7 @@ describe('two writes of one key', () => {
   })
 })
 
-describe('a row that changes again before its store has returned', () => {
+describe('a row that changes again before its writer has returned', () => {
   const DROPS: Record<string, (cache: Cache<unknown>, name: string) => Promise<unknown>> = {
     clear: (cache, prefix) => cache.clear({ prefix }),
     'soft clear': (cache, prefix) => cache.clear({ prefix, soft: true }),
@@ -365,7 +365,7 @@ describe('a row that changes again before its store has returned', () => {
     expect([await t.until(products(t, 0).get('lamp')), await cached(t, 'desk')]).toEqual(['new', 'old'])
   })
 
-  it('is loaded if the store returns between the two rounds of a clear', { tags: ['long'] }, async () => {
+  it('is loaded if the writer returns between the two rounds of a clear', { tags: ['long'] }, async () => {
     for (const afterMs of times(12, i => 100 + i)) {
       const { t, origin } = await startMesh(2026)
       const key = keyOf(t, 0)
@@ -397,7 +397,7 @@ describe('compareAndSet or update', () => {
     expect(origin.stored).toEqual([])
   })
 
-  it('calls the store for only one of six callers with the same version', async () => {
+  it('calls the writer for only one of six callers with the same version', async () => {
     const { t, origin } = await startMesh(2030)
     const key = keyOf(t, 0)
     const version = await t.until(products(t, 0).set(key, 0))
@@ -447,7 +447,7 @@ describe('compareAndSet or update', () => {
     }
   )
 
-  it('is stored before a set that comes later', async () => {
+  it('reaches the origin before a set that comes later', async () => {
     const { t, origin } = await startMesh(2032)
     const key = keyOf(t, 0)
     const version = await t.until(products(t, 0).set(key, 'before'))
@@ -463,7 +463,7 @@ describe('compareAndSet or update', () => {
     expect(contestedWrites(t)).toBe(0)
   })
 
-  it('rejects with ERR_MESH_CONFLICT if another write blocks the key, and stores nothing', async () => {
+  it('rejects with ERR_MESH_CONFLICT if another write blocks the key, and writes nothing', async () => {
     const { t, origin } = await startMesh(2033)
     const key = keyOf(t, 0)
     origin.beforeMs = () => 5_000
@@ -476,7 +476,7 @@ describe('compareAndSet or update', () => {
     expect(origin.valuesOf(key)).toEqual([1])
   })
 
-  it('keeps the TTL of a touch that comes while its store runs', async () => {
+  it('keeps the TTL of a touch that comes while its writer runs', async () => {
     const { t, origin } = await startMesh(2091)
     await t.until(products(t, 1).set('k', 1, { ttl: '10s' }))
     origin.beforeMs = () => 100
@@ -536,7 +536,7 @@ describe('compareAndSet or update', () => {
 })
 
 describe('during a write-through', () => {
-  it('a crash of the writer after the commit leaves no old value in the cache', async () => {
+  it('a crash of the caller after the commit leaves no old value in the cache', async () => {
     const { t, origin } = await startMesh(2040, { writerTimeout: '2s' })
     const key = keyOf(t, 0)
     await t.until(products(t, 1).set(key, 'old'))
@@ -551,7 +551,7 @@ describe('during a write-through', () => {
     expect(mesh(t, 0).stats().originWritesContestedTotal).toBe(1)
   })
 
-  it('a new primary does not know the fencing token, and stores no value', async () => {
+  it('a new primary does not know the fencing token, and caches no value', async () => {
     const { t, origin } = await startMesh(2041)
     const key = keyOf(t, 0)
     origin.beforeMs = () => 50
@@ -582,7 +582,7 @@ describe('during a write-through', () => {
     expect(await t.until(products(t, 2).get(key))).toBe('new')
   })
 
-  it('a lost link does not make the store run twice', async () => {
+  it('a lost link does not make the writer run twice', async () => {
     const { t, origin } = await startMesh(2043)
     const key = keyOf(t, 0)
     origin.beforeMs = () => 20
@@ -614,7 +614,7 @@ describe('during a write-through', () => {
     expect([key, compared].map(each => origin.rows.get(each))).toEqual(['new', 'new'])
   })
 
-  it('a mesh without a primary does not call the store', async () => {
+  it('a mesh without a primary does not call the writer', async () => {
     const origin = new Rows()
     const t = await formed(2, {
       seed: 2045,
@@ -641,7 +641,7 @@ describe('during a write-through', () => {
     await t.until(products(t, 0).set(key, 3, { timeout: '1s' }))
   })
 
-  it('a primary that stalls before it issues a fencing token prevents the call of the store', async () => {
+  it('a primary that stalls before it issues a fencing token prevents the call of the writer', async () => {
     const { t, origin } = await startMesh(2046)
     const key = keyOf(t, 0)
     t.pause(0)
@@ -731,7 +731,7 @@ describe('a key that moves during a write-through', () => {
     expect(origin.valuesOf(key)).toEqual([10, 11])
   })
 
-  it('keeps no old value if the writer crashes after the commit', async () => {
+  it('keeps no old value if the caller crashes after the commit', async () => {
     const { t, origin, key, other } = await startMoving(2054)
     watch(t, products(t, other).update(key, addOne))
     await join(t, key)
@@ -756,7 +756,7 @@ describe('a member that leaves during a write-through', () => {
     expect(await t.until(products(t, 2).update(key, now => (now as number) + 10, { timeout: '2s' }))).toBe(11)
   })
 
-  it.each([1, 3])('lets the write end if all %i members leave', async members => {
+  it.each([1, 3])('lets the write complete if all %i members leave', async members => {
     const { t, origin } = await startMesh(2057, { members })
     origin.beforeMs = () => 1_000
     const writing = watch(t, products(t, members - 1).set(keyOf(t, 0), 1))
@@ -766,7 +766,7 @@ describe('a member that leaves during a write-through', () => {
   })
 })
 
-/** Runs random calls for a few keys with a slow and faulty store, and a member that crashes. */
+/** Runs random calls for a few keys with a slow and faulty writer, and a member that crashes. */
 async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
   const { t, origin } = await startMesh(seed, { members: 4, writerTimeout: '1s' })
   const dice = t.random.fork('writers')
@@ -793,7 +793,7 @@ async function wrongValuesAfterChaos(seed: number): Promise<string[]> {
     const act = [set, set, set, get, get, () => cache.delete(key), update][dice.integer(7)] as () => Promise<unknown>
     // Some of the calls may fail.
     all.push(orOurError(act()))
-    // Before the crash, the values are also checked whenever all calls have ended.
+    // Before the crash, the values are also checked whenever all calls have completed.
     if (i % 10 === 9 && i < 100) await t.until(Promise.all(all)).then(checkValues)
     if (i === 100) t.crash(3)
     if (i === 120) t.restart(3)
@@ -821,7 +821,7 @@ describe('a cache with write-through', () => {
   })
 })
 
-it('a call that does not reach `store` has the time of a plain write', async () => {
+it('a call that does not reach `writer` has the time of a plain write', async () => {
   const { t } = await startMesh(2090)
   const run = vi.spyOn(WriteClient.prototype, 'run')
   await t.until(products(t, 0).invalidate('a'))
@@ -873,7 +873,7 @@ it.each([
   expect(await t.until(products(t, 0).get('lamp'))).toBe('new')
 })
 
-it('a primary that leaves waits for a slow call of store, so that the next update builds on its row', async () => {
+it('a primary that leaves waits for a slow call of the writer, so that the next update builds on its row', async () => {
   let row = 0
   const writer = async (_: string, value: number | undefined): Promise<void> => {
     await t.sleep('9s')
@@ -888,7 +888,7 @@ it('a primary that leaves waits for a slow call of store, so that the next updat
   expect(row).toBe(2)
 })
 
-it('too many updates of one key time out in their queue, and not in the middle of store', async () => {
+it('too many updates of one key time out in their queue, and not in the middle of an origin write', async () => {
   let row = 0
   const writer = async (_: string, value = 0): Promise<void> => {
     await t.sleep('30ms')

@@ -16,7 +16,7 @@ async function sharingFolder(options: MemberOptions = {}): Promise<Cluster> {
   return t
 }
 
-/** Members would sleep in one long run, and their own clocks would stand still. */
+/** Members would sleep in one long run, and their own clocks would pause. */
 async function serve(t: Cluster, minutes: number): Promise<void> {
   await t.world.run(minutes * 60_000)
 }
@@ -48,7 +48,7 @@ it('a successor that misses the latest files brings no old values back', async (
   expect(await read(t, 1)).not.toContain('old')
 })
 
-it('more members start than have ended, and the one with orphaned files waits while the other blocks', async () => {
+it('more members start than have exited, and the one with orphaned files waits while the other blocks', async () => {
   const t = await sharingFolder()
   await t.until(mesh(t, 1).leave())
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'new'])))
@@ -78,7 +78,7 @@ it('a member with files does not wait for a client that blocks', async () => {
   expect(write.state).toBe('fulfilled')
 })
 
-it('the files of a member stay for five minutes, because the others may end too', async () => {
+it('the files of a member stay for five minutes, because the others may exit too', async () => {
   const t = await sharingFolder()
   t.crash(1)
   await serve(t, 5)

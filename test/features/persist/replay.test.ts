@@ -1,4 +1,4 @@
-/** Files with a stream of invalidations, or with more values than the store has room for. */
+/** Files with a stream of invalidations, or with more values than the store can hold. */
 import { expect, it, vi } from 'vitest'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { Signal } from '../../../lib/base/signal.ts'
@@ -73,7 +73,7 @@ it('no cleared record is left at the end of the files', { tags: ['long'] }, asyn
   expect(store.size).toBe(RECORDS - CLEARS)
 })
 
-it('no deleted value comes back from a partition that has found no room', () => {
+it('no deleted value comes back from a partition that did not fit in memory', () => {
   const store = new Store({ bytesMax: 100_000, stats: new Stats(), random: seededRandom(1) })
   store.setRole(0, false)
   const partitions = { removals: { emptied: new Signal(), purged: new Signal() } }

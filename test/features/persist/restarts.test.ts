@@ -1,4 +1,4 @@
-/** All processes end, and the values come back from their disks (`persist`). */
+/** All processes exit, and the values come back from their disks (`persist`). */
 import { describe, expect, it, vi } from 'vitest'
 import type { CacheOptions } from '../../../lib/api/cache-options.ts'
 import type { Counter } from '../../../lib/api/counter.ts'
@@ -18,7 +18,7 @@ import { formed, keyOf, keysOf, mesh, products, times, watch, withProducts } fro
 
 const KEYS = times(200, i => `key-${i}`)
 const NEIGHBOURS = keysOfOnePartition('sim', 'products', 20)
-/** A frame has room for one such value. */
+/** A frame has space for one such value. */
 const LARGE = 'x'.repeat(100_000)
 
 function onDisks(
@@ -221,7 +221,7 @@ describe('after all processes were killed', () => {
     expect(loaded).toEqual([])
   })
 
-  it('a process that stands still while it reads its files loses nothing', async () => {
+  it('a process that pauses while it reads its files loses nothing', async () => {
     const t = await onDisks(3, 9410)
     // Each batch is in frames of its own.
     for (let i = 0; i < KEYS.length; i += 10) {
@@ -298,7 +298,7 @@ describe('after all processes were killed', () => {
     expect(await t.until(mesh(t, 0).counter('hits', { ttl: '1h' }).add('new'))).toMatchObject({ value: 1 })
   })
 
-  it('a value is gone if its TTL has passed meanwhile', async () => {
+  it('a value has expired if its TTL has passed meanwhile', async () => {
     const t = await onDisks(2, 9404, { ttl: '10s' })
     await write(t, 'value')
     await t.run('1s')
@@ -320,7 +320,7 @@ describe('after all processes were killed', () => {
     expect(await countOf(t, 'value', KEYS.slice(100))).toBe(100)
   })
 
-  it('an old value stays gone, even if a tag has removed its successor before that was written', async () => {
+  it('an old value does not return, even if a tag has removed its successor before that was written', async () => {
     const t = await onDisks(2, 9485)
     await write(t, 'old')
     await t.run('1s')
@@ -487,7 +487,7 @@ describe.each([1, 3])('while all %i processes leave', size => {
 })
 
 it.each([9456, 9458, 9461])(
-  'no process evicts while all leave, though none has room for all values (%i)',
+  'no process evicts while all leave, though none has capacity for all values (%i)',
   { tags: ['long'] },
   async seed => {
     const t = await onDisks(4, seed, {}, { memory: '2mb' })
@@ -1069,7 +1069,7 @@ describe('a disk', () => {
     expect(await bytesInTenSeconds()).toBeLessThan(2 * atRest)
   })
 
-  it('that is too small is filled once and not again, until there is room', async () => {
+  it('that is too small is filled once and not again, until there is space', async () => {
     const warnings: string[] = []
     const log = { ...noLog, warn: (_: unknown, text: string) => void warnings.push(text) }
     const t = await onDisks(1, 9419, {}, { log })
@@ -1219,7 +1219,7 @@ describe('a disk', () => {
     expect(await countOf(t, 'new')).toBe(KEYS.length)
   })
 
-  it('that never ends one read gets new files all the same', async () => {
+  it('that never completes one read gets new files all the same', async () => {
     const t = await onDisks(1, 9420)
     const disk = t.diskOf(0)
     const usedBy = disk.usedBy.bind(disk)
@@ -1272,7 +1272,7 @@ it.each([1, 2])(
       await t.run('2s')
     }
     await write(t, 'new', kept)
-    // A second backup for the old version's tombstone would lack the values, and know that a later one is gone.
+    // A second backup for the old version's tombstone would lack the values, and know that a later one was purged.
     await t.until(products(t, 0).delete(deleted))
     await t.until(products(t, 0).set(tagged, 'new', { tags: ['sale'] }))
     await t.until(products(t, 0).invalidateTag('sale'))

@@ -1,4 +1,4 @@
-/** All processes end during a split or after it, and the values come back from their disks (`persist`). */
+/** All processes exit during a split or after it, and the values come back from their disks (`persist`). */
 import { expect, it, vi } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import type { Duration } from '../../../lib/base/units.ts'
@@ -33,7 +33,7 @@ it('a value is back, although a later one of its partition has expired on the ot
   expect(await t.until(products(t, primary).get(KEY))).toBe('kept')
 })
 
-it('an overwritten value stays gone, if a tag removes its successor while the files are read', async () => {
+it('an overwritten value does not return, if a tag removes its successor while the files are read', async () => {
   const t = await withProducts(3, 9501, { backups: 2 }, ON_DISKS)
   const [first, second, third] = rankedMembers(t)(KEY) as [number, number, number]
   await t.until(products(t, first).set(KEY, 'old'))
@@ -52,7 +52,7 @@ it('an overwritten value stays gone, if a tag removes its successor while the fi
 
 /** With these seeds, the logs meet before the first sweep. */
 it.each([9513, 9515])(
-  'a value is back, although a tombstone of the other side has ended meanwhile (%i)',
+  'a value is back, although a tombstone of the other side has expired meanwhile (%i)',
   async seed => {
     const t = await withProducts(3, seed, { backups: 1 }, { options: { persist: 'cache', tombstoneTtl: '10s' } })
     const [primary, backup, third] = rankedMembers(t)(KEY) as [number, number, number]

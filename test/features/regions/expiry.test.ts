@@ -1,4 +1,4 @@
-/** A value ends in both regions when it should, and no earlier: by its TTL, a clear or a tag. */
+/** A value is removed in both regions when it should, and no earlier: by its TTL, a clear or a tag. */
 import { expect, it } from 'vitest'
 import type { CacheOptions } from '../../../lib/index.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -15,7 +15,7 @@ async function twoRegions(options: Partial<CacheOptions<unknown, string>>, persi
   return t
 }
 
-it.each([0, 1])('a copy ends the older value although region %i has invalidated its tag', async region => {
+it.each([0, 1])('a copy removes the older value although region %i has invalidated its tag', async region => {
   const t = await twoRegions({ regions: 'copy' })
   await t.until(products(t, 0).set('lamp', 'old'))
   await t.run('1s')
@@ -45,7 +45,7 @@ it('a region that restarts from its files tells only the clears that the other o
   expect(await t.until(products(t, 1).getMany(['lamp', 'desk']))).toEqual(['new', undefined])
 })
 
-it('a touch that shortens an untold value does not undo the delete of another region', async () => {
+it('a touch that shortens an unacknowledged value does not undo the delete of another region', async () => {
   const t = await twoRegions({})
   t.cut([0], [1])
   await t.until(products(t, 0).set('lamp', 'old'))
@@ -108,7 +108,7 @@ it('a soft invalidation spares a newer copy without the tag', async () => {
   for (const region of [0, 1]) expect(await t.until(products(t, region).get('lamp'))).toBe('new')
 })
 
-it('a soft invalidation ends a large copy that it has overtaken', async () => {
+it('a soft invalidation invalidates a large copy that it has overtaken', async () => {
   const t = await twoRegions({ regions: 'copy', staleWhileRevalidate: '1m' })
   t.network.faults.bytesPerSecond = 100_000
   await t.until(products(t, 1).set('lamp', 'x'.repeat(200_000), { tags: ['sale'] }))
@@ -121,7 +121,7 @@ it('a soft invalidation ends a large copy that it has overtaken', async () => {
 })
 
 it.each([
-  ['ends the rows that the other region has loaded', { load: () => 'new' }, 'new'],
+  ['invalidates the rows that the other region has loaded', { load: () => 'new' }, 'new'],
   ['spares the later values of a cache without a loader', {}, 'old']
 ])('a clear during a long cut %s', async (_, options, expected) => {
   const t = await twoRegions(options)
@@ -134,7 +134,7 @@ it.each([
   expect(await t.until(products(t, 1).get('lamp'))).toBe(expected)
 })
 
-it('an untold soft clear outlasts its members, if their successor was joining meanwhile', async () => {
+it('an unacknowledged soft clear outlasts its members, if their successor was joining meanwhile', async () => {
   const t = await formed(3, {
     seed: 1,
     options: index => ({ region: index < 2 ? 'eu' : 'us' }),
@@ -170,7 +170,7 @@ it('a clear from the files spares a cache with regions: false in the other regio
   expect(await t.until(products(t, 1).get('lamp'))).toBe('own')
 })
 
-it.each([2, 3])('a region that ends tells its last deletes although contact %i has just left', async contact => {
+it.each([2, 3])('a region that stops sends its last deletes although contact %i has just left', async contact => {
   const t = await formed(4, {
     seed: 2,
     faults: { betweenRegionsMs: 40 },

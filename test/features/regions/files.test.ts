@@ -1,4 +1,4 @@
-/** A region with files ends and comes back, while the other one goes on (PROTOCOL R9). */
+/** A region with files stops and comes back, while the other one goes on (PROTOCOL R9). */
 import { describe, expect, it } from 'vitest'
 import type { Cache } from '../../../lib/api/cache.ts'
 import type { Mesh } from '../../../lib/api/mesh.ts'
@@ -186,7 +186,9 @@ describe('a restart from the files during a cut', () => {
     expect(await read(US, 'carts')).toEqual(KEYS.map(() => ['lamp']))
   })
 
-  it('loses no copies of a cache without files, whose tombstones have found no room', { tags: ['long'] }, async () => {
+  it('loses no copies of a cache without files, whose tombstones did not fit in memory', {
+    tags: ['long']
+  }, async () => {
     const { t, cache, write, read, end, start, heal } = await twoRegions(5)
     await write(US, 'secrets', 1)
     await t.run('1s')
@@ -202,7 +204,7 @@ describe('a restart from the files during a cut', () => {
     ['sender', EU],
     ['receiver', US]
   ])(
-    'undoes no deletes whose tombstones have found no room, if the %s restarts',
+    'undoes no deletes whose tombstones did not fit in memory, if the %s restarts',
     { tags: ['long'] },
     async (_, restarted) => {
       const { t, cache, write, read, end, start, heal } = await twoRegions(4)

@@ -15,9 +15,9 @@ const EU = [0, 1, 2]
 const US = [3, 4, 5]
 const KEYS = times(60, i => `p${i}`)
 /** The way, and a few milliseconds in each region. */
-const NEWS_MS = 100
+const PROPAGATION_MS = 100
 
-interface Story {
+interface Scenario {
   readonly t: Cluster
   readonly rows: Map<string, number>
   /** Changes the rows in the database. */
@@ -30,7 +30,7 @@ async function twoRegions(
   seed: number,
   options: Partial<CacheOptions<never, string>> = {},
   ofMember: MemberOptions = {}
-): Promise<Story> {
+): Promise<Scenario> {
   const rows = new Map(KEYS.map(key => [key, 1]))
   const load = (key: string): number | undefined => rows.get(key)
   const t = await formed(6, {
@@ -67,7 +67,7 @@ describe('two regions', () => {
         options: index => ({ region: index < 2 ? 'eu' : 'us', weight: index % 2 ? 0 : 1 })
       })
       await t.until(products(t, 1).set('k', 'row'))
-      await t.run(NEWS_MS)
+      await t.run(PROPAGATION_MS)
       expect(await t.until(products(t, 3).get('k'))).toBe('row')
       await t.run('3s')
       expect(await t.until(products(t, 3).get('k'))).toBe('row')
@@ -95,16 +95,16 @@ describe('two regions', () => {
     for (let i = 0; i < 100; i++, await t.run(20)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 6)))
     const lagMs = Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))
     expect(lagMs).toBeGreaterThan(0)
-    expect(lagMs).toBeLessThan(5 * NEWS_MS)
+    expect(lagMs).toBeLessThan(5 * PROPAGATION_MS)
   })
 
-  it('do not lag after a member has stood still during a clear, although writes go on', async () => {
+  it('do not lag after a member has paused during a clear, although writes go on', async () => {
     const { t } = await twoRegions(62)
     t.pause(5)
     await t.until(products(t, 0).clear({ prefix: 'p1' }))
     void t.sleep('2s').then(() => t.resume(5))
     for (let i = 0; i < 25; i++, await t.run(200)) await t.until(products(t, 0).deleteMany(KEYS.slice(0, 12)))
-    expect(Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))).toBeLessThan(5 * NEWS_MS)
+    expect(Math.max(...EU.map(index => mesh(t, index).stats().regionLagMs))).toBeLessThan(5 * PROPAGATION_MS)
   })
 
   it('have a mesh each', async () => {
@@ -120,21 +120,21 @@ describe('two regions', () => {
     ])
   })
 
-  it('hear of deletes and writes as soon as the news can be there', async () => {
+  it('hear of deletes and writes as soon as the changes can arrive', async () => {
     const { t, write, read } = await twoRegions(2)
     expect(await read(3)).toEqual([1])
     write(KEYS, 2)
     await t.until(
       Promise.all(KEYS.map((key, i) => (i % 2 === 0 ? products(t, 0).set(key, 2) : products(t, 0).delete(key))))
     )
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(await read(4)).toEqual([2])
   })
 
   it('hear of a write-behind again when the database has it late, also after touch and invalidate', async () => {
-    const writer = (key: string, row: number) => void story.rows.set(key, row)
-    const story: Story = await twoRegions(42, { writer, writeBehind: { delay: '30s' } } as never)
-    const { t, read } = story
+    const writer = (key: string, row: number) => void scenario.rows.set(key, row)
+    const scenario: Scenario = await twoRegions(42, { writer, writeBehind: { delay: '30s' } } as never)
+    const { t, read } = scenario
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
     await t.run('1s')
     await t.until(Promise.all([products(t, 0).touch('p1', '2d'), products(t, 0).invalidate('p2')]))
@@ -157,11 +157,11 @@ describe('two regions', () => {
     expect([await read(0), await read(3)]).toEqual([[2], [2]])
   })
 
-  it('read whole values while the news arrives', async () => {
+  it('read whole values while cross-region changes arrive', async () => {
     const { t, read } = await twoRegions(25)
     await read(3)
     await t.until(products(t, 0).deleteMany(KEYS))
-    for (const endMs = t.now + 2 * NEWS_MS; t.now < endMs; await t.run(0.2))
+    for (const endMs = t.now + 2 * PROPAGATION_MS; t.now < endMs; await t.run(0.2))
       expect(new Set(await t.until(products(t, 3).getMany(KEYS)))).toEqual(new Set([1]))
   })
 
@@ -177,7 +177,7 @@ describe('two regions', () => {
       await read(4)
       write(KEYS, i + 2)
       await t.until(clear())
-      await t.run(NEWS_MS + 20)
+      await t.run(PROPAGATION_MS + 20)
       expect([await read(2), await read(5)]).toEqual([[i + 2], [i + 2]])
     }
   })
@@ -214,13 +214,13 @@ describe('two regions', () => {
   it.each([
     [0, 3],
     [3, 0]
-  ])('keep no value that member %i has stored before member %i', async (first, second) => {
+  ])('keep no value that member %i has written to the origin before member %i', async (first, second) => {
     const writer = async (key: string, row: number) => {
-      story.rows.set(key, row)
-      if (row === 2) await story.t.sleep('60ms')
+      scenario.rows.set(key, row)
+      if (row === 2) await scenario.t.sleep('60ms')
     }
-    const story: Story = await twoRegions(45, { writer } as never)
-    const { t, read } = story
+    const scenario: Scenario = await twoRegions(45, { writer } as never)
+    const { t, read } = scenario
     const slow = KEYS.map(key => products(t, first).set(key, 2))
     await t.run('10ms')
     await t.until(Promise.all([...slow, ...KEYS.map(key => products(t, second).set(key, 3))]))
@@ -308,11 +308,11 @@ it('three regions hear of two clears that follow each other closely', async () =
     const [first, second] = [(reader + 1) % 3, (reader + 2) % 3] as const
     await t.run('20s')
     await t.until(products(t, first).clear())
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     await t.until(products(t, reader).get('p1'))
     row++
     await t.until(products(t, second).clear())
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(await t.until(products(t, reader).get('p1'))).toBe(row)
   }
 })
@@ -451,7 +451,7 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  /** During a cut, one region deletes more keys than it has room for tombstones. The other one has the old values. */
+  /** During a cut, one region deletes more keys than it has memory for tombstones. The other one has the old values. */
   async function withDroppedTombstones(backups: number) {
     const { t, write, read } = await twoRegions(40, { maxBytes: '20kb', backups })
     await read(3)
@@ -542,7 +542,9 @@ describe('a cut between two regions', () => {
     expect(await read(3)).toEqual([2])
   })
 
-  it('loses no change that reaches the next primary after the news of an earlier one', { tags: ['long'] }, async () => {
+  it('loses no change that reaches the next primary after an earlier one was sent to the other region', {
+    tags: ['long']
+  }, async () => {
     const { t } = await twoRegions(8)
     const key = keyOf(t, 2)
     t.cut(EU, US)
@@ -595,7 +597,7 @@ it.each([
   expect(await t.until(products(t, 3).getMany(KEYS, { load: false }))).toEqual(KEYS.map(() => 2))
 })
 
-it('a cleared value that the other region has not heard of stays gone after a long split', async () => {
+it('a cleared value that the other region has not heard of does not return after a long split', async () => {
   const { t } = await twoRegions(69, {}, { tombstoneTtl: '10s' })
   t.cut(EU, US)
   await t.until(products(t, 0).setMany(KEYS.map(key => [key, 2])))
@@ -621,7 +623,7 @@ describe('a region that asks another one', () => {
     expect(await t.until(products(t, 3).get('late'))).toBe(1)
   })
 
-  it('replaces a stale value if softTimeout ends before the answer', async () => {
+  it('replaces a stale value if softTimeout expires before the answer', async () => {
     const options = { regions: 'fetch', ttl: '2s', staleIfError: '1h', softTimeout: '50ms' } as const
     const { t, write, read } = await twoRegions(63, options)
     await read(0)
@@ -716,7 +718,7 @@ describe('a region that asks another one', () => {
     await read(3)
     change(2)
     for (const key of KEYS) await t.until(products(t, 0).delete(key))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(new Set(await read(3))).toEqual(new Set([2]))
     // The replica has caught up, and nobody asks the other region any more.
     replica.clear()
@@ -730,7 +732,7 @@ describe('a region that asks another one', () => {
     await t.run('10s')
     change(2)
     await t.until(products(t, 0).deleteMany(KEYS))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(new Set(await read(3))).toEqual(new Set([2]))
   })
 
@@ -754,7 +756,7 @@ describe('a region that asks another one', () => {
       await read(3)
       change(i + 2)
       await t.until(clear())
-      await t.run(NEWS_MS)
+      await t.run(PROPAGATION_MS)
       expect(new Set(await read(3))).toEqual(new Set([i + 1]))
       replica.clear()
       await t.run('11s')
@@ -820,12 +822,12 @@ describe('a region that asks another one', () => {
     for (const index of [0, 3]) await t.until(products(t, index).getMany(KEYS))
     row = 2
     await t.until(mesh(t, 3).invalidateTag('all'))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(new Set(await t.until(products(t, 3).getMany(KEYS)))).toEqual(new Set([2]))
   })
 })
 
-describe('flush with regions', () => {
+describe('waitForBackups with regions', () => {
   it('waits until the other region has heard of every change', async () => {
     const { t, write, read } = await twoRegions(19, { tags: () => ['all'] })
     const changes = [
@@ -893,7 +895,7 @@ describe('flush with regions', () => {
     expect(found.value).toBe(2)
   })
 
-  it('fails if the last data member has left with untold changes', async () => {
+  it('fails if the last data member has left with unacknowledged changes', async () => {
     const t = await formed(3, {
       seed: 19,
       start: member => member.cache('products', { ttl: '1d', regions: 'copy' }),
@@ -1011,20 +1013,20 @@ describe('regions with copies', () => {
   it('have each value, and lose it together', async () => {
     const t = await sessions(14)
     await t.until(products(t, 0).set('ada', { cart: ['lamp'] }))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(await t.until(products(t, 3).get('ada'))).toEqual({ cart: ['lamp'] })
     await t.run('50s')
     await t.until(products(t, 4).touch('ada', '1m'))
     await t.run('50s')
     expect(await t.until(products(t, 1).get('ada'))).toEqual({ cart: ['lamp'] })
     await t.until(products(t, 1).delete('ada'))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(await t.until(products(t, 5).get('ada'))).toBeUndefined()
   })
 
   it('get a touched value back that has left a tombstone during a cut', async () => {
     const t = await sessions(14)
-    // A silent machine may be the other side of a split, so the copy gets a shadow.
+    // A silent machine may be the other side of a split, so the copy gets a `supersedesUntilMs`.
     t.losePower(5)
     await t.run('6s')
     await t.until(products(t, 0).set('ada', { cart: ['lamp'] }))
@@ -1101,7 +1103,7 @@ describe('regions with copies', () => {
     for (const index of [1, 4]) expect(await t.until(products(t, index).get('ada'))).toHaveLength(41)
   })
 
-  it('lose no value to an earlier clear whose news comes late', async () => {
+  it('lose no value to an earlier clear that arrives late', async () => {
     const t = await sessions(26)
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'old'])))
     await t.run('1s')
@@ -1116,7 +1118,7 @@ describe('regions with copies', () => {
     for (const index of [1, 4]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
   })
 
-  it('take no value that a clear has covered, although its tombstone has ended', async () => {
+  it('take no value that a clear has covered, although its tombstone has expired', async () => {
     const { t, read } = await twoRegions(29, { load: undefined, regions: 'copy' } as never, { tombstoneTtl: '10s' })
     t.cut(EU, US)
     await t.until(products(t, 3).setMany(KEYS.map(key => [key, 'us'])))
@@ -1171,9 +1173,9 @@ describe('regions with copies', () => {
     })
     t.cut([0], [1])
     await t.until(products(t, 0).setMany(times(16, i => [`p${i}`, new Uint8Array(3_000_000)])))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     await t.until(products(t, 0).clear({ prefix: 'p1' }))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     expect(mesh(t, 0).stats().requestsOverloadedTotal).toBeGreaterThan(0)
     t.heal()
     await t.run('5s')
@@ -1212,7 +1214,7 @@ describe('regions with copies', () => {
     })
     t.cut([2], [0, 1])
     await t.until(Promise.all(KEYS.map(key => products(t, 0).set(key, 1))))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     await t.until(Promise.all(KEYS.map(key => products(t, 1).set(key, 2))))
     await t.run('10s')
     t.heal()
@@ -1223,7 +1225,7 @@ describe('regions with copies', () => {
   })
 })
 
-describe('a region whose processes all ended', () => {
+describe('a region whose processes all exited', () => {
   const carts = KEYS.map(key => [key, ['lamp', 'desk']] as const)
   const addChair = (t: Cluster, index: number): Promise<unknown> =>
     Promise.all(KEYS.map(key => products<string[]>(t, index).update(key, (cart = []) => [...cart, 'chair'])))
@@ -1300,12 +1302,12 @@ describe('a region whose processes all ended', () => {
     const [set, deleted] = [KEYS.slice(0, 20), KEYS.slice(20, 40)]
     const setNew = products(t, 0).setMany(set.map(key => [key, 'new']))
     await t.until(Promise.all([setNew, products(t, 2).deleteMany(deleted)]))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     await t.until(Promise.all([0, 2].map(index => products(t, index).clear({ prefix: index === 0 ? 'p4' : 'p5' }))))
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     await endAndStart(t, [2, 3])
     await started(t, [2, 3])
-    await t.run(NEWS_MS)
+    await t.run(PROPAGATION_MS)
     const left = KEYS.map(key => (set.includes(key) && !/^p[45]/.test(key) ? 'new' : undefined))
     for (const index of [0, 2]) expect(await t.until(products(t, index).getMany(KEYS))).toEqual(left)
   })
@@ -1377,7 +1379,7 @@ describe('a region whose processes all ended', () => {
     }
   })
 
-  it('has told its last changes, if they ended by leave', async () => {
+  it('has sent its last changes, if they left gracefully', async () => {
     const t = await withCarts(44, ['eu', 'us'])
     const last = products(t, 0)
     await t.until(last.setMany(carts, { backupAcks: 0 }))
@@ -1427,7 +1429,7 @@ it('a mesh without regions has no contacts and sends nothing', async () => {
   expect([regionChangesSentTotal, regionLagMs, regionPartitionsWaiting]).toEqual([0, 0, 0])
 })
 
-describe('tombstones that find no room during a cut', () => {
+describe('tombstones that do not fit in memory during a cut', () => {
   const options = (index: number) => ({ region: `region-${index}` })
 
   it('cost no value in a third region that has heard of them', async () => {
@@ -1439,13 +1441,13 @@ describe('tombstones that find no room during a cut', () => {
     t.cut([0, 1], [2])
     for (const key of [deleted, ...KEYS]) {
       await t.until(products(t, 0).delete(key))
-      await t.run(NEWS_MS)
+      await t.run(PROPAGATION_MS)
     }
     expect(mesh(t, 0).stats().tombstonesEvictedTotal).toBeGreaterThan(0)
     expect(await t.until(products(t, 1).get(kept))).toBe('kept')
   })
 
-  it('end the deleted copies, also under a loaded value, and no others', async () => {
+  it('remove the deleted copies, also under a loaded value, and no others', async () => {
     const t = await formed(2, { seed: 75, options })
     const cache = (index: number) => mesh(t, index).cache('products', { ttl: '1d', regions: 'copy', maxBytes: '20kb' })
     const keys = keysOfOnePartition('sim', 'products', 3) as [kept: string, deleted: string, loaded: string]
@@ -1460,7 +1462,7 @@ describe('tombstones that find no room during a cut', () => {
     expect(await t.until(cache(1).getMany(keys))).toEqual(['old', undefined, undefined])
   })
 
-  it('end a row that the other region has written earlier in the cut', async () => {
+  it('remove a row that the other region has written earlier in the cut', async () => {
     const t = await formed(2, {
       seed: 76,
       options,

@@ -1,4 +1,4 @@
-/** A load reads its row when it begins, and may end long after the replica of the database has caught up. */
+/** A load reads its row when it begins, and may complete long after the replica of the database has caught up. */
 import { expect, it } from 'vitest'
 import { type Cluster, cluster } from '../../../lib/testing.ts'
 import { products, times } from '../../support/scenario.ts'

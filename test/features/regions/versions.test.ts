@@ -15,7 +15,7 @@ describe('regions with two versions of a cache', () => {
   it.each([
     ['both versions', [1, 2, 1, 2], undefined],
     ['one version', [1, 2, 1, 1], 'new']
-  ])('copy a value with a store to a region with %s', async (_, versions, other) => {
+  ])('copy a value with a writer to a region with %s', async (_, versions, other) => {
     const t = await withVersions(versions, { regions: 'copy', writer: () => {} })
     await t.until(products(t, 3).set('k', 'old'))
     await t.run('1s')
@@ -45,16 +45,19 @@ describe('regions with two versions of a cache', () => {
     expect(await t.until(Promise.all([0, 2].map(index => products(t, index).get('k'))))).toEqual([undefined, 'later'])
   })
 
-  it.each(['before', 'after'])('keep no old row that was loaded %s the news of the other version', async when => {
-    let row = 'old'
-    const t = await withVersions([1, 1, 2, 2], { load: () => row })
-    await t.until(products(t, 0).delete('k'))
-    await t.run(when === 'before' ? '20ms' : '1s')
-    expect(await t.until(products(t, 2).get('k'))).toBe('old')
-    row = 'new'
-    await t.run('11s')
-    expect(await t.until(products(t, 2).get('k'))).toBe('new')
-  })
+  it.each(['before', 'after'])(
+    'keep no old row that was loaded %s the change of the other version arrived',
+    async when => {
+      let row = 'old'
+      const t = await withVersions([1, 1, 2, 2], { load: () => row })
+      await t.until(products(t, 0).delete('k'))
+      await t.run(when === 'before' ? '20ms' : '1s')
+      expect(await t.until(products(t, 2).get('k'))).toBe('old')
+      row = 'new'
+      await t.run('11s')
+      expect(await t.until(products(t, 2).get('k'))).toBe('new')
+    }
+  )
 
   it('hear of a late write-behind in the other version', async () => {
     let row = 'old'

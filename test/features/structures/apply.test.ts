@@ -26,7 +26,7 @@ describe('apply', () => {
     expect(popped.map(value => String(value).length)).toEqual(sizes)
   })
 
-  it('begins with a number or a text of Node, and keeps its TTL', async () => {
+  it('begins with a number or a string of Node, and keeps its TTL', async () => {
     const t = await withProducts(2, 1401)
     await t.until(stock(t, 0).set('lamp', 5, { ttl: '10s' }))
     await t.until(stock(t, 0).set('desk', '7'))
@@ -180,7 +180,7 @@ describe('apply', () => {
     ])
     expect(await t.until(stock(t, 0).get('lamp'))).toEqual({ price: 30 })
     expect((await errorOf(t, stock(t, 1).apply('lamp', 'INC' as never))).message).toMatch(/to be one of GET, /)
-    expect((await errorOf(t, stock(t, 1).apply('lamp', 'INCRBY', {} as never))).message).toMatch(/text, a number or/)
+    expect((await errorOf(t, stock(t, 1).apply('lamp', 'INCRBY', {} as never))).message).toMatch(/string, a number or/)
     const long = 'x'.repeat(5_000)
     for (const by of [0, 1]) {
       expect((await errorOf(t, stock(t, by).apply('lamp', 'EXPIRE', 1, long))).message).toMatch(

@@ -3,7 +3,7 @@ import { defaultCodec } from '../../../lib/base/codec/values.ts'
 import { run } from '../../../lib/features/structures/run.ts'
 
 const NOW = 1_000_000
-/** Chance always chooses the last part. */
+/** A random choice always picks the last part. */
 const TERMS = { now: NOW, bytesMax: 100, random: { integer: (below: number) => below - 1 } }
 
 interface Before {
@@ -213,7 +213,7 @@ describe('a command', () => {
   })
 
   /** A pattern that tries all ways would need hours. */
-  it('ends soon for a long score that is no number', () => {
+  it('returns quickly for a long score that is no number', () => {
     const given = [Buffer.from(`${'1'.repeat(3_000_000)}x`), Buffer.from('ada')]
     expect(run('ZADD', given, undefined, TERMS).refusal).toBe('ERR value is not a valid float')
   })

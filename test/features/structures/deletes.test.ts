@@ -53,7 +53,7 @@ describe.each(Object.entries(WAYS))('a delete by %s', (_, remove) => {
   })
 })
 
-it('an ended value for a free key deletes nothing, so Memcached clients can ask with it whether a key exists', async () => {
+it('an expired value for a free key deletes nothing, so Memcached clients can ask with it whether a key exists', async () => {
   const t = await formed(2, { seed: 1424 })
   const older = mesh(t, 0).cache('carts', { ttl: '1h' })
   const newer = mesh(t, 1).cache('carts', { ttl: '1h', version: 2 })

@@ -54,7 +54,7 @@ it('the primary ends its turn after a large command, and keeps the order of a ke
   expect(await t.until(cache.get(large))).toBe('last')
 })
 
-it('large replies wait for room in the link, and a small command passes them', { tags: ['long'] }, async () => {
+it('large replies wait for capacity on the link, and a small command passes them', { tags: ['long'] }, async () => {
   const { t, cache, small, readOften } = await start()
   t.network.faults.bytesPerSecond = 30e6
   const reads = readOften()
@@ -86,7 +86,7 @@ it('the deduplication table keeps a large reply only if its command might write 
   expect(remember.mock.calls.length).toBe(1)
 })
 
-it('replies that wait for a slow backup find room too', { tags: ['long'] }, async () => {
+it('replies that wait for a slow backup get capacity too', { tags: ['long'] }, async () => {
   const t = await withProducts(
     3,
     1,

@@ -115,7 +115,7 @@ it.each(['RPUSH', 'HSET', 'HINCRBY', 'HINCRBYFLOAT'])('a part of %s holds no mem
   expect(part?.buffer.byteLength).toBe(1)
 })
 
-it('a new structure has little room to grow, because that room is not counted', () => {
+it('a new structure has little space to grow, because that space is not counted', () => {
   const { live } = run('RPUSH', [Buffer.alloc(20_000)], undefined, TERMS)
   expect(live?.growing?.buffer.byteLength).toBeLessThan(22_000)
 })

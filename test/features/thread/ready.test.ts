@@ -40,10 +40,10 @@ async function application(t: Cluster, find: DiscoverySource['find'], thread = t
   return member
 }
 
-it('says that the member has left, and does not blame the thread that has ended for that', async () => {
+it('says that the member has left, and does not blame the thread that has exited for that', async () => {
   const t = await formed(2, { seed: 1 })
   const member = await application(t, () => [THREAD_ADDRESS])
-  // The application waits for this call after its thread has ended.
+  // The application waits for this call after its thread has exited.
   const slow = member.cache('products', { ttl: '1h' }).getOrSet('key', () => t.sleep('1m'))
   watch(t, slow)
   const leaving = watch(t, member.leave({ deadline: '20s' }))
@@ -60,7 +60,7 @@ it('waits for an address that is silent, because its thread is not the mesh', as
   await t.until(member.ready())
 })
 
-it('leaves although its thread cannot end, because its disk hangs', async () => {
+it('leaves although its thread cannot exit, because its disk hangs', async () => {
   const t = await formed(2, { seed: 3 })
   const member = await application(t, () => [THREAD_ADDRESS], { ...threadOf(t), stop: () => new Promise(() => {}) })
   const leaving = watch(t, member.leave({ deadline: '1s' }))
@@ -151,7 +151,7 @@ it.each([
   expect(leaving.state).toBe('fulfilled')
 })
 
-it('waits for the end of its thread after a handover that has outlasted the default deadline', async () => {
+it('waits for its thread to exit after a handover that has outlasted the default deadline', async () => {
   const t = await formed(2, { seed: 13 })
   const leave = keysMember(t).leaveWithin.bind(keysMember(t))
   vi.spyOn(keysMember(t), 'leaveWithin').mockImplementation(time => t.sleep('10s').then(() => leave(time)))

@@ -16,7 +16,7 @@ const [APPLICATION, THREAD] = [0, 1]
 interface Calls {
   /** Which application has called the origin for which key. */
   readonly loads: string[]
-  readonly stores: unknown[]
+  readonly writes: unknown[]
 }
 
 async function startMesh(
@@ -24,12 +24,12 @@ async function startMesh(
   cache: Partial<CacheOptions<unknown, string>> = {},
   options: MemberOptions = {}
 ): Promise<{ t: Cluster; calls: Calls }> {
-  const calls: Calls = { loads: [], stores: [] }
+  const calls: Calls = { loads: [], writes: [] }
   const load = (by: number, key: string): string => {
     calls.loads.push(`${by} ${key}`)
     return `loaded ${key}`
   }
-  const writer = (key: string, value: unknown): void => void calls.stores.push([key, value])
+  const writer = (key: string, value: unknown): void => void calls.writes.push([key, value])
   const declare = (member: Mesh, index: number): unknown =>
     index % 2 === APPLICATION &&
     member.cache('products', {
@@ -95,11 +95,11 @@ describe('an application whose keys have a thread', () => {
     expect(await t.until(products(t, 0).getMany(keys))).toEqual(keys.map(() => 'written'))
   })
 
-  it('writes through instead of behind, because the thread has no `store`', async () => {
+  it('writes through instead of behind, because the thread has no `writer`', async () => {
     const { t, calls } = await startMesh(5, { writeBehind: { delay: '1s' } })
     const key = keyOf(t, THREAD)
     await t.until(products(t, 1).set(key, { n: 1, at: new Date(5) }))
-    expect(calls.stores).toEqual([[key, { n: 1, at: new Date(5) }]])
+    expect(calls.writes).toEqual([[key, { n: 1, at: new Date(5) }]])
   })
 })
 

@@ -203,7 +203,7 @@ describe('a publisher', () => {
     expect(received.map(messagesOf)).toEqual([times(WAITING_MAX, i => i), times(WAITING_MAX, i => i)])
   })
 
-  it.each(['flush', 'leave'])('sends its waiting messages at the usual pace before %s ends', async call => {
+  it.each(['flush', 'leave'])('sends its waiting messages at the usual pace before %s completes', async call => {
     const t = await formed(1, { seed: 7090 })
     const heardMs: number[] = []
     topic(t, 0).on(() => void heardMs.push(t.now))

@@ -22,12 +22,12 @@ afterEach(() => {
 })
 
 it.each(['SIGINT', 'SIGTERM'] as const)(
-  'a %s that npx repeats does not end the process, and a later one does',
+  'a %s that npx repeats does not terminate the process, and a later one does',
   signal => {
     vi.useFakeTimers()
     const interrupted = interruption()
     send(signal)
-    // Node ends a process at a signal without a listener.
+    // Node terminates a process at a signal without a listener.
     expect([interrupted.aborted, added(signal).length]).toEqual([true, 1])
     vi.runAllTimers()
     expect(added(signal)).toEqual([])

@@ -9,6 +9,6 @@ it.each([
   [false, { origin: 'http://127.0.0.1:4000', host: '127.0.0.1:3000' }],
   [false, { origin: 'null', host: '127.0.0.1:3000' }],
   [false, { host: '127.0.0.1:3000' }]
-])('an action comes from the page itself: %s for %j', (expected, headers) => {
+])('an action comes from the dashboard itself: %s for %j', (expected, headers) => {
   expect(isSameOrigin({ headers })).toBe(expected)
 })

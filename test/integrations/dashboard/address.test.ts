@@ -1,4 +1,4 @@
-/** The line with the address of the page. Only a terminal gets it, because it contains the word. */
+/** The line with the address of the dashboard. Only a terminal gets it, because it contains the access token. */
 import { createServer, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { afterEach, expect, it, vi } from 'vitest'
@@ -29,7 +29,7 @@ function linesOn(isTerminal: boolean): () => unknown[] {
 const newPage = () => dashboard(new FakeMesh().asMesh())
 const lineAt = (address: string): RegExp => new RegExp(`^The dashboard of the mesh 'shop': ${address}/#new\\d+\\n$`)
 
-it('a terminal gets the address when a server of the page listens', async () => {
+it('a terminal gets the address when a server of the dashboard listens', async () => {
   const lines = linesOn(true)
   await open(createServer(() => {}))
   const address = await open(createServer(newPage()))
@@ -37,7 +37,7 @@ it('a terminal gets the address when a server of the page listens', async () => 
   expect(lines()).toEqual([expect.stringMatching(lineAt(`${address}/cachemesh`))])
 })
 
-it('a terminal gets the address with the first request, if the page is one part of the application', async () => {
+it('a terminal gets the address with the first request, if the dashboard is one part of the application', async () => {
   const lines = linesOn(true)
   const page = newPage()
   const address = await open(

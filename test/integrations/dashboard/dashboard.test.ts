@@ -25,12 +25,12 @@ async function serving(listener: RequestListener): Promise<string> {
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`
 }
 
-/** A page for everybody. `word.test.ts` is about the word that it needs otherwise. */
+/** A dashboard for everybody. `token.test.ts` is about the access token that it needs otherwise. */
 function page(options?: DashboardOptions): Promise<string> {
   return serving(dashboard(mesh.asMesh(), { authorize: () => true, ...options }))
 }
 
-describe('the page', () => {
+describe('the dashboard', () => {
   it('consists of files that load nothing from elsewhere', async () => {
     const address = await page()
     const html = await fetch(`${address}/cachemesh`)
@@ -84,7 +84,7 @@ describe('the page', () => {
 })
 
 describe('access', () => {
-  it('is what authorize says, and only true opens the page', async () => {
+  it('is what authorize says, and only true opens the dashboard', async () => {
     const authorize = vi.fn(({ headers }) => headers.authorization === 'me' || (headers.authorization as never))
     const address = `${await page({ authorize })}/cachemesh/stats`
     const refused = await fetch(address, { headers: { authorization: 'somebody' } })
@@ -116,7 +116,7 @@ describe('an action', () => {
     expect(run).toHaveBeenCalledOnce()
   })
 
-  it('needs POST from the page itself, and a known label', async () => {
+  it('needs POST from the dashboard itself, and a known label', async () => {
     const run = vi.fn(async () => '')
     const address = await page({ actions: { run } })
     expect((await press(address, 'run', { method: 'GET' })).status).toBe(405)
@@ -158,7 +158,7 @@ describe('live events', () => {
     }, 10_000)
   })
 
-  it('keep no place for a viewer that has gone before its answer', async () => {
+  it('keep no place for a viewer that has disconnected before its answer', async () => {
     const handler = dashboard(mesh.asMesh(), { authorize: () => true })
     const address = await serving((asked, response) => {
       if (asked.url?.endsWith('?gone')) response.destroy()
@@ -197,7 +197,7 @@ describe('live events', () => {
     expect(read).toContain('"text":"web[1]: the event loop is blocked"')
   })
 
-  it('end with a warning if a report cannot be read, and the application goes on', async () => {
+  it('stop with a warning if a report cannot be read, and the application goes on', async () => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
     const address = await page()
     const reports = mesh.reports
@@ -208,7 +208,7 @@ describe('live events', () => {
     expect(warn).toHaveBeenCalledOnce()
   })
 
-  it('are for the page itself, so that images of other sites take no place', async () => {
+  it('are for the dashboard itself, so that images of other sites take no place', async () => {
     const address = `${await page()}/cachemesh/events`
     for (const site of ['cross-site', 'same-site'])
       expect((await fetch(address, { headers: { 'sec-fetch-site': site } })).status).toBe(403)

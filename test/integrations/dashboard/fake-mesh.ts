@@ -1,4 +1,4 @@
-/** A mesh that answers with made-up numbers, so that the dashboard can be tested without one. */
+/** A mesh that answers with made-up metrics, so that the dashboard can be tested without one. */
 import type { Member, MemberStats, Mesh, MeshEvents } from '../../../lib/index.ts'
 
 export const NO_READS = { near: 0, local: 0, primary: 0, backup: 0, stale: 0, load: 0, miss: 0, failed: 0 }
@@ -19,7 +19,7 @@ interface Counts {
   readonly origins?: MemberStats['origins']
 }
 
-/** The report of a member. Numbers that no test needs are missing. */
+/** The report of a member. Metrics that no test needs are missing. */
 export function reportOf(pid: number, counts: Counts = {}): MemberStats {
   const { reads, loads = 0, hasLoader = true, warnings = [], readBuckets = [], stats, regions, origins } = counts
   const results = { value: loads, absent: 0, failed: 0, timeout: 0, refused: 7, aborted: 0 }
@@ -44,7 +44,7 @@ export class FakeMesh {
   state: Mesh['state'] = 'ready'
   members: readonly Member[] = [memberOf(1)]
   reports: readonly MemberStats[] = [reportOf(1)]
-  /** How often all members were asked for their numbers. */
+  /** How often all members were asked for their metrics. */
   asked = 0
   readonly #listeners = new Map<string, (event: never) => void>()
 

@@ -25,6 +25,6 @@ it('tells a member that is dead from one that has left', () => {
   mesh.emit('leave', memberOf(8, { status: 'left' }))
   expect(journal.lines.map(({ text }) => text)).toEqual([
     'web[7] was given up, and others answer for it',
-    'web[8] has gone'
+    'web[8] has departed'
   ])
 })

@@ -40,7 +40,7 @@ describe('a sample', () => {
     expect(second.remoteReads?.p50Ms).toBeCloseTo(0.175)
   })
 
-  it('keeps what a member has counted after it has gone', () => {
+  it('keeps what a member has counted after it has departed', () => {
     const tallies = new Tallies()
     const reports = [reportOf(1, { reads: { local: 10 } }), reportOf(2, { reads: { near: 90 } })]
     tallies.sample({ name: 'shop', members: [one, two] }, reports, 0, 0)
@@ -49,7 +49,7 @@ describe('a sample', () => {
     expect(total.originCallsSaved).toBe(100)
   })
 
-  it('counts a member once that has gone and is back', () => {
+  it('counts a member only once if it departs and comes back', () => {
     const tallies = new Tallies()
     const reports = [reportOf(1, { reads: { local: 10 } }), reportOf(2, { reads: { near: 90 } })]
     const saved = [[one, two], [one], [one, two]].map(
@@ -58,7 +58,7 @@ describe('a sample', () => {
     expect(saved).toEqual([100, 100, 100])
   })
 
-  it('shows the last numbers of a member that does not answer, and says so', () => {
+  it('shows the last metrics of a member that does not answer, and says so', () => {
     const tallies = new Tallies()
     const mesh = { name: 'shop', members: [one, two] }
     tallies.sample(mesh, [reportOf(1), reportOf(2)], 0, 0)

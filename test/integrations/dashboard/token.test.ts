@@ -1,4 +1,4 @@
-/** The word that opens the dashboard, also behind a proxy that adds no header. */
+/** The access token for the dashboard, also behind a proxy that adds no header. */
 import { createServer, type IncomingHttpHeaders, request, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { afterEach, expect, it, vi } from 'vitest'
@@ -31,13 +31,13 @@ async function open(server: Server): Promise<string> {
 
 async function pageOf(
   mesh = new FakeMesh()
-): Promise<{ page: Dashboard; server: Server; address: string; word: string }> {
+): Promise<{ page: Dashboard; server: Server; address: string; token: string }> {
   const page = dashboard(mesh.asMesh(), { actions: { wipe } })
   const server = createServer(page)
   const origin = await open(server)
-  const [address = '', word = ''] = (await page.addressOn(server)).split('#')
+  const [address = '', token = ''] = (await page.addressOn(server)).split('#')
   expect(address).toBe(`${origin}/cachemesh/`)
-  return { page, server, address: `${origin}/cachemesh`, word }
+  return { page, server, address: `${origin}/cachemesh`, token }
 }
 
 /** Passes requests on as nginx does with `proxy_pass` and nothing else: it names another host, and no visitor. */
@@ -55,7 +55,7 @@ function proxyTo(address: string): Promise<string> {
   )
 }
 
-it('each path of the page is closed without the word, also behind a proxy that adds no header', {
+it('each path of the dashboard is closed without the access token, also behind a proxy that adds no header', {
   tags: ['long']
 }, async () => {
   const { address } = await pageOf()
@@ -63,7 +63,7 @@ it('each path of the page is closed without the word, also behind a proxy that a
   for (const place of [address, proxied])
     for (const path of PATHS)
       for (const method of ['GET', 'POST']) {
-        const headers = { 'sec-fetch-site': 'same-origin', cookie: 'cachemesh=wrong', 'cachemesh-word': 'wrong' }
+        const headers = { 'sec-fetch-site': 'same-origin', cookie: 'cachemesh=wrong', 'cachemesh-token': 'wrong' }
         const response = await fetch(place + path, { method, headers })
         expect([response.status, await response.text()], `${method} ${place}${path}`).toEqual([
           403,
@@ -73,9 +73,9 @@ it('each path of the page is closed without the word, also behind a proxy that a
   expect(wipe).not.toHaveBeenCalled()
 })
 
-it('the word gives a cookie, and the cookie opens each path', async () => {
-  const { address, word } = await pageOf()
-  const entrance = await fetch(`${address}/`, { method: 'POST', headers: { 'cachemesh-word': word } })
+it('the access token gives a cookie, and the cookie opens each path', async () => {
+  const { address, token } = await pageOf()
+  const entrance = await fetch(`${address}/`, { method: 'POST', headers: { 'cachemesh-token': token } })
   const [cookie = '', ...rules] = (entrance.headers.get('set-cookie') ?? '').split('; ')
   expect([entrance.status, rules]).toEqual([204, ['HttpOnly', 'SameSite=Strict']])
   const headers = { cookie: `theme=dark; ${cookie}`, 'sec-fetch-site': 'same-origin' }
@@ -88,13 +88,13 @@ it('the word gives a cookie, and the cookie opens each path', async () => {
   expect(wipe).toHaveBeenCalledOnce()
 })
 
-it('the cookie of a page with HTTPS is never sent without it', async () => {
-  const { address, word } = await pageOf()
-  const headers = { 'cachemesh-word': word, origin: 'https://shop.example' }
+it('the cookie of a dashboard with HTTPS is never sent without it', async () => {
+  const { address, token } = await pageOf()
+  const headers = { 'cachemesh-token': token, origin: 'https://shop.example' }
   expect((await fetch(`${address}/`, { method: 'POST', headers })).headers.get('set-cookie')).toContain('; Secure')
 })
 
-it('the word of the old secret counts until the secret is replaced', async () => {
+it('the access token of the old secret counts until the secret is replaced', async () => {
   const mesh = new FakeMesh()
   const { address } = await pageOf(mesh)
   const [, old] = await mesh.secretsFor('dashboard')

@@ -1,4 +1,4 @@
-/** Messages come faster than the door can pass them on. The clock is that of the test. */
+/** Messages come faster than the server can pass them on. The clock is that of the test. */
 import { performance } from 'node:perf_hooks'
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect, it, onTestFinished, vi } from 'vitest'
@@ -8,7 +8,7 @@ const MESSAGE = [Buffer.from('news'), Buffer.alloc(60_000)] as const
 const BURST = 700
 
 /** Each delivery takes 20 ms. */
-function slowDoor() {
+function slowServer() {
   const counts = { heard: 0, dropped: 0 }
   vi.spyOn(performance, 'now').mockImplementation(() => counts.heard * 20)
   const publish = vi.fn<(message: ChannelMessage) => void>()
@@ -26,7 +26,7 @@ async function drain(): Promise<void> {
 }
 
 it('a burst of another process makes no long turn, and no endless queue', async () => {
-  const { counts, topic } = slowDoor()
+  const { counts, topic } = slowServer()
   for (let i = 0; i < BURST; i++) topic.publish(MESSAGE)
   await nextTurn()
   expect(counts.heard).toBeLessThan(10)
@@ -35,8 +35,8 @@ it('a burst of another process makes no long turn, and no endless queue', async 
   expect(counts.heard + counts.dropped).toBe(BURST)
 })
 
-it('a publisher of this door waits, and loses nothing', async () => {
-  const { counts, channels } = slowDoor()
+it('a publisher of this server waits, and loses nothing', async () => {
+  const { counts, channels } = slowServer()
   for (let i = 0; i < BURST; i++) await channels.publish(...MESSAGE)
   expect(counts.dropped).toBe(0)
   await drain()
@@ -44,7 +44,7 @@ it('a publisher of this door waits, and loses nothing', async () => {
 })
 
 it('a message leaves a long queue without moving all others', async () => {
-  const { counts, topic } = slowDoor()
+  const { counts, topic } = slowServer()
   const small = [MESSAGE[0], Buffer.from('small')] as const
   for (let i = 0; i < BURST; i++) topic.publish(small)
   // A spy of Vitest calls `shift` itself.

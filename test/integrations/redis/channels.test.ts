@@ -10,16 +10,16 @@ import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 const folder = mkdtempSync(join(tmpdir(), 'cachemesh-channels-'))
 const mesh = await createMesh({ name: 'redis-channels', listen: false, log: false })
-const doors = await Promise.all(['a', 'b'].map(name => serveRedis(mesh, { path: join(folder, name) })))
-const [listener, publisher] = doors.map(({ address }) => new Redis(address)) as [Redis, Redis]
+const servers = await Promise.all(['a', 'b'].map(name => serveRedis(mesh, { path: join(folder, name) })))
+const [listener, publisher] = servers.map(({ address }) => new Redis(address)) as [Redis, Redis]
 
 afterAll(async () => {
   for (const client of [listener, publisher]) client.disconnect()
-  for (const door of doors) await door.close()
+  for (const server of servers) await server.close()
   await mesh.leave()
 })
 
-it('clients of all doors hear a message, by its channel and by patterns', async () => {
+it('clients of all servers hear a message, by its channel and by patterns', async () => {
   expect([await listener.subscribe('news', 'other'), await listener.psubscribe('n*')]).toEqual([2, 3])
   const heard: string[][] = []
   listener.on('message', (...message) => heard.push(message))
@@ -39,8 +39,8 @@ it('clients of all doors hear a message, by its channel and by patterns', async 
   expect([await listener.unsubscribe(), await listener.get('none')]).toEqual([0, null])
 })
 
-it('the sender learns how many clients of its door get the message', async () => {
-  const other = new Redis(doors[1]?.address as string)
+it('the sender learns how many clients of its server get the message', async () => {
+  const other = new Redis(servers[1]?.address as string)
   await other.subscribe('stock', 'Stock')
   await other.psubscribe('s*')
   expect(await publisher.publish('stock', '1')).toBe(2)
@@ -52,7 +52,7 @@ it('the sender learns how many clients of its door get the message', async () =>
 })
 
 it('a message does not look at the clients of other channels', async () => {
-  const others = Array.from({ length: 5 }, () => new Redis(doors[1]?.address as string))
+  const others = Array.from({ length: 5 }, () => new Redis(servers[1]?.address as string))
   await Promise.all(others.map((other, i) => other.subscribe(`user ${i}`)))
   const has = vi.spyOn(Set.prototype, 'has')
   const count = await publisher.publish('user 0', 'hello')
@@ -67,8 +67,8 @@ it('a client may have few long patterns', async () => {
   await expect(listener.psubscribe(...patterns)).rejects.toThrow(/^ERR the patterns of a client may have 16384 bytes/)
 })
 
-it('a client that has gone subscribes to nothing', async () => {
-  const socket = connect(doors[1]?.address as string)
+it('a client that has disconnected subscribes to nothing', async () => {
+  const socket = connect(servers[1]?.address as string)
   const cache = mesh.cache('redis')
   vi.spyOn(cache, 'size').mockImplementation(async () => {
     socket.destroy()
@@ -82,7 +82,7 @@ it('a client that has gone subscribes to nothing', async () => {
 
 it('a client that listens has only a few commands, unless its protocol tells messages from replies', async () => {
   const talk = async (lines: string): Promise<string> => {
-    const socket = connect(doors[0]?.address as string)
+    const socket = connect(servers[0]?.address as string)
     let text = ''
     socket.on('data', piece => {
       text += piece

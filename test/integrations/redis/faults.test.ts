@@ -1,4 +1,4 @@
-/** The replies of the door while members fail. The clients talk to a simulated mesh, without sockets. */
+/** The replies of the server while members fail. The clients talk to a simulated mesh, without sockets. */
 import { describe, expect, it } from 'vitest'
 import { ClientSession } from '../../../lib/integrations/redis/execute.ts'
 import { NO_LIST, OK, Refusal, refusalOf } from '../../../lib/integrations/redis/replies.ts'
@@ -9,8 +9,8 @@ import { formed, mesh, times } from '../../support/scenario.ts'
 
 const PAIRS = times(30, i => `k${i} ${i}`).join(' ')
 
-/** Returns a function that connects a client to the door of this member. */
-function doorAt(t: Cluster, member: number, options?: { backupAcks: number }) {
+/** Returns a function that connects a client to the server of this member. */
+function serverAt(t: Cluster, member: number, options?: { backupAcks: number }) {
   const cache = mesh(t, member).cache('products', { ...SERVER_CACHE, ...options })
   const databases = { count: 1, at: () => cache, clients: new Set() } as unknown as Databases
   return () => {
@@ -22,14 +22,14 @@ function doorAt(t: Cluster, member: number, options?: { backupAcks: number }) {
   }
 }
 
-async function doorOfThree(seed: number) {
+async function serverOfThree(seed: number) {
   const t = await formed(3, { seed })
-  return { t, connect: doorAt(t, 0) }
+  return { t, connect: serverAt(t, 0) }
 }
 
 describe('WAIT', () => {
   it('counts a backup only when it has the writes', async () => {
-    const { t, connect } = await doorOfThree(1)
+    const { t, connect } = await serverOfThree(1)
     const send = connect()
     t.cut([1], [2])
     await send(`MSET ${PAIRS}`)
@@ -39,13 +39,13 @@ describe('WAIT', () => {
   })
 
   it('counts no backup in a mesh of one, however often it is asked', async () => {
-    const send = doorAt(await formed(1, { seed: 3 }), 0)()
+    const send = serverAt(await formed(1, { seed: 3 }), 0)()
     await send('SET k 1')
     expect([await send('WAIT 1 0'), await send('WAIT 1 0')]).toEqual([0, 0])
   })
 
   it('tells each client once that a crash may have lost its writes', async () => {
-    const { t, connect } = await doorOfThree(2)
+    const { t, connect } = await serverOfThree(2)
     const [writer, other] = [connect(), connect()]
     t.cut([1], [2])
     await writer(`MSET ${PAIRS}`)
@@ -60,8 +60,8 @@ describe('WAIT', () => {
 
 describe('RENAME', () => {
   it('gives the value to one of two clients', async () => {
-    const { t, connect } = await doorOfThree(4)
-    const [here, there] = [connect(), doorAt(t, 1)()]
+    const { t, connect } = await serverOfThree(4)
+    const [here, there] = [connect(), serverAt(t, 1)()]
     await here('SET job 1')
     const replies = await t.until(Promise.all([here.begin('RENAME job a'), there.begin('RENAME job b')]))
     expect(replies.filter(reply => reply === OK)).toHaveLength(1)
@@ -69,8 +69,8 @@ describe('RENAME', () => {
   })
 
   it('takes each count of a busy counter once', async () => {
-    const { t, connect } = await doorOfThree(5)
-    const [drain, count] = [connect(), doorAt(t, 2)()]
+    const { t, connect } = await serverOfThree(5)
+    const [drain, count] = [connect(), serverAt(t, 2)()]
     const [key] = keysHeldBy(t, 1, 1)
     for (let i = 0; i < 100; i++) void t.sleep(3 * i).then(() => count.begin(`INCR ${key}`))
     let sum = 0
@@ -83,7 +83,7 @@ describe('RENAME', () => {
 
   it('keeps the old name if the primary of the new one does not answer', async () => {
     const t = await formed(3, { seed: 9, options: () => ({ timeout: '1s' }) })
-    const send = doorAt(t, 0)()
+    const send = serverAt(t, 0)()
     const [[source], [target]] = [keysHeldBy(t, 1, 0, 1), keysHeldBy(t, 1, 2)]
     await send(`SET ${source} 1`)
     t.losePower(2)
@@ -92,8 +92,8 @@ describe('RENAME', () => {
   })
 
   it('with NX loses no item, whenever others write both keys', async () => {
-    const { t, connect } = await doorOfThree(10)
-    const [send, other] = [connect(), doorAt(t, 2)()]
+    const { t, connect } = await serverOfThree(10)
+    const [send, other] = [connect(), serverAt(t, 2)()]
     const [source, target] = keysHeldBy(t, 2, 1)
     for (let ms = 0; ms < 5; ms += 0.1) {
       await send(`DEL ${source} ${target}`)
@@ -105,7 +105,7 @@ describe('RENAME', () => {
   })
 
   it('keeps the old name if the new one is refused, or another client takes it first', async () => {
-    const { t, connect } = await doorOfThree(6)
+    const { t, connect } = await serverOfThree(6)
     const [one, other] = [connect(), connect()]
     await one('MSET a 1 b 2')
     expect(await one(`RENAME a ${'x'.repeat(9_000)}`)).toBeInstanceOf(Refusal)
@@ -116,7 +116,7 @@ describe('RENAME', () => {
 
 it('SMOVE goes on if the backup of its source is late', async () => {
   const t = await formed(3, { seed: 7, options: () => ({ timeout: '1s' }) })
-  const send = doorAt(t, 0, { backupAcks: 1 })()
+  const send = serverAt(t, 0, { backupAcks: 1 })()
   const [[source], [target]] = [keysHeldBy(t, 1, 1, 2), keysHeldBy(t, 1, 0, 1)]
   await send(`SADD ${source} ada bob`)
   t.pause(2)
@@ -126,7 +126,7 @@ it('SMOVE goes on if the backup of its source is late', async () => {
 
 it('a batch does not run after its WATCH has failed', async () => {
   const t = await formed(3, { seed: 8, options: () => ({ minMembers: 2 }) })
-  const send = doorAt(t, 0)()
+  const send = serverAt(t, 0)()
   t.cut([0], [1, 2])
   await t.run('4s')
   expect(await send('WATCH k')).toBeInstanceOf(Refusal)

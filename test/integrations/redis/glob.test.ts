@@ -34,7 +34,7 @@ it.each([
 })
 
 /** A regular expression would need longer than the universe has existed. */
-it('ends soon for a pattern with many stars', () => {
+it('finishes quickly for a pattern with many stars', () => {
   expect(isMatch(`${'a*'.repeat(50)}b`, 'a'.repeat(10_000))).toBe(false)
 })
 

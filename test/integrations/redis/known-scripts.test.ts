@@ -1,4 +1,4 @@
-/** Libraries whose scripts the door knows. This door runs from source, so it has no thread for any other script. */
+/** Libraries whose scripts the server knows. This server runs from source, so it has no thread for any other script. */
 import { mkdtempSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { tmpdir } from 'node:os'
@@ -19,16 +19,16 @@ const Redlock: new (clients: Redis[], options: object) => { lock(name: string, t
   createRequire(import.meta.url)('redlock')
 
 const mesh = await createMesh({ name: 'known-scripts', listen: false, log: false })
-const door = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-scripts-')), 'door.sock') })
-const redis = new Redis(door.address)
+const server = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-scripts-')), 'server.sock') })
+const redis = new Redis(server.address)
 
 afterAll(async () => {
   redis.disconnect()
-  await door.close()
+  await server.close()
   await mesh.leave()
 })
 
-it('an unknown script needs more than this door has', async () => {
+it('an unknown script needs more than this server has', async () => {
   await expect(redis.eval('return 1', 0)).rejects.toThrow(/^ERR scripts need a file of cachemesh/)
 })
 

@@ -1,4 +1,4 @@
-/** The door has a short way for the names of commands. It must give the same names as the long one. */
+/** The server has a short way for the names of commands. It must give the same names as the long one. */
 import { expect, it } from 'vitest'
 import { COMMANDS, commandNameOf } from '../../../lib/integrations/redis/commands.ts'
 import { wordOf } from '../../../lib/integrations/redis/session.ts'

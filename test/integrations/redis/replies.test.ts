@@ -4,7 +4,7 @@ import { bytesIn, memoryOf, Pairs, Written, wireOf } from '../../../lib/integrat
 
 const TINY_PARTS = Array.from({ length: 1_000 }, () => Buffer.of(0xff))
 
-it('counts the objects of tiny parts, until they are written as one text', () => {
+it('counts the objects of tiny parts, until they are written as one string', () => {
   expect(memoryOf(TINY_PARTS)).toBeGreaterThan(10 * bytesIn(TINY_PARTS))
   expect(memoryOf(new Written(TINY_PARTS, 2))).toBe(wireOf(TINY_PARTS, 2).length)
 })

@@ -1,4 +1,4 @@
-/** The door over real sockets, with a client that many applications use. */
+/** The server over real sockets, with a client that many applications use. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { linkSync, mkdtempSync, readFileSync, statSync, writeFileSync } from 'node:fs'
@@ -14,15 +14,15 @@ import { ScriptThread } from '../../../lib/integrations/redis/scripts/script-thr
 import { type RedisServerOptions, serveRedis } from '../../../lib/integrations/redis.ts'
 import { Turns } from '../../../lib/integrations/server/turns.ts'
 
-const folder = mkdtempSync(join(tmpdir(), 'cachemesh-door-'))
-const mesh = await createMesh({ name: 'redis-door', listen: false, log: false })
-const door = await serveRedis(mesh, { path: join(folder, 'shared.sock') })
-const redis = new Redis(door.address)
+const folder = mkdtempSync(join(tmpdir(), 'cachemesh-server-'))
+const mesh = await createMesh({ name: 'redis-server', listen: false, log: false })
+const server = await serveRedis(mesh, { path: join(folder, 'shared.sock') })
+const redis = new Redis(server.address)
 const PASSWORD = 'a password for tests only'
 
 afterAll(async () => {
   redis.disconnect()
-  await door.close()
+  await server.close()
   await mesh.leave()
 })
 
@@ -32,7 +32,7 @@ async function opened(options: RedisServerOptions) {
   return own
 }
 
-/** Sends text as it is, and returns everything that comes back until the door ends the connection. */
+/** Sends text as it is, and returns everything that comes back until the server closes the connection. */
 async function conversation(socket: Socket, text: string): Promise<string> {
   let received = ''
   socket.on('data', piece => {
@@ -43,7 +43,7 @@ async function conversation(socket: Socket, text: string): Promise<string> {
   return received
 }
 
-const talk = (text: string): Promise<string> => conversation(connect(door.address), `${text}QUIT\r\n`)
+const talk = (text: string): Promise<string> => conversation(connect(server.address), `${text}QUIT\r\n`)
 
 describe('a client', () => {
   it('gets only the start of a long argument back in an error', async () => {
@@ -154,15 +154,15 @@ describe('a client', () => {
     expect(replies).toEqual(expected)
   })
 
-  it('gets all replies after it has ended its side', async () => {
+  it('gets all replies after it has closed its side', async () => {
     vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
-    const socket = connect(door.address).end('INCR ended\r\n'.repeat(100))
+    const socket = connect(server.address).end('INCR ended\r\n'.repeat(100))
     expect((await socket.toArray()).join('')).toMatch(/^:1\r\n.*:100\r\n$/s)
   })
 
   it('loses no command if it goes without its replies', async () => {
     vi.spyOn(Turns.prototype, 'isOver', 'get').mockReturnValue(true)
-    const socket = connect(door.address)
+    const socket = connect(server.address)
     socket.write('INCR gone\r\n'.repeat(100), () => socket.destroy())
     await vi.waitUntil(async () => (await redis.get('gone')) === '100', 600_000)
   })
@@ -195,7 +195,7 @@ describe('a client', () => {
     )
   })
 
-  it('lists all keys in pages, whose cursor any door can continue', async () => {
+  it('lists all keys in pages, whose cursor any server can continue', async () => {
     await redis.flushall()
     const names = Array.from({ length: 3_000 }, (_, i) => `page:${i}`)
     await redis.mset(...names.flatMap(name => [name, '']))
@@ -214,14 +214,14 @@ describe('a client', () => {
   })
 
   it('learns what is wrong with a request that cannot be read, and then has to connect again', async () => {
-    const socket = connect(door.address)
+    const socket = connect(server.address)
     expect(await conversation(socket, 'PING\r\n*1\r\n?\r\nPING\r\n')).toBe(
       "+PONG\r\n-ERR Protocol error: expected '$', got '?'\r\n"
     )
   })
 
-  it('cannot go on sending after such a request, even if it never ends by itself', async () => {
-    const socket = connect({ path: door.address, allowHalfOpen: true })
+  it('cannot go on sending after such a request, even if it never closes by itself', async () => {
+    const socket = connect({ path: server.address, allowHalfOpen: true })
     const sending = setInterval(() => socket.write(Buffer.alloc(100_000)), 1)
     socket.on('error', () => {})
     await new Promise(resolve => socket.once('close', resolve))
@@ -229,7 +229,7 @@ describe('a client', () => {
   })
 
   it('gets no answer through the form of a web page', async () => {
-    const socket = connect(door.address)
+    const socket = connect(server.address)
     const reply = await conversation(socket, 'POST / HTTP/1.1\r\nHost: localhost\r\n\r\nSET stolen 1\r\n')
     expect(reply).toMatch(/^-ERR unknown command 'POST'[^\n]*\n$/)
     expect(await redis.get('stolen')).toBeNull()
@@ -261,7 +261,7 @@ describe('a client that asks for too much', () => {
   it('gets large replies one after the other, as fast as it reads', { tags: ['long'] }, async () => {
     await redis.set('large', LARGE)
     const reads = vi.spyOn(mesh.cache('redis'), 'peek')
-    const socket = connect(door.address)
+    const socket = connect(server.address)
     socket.write(`${'GET large\r\n'.repeat(10)}QUIT\r\n`)
     await once(socket, 'readable')
     for (let i = 0; i < 20; i++) await redis.ping()
@@ -279,19 +279,19 @@ describe('a client that asks for too much', () => {
   })
 
   it('cannot send a request without an end', async () => {
-    const socket = connect(door.address)
+    const socket = connect(server.address)
     const sent = `*1000\r\n${`$${2 ** 20}\r\n${'x'.repeat(2 ** 20)}\r\n`.repeat(15)}$1\r\n`
     expect(await conversation(socket, sent)).toMatch(/^-ERR Protocol error: invalid bulk length\. A request may have /)
   })
 })
 
-describe('the door', () => {
+describe('the server', () => {
   it('lets only its user in, and replaces the socket file of a crashed process', async () => {
-    expect(statSync(door.address).mode & 0o777).toBe(0o600)
+    expect(statSync(server.address).mode & 0o777).toBe(0o600)
     const [path, stale] = [join(folder, 'first.sock'), join(folder, 'stale.sock')]
     const first = await opened({ path })
     await expect(serveRedis(mesh, { path })).rejects.toThrow(/cannot listen on .*first\.sock: .*EADDRINUSE/)
-    // The second name of the file stays when the first door closes.
+    // The second name of the file stays when the first server closes.
     linkSync(path, stale)
     await first.close()
     expect(statSync((await opened({ path: stale })).address).mode & 0o777).toBe(0o600)
@@ -322,7 +322,7 @@ describe('the door', () => {
     await expect(serveRedis(mesh, { port: 0, password: PASSWORD, tls: {} })).rejects.toThrow(/no tls in Deno/)
   })
 
-  it('asks strangers for the password first, and listens to little else', async () => {
+  it('asks unauthenticated clients for the password first, and listens to little else', async () => {
     const { address } = await opened({ port: 0, password: PASSWORD })
     const port = Number(address.split(':')[1])
     const talkTo = (text: string): Promise<string> => conversation(connect(port, '127.0.0.1'), text)
@@ -336,7 +336,7 @@ describe('the door', () => {
     expect(await client.set('long', 'x'.repeat(100_000))).toBe('OK')
   })
 
-  it('speaks TLS to other machines, and ends a connection that breaks it', async ({ skip }) => {
+  it('speaks TLS to other machines, and closes a connection that breaks it', async ({ skip }) => {
     if (spawnSync('openssl', ['version']).error !== undefined) return skip('openssl is not installed')
     const [key, cert] = ['key.pem', 'cert.pem'].map(name => join(folder, name)) as [string, string]
     const made = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-keyout', key, '-out', cert]
@@ -355,7 +355,7 @@ describe('the door', () => {
     await vi.waitUntil(async () => (await client.info()).includes('connected_clients:1\r'), 600_000)
   })
 
-  it('lets the system probe silent clients, because their machine may be gone', async () => {
+  it('lets the system probe silent clients, because their machine may be down', async () => {
     const probes = vi.spyOn(Socket.prototype, 'setKeepAlive')
     const { address } = await opened({ port: 0, password: PASSWORD })
     await conversation(connect(Number(address.split(':')[1]), '127.0.0.1'), 'QUIT\r\n')
@@ -367,10 +367,10 @@ describe('the door', () => {
     const waiting = [1, 2].map(() => thread.run({ source: Buffer.from('return 1'), given: undefined }, () => null))
     const ends = Promise.all(waiting.map(script => script.catch(error => error.message)))
     await thread.close()
-    expect(await ends).toEqual(Array(2).fill('ERR the door has closed'))
+    expect(await ends).toEqual(Array(2).fill('ERR the server has closed'))
   })
 
-  it('ends all connections when it closes', async () => {
+  it('closes all connections when it closes', async () => {
     const own = await serveRedis(mesh, { path: join(folder, 'closing.sock') })
     const socket = connect(own.address)
     await once(socket, 'connect')
@@ -378,7 +378,7 @@ describe('the door', () => {
     await expect(once(connect(own.address), 'connect')).rejects.toThrow('ENOENT')
   })
 
-  it('answers the commands under way when it closes, so that a client repeats none at the next door', async () => {
+  it('answers the commands under way when it closes, so that a client repeats none at the next server', async () => {
     const path = join(folder, 'deploy.sock')
     const old = await opened({ path })
     const client = new Redis(path).on('error', () => {})

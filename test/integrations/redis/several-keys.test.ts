@@ -9,23 +9,23 @@ import { subtract } from '../../../lib/integrations/redis/combined-sets.ts'
 import { serveRedis } from '../../../lib/integrations/redis.ts'
 
 const mesh = await createMesh({ name: 'redis-keys', listen: false, log: false })
-const door = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-keys-')), 'door.sock') })
-const redis = new Redis(door.address)
+const server = await serveRedis(mesh, { path: join(mkdtempSync(join(tmpdir(), 'cachemesh-keys-')), 'server.sock') })
+const redis = new Redis(server.address)
 
 afterAll(async () => {
   redis.disconnect()
-  await door.close()
+  await server.close()
   await mesh.leave()
 })
 
 function another(): Redis {
-  const client = new Redis(door.address)
+  const client = new Redis(server.address)
   onTestFinished(() => client.disconnect())
   return client
 }
 
 describe('a watched key', () => {
-  it('ends a batch that comes after a change', async () => {
+  it('aborts a batch that comes after a change', async () => {
     await redis.set('watched', 1)
     await redis.watch('watched')
     await another().set('watched', 2)

@@ -17,10 +17,10 @@ beforeEach(async () => {
 })
 
 /** A new client sends one command, which takes this long. */
-function send(command: string, takesMs: number, isStranger = false): void {
+function send(command: string, takesMs: number, isUnauthenticated = false): void {
   const received: string[] = []
   const conversation: Conversation<string, string> = {
-    ...{ isOver: false, hasQuietCommands: false, heldBytes: 0, isStranger },
+    ...{ isOver: false, hasQuietCommands: false, heldBytes: 0, isUnauthenticated },
     ...{ useOf: () => undefined, refusalOf: String, bytesIn: () => 0 },
     receive: piece => received.push(`${piece}`),
     next: () => received.shift(),

@@ -6,11 +6,11 @@ import { createMesh } from '../../../lib/index.ts'
 import { serveMemcached } from '../../../lib/integrations/memcached.ts'
 import { serveRedis } from '../../../lib/integrations/redis.ts'
 
-it('refuses new clients while the commands of many gone ones wait, and runs all of those', async () => {
+it('refuses new clients while the commands of many disconnected ones wait, and runs all of those', async () => {
   const mesh = await createMesh({ name: 'gone', listen: false, log: false })
-  const door = await serveMemcached(mesh, { port: 0, insecure: true })
+  const server = await serveMemcached(mesh, { port: 0, insecure: true })
   onTestFinished(async () => {
-    await door.close()
+    await server.close()
     await mesh.leave()
   })
   const cache = mesh.cache('memcached')
@@ -19,7 +19,7 @@ it('refuses new clients while the commands of many gone ones wait, and runs all 
   vi.spyOn(cache, 'getMany').mockReturnValue(opened)
   const isServed = (key: number): Promise<boolean> =>
     new Promise(resolve => {
-      const socket = connect(Number(door.address.split(':')[1]), '127.0.0.1').on('error', () => {})
+      const socket = connect(Number(server.address.split(':')[1]), '127.0.0.1').on('error', () => {})
       socket.once('data', () => socket.resetAndDestroy()).on('close', () => resolve(socket.bytesRead > 0))
       socket.write(`version\r\nget slow\r\nset ${key} 0 0 1\r\nx\r\n`)
     })
@@ -40,12 +40,12 @@ const MEMCACHED = ['version', 'flush_all', 'get a b', 'set last 0 0 1', 'x']
 it.each([
   ['redis', REDIS],
   ['memcached', MEMCACHED]
-])('runs the writes of a gone client of %s, and skips its reads', async (name, lines) => {
+])('runs the writes of a disconnected client of %s, and skips its reads', async (name, lines) => {
   const mesh = await createMesh({ name: 'gone', listen: false, log: false })
   const options = { name, port: 0, insecure: true }
-  const door = await (name === 'redis' ? serveRedis(mesh, { ...options, password }) : serveMemcached(mesh, options))
+  const server = await (name === 'redis' ? serveRedis(mesh, { ...options, password }) : serveMemcached(mesh, options))
   onTestFinished(async () => {
-    await door.close()
+    await server.close()
     await mesh.leave()
   })
   const cache = mesh.cache(name)
@@ -56,7 +56,7 @@ it.each([
   subscribe('net.server.socket', clearWhenClosed)
   onTestFinished(() => void unsubscribe('net.server.socket', clearWhenClosed))
   const read = vi.spyOn(cache, 'getMany')
-  const socket = connect(Number(door.address.split(':')[1]), '127.0.0.1')
+  const socket = connect(Number(server.address.split(':')[1]), '127.0.0.1')
   socket.once('data', () => socket.resetAndDestroy()).write(`${lines.join('\r\n')}\r\n`)
   await expect.poll(() => cache.has('last'), { timeout: 10_000 }).toBe(true)
   expect(await cache.has('a')).toBe(false)

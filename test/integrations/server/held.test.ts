@@ -12,10 +12,10 @@ const MB = 1024 ** 2
 const PATIENT = { timeout: 10_000 }
 const path = join(mkdtempSync(join(tmpdir(), 'cachemesh-held-')), 'redis.sock')
 const mesh = await createMesh({ name: 'held', listen: false, log: false })
-const door = await serveRedis(mesh, { path })
+const server = await serveRedis(mesh, { path })
 
 afterAll(async () => {
-  await door.close()
+  await server.close()
   await mesh.leave()
 })
 

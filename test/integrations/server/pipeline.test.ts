@@ -1,4 +1,4 @@
-/** The pipeline with commands that end when the test says so. */
+/** The pipeline with commands that complete when the test says so. */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { beforeEach, expect, it, vi } from 'vitest'
 import { Pipeline, type Use } from '../../../lib/integrations/server/pipeline.ts'
@@ -88,7 +88,7 @@ it('shares the time of a turn between the clients that wait for it', async () =>
   expect(turns.isOver).toBe(false)
 })
 
-it('runs a read again if the door had no room for its reply, but no write', async () => {
+it('runs a read again if the server had no capacity for its reply, but no write', async () => {
   const commands = [read(1), read(2), write(3)]
   const { receiver, running, sent, end } = piped(commands)
   Object.assign(receiver, { mayHold: () => false })
@@ -130,7 +130,7 @@ function isInConflict(a: Command, b: Command): boolean {
   return (a.isWrite || b.isWrite) && a.keys.some(key => b.keys.includes(key))
 }
 
-it('keeps the order of replies and of conflicting commands, however they end', { tags: ['long'] }, async () => {
+it('keeps the order of replies and of conflicting commands, however they complete', { tags: ['long'] }, async () => {
   const dice = new Dice('pipeline')
   for (let history = 0; history < 200; history++) {
     const writeShare = history % 2 === 0 ? 0.5 : 0.05

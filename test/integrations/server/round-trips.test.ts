@@ -1,4 +1,6 @@
-/** How many calls of the cache a door makes at once. In a mesh of several processes, each such round is a round trip. */
+/**
+ * How many calls of the cache a server makes at once. In a mesh of several processes, each such round is a round trip.
+ */
 import { mkdtempSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -56,9 +58,9 @@ it.each([
   ['a batch of several names', redis, 'MULTI;HSET job f x;LPUSH queue job;PEXPIRE lock 0;EXEC;', [1, 1, 1]],
   ['writes, and a delete behind them', memcached, `${each('set d# 0 0 1 noreply;x;')}delete lock;`, [20, 1]],
   ['reads with tokens and a new time', memcached, `gats 99${each(' d#')};`, [20, 1, 20]]
-])('%s', async (_, door, text, expected) => {
+])('%s', async (_, server, text, expected) => {
   const rounds = countRounds()
-  const replies = await connect(door.address).end(text.replaceAll(';', '\r\n')).toArray()
+  const replies = await connect(server.address).end(text.replaceAll(';', '\r\n')).toArray()
   expect(replies.join('')).not.toMatch(/ERR/)
   expect(rounds).toEqual(expected)
 })

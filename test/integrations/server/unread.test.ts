@@ -27,12 +27,15 @@ async function withWaitingMessages() {
   return { connection, written, beginToRead }
 }
 
-it.each(['stays open', 'closes'])('keeps small messages in a few buffers, and sends all if the door %s', async how => {
-  const { connection, written, beginToRead } = await withWaitingMessages()
-  if (how === 'closes') connection.end()
-  await nextTurn()
-  beginToRead()
-  await nextTurn()
-  expect(written.join('')).toBe(MESSAGES.join(''))
-  expect(written.slice(1, -1).map(part => Buffer.isBuffer(part))).toEqual([true, true, true])
-})
+it.each(['stays open', 'closes'])(
+  'keeps small messages in a few buffers, and sends all if the server %s',
+  async how => {
+    const { connection, written, beginToRead } = await withWaitingMessages()
+    if (how === 'closes') connection.end()
+    await nextTurn()
+    beginToRead()
+    await nextTurn()
+    expect(written.join('')).toBe(MESSAGES.join(''))
+    expect(written.slice(1, -1).map(part => Buffer.isBuffer(part))).toEqual([true, true, true])
+  }
+)

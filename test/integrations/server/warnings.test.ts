@@ -1,4 +1,4 @@
-/** A door says why it has cut a client off. */
+/** A server says why it has cut a client off. */
 import { once } from 'node:events'
 import { connect, Server } from 'node:net'
 import { expect, it, onTestFinished, vi } from 'vitest'
@@ -11,21 +11,21 @@ import { cluster } from '../../../lib/testing.ts'
 
 type Trouble = (client: Reader, backlog: Backlog) => void
 
-/** Each client of this door causes the trouble. */
-async function doorWith(trouble: Trouble = () => {}) {
+/** Each client of this server causes the trouble. */
+async function serverWith(trouble: Trouble = () => {}) {
   const mesh = cluster(1, { seed: 1, options: () => ({ log: false }) }).meshes[0] as Mesh
   const warnings: string[] = []
   mesh.on('warning', ({ code, message }) => warnings.push(`${code} ${message}`))
   const listen = vi.spyOn(Server.prototype, 'listen')
-  const door = await startServer(mesh, { port: 0 }, (socket, backlog) => {
+  const started = await startServer(mesh, { port: 0 }, (socket, backlog) => {
     const client = new Connection(socket, new MemcachedConversation({} as never), backlog)
     setImmediate(() => trouble(client, backlog))
     return client
   })
   const server = listen.mock.contexts[0] as Server
   listen.mockRestore()
-  onTestFinished(door.close)
-  const visit = () => once(connect(Number(door.address.split(':')[1]), '127.0.0.1').resume(), 'close')
+  onTestFinished(started.close)
+  const visit = () => once(connect(Number(started.address.split(':')[1]), '127.0.0.1').resume(), 'close')
   return { warnings, server, visit }
 }
 
@@ -34,21 +34,21 @@ it.each<[string, Trouble]>([
   ['unread replies', client => client.cutOff('replies')],
   ['unread messages', client => client.cutOff('messages')]
 ])('names a client with too many %s once, although it comes again', async (reason, trouble) => {
-  const { warnings, visit } = await doorWith(trouble)
+  const { warnings, visit } = await serverWith(trouble)
   await visit()
   await visit()
   expect(warnings).toEqual([expect.stringMatching(`^CACHEMESH_SERVER .*${reason}.*127.0.0.1`)])
 })
 
 it('warns if it refuses a client, because too many are connected', async () => {
-  const { warnings, server, visit } = await doorWith()
+  const { warnings, server, visit } = await serverWith()
   server.maxConnections = 1
   await Promise.race([visit(), visit()])
   expect(warnings).toEqual([expect.stringContaining('too many clients')])
 })
 
 it('goes on and warns once if the system cannot accept clients', async () => {
-  const { warnings, server } = await doorWith()
+  const { warnings, server } = await serverWith()
   for (const code of ['ENOMEM', 'EMFILE']) server.emit('error', new Error(`accept ${code}`))
   expect(warnings).toEqual([expect.stringContaining('accept ENOMEM')])
 })

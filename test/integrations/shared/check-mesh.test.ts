@@ -1,4 +1,4 @@
-/** The doors, the sessions, the rate limits and Prometheus have this case in their own files. */
+/** The protocol servers, the sessions, the rate limits and Prometheus have this case in their own files. */
 import { expect, it } from 'vitest'
 import { dashboard } from '../../../lib/integrations/dashboard/dashboard.ts'
 import { drizzleCache } from '../../../lib/integrations/drizzle.ts'

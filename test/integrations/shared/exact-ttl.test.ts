@@ -1,4 +1,4 @@
-/** Other libraries take no text like '500ms'. So a short TTL of theirs must not cause the advice to write one. */
+/** Other libraries take no string like '500ms'. So a short TTL of theirs must not cause the advice to write one. */
 import { EventEmitter } from 'node:events'
 import { afterAll, beforeEach, expect, it } from 'vitest'
 import { createMesh } from '../../../lib/index.ts'
@@ -27,8 +27,8 @@ it.each<[string, () => unknown]>([
   ['unstorage', () => meshDriver({ mesh, name: 'items', ttl: 0.5 }).setItem?.('tea', '1', { ttl: 0.3 })],
   ['Drizzle', () => drizzleCache(mesh, { ttl: '1m' }).put('select', [], ['teas'], false, { px: 300 })],
   ['a rate limiter', () => limiter.increment('ann')]
-])('%s may give a TTL below a second without a warning', async (_, writer) => {
-  await writer()
+])('%s may give a TTL below a second without a warning', async (_, store) => {
+  await store()
   expect(warnings).toEqual([])
 })
 

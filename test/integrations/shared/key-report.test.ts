@@ -15,14 +15,14 @@ const ENTRY = {
   ...{ tags: [], bytes: 2_048, negative: false }
 }
 
-function story(facts: Partial<Explanation>): string[] {
+function report(facts: Partial<Explanation>): string[] {
   const { answer, details } = keyReportOf({ ...NOTHING, ...facts }, NAMES, NOW)
   return [answer, ...details]
 }
 
-describe('the story of a key', () => {
+describe('the key report', () => {
   it('says who has a value, and how long it is fresh', () => {
-    expect(story({ entry: ENTRY })).toEqual([
+    expect(report({ entry: ENTRY })).toEqual([
       'There is a value. It is fresh for another 2 min.',
       'web[1] is the primary of this key. web[2] has a backup.',
       'It takes 2 KB, and is 1 min old.'
@@ -30,16 +30,16 @@ describe('the story of a key', () => {
   })
 
   it('names the member that relays', () => {
-    expect(story({ relay: 'id2' })).toContain(
+    expect(report({ relay: 'id2' })).toContain(
       'This process reaches it through web[2], because the path between is broken.'
     )
   })
 
   it('says that a value is old, or stays for ever', () => {
-    expect(story({ entry: { ...ENTRY, stale: true, expiresAt: NOW - 5_000 } })[0]).toBe(
-      'There is an old value. Its time ended 5 s ago. It may still be used for another 3 min.'
+    expect(report({ entry: { ...ENTRY, stale: true, expiresAt: NOW - 5_000 } })[0]).toBe(
+      'There is an old value. It expired 5 s ago. It may still be used for another 3 min.'
     )
-    expect(story({ entry: { ...ENTRY, expiresAt: Number.POSITIVE_INFINITY } })[0]).toContain('fresh for ever')
+    expect(report({ entry: { ...ENTRY, expiresAt: Number.POSITIVE_INFINITY } })[0]).toContain('fresh for ever')
   })
 
   it.each([
@@ -56,7 +56,7 @@ describe('the story of a key', () => {
     ['left alone for 2 s', { origin: { ...NOTHING.origin, retryAfterMs: 2_000 } }],
     ['Nobody has written or loaded it', {}]
   ] as const)('says why a value is missing: %s', (reason, facts) => {
-    expect(story(facts).join(' ')).toContain(reason)
+    expect(report(facts).join(' ')).toContain(reason)
   })
 
   it('tells the events with names and times for people', () => {
@@ -66,6 +66,6 @@ describe('the story of a key', () => {
   })
 })
 
-it('a list of parts is typed as JSON, and anything else is a text', () => {
+it('a list of parts is typed as JSON, and anything else is a string', () => {
   expect(['lamp', '["acme",42]', '[draft', '42'].map(keyOf)).toEqual(['lamp', ['acme', 42], '[draft', '42'])
 })

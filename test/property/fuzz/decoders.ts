@@ -1,5 +1,5 @@
 /**
- * All functions that read bytes or text of others. Each entry makes inputs that look real, and checks the results.
+ * All functions that read bytes or strings from others. Each entry makes inputs that look real, and checks the results.
  *
  * An input is bytes, so a failure can be printed as hex and replayed. A decoder may accept an input, or refuse it as its
  * documentation says. It fails if it throws another error. It also fails if an accepted value changes when it is encoded
@@ -33,7 +33,7 @@ import { assemble, type Draft, draftOf, type Part, partOf, randomFrom, randomMes
 import { concat, mutated } from './mutate.ts'
 import { hostileMessagePack, randomValue } from './values.ts'
 
-export type HealthCheck = 'accepted' | 'refused'
+export type Verdict = 'accepted' | 'refused'
 
 export interface Decoder {
   readonly name: string
@@ -47,7 +47,7 @@ export interface Decoder {
   /** Whether the documentation promises this error for invalid input. */
   isRefusal(error: unknown): boolean
   /** Checks the result. It throws if the decoder should have refused the input. */
-  judge(outcome: unknown, input: Uint8Array): HealthCheck
+  judge(outcome: unknown, input: Uint8Array): Verdict
   /** Checks what many inputs have left behind. It is called from time to time. */
   settle?(): Promise<void>
 }
@@ -57,7 +57,7 @@ export interface Decoder {
  * messages without fields, and 9 with keys.
  */
 const MESSAGES = 32
-/** Measured: 6, for records whose texts are empty. */
+/** Measured: 6, for records whose strings are empty. */
 const RECORDS = 12
 /** An empty frame has four bytes, and the `Uint8Array` for it takes more than a hundred. */
 const VIEWS = 80
@@ -113,8 +113,8 @@ export const DECODERS: readonly Decoder[] = [
     isRefusal: neverRefuses,
     judge: judgeStream
   },
-  doorDecoder('redis', hostileRequests, readRequests),
-  doorDecoder('memcached', hostileLines, readLines),
+  serverDecoder('redis', hostileRequests, readRequests),
+  serverDecoder('memcached', hostileLines, readLines),
   {
     name: 'value',
     share: 14,
@@ -155,7 +155,7 @@ export const DECODERS: readonly Decoder[] = [
     read: input => decodeKey(textOf(input)),
     isRefusal: hasCode('ERR_MESH_KEY'),
     judge: (outcome, input) => {
-      if (encodeKey(outcome, '') !== textOf(input)) throw new Error('the key is encoded to another text')
+      if (encodeKey(outcome, '') !== textOf(input)) throw new Error('the key is encoded to another string')
       return 'accepted'
     }
   },
@@ -206,7 +206,7 @@ function checkNextValue(): void {
 }
 
 /** The application gets this error, and a primary may encode it again. */
-function judgeFailure(error: unknown): HealthCheck {
+function judgeFailure(error: unknown): Verdict {
   if (!(error instanceof Error)) throw new Error('the failure is not an Error')
   const { name, message, stack } = error
   if (typeof name !== 'string' || typeof message !== 'string' || typeof stack !== 'string')
@@ -340,8 +340,8 @@ interface RequestsResult {
   readonly refusal: string | undefined
 }
 
-/** A door must read the same requests, wherever the stream is divided. */
-function doorDecoder(name: string, make: Decoder['make'], read: (pieces: Buffer[]) => RequestsResult): Decoder {
+/** A protocol server must read the same requests, wherever the stream is divided. */
+function serverDecoder(name: string, make: Decoder['make'], read: (pieces: Buffer[]) => RequestsResult): Decoder {
   return {
     name,
     share: 6,
@@ -366,7 +366,7 @@ function piecesOf(input: Uint8Array): Buffer[] {
   return pieces
 }
 
-/** Commands as clients of the Memcached door send them. The door skips the value of `append` and of a long key. */
+/** Commands as clients of the Memcached server send them. The server skips the value of `append` and of a long key. */
 function hostileLines(dice: Dice): Uint8Array {
   const requests = Array.from({ length: 1 + dice.size(8) }, () => {
     const key = 'k'.repeat(dice.chance(0.95) ? 1 + dice.below(20) : 251)
@@ -397,7 +397,7 @@ function readLines(pieces: Buffer[]): RequestsResult {
   return { requests, refusal }
 }
 
-/** Commands as clients of the Redis door send them, some of them as lines. */
+/** Commands as clients of the Redis server send them, some of them as lines. */
 function hostileRequests(dice: Dice): Uint8Array {
   const requests = Array.from({ length: 1 + dice.size(8) }, () => {
     const words = Array.from({ length: dice.size(6) }, () => dice.bytes(dice.size(60)))
@@ -445,8 +445,8 @@ function readStream(input: Uint8Array): StreamResult {
   return { frames, isAccepted }
 }
 
-/** The reader must deliver the same frames, wherever the stream is divided. A frame over the limit ends the stream. */
-function judgeStream(outcome: unknown, input: Uint8Array): HealthCheck {
+/** The reader must deliver the same frames, wherever the stream is divided. A frame over the limit closes the stream. */
+function judgeStream(outcome: unknown, input: Uint8Array): Verdict {
   const actual = outcome as StreamResult
   const expected = framesOf(input.subarray(2), limitOf(input))
   if (actual.isAccepted !== expected.isAccepted)
@@ -512,7 +512,7 @@ function maybeMutated(dice: Dice, draft: Draft): Uint8Array {
   return dice.chance(0.3) ? draft.bytes : mutated(dice, draft, lastFrame)
 }
 
-/** Text as UTF-16, so that mutations also make halves of surrogate pairs. */
+/** A string as UTF-16, so that mutations also make halves of surrogate pairs. */
 function unitsOf(text: string): Uint8Array {
   return Uint8Array.from(Buffer.from(text, 'utf16le'))
 }

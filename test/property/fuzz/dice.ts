@@ -1,4 +1,4 @@
-/** Random values from a seed. Edge cases are far more frequent than by chance. */
+/** Random values from a seed. Edge cases are far more frequent than in a uniform distribution. */
 import type { Random } from '../../../lib/base/ports/runtime.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 

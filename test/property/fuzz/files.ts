@@ -4,7 +4,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { hostname, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { local } from '../../../lib/adapters/discovery/local.ts'
-import type { HealthCheck } from './decoders.ts'
+import type { Verdict } from './decoders.ts'
 import type { Dice } from './dice.ts'
 import { mutated } from './mutate.ts'
 
@@ -36,7 +36,7 @@ export class MemberFiles {
     return dice.chance(0.5) ? bytes : mutated(dice, { bytes: Uint8Array.from(bytes), spots: [] }, bytes)
   }
 
-  async read(input: Uint8Array): Promise<HealthCheck> {
+  async read(input: Uint8Array): Promise<Verdict> {
     writeFileSync(this.#path, input)
     const found = await this.#source.find({ signal: new AbortController().signal })
     if (found.length > ADDRESSES_MAX) throw new Error(`${found.length} addresses in one file`)

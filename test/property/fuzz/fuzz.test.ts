@@ -102,7 +102,7 @@ describe('the fuzzer finds', () => {
         return claimed
       })
       expect(await messageOfFailure(decoderOf(name))).toMatch(
-        /bytes were allocated for|^(text|member|news|message|prints|key|address|zone|region|namespace|changes|entries|states)/
+        /bytes were allocated for|^(text|member|updates|message|digests|key|address|zone|region|namespace|changes|entries|states)/
       )
     }
   )
@@ -147,7 +147,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure(decoderOf('stream'))).not.toBe('nothing')
   })
 
-  it('a Memcached door that skips a refused value only if all of it is here', async () => {
+  it('a Memcached server that skips a refused value only if all of it is here', async () => {
     vi.spyOn(Input.prototype, 'skip').mockImplementation(Input.prototype.block)
     expect(await messageOfFailure(decoderOf('memcached'))).toMatch(/another division/)
   })
@@ -169,7 +169,7 @@ describe('the fuzzer finds', () => {
     expect(await messageOfFailure({ ...value, read })).toMatch(/shares its memory/)
   })
 
-  it('a key decoder that accepts a second text for the same key', async () => {
+  it('a key decoder that accepts a second string for the same key', async () => {
     const key = decoderOf('key')
     const read = (input: Uint8Array): unknown => {
       const text = Buffer.from(input).toString('utf16le')
@@ -185,7 +185,7 @@ describe('the fuzzer finds', () => {
   })
 
   it('a member that uses the clock of a frame before it has checked the frame', async () => {
-    const times = { monotonic: () => 1, turnMs: () => 1, wall: () => 1, processorMs: () => 1 }
+    const times = { monotonic: () => 1, turnMs: () => 1, wall: () => 1, cpuMs: () => 1 }
     const clock = { ...times, after: () => () => {}, defer: () => {} }
     const { onFrame } = Links.prototype
     vi.spyOn(Links.prototype, 'onFrame').mockImplementation(function (this: Links, peer, lane, bytes) {

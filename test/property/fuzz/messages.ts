@@ -2,8 +2,8 @@
  * Random valid messages, made from the table of layouts. Each field is read from a `RandomReader`, which returns random
  * values instead of bytes. So a new message is fuzzed as soon as it is in the table.
  *
- * A `SpotWriter` encodes the messages, and notes the place of each number and text. So a mutation can change a length or
- * a text on purpose.
+ * A `SpotWriter` encodes the messages, and notes the place of each number and string. So a mutation can change a length or
+ * a string on purpose.
  */
 import { type ByteReader, ByteWriter, Malformed } from '../../../lib/base/bytes.ts'
 import { FrameBuilder } from '../../../lib/cluster/rpc/frame.ts'

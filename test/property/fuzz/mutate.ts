@@ -1,6 +1,6 @@
 /**
  * Changes bytes as a broken network or an attacker would. Mutations flip bits, cut, append and splice. They also write
- * false lengths, invalid text and unusual numbers.
+ * false lengths, invalid strings and unusual numbers.
  */
 import type { Dice } from './dice.ts'
 import type { Draft, Spot } from './messages.ts'

@@ -9,7 +9,7 @@
  * A whole member must also stay the same when it refuses a frame.
  */
 import { AllocationMeter } from './allocation.ts'
-import { DECODERS, type Decoder, type HealthCheck } from './decoders.ts'
+import { DECODERS, type Decoder, type Verdict } from './decoders.ts'
 import { Dice } from './dice.ts'
 import { MemberFiles } from './files.ts'
 import { checkAssembly, withoutStacks } from './messages.ts'
@@ -17,7 +17,7 @@ import { Victim, watchChanges } from './victim.ts'
 
 /**
  * Smaller allocations do not count. They come from errors, and from code that is compiled again after a full
- * collection. That took 200 KB for a text of 30 bytes. A decoder that trusts a false length allocates megabytes.
+ * collection. That took 200 KB for a string of 30 bytes. A decoder that trusts a false length allocates megabytes.
  */
 const ALLOWANCE_BYTES = 512 * 1024
 const MEASURED_AGAIN_MAX = 5
@@ -111,7 +111,7 @@ async function fuzzFiles(seed: string, inputs: number): Promise<Tally> {
     await files.open()
     for (let i = 0; i < inputs; i++) {
       const input = files.make(dice)
-      let verdict: HealthCheck = 'refused'
+      let verdict: Verdict = 'refused'
       const read = async (): Promise<void> => {
         verdict = await files.read(input)
       }
@@ -125,7 +125,7 @@ async function fuzzFiles(seed: string, inputs: number): Promise<Tally> {
 }
 
 /** Repeats one input that was printed with a failure. */
-export async function replay(name: string, input: Uint8Array): Promise<HealthCheck> {
+export async function replay(name: string, input: Uint8Array): Promise<Verdict> {
   const decoder = DECODERS.find(each => each.name === name)
   if (decoder === undefined)
     throw new Error(`there is no decoder '${name}' to replay, only ${DECODERS.map(each => each.name).join(', ')}`)
@@ -136,7 +136,7 @@ export async function replay(name: string, input: Uint8Array): Promise<HealthChe
 
 class Tallying {
   readonly #decoder: string
-  readonly #counts: Record<HealthCheck, number> = { accepted: 0, refused: 0 }
+  readonly #counts: Record<Verdict, number> = { accepted: 0, refused: 0 }
   readonly #beganMs = performance.now()
   #failure: Tally['failure']
 
@@ -145,7 +145,7 @@ class Tallying {
   }
 
   /** Returns false after a failure. */
-  count(input: Uint8Array, judge: () => HealthCheck): boolean {
+  count(input: Uint8Array, judge: () => Verdict): boolean {
     try {
       this.#counts[judge()]++
     } catch (error) {
@@ -180,7 +180,7 @@ class Judge {
     this.#decoder = decoder
   }
 
-  judge(input: Uint8Array): HealthCheck {
+  judge(input: Uint8Array): Verdict {
     const before = input.slice()
     let outcome: unknown
     let thrown: { error: unknown } | undefined

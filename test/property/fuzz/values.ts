@@ -2,7 +2,7 @@
 import type { Dice } from './dice.ts'
 import { concat } from './mutate.ts'
 
-/** First bytes of texts, arrays, maps and extensions with a length, and 0xc1, which MessagePack never uses. */
+/** First bytes of strings, arrays, maps and extensions with a length, and 0xc1, which MessagePack never uses. */
 const HEADS = [0xc1, 0xc4, 0xc5, 0xc6, 0xc7, 0xc8, 0xc9, 0xd9, 0xda, 0xdb, 0xdc, 0xdd, 0xde, 0xdf]
 /** Types of extensions that msgpackr knows. */
 const EXTENSIONS = [0x00, 0x42, 0x62, 0x65, 0x69, 0x70, 0x72, 0x73, 0x74, 0x78, 0xff]

@@ -1,7 +1,7 @@
 /**
  * A whole member as in production, with the clock of the simulator. Its only peer sends what the fuzzer makes.
  *
- * - A malformed frame must end the link. It may change nothing else except the counters of refusals.
+ * - A malformed frame must close the link. It may change nothing else except the counters of refusals.
  * - A valid frame may change the member. But the member must not throw, and none of its requests may fail inside.
  *
  * All changes go through a few methods, and `watchChanges` counts their calls. Sent frames and timers are counted too.
@@ -26,7 +26,7 @@ import { LocalMember } from '../../../lib/member/local-member.ts'
 import { Process, seededRandom, World } from '../../../lib/sim/world.ts'
 import { Store } from '../../../lib/store/store.ts'
 import { MeshClock } from '../../../lib/store/version.ts'
-import { type HealthCheck, hostileFrame, randomGossip } from './decoders.ts'
+import { hostileFrame, randomGossip, type Verdict } from './decoders.ts'
 import type { Dice } from './dice.ts'
 import { assemble, partOf } from './messages.ts'
 import { concat, mutated } from './mutate.ts'
@@ -134,7 +134,7 @@ export class Victim {
     return dice.chance(0.3) ? draft.bytes : mutated(dice, draft, draft.bytes)
   }
 
-  hearFrame(bytes: Uint8Array): HealthCheck {
+  hearFrame(bytes: Uint8Array): Verdict {
     const isFrame = reads(() => readFrame(bytes))
     const before = isFrame ? '' : this.#fingerprint()
     const closedBefore = this.#closed
@@ -146,7 +146,7 @@ export class Victim {
     return isFrame && !wasClosed ? 'accepted' : 'refused'
   }
 
-  hearGossip(bytes: Uint8Array): HealthCheck {
+  hearGossip(bytes: Uint8Array): Verdict {
     const isGossip = reads(() => readWhole(memberGossip, new ByteReader(bytes)))
     const before = isGossip ? '' : this.#fingerprint()
     this.#hearGossip?.(concat(Uint8Array.of(WIRE_VERSION), bytes))

@@ -136,7 +136,7 @@ describe('getMany', () => {
 })
 
 describe('a timeout', () => {
-  it('ends a call during a load, which goes on for other callers', async () => {
+  it('aborts a call during a load, which goes on for other callers', async () => {
     const { t, contexts } = await startWithSlowLoader(620)
     const beganMs = t.now
     const hasty = watch(t, products(t, 1).get('k', { timeout: '300ms' }))
@@ -150,13 +150,13 @@ describe('a timeout', () => {
     expect(contexts[0]?.signal.aborted).toBe(false)
   })
 
-  it('for the whole mesh does not end a call that waits for a load', async () => {
+  it('for the whole mesh does not abort a call that waits for a load', async () => {
     const load = () => t.sleep('5s').then(() => 1)
     const t: Cluster = await withProducts(2, 621, { load }, { options: { timeout: '200ms' } })
     expect(await t.until(products(t, 1).get(keyOf(t, 0)))).toBe(1)
   })
 
-  it('ends a call with ERR_MESH_TIMEOUT if the primary stands still', async () => {
+  it('fails a call with ERR_MESH_TIMEOUT if the primary pauses', async () => {
     const t = await formed(2, { seed: 622, start: member => member.cache('plain', { ttl: '1h' }) })
     t.pause(0)
     const key = keyOf(t, 0, { cache: 'plain', by: 1 })

@@ -170,7 +170,7 @@ describe('a cache', () => {
     expect(await t.until(second.get('k'))).toBeUndefined()
   })
 
-  it('shares no keys with another cache, and tells arrays from texts', async () => {
+  it('shares no keys with another cache, and tells arrays from strings', async () => {
     const t = await formed(2, { seed: 707 })
     const [a, b] = ['a', 'b'].map(name =>
       mesh(t, 0).cache<string, string | readonly (string | number)[]>(name, { ttl: '1h' })
@@ -215,7 +215,7 @@ describe('a primary that has not declared a cache', () => {
     expect(await errorOf(t, cache.get('k'))).toMatchObject({ code: 'ERR_MESH_BACKOFF' })
   })
 
-  it('keeps a value without an end for its stale window after a soft delete', async () => {
+  it('keeps a value without an expiry for its stale window after a soft delete', async () => {
     const { t, cache } = await failing(731, { staleIfError: '1h' })
     await t.until(cache.set('k', 'old'))
     await t.until(cache.delete('k', { soft: true }))

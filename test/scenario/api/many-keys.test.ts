@@ -89,7 +89,7 @@ describe('getMany', () => {
     expect(cache.stats().reads.primary).toBeLessThan(40)
   })
 
-  it('ends before leave() does, so that no load meets a closed database', async () => {
+  it('completes before leave() does, so that no load meets a closed database', async () => {
     const { t, cache } = await withOrigin(9706)
     const read = watch(t, cache.getMany(keys(100)))
     await t.until(mesh(t, 0).leave())
@@ -103,7 +103,7 @@ it('warm begins no more loads than the origin takes', async () => {
 })
 
 describe('the later batches of a write', () => {
-  it('end their values at expiresAt', async () => {
+  it('expire their values at expiresAt', async () => {
     const t: Cluster = await withProducts(3, 9720, { writer: () => t.sleep('100ms') })
     const cache = products(t, 0)
     await t.until(cache.set('first', 'v', { ttl: '1m' }))
@@ -112,7 +112,7 @@ describe('the later batches of a write', () => {
     expect((await t.until(cache.getEntry('key 199')))?.expiresAt).toBeLessThan(expiresAt + 150)
   })
 
-  it('end with the signal of the call, also if an entry has its own', async () => {
+  it('abort with the signal of the call, also if an entry has its own', async () => {
     const t = await withProducts(1, 9721)
     const entry = ['key', 'v', { signal: new AbortController().signal }] as const
     await errorOf(t, products(t, 0).setMany([entry], { signal: AbortSignal.abort() }))

@@ -26,7 +26,7 @@ describe('a mesh of one', () => {
     expect(t.now - beganMs).toBeLessThan(SOON_MS)
   })
 
-  it('resolves flush() at once, and says that no backup has the records', async () => {
+  it('resolves waitForBackups() at once, and says that no backup has the records', async () => {
     const t = await withProducts(1, 8801)
     await t.until(products(t, 0).set('k', 1))
     const beganMs = t.now

@@ -295,7 +295,7 @@ describe('update', () => {
     expect(await t.until(products(t, 0).get('k'))).toBe(32)
   })
 
-  it('ends at its timeout while its function hangs', async () => {
+  it('fails at its timeout while its function hangs', async () => {
     const t = await withProducts(1, 1025)
     const hanging = products(t, 0).update('k', () => new Promise(() => {}), { timeout: '1s' })
     expect((await errorOf(t, hanging)).code).toBe('ERR_MESH_TIMEOUT')
@@ -311,7 +311,7 @@ describe('update', () => {
     expect(error.message).toContain('within the 1000 ms that this call allowed')
   })
 
-  it('ends at its timeout if a later try reads the stored value first, and then waits for a load', async () => {
+  it('fails at its timeout if a later try reads the stored value first, and then waits for a load', async () => {
     let loads = 0
     const t: Cluster = await withProducts(2, 1027, {
       load: () => t.sleep(loads++ === 0 ? '1ms' : '10s').then(() => 1),
@@ -362,7 +362,7 @@ describe('touch', () => {
 })
 
 describe('expiresAt', () => {
-  it('ends a value at that time, and deletes one whose time has passed', async () => {
+  it('expires a value at that time, and deletes one whose time has passed', async () => {
     const t = await withProducts(3, 1040)
     const wallMs = async (): Promise<number> => {
       await t.until(products(t, 1).set('now', 1, { ttl: '1m' }))

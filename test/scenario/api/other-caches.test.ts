@@ -51,7 +51,7 @@ it('a cache at its maxBytes leaves the backups of another one alone', async () =
   expect(await lostSessions(t)).toBe(0)
 })
 
-it('a second backup that is cut off ends no values with one backup, although older ones were cleared', async () => {
+it('a second backup that is cut off removes no values with one backup, although older ones were cleared', async () => {
   const withTwoBackups = (member: Mesh): void => {
     member.cache('sessions', { ttl: '1d' })
     member.cache('pages', { ttl: '1h', backups: 2 })

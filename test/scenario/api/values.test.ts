@@ -83,7 +83,7 @@ describe('values', () => {
     expect(mesh(t, 0).stats()).toMatchObject({ valuesTooLargeTotal: 2, records: 0, memoryBytes: 0 })
   })
 
-  it.each(['maxValueBytes', 'maxBytes'])('from a loader end the old value if they are over %s', async limit => {
+  it.each(['maxValueBytes', 'maxBytes'])('from a loader remove the old value if they are over %s', async limit => {
     let row = 'old'
     const t = await withProducts(2, 407, { [limit]: '2kb', staleWhileRevalidate: '1h', load: () => row })
     const key = keyOf(t, 0)
@@ -299,7 +299,7 @@ describe('a loader that finds nothing', () => {
     expect(calls).toBe(3)
   })
 
-  it('is not called again for 5 s by default, or until a shorter ttl ends', async () => {
+  it('is not called again for 5 s by default, or until a shorter ttl expires', async () => {
     for (const [ttl, chosen, keptMs] of [
       ['1h', {}, 5_000],
       ['1s', {}, 1_000],

@@ -192,7 +192,7 @@ describe('with two versions of a cache', () => {
     const changeOften = async (key: string): Promise<void> => {
       for (let price = 1; price <= 20; price++) {
         const writer = dice.integer(3)
-        // These loads read the row before it changes, and may end after the change.
+        // These loads read the row before it changes, and may complete after the change.
         const earlyReads = [OLD, NEW].map(index => products(t, index).get(key))
         await t.sleep(dice.float() * 20)
         prices.rows.set(key, price)
@@ -219,8 +219,8 @@ describe('with two versions of a cache', () => {
   })
 })
 
-describe('with two versions of a cache with a store', () => {
-  async function storing(seed: number, writeBehind: boolean): Promise<{ t: Cluster; origin: Rows }> {
+describe('with two versions of a cache with a writer', () => {
+  async function withWriter(seed: number, writeBehind: boolean): Promise<{ t: Cluster; origin: Rows }> {
     const origin = new Rows()
     const start = (member: Mesh, index: number): void => {
       const functions = { load: origin.load(), writer: origin.writer(index) }
@@ -233,7 +233,7 @@ describe('with two versions of a cache with a store', () => {
   }
 
   it('a queued write does not land over a later write of the other version', async () => {
-    const { t, origin } = await storing(811, true)
+    const { t, origin } = await withWriter(811, true)
     const keys = times(10, i => `k${i}`)
     for (const key of keys) {
       await t.until(products(t, OLD).set(key, 'first'))
@@ -243,8 +243,8 @@ describe('with two versions of a cache with a store', () => {
     expect(keys.map(key => origin.rows.get(key))).toEqual(keys.map(() => 'second'))
   })
 
-  it('an update is not queued while the other version stores one', async () => {
-    const { t, origin } = await storing(812, true)
+  it('an update is not queued while the other version writes one to the origin', async () => {
+    const { t, origin } = await withWriter(812, true)
     const key = keyOf(t, OLD)
     origin.rows.set(key, '')
     const slow = products(t, NEW).update(key, row => `${row}a`)
@@ -255,7 +255,7 @@ describe('with two versions of a cache with a store', () => {
   })
 
   it('a set is queued after such an update, and does not go through itself', async () => {
-    const { t } = await storing(813, true)
+    const { t } = await withWriter(813, true)
     const key = keyOf(t, OLD)
     const slow = products(t, NEW).compareAndSet(key, null, 'first')
     await t.run('5ms')
@@ -264,7 +264,7 @@ describe('with two versions of a cache with a store', () => {
   })
 
   it.each([false, true])('no update is lost, with writeBehind: %s', async writeBehind => {
-    const { t, origin } = await storing(810, writeBehind)
+    const { t, origin } = await withWriter(810, writeBehind)
     origin.rows.set('k', '')
     const append = async (index: number): Promise<void> => {
       for (let i = 0; i < 5; i++) {

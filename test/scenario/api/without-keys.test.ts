@@ -17,7 +17,7 @@ describe('a client that a newcomer knows only from others', () => {
     return t
   }
 
-  it('is found dead, although the member that knew it has ended first', async () => {
+  it('is found dead, although the member that knew it has exited first', async () => {
     const t = await beforeJoin(9100)
     t.losePower(CLIENT)
     t.restart(NEW)

@@ -50,7 +50,7 @@ describe('a `getOrSet` caller that has the lease of a load', () => {
     expect(waiting.map(({ state }) => state)).toEqual(['fulfilled', 'fulfilled'])
   })
 
-  it('loses the lease if it stands still, and its late result is not stored', async () => {
+  it('loses the lease if it pauses, and its late result is not stored', async () => {
     const t: Cluster = await formed(3, { seed: 202, start: declareProducts })
     const key = keyOf(t, 0)
     const slowLoad = () => t.sleep('500ms').then(() => 'old')

@@ -147,12 +147,12 @@ describe('a read with a loader', () => {
         backups: 2,
         load: async () => {
           calls.push(`member ${index}`)
-          await story.t.sleep('50ms')
+          await scenario.t.sleep('50ms')
           return 'loaded'
         }
       })
-    const story = await meshWithBackups(seed, withValue, start)
-    return { ...story, calls }
+    const scenario = await meshWithBackups(seed, withValue, start)
+    return { ...scenario, calls }
   }
 
   it('does not load a value that a backup has, although the primary has crashed', async () => {

@@ -79,10 +79,10 @@ describe('a slow read', () => {
         backups: 1,
         load: () => (t as Cluster).sleep('300ms').then(() => 'loaded')
       })
-    const story = await meshWithBackup(403, 1, [1], start)
-    t = story.t
-    await t.until(story.cache.delete(story.keys[0] as string))
-    expect(await t.until(story.cache.getEntry(story.keys[0] as string))).toMatchObject({ from: 'load' })
+    const scenario = await meshWithBackup(403, 1, [1], start)
+    t = scenario.t
+    await t.until(scenario.cache.delete(scenario.keys[0] as string))
+    expect(await t.until(scenario.cache.getEntry(scenario.keys[0] as string))).toMatchObject({ from: 'load' })
     expect(mesh(t, 2).stats().readsHedgedTotal).toBe(0)
   })
 

@@ -20,7 +20,7 @@ describe('a stored value', () => {
   it('is found right after a crash that the next primary has not noticed', { tags: ['long'] }, async () => {
     for (const seed of [704, 705]) {
       const t = await startFilled(seed, 4)
-      // Member 1 does not learn that its link has ended, as if the last packet was lost.
+      // Member 1 does not learn that its link has closed, as if the last packet was lost.
       t.cut([0], [1])
       t.crash(0)
       const reads = []
@@ -56,7 +56,7 @@ describe('a stored value', () => {
     expect(reads.filter(({ value }) => value === undefined).map(({ error }) => String(error))).toEqual([])
   })
 
-  it('is found at a backup that is not level, if the new primary falls silent too', async () => {
+  it('is found at a backup that is not in sync, if the new primary falls silent too', async () => {
     const t = await withProducts(5, 707, { backups: 2 }, { options: { timeout: '500ms' } })
     const products = mesh(t, 4).cache<string>('products')
     await t.until(products.setMany(KEYS.map(key => [key, 'lamp'] as const)))

@@ -66,7 +66,7 @@ it('a write that waits for a dead backup gets the next one without delay', async
   expect(writing.state).toBe('fulfilled')
 })
 
-it('a repeated write resolves at the next primary, although its value has ended', async () => {
+it('a repeated write resolves at the next primary, although its value has expired', async () => {
   const t = await withProducts(3, 9_111, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
   const write = products(t, 0).set(key, 1, { ttl: '5ms', backupAcks: 1 })
@@ -76,7 +76,7 @@ it('a repeated write resolves at the next primary, although its value has ended'
   await expect(t.until(write)).resolves.toBeTypeOf('string')
 })
 
-/** Member 2 writes values that no backup gets. Then it leaves, and stands still while member 1 takes its keys. */
+/** Member 2 writes values that no backup gets. Then it leaves, and pauses while member 1 takes its keys. */
 async function writeLeaveAndStall(t: Cluster, keys: readonly string[], value: string): Promise<void> {
   const note = vi.spyOn(FollowerStream.prototype, 'note').mockImplementation(() => {})
   await t.until(products(t, 2).setMany(keys.map(key => [key, value])))
@@ -164,7 +164,7 @@ it('a load does not replace a value that the silent previous primary still has',
   expect(await t.until(products(t, 1).get(key))).toBe('written')
 })
 
-/** Member 2 leaves, and stands still with the last write of the key. Member 3 starts then, and will be its primary. */
+/** Member 2 leaves, and pauses with the last write of the key. Member 3 starts then, and will be its primary. */
 async function joinBehindSilentLeaver(seed: number) {
   const t = await withProducts(4, seed, {}, SLOW)
   const [key] = keysHeldBy(t, 1, 3, 2) as [string]
@@ -361,7 +361,7 @@ it('a value that is loaded before the epoch has begun is not loaded again', asyn
   expect(t.partsOf(2).store.size).toBe(1)
 })
 
-it.each([{ soft: false }, { soft: true }])('a clear ends such a value too (%o)', async options => {
+it.each([{ soft: false }, { soft: true }])('a clear removes such a value too (%o)', async options => {
   const { t, key, recover } = await loadedBeforeEpoch()
   await recover()
   await t.until(products(t, 0).clear(options))

@@ -307,7 +307,7 @@ describe('the list of `keys`', () => {
     expect(staying.filter(key => !seen.has(key))).toEqual([])
   })
 
-  it('ends when it is aborted, when the loop breaks, or at the timeout of one page', async () => {
+  it('stops when it is aborted, when the loop breaks, or at the timeout of one page', async () => {
     const t = await withProducts(3, 1225)
     await t.until(products(t, 1).setMany(times(50, i => [`k${i}`, i])))
     const reason = new Error('enough')

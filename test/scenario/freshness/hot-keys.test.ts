@@ -150,7 +150,7 @@ describe('a hot key', () => {
   })
 })
 
-it('a hot key whose gossip is lost is outdated for less than 2 s, and never for the writer', {
+it('a hot key whose gossip is lost is outdated for less than 2 s, and never for the member that wrote it', {
   tags: ['long']
 }, async () => {
   const scenario = await begin({ seed: 9605, faults: { gossipLoss: 1 } })

@@ -167,7 +167,7 @@ describe('an invalidation with a row version', () => {
   )
 })
 
-it('an invalidation without a version drops the value each time, and does not call `store`', async () => {
+it('an invalidation without a version drops the value each time, and does not call the writer', async () => {
   const stored: unknown[] = []
   const writer = async (key: unknown, value: unknown) => void stored.push([key, value])
   const { t, cache, get, invalidate, key } = await meshWithOrigin(1211, { writer })

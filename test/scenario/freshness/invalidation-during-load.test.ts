@@ -18,7 +18,7 @@ const FORM_MS = 500
 const ORIGIN_MS = 12
 /** The other members read the key at these times: during the load, and near its end. */
 const READS_AT_MS = [4, 11]
-/** After this time, every load has ended. */
+/** After this time, every load has completed. */
 const SETTLE_MS = 60
 const [PRIMARY, CALLER, OTHER] = [0, 1, 2]
 const MEMBERS = [PRIMARY, CALLER, OTHER]
@@ -42,7 +42,7 @@ interface Scenario {
 }
 
 interface Read {
-  /** The read began after the invalidation had ended. */
+  /** The read began after the invalidation had completed. */
   readonly isLater: boolean
   readonly member: number
   readonly result: { state: string; value: number | undefined; error: unknown }

@@ -1,6 +1,6 @@
 /**
- * The near cache: a value that is read again is then read in this process. A change anywhere ends the entry: within
- * milliseconds by gossip, and within two seconds without it. The member that makes the change ends its own entry at once.
+ * The near cache: a value that is read again is then read in this process. A change anywhere invalidates the entry: within
+ * milliseconds by gossip, and within two seconds without it. The member that makes the change drops its own entry at once.
  */
 import { describe, expect, it } from 'vitest'
 import type { LoadingCache } from '../../../lib/api/cache.ts'
@@ -76,7 +76,7 @@ describe('a read of many keys', () => {
     expect(notNear()).toEqual([1, 5])
   })
 
-  it('makes entries that end with a change, a tag and the TTL', async () => {
+  it('makes entries that are invalidated by a change, a tag and the TTL', async () => {
     const { t, keys, notNear } = await readMany(9031)
     await t.until(products<string>(t, 2).set(keys[0], 'new'))
     await t.until(products(t, 2).invalidateTag(keys[30] as string))
@@ -100,7 +100,7 @@ describe('a read of many keys', () => {
 })
 
 describe('a near entry', () => {
-  it('stays if its member clears another prefix, and ends at once with its own', async () => {
+  it('stays if its member clears another prefix, and is invalidated at once by its own', async () => {
     const { t, key } = await startMesh({ seed: 9034 })
     await t.until(products(t, 0).set(key, PRODUCT))
     await t.until(products(t, 1).get(key))
@@ -232,7 +232,7 @@ describe('a near entry', () => {
     expect(await sourceOf(withoutNear.t, 1, withoutNear.key)).toBe('primary')
   })
 
-  it('ends with the TTL of the value', async () => {
+  it('expires with the TTL of the value', async () => {
     const { t, key } = await startMesh({ seed: 9007 })
     await t.until(products<string>(t, 0).set(key, 'v', { ttl: '1s' }))
     await t.until(products(t, 1).get(key))
@@ -284,7 +284,7 @@ describe('a change', () => {
 
   describe.each(Object.keys(CHANGES))('by %s', name => {
     const change = CHANGES[name] as (typeof CHANGES)[string]
-    it.each([0, 1, 2])('at member %i ends all near entries, and its own at once', async by => {
+    it.each([0, 1, 2])('at member %i invalidates all near entries, and its own at once', async by => {
       const { t, key } = await startMesh({ seed: 9100 + by })
       await t.until(products<string>(t, 0).set(key, 'v1'))
       for (const reader of [1, 2]) await t.until(products(t, reader).get(key))
@@ -333,7 +333,7 @@ describe('a change', () => {
   })
 })
 
-it.each(['get', 'getMany'] as const)('%s from the primary ends an older near entry', async call => {
+it.each(['get', 'getMany'] as const)('%s from the primary invalidates an older near entry', async call => {
   const { t, key } = await startMesh({ seed: 9410, faults: { gossipLoss: 1 } })
   const cache = products<string>(t, 1)
   await t.until(products<string>(t, 0).set(key, 'v1'))
@@ -378,7 +378,7 @@ describe('a primary that does not answer', () => {
   })
 })
 
-it('a change ends near entries at once after their key has moved, and the other entries stay', async () => {
+it('a change invalidates near entries at once after their key has moved, and the other entries stay', async () => {
   const t = await withProducts(3, 9302, { near: {} }, { options: weighing([1, 0, 1]) })
   const [key, staying] = [keyOf(t, 0), keyOf(t, 2)]
   for (const each of [key, staying]) {
@@ -401,7 +401,7 @@ it('near entries do not hide a short window of refreshAhead from the primary', a
   expect(sources.filter(source => source === 'near').length).toBeGreaterThan(0.8 * sources.length)
 })
 
-it('a soft invalidateTag of the mesh ends the near entries of its caller at once', async () => {
+it('a soft invalidateTag of the mesh invalidates the near entries of its caller at once', async () => {
   const { t, key } = await startMesh({ seed: 9421, cache: { staleIfError: '1h' }, faults: { gossipLoss: 1 } })
   await t.until(products(t, 0).set(key, PRODUCT, { tags: ['x'] }))
   expect([await sourceOf(t, 1, key), await sourceOf(t, 1, key)]).toEqual(['primary', 'near'])
@@ -409,7 +409,7 @@ it('a soft invalidateTag of the mesh ends the near entries of its caller at once
   expect(await entry(t, 1, key)).toMatchObject({ stale: true })
 })
 
-it('refresh ends a near entry that its caller has got during the load', async () => {
+it('refresh invalidates a near entry that its caller has got during the load', async () => {
   let loads = 0
   const load = (): Promise<number> => t.sleep(50).then(() => ++loads)
   const t: Cluster = await withProducts(3, 9422, { near: {}, load }, { faults: { gossipLoss: 1 } })
@@ -421,7 +421,7 @@ it('refresh ends a near entry that its caller has got during the load', async ()
   expect([await t.until(refreshed), await t.until(cache.get(key))]).toEqual([2, 2])
 })
 
-it('near entries end when their member joins a new mesh with a lower clock', async () => {
+it('near entries expire when their member joins a new mesh with a lower clock', async () => {
   const t = await withProducts(2, 9423, { near: {} }, { options: weighing([0, 1]), newIds: true })
   t.crash(1)
   t.restart(0, { clockAheadMs: 50_000 })

@@ -135,7 +135,7 @@ describe('a soft delete', () => {
     expect([await get(key), origin.calls]).toEqual([2, 2])
   })
 
-  it('ends near entries, and the stale value does not become one', async () => {
+  it('invalidates near entries, and the stale value does not become one', async () => {
     const { t, origin, get, cache, softDelete, key } = await startMesh(1109, { near: {}, staleIfError: '10m' })
     for (let i = 0; i < 3; i++) {
       await get(key)
@@ -181,7 +181,7 @@ describe('a soft delete', () => {
   })
 })
 
-it('a soft delete with a store does not call the store, and a running write leaves no fresh value', async () => {
+it('a soft delete does not call the writer, and a running write leaves no fresh value', async () => {
   const stored: unknown[] = []
   let writerMs = 0
   const writer = async (key: Key, value: unknown) => {
@@ -276,7 +276,7 @@ describe('a soft clear', () => {
     expect(missed).toEqual([])
   })
 
-  it('ends soon after its timeout while the records of a healed split come slowly', async () => {
+  it('fails soon after its timeout while the records of a healed split come slowly', async () => {
     const t = await formed(2, { seed: 1150, options: { transferRate: '64kb' } })
     const cache = (by: number) => mesh(t, by).cache('pages', { ttl: '1h', staleIfError: '10m' })
     const [own, other] = [cache(0), cache(1)]
@@ -292,7 +292,7 @@ describe('a soft clear', () => {
     expect(t.now - beganMs).toBeLessThan(4_000)
   })
 
-  it('ends at its timeout while records come to the member of the caller', async () => {
+  it('fails at its timeout while records come to the member of the caller', async () => {
     const start: ClusterOptions['start'] = member => void member.cache('products', { ttl: '1h', staleIfError: '10m' })
     const t = await formed(2, { seed: 1125, start, options: { transferRate: '64kb' } })
     const cache = (by: number) => mesh(t, by).cache('products')
@@ -306,7 +306,7 @@ describe('a soft clear', () => {
     expect(clearing.state).toBe('rejected')
   })
 
-  it('brings no deleted value back if a member stands still between two slices', async () => {
+  it('brings no deleted value back if a member pauses between two slices', async () => {
     const { t, cache } = await startMesh(1160, { staleWhileRevalidate: '1h' })
     const keys = keysOf(t, 0, 300)
     await t.until(cache(0).setMany(keys.map(key => [key, 1])))
@@ -429,7 +429,7 @@ describe('a stale value', () => {
     expect(await t.until(cache(1).update(key, row => 10 * (row as number)))).toBe(20)
   })
 
-  it('ends if the origin has no row any more, even with a negativeTtl of 0', async () => {
+  it('is removed if the origin has no row any more, even with a negativeTtl of 0', async () => {
     const { t, cache, get, softDelete, key } = await startMesh(1133, { staleWhileRevalidate: '1h', negativeTtl: 0 })
     await get(key)
     await softDelete(key)

@@ -56,7 +56,7 @@ describe('staleWhileRevalidate', () => {
     expect(origin.calls).toBeGreaterThan(20)
   })
 
-  it('ends with its window, so that a read waits for a load again', async () => {
+  it('expires with its window, so that a read waits for a load again', async () => {
     const { t, origin, get, key } = await startMesh(902, { staleWhileRevalidate: '5s' })
     await get(key)
     await t.run('15s')
@@ -121,7 +121,7 @@ describe('staleIfError', () => {
     expect([await get(key), origin.calls]).toEqual([3, 3])
   })
 
-  it('ends with its window, and does not apply with allowStale: false', async () => {
+  it('expires with its window, and does not apply with allowStale: false', async () => {
     const { t, origin, get, key } = await startMesh(911, { staleIfError: '30s', errorBackoff: 0 })
     await get(key)
     await t.run('11s')

@@ -36,7 +36,7 @@ async function listedKeys(t: Cluster, by: number): Promise<string[]> {
   return all
 }
 
-/** Each load returns another row. Its tag is known only when the load ends. */
+/** Each load returns another row. Its tag is known only when the load completes. */
 async function startLoading(seed: number, options: object = {}) {
   let calls = 0
   const t: Cluster = await withProducts(3, seed, {
@@ -113,7 +113,7 @@ describe('invalidateTag', () => {
     for (const by of [0, 2, 3]) expect(await remainingValues(t, by), `member ${by}`).toEqual([...BLUE_VALUES, 'plain'])
   })
 
-  it('ends near entries in all data members before it resolves', async () => {
+  it('invalidates near entries in all data members before it resolves', async () => {
     const t = await withProducts(3, 9405, { near: {}, backups: 0 })
     await t.until(products(t, 1).set('k', 1, { tags: ['red'] }))
     for (const by of [0, 1, 2])
@@ -156,7 +156,7 @@ describe('invalidateTag', () => {
     await t.until(products(t, 0).invalidateTag([]))
   })
 
-  it('ends an older value without the tag that a primary has written in a split', async () => {
+  it('invalidates an older value without the tag that a primary has written in a split', async () => {
     const t = await withProducts(3, 7311)
     await t.until(products(t, 0).setMany(KEYS.map(key => [key, 'first'] as const)))
     await t.run('1s')

@@ -122,7 +122,7 @@ describe('memory', () => {
       return values.filter(value => value !== undefined).length
     }
     expect(await found('all')).toBe(300)
-    // Each of two members has 8 KB for records of about 190 bytes. Backups take all the room they can get.
+    // Each of two members has 8 KB for records of about 190 bytes. Backups take all the memory they can get.
     expect(await found('few')).toBeGreaterThan(25)
     expect(await found('few')).toBeLessThanOrEqual(88)
   })

@@ -3,7 +3,7 @@ import type { LoadContext } from '../../../lib/cluster/topology/cache-definition
 import type { Cluster } from '../../../lib/testing.ts'
 import { keyOf, mesh, products, watch, withProducts } from '../../support/scenario.ts'
 
-/** An origin whose loads end when the test answers them, or when their signal aborts. */
+/** An origin whose loads settle when the test answers them, or when their signal aborts. */
 class SlowOrigin {
   readonly signals: AbortSignal[] = []
   readonly #settle: ((row: string) => void)[] = []

@@ -224,7 +224,7 @@ describe('warm', () => {
     expect(calls.flat().length).toBeLessThan(120)
   })
 
-  it('goes on after a failed load, but ends at an abort or an invalid key', async () => {
+  it('goes on after a failed load, but stops at an abort or an invalid key', async () => {
     const { t, cache } = await meshWithLoadMany(976, keys => keys.map(key => (key === 'k3' ? new Error('no') : key)))
     expect(await t.until(cache(1).warm(KEYS.slice(0, 10)))).toEqual({ loaded: 9, present: 0, failed: 1 })
     const aborter = new AbortController()
@@ -240,7 +240,7 @@ describe('warm', () => {
     expect((await errorOf(t, cache(1).warm(5 as never))).message).toMatch(/to be an iterable of keys/)
   })
 
-  it('ends at once if it is aborted in a pause, or if its member leaves', async () => {
+  it('stops at once if it is aborted in a pause, or if its member leaves', async () => {
     const { t, cache } = await meshWithLoadMany(978)
     const aborter = new AbortController()
     const paused = watch(t, cache(1).warm(KEYS, { rate: 0.01, signal: aborter.signal }))

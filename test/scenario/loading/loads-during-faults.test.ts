@@ -26,7 +26,7 @@ async function readNewKeys(t: Cluster, healthy: readonly number[], ms: number, c
 }
 
 const FAULTS: readonly (readonly [string, (t: Cluster) => void])[] = [
-  ['stands still', t => t.pause(0)],
+  ['pauses', t => t.pause(0)],
   ['has lost its power, so that no socket closes', t => t.cut([0], [1, 2, 3])],
   ['cannot be reached by one other member', t => t.cut([0], [1])],
   ['has crashed', t => t.crash(0)]
@@ -109,7 +109,7 @@ it.each([0, 1])('a process that has deleted a key does not join its own earlier 
   expect(await t.until((await readWithoutPrimary()).promise)).toBe('new')
 })
 
-describe('while the primary stands still', () => {
+describe('while the primary is paused', () => {
   /** The loader returns the number of its call. Member 1 reads, and has no backup to ask. */
   async function withoutPrimary(seed: number, ttl: '1h' | '300ms' = '1h') {
     const reasons: string[] = []
@@ -167,7 +167,7 @@ it('a new primary stores its earlier result only for the rest of the ttl', async
   expect(await t.until(products(t, 1).has(key))).toBe(false)
 })
 
-it('a primary that has stood still for 3 s takes the result of a lease, so no reader waits for its end', async () => {
+it('a primary that has paused for 3 s takes the result of a lease, so no reader waits for it to expire', async () => {
   const t = await withProducts(3, 7_344, { backups: 0 })
   const key = keyOf(t, 1)
   const load = (): string => {

@@ -264,7 +264,7 @@ it('loads that have waited for loadTimeout do not make others run without a perm
   expect(calls.max).toBe(4)
 })
 
-it('loaders that wait for other keys of their own cache end with errors that name this cause', async () => {
+it('loaders that wait for other keys of their own cache fail with errors that name this cause', async () => {
   const load = async (key: string): Promise<unknown> => (key === 'inner' ? 'row' : products(t, 0).get('inner'))
   const t: Cluster = await withProducts(1, 1144, { load, loadConcurrency: 1, loadTimeout: '1s' })
   const reads = await t.until(Promise.allSettled(['a', 'b', 'c'].map(key => products(t, 0).get(key))))
@@ -330,7 +330,9 @@ describe('far more loads than the origin can take', () => {
     expect(Math.min(...shares)).toBeGreaterThanOrEqual(members.length / MEMBERS / 4)
   })
 
-  it('do not exceed the limit by far after a short cut, in which permits have ended', { tags: ['long'] }, async () => {
+  it('do not exceed the limit by far after a short cut, in which permits have expired', {
+    tags: ['long']
+  }, async () => {
     const { t, read } = await flooded(1148, LOAD_MS + 50)
     const coordinator = coordinatorOf(t, 'products')
     await read(4 * LOAD_MS)

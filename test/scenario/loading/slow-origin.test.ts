@@ -46,7 +46,7 @@ it.each(Object.entries(FAULTS))('staleIfError holds if the primary %s while the 
   expect(await t.until(reads)).toEqual(times(5, () => `row ${key}`))
 })
 
-it('the breaker opens and closes, even if all callers give up before their loads end', async () => {
+it('the breaker opens and closes, even if all callers give up before their loads complete', async () => {
   const { t, origin } = await withOrigin(1, { ttl: '1h', breaker: true })
   const impatient = (key: string) => errorOf(t, products(t, 0).get(key, { timeout: 10 }))
   origin.takesMs = 60_000
@@ -195,7 +195,7 @@ it.each([
   expect(await t.until(products(t, 0).get(key))).toBe('report')
 })
 
-it.each([0, 9_000])('staleIfError holds for a reader that stands still, if loads fail after %d ms', async ms => {
+it.each([0, 9_000])('staleIfError holds for a reader that pauses, if loads fail after %d ms', async ms => {
   const load = (_: string) => t.sleep(ms).then(() => Promise.reject(new Error('down')))
   const t: Cluster = await formed(4, {
     seed: 9715,

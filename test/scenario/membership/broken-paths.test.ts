@@ -143,7 +143,7 @@ describe('a silent link', () => {
     expect(dials).toHaveBeenCalledTimes(1)
   })
 
-  it('stays if its peer has only stood still', async () => {
+  it('stays if its peer has only paused', async () => {
     const t = await withProducts(2, 7_316)
     await t.run('10s')
     t.pause(1)

@@ -11,20 +11,20 @@ const KEYS = times(40, i => `k${i}`)
 
 /** The latest process of each member. */
 const processes = new Map<string, Process>()
-/** How long the clocks of a process have stood still, all in all. */
-const stoodStillMs = new Map<Process, number>()
+/** How long the clocks of a process have paused, all in all. */
+const pausedMs = new Map<Process, number>()
 /** The error of the wall clock with which the next process of a member starts. */
 const startsOffMs = new Map<string, number>()
 
-/** Machines whose clocks stand still while they are paused, and machines that start with a wrong wall clock. */
+/** Machines whose clocks stop while they are paused, and machines that start with a wrong wall clock. */
 beforeEach(() => {
-  for (const map of [processes, stoodStillMs, startsOffMs]) map.clear()
+  for (const map of [processes, pausedMs, startsOffMs]) map.clear()
   const { clockOf } = World.prototype
   vi.spyOn(World.prototype, 'clockOf').mockImplementation(function (this: World, process) {
     processes.set(process.name, process)
     process.wallSkewMs += startsOffMs.get(process.name) ?? 0
     const clock = clockOf.call(this, process)
-    const monotonic = (): number => clock.monotonic() - (stoodStillMs.get(process) ?? 0)
+    const monotonic = (): number => clock.monotonic() - (pausedMs.get(process) ?? 0)
     const after = (ms: number, fn: () => void): (() => void) => {
       const dueMs = monotonic() + ms
       const fire = (): void => {
@@ -38,15 +38,15 @@ beforeEach(() => {
   })
 })
 
-/** All clocks of these members stand still meanwhile, as those of a paused virtual machine do. */
-async function standStill(t: Cluster, members: readonly number[], ms: number, meanwhile: () => Promise<unknown>) {
+/** All clocks of these members stop meanwhile, as those of a paused virtual machine do. */
+async function pauseMachines(t: Cluster, members: readonly number[], ms: number, meanwhile: () => Promise<unknown>) {
   for (const member of members) t.pause(member)
   await t.world.run(ms - 5_000)
   await t.until(meanwhile())
   await t.world.run(5_000)
   for (const member of members) {
     const process = processes.get(`member-${member}`) as Process
-    stoodStillMs.set(process, (stoodStillMs.get(process) ?? 0) + ms)
+    pausedMs.set(process, (pausedMs.get(process) ?? 0) + ms)
     process.wallSkewMs -= ms
     t.resume(member)
   }
@@ -70,7 +70,7 @@ const start = (member: ReturnType<typeof mesh>): unknown => member.cache('produc
 const memberCounts = (t: Cluster): number[] => t.meshes.map(({ members }) => members.length)
 const readyOf = (t: Cluster, member: number) => mesh(t, member).health().ready
 
-describe('a paused machine whose clocks stood still', () => {
+describe('a paused machine whose clocks stopped', () => {
   it.each([
     [2, [0], 61_000],
     [3, [0], 10 * MINUTE_MS],
@@ -83,7 +83,7 @@ describe('a paused machine whose clocks stood still', () => {
     async (size, paused, ms) => {
       const t = await formed(size, { seed: 5_200 + size, start })
       await t.until(writeAll(t, 0, 'old'))
-      await standStill(t, paused, ms, () => writeAll(t, size - 1, 'new'))
+      await pauseMachines(t, paused, ms, () => writeAll(t, size - 1, 'new'))
       await t.world.run(2_000)
       await check(t, 'new')
       expect(memberCounts(t)).toEqual(times(size, () => size))
@@ -107,16 +107,16 @@ describe('a paused machine whose clocks stood still', () => {
   it('does so each time, also after many short pauses', { tags: ['long'] }, async () => {
     const t = await formed(4, { seed: 5_211, start })
     for (const value of times(5, i => `${i}`)) {
-      await standStill(t, [0], 40_000, () => writeAll(t, 1, value))
+      await pauseMachines(t, [0], 40_000, () => writeAll(t, 1, value))
       await t.world.run(2_000)
       await check(t, value)
     }
     expect(memberCounts(t)).toEqual([4, 4, 4, 4])
   })
 
-  it('is ready afterwards, although most of the others have gone meanwhile', async () => {
+  it('is ready afterwards, although most of the others have departed meanwhile', async () => {
     const t = await formed(5, { seed: 5_212, start })
-    await standStill(t, [0], 2 * MINUTE_MS, async () => {
+    await pauseMachines(t, [0], 2 * MINUTE_MS, async () => {
       for (const member of [2, 3, 4]) t.crash(member)
     })
     await t.world.run(10_000)
@@ -127,7 +127,7 @@ describe('a paused machine whose clocks stood still', () => {
   it('does so while another member restarts', async () => {
     const t = await formed(4, { seed: 5_210, start })
     await t.until(writeAll(t, 0, 'old'))
-    await standStill(t, [0], 5 * MINUTE_MS, () => writeAll(t, 1, 'new'))
+    await pauseMachines(t, [0], 5 * MINUTE_MS, () => writeAll(t, 1, 'new'))
     t.restart(2)
     await t.world.run(5_000)
     await check(t, 'new')
@@ -313,7 +313,7 @@ describe('a process that has run apart, with a wrong clock', () => {
     expect(readyOf(t, 2).ok).toBe(true)
   })
 
-  it('is ready again when the members that refused it have gone', async () => {
+  it('is ready again when the members that refused it have departed', async () => {
     const t = await startedApart(3, 5 * MINUTE_MS)
     expect(readyOf(t, 2).ok).toBe(false)
     for (const member of [0, 1]) t.crash(member)

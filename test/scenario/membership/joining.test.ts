@@ -302,8 +302,8 @@ describe('the first member', () => {
   it('does not wait for a process with another secret', async () => {
     const t = await formed(2, { seed: 9451, start: declare })
     for (const index of [0, 1]) t.crash(index)
-    const stranger = t.network.transport(new Process('stranger', 0), 'stranger', 'member-1:7700', ['another secret'])
-    await stranger.start({ onUp: () => {}, onDown: () => {}, onFrame: () => {}, onDrain: () => {} })
+    const outsider = t.network.transport(new Process('outsider', 0), 'outsider', 'member-1:7700', ['another secret'])
+    await outsider.start({ onUp: () => {}, onDown: () => {}, onFrame: () => {}, onDrain: () => {} })
     t.restart(0)
     await t.until(mesh(t, 0).ready({ warm: 1 }), 200)
   })

@@ -1,4 +1,4 @@
-/** The events of `npm run bench:scale`, with as many members as a test can afford. */
+/** The events of `npm run bench -- scale`, with as many members as a test can afford. */
 import { expect, it } from 'vitest'
 import { EVENTS, type EventName, LargeMesh } from '../../sim/large-mesh.ts'
 

@@ -354,7 +354,7 @@ function startWeighted(seed: number, weights: readonly number[]): Promise<Cluste
 }
 
 /** A process on the same network that speaks the protocol and is not a member. */
-class Stranger {
+class RawPeer {
   readonly linkEvents: string[] = []
   readonly #t: Cluster
   readonly #transport
@@ -399,24 +399,24 @@ function frame(message: MessageOf<'hello'> | MessageOf<'absent'>, clockMs = 0): 
   return builder.finish({ clockMs, viewHash: 0 })
 }
 
-describe('a stranger on the network', () => {
+describe('an unknown peer on the network', () => {
   it.each([
-    ['it belongs to another mesh', frame(hello('stranger', { mesh: 'other' })), 'belongs to the mesh "other"'],
-    ['it has another number of partitions', frame(hello('stranger', { partitions: 1024 })), 'has 1024 partitions'],
-    ['it places keys differently', frame(hello('stranger', { placement: 1 })), 'places keys differently'],
+    ['it belongs to another mesh', frame(hello('outsider', { mesh: 'other' })), 'belongs to the mesh "other"'],
+    ['it has another number of partitions', frame(hello('outsider', { partitions: 1024 })), 'has 1024 partitions'],
+    ['it places keys differently', frame(hello('outsider', { placement: 1 })), 'places keys differently'],
     ['it has not proved its id', frame(hello('member-1')), 'not the id it proved'],
     ['it does not begin with hello', frame({ type: 'absent' }), 'began with absent instead of hello'],
     ['it sends malformed bytes', Uint8Array.of(1, 2, 3), 'malformed bytes'],
     ['it has another wire version', Uint8Array.of(0xca, 99, ...new Array(40).fill(0)), 'wire version 99'],
-    ['its clock is far ahead', frame(hello('stranger'), 2e12), 'clock is more than a minute ahead']
+    ['its clock is far ahead', frame(hello('outsider'), 2e12), 'clock is more than a minute ahead']
   ])('is refused with the reason if %s, and the mesh goes on', async (_, bytes, reason) => {
     const t = await formed(2, { seed: 860, start: declare })
     await t.until(products<string>(t, 0).set('k', 'v'))
     await t.until(products<string>(t, 1).set('l', 'v'))
-    const stranger = new Stranger(t, 'stranger')
-    await stranger.connect(0)
-    await stranger.send(0, bytes)
-    expect(stranger.linkEvents.at(-1)).toContain(reason)
+    const peer = new RawPeer(t, 'outsider')
+    await peer.connect(0)
+    await peer.send(0, bytes)
+    expect(peer.linkEvents.at(-1)).toContain(reason)
     expect(memberCounts(t)).toEqual([2, 2])
     expect(mesh(t, 0).stats().linksRefusedTotal).toBe(1)
     await readAll(t, [0, 1])
@@ -424,18 +424,18 @@ describe('a stranger on the network', () => {
 
   it('becomes a member if it sends a valid hello', async () => {
     const t = await formed(2, { seed: 861 })
-    const stranger = new Stranger(t, 'stranger')
-    await stranger.connect(0)
-    await stranger.send(0, frame(hello('stranger')))
+    const peer = new RawPeer(t, 'outsider')
+    await peer.connect(0)
+    await peer.send(0, frame(hello('outsider')))
     expect(mesh(t, 0).members).toHaveLength(3)
   })
 
   it('loses its link if it sends nothing', async () => {
     const t = await formed(2, { seed: 862 })
-    const stranger = new Stranger(t, 'stranger')
-    await stranger.connect(0)
+    const peer = new RawPeer(t, 'outsider')
+    await peer.connect(0)
     await t.run('30s')
-    expect(stranger.linkEvents.at(-1)).toContain('down')
+    expect(peer.linkEvents.at(-1)).toContain('down')
   })
 })
 
@@ -445,7 +445,7 @@ it('a member that names foreign services makes others dial them a few times only
   const t = await formed(3, { seed: 870, start: declare })
   const dials = vi.spyOn(t.network, 'connect')
   const dialsTo = (address: string): number => dials.mock.calls.filter(([, to]) => to === address).length
-  const wild = new Stranger(t, 'wild')
+  const wild = new RawPeer(t, 'wild')
   await wild.connect(0)
   const addresses = ['10.9.9.9:22', '127.0.0.1:22', '0.0.0.0:22', '169.254.169.254:80']
   await wild.send(0, frame(hello('wild', { record: record('wild', { weight: 0, addresses }) })))

@@ -128,7 +128,7 @@ describe('a wrong call', () => {
   )
 
   it.each([
-    ['members as text', { members: '3' }],
+    ['members as a string', { members: '3' }],
     ['no member', { members: 0 }],
     ['warm over 1', { warm: 1.1 }],
     ['warm as a percentage', { warm: '90%' }],
@@ -146,8 +146,8 @@ it('malformed gossip is refused each time, but causes only one warning a minute'
   const t = await formed(2, { seed: 954 })
   const warned: string[] = []
   mesh(t, 0).on('warning', ({ code }) => void warned.push(code))
-  const stranger = t.network.pubsub({} as never, 'stranger')
-  for (let i = 0; i < 20; i++) stranger.publish('cachemesh/sim/members', Uint8Array.of(1, 2, 3))
+  const outsider = t.network.pubsub({} as never, 'outsider')
+  for (let i = 0; i < 20; i++) outsider.publish('cachemesh/sim/members', Uint8Array.of(1, 2, 3))
   await t.run('2s')
   const { linksRefusedTotal, logLinesWithheldTotal } = mesh(t, 0).stats()
   expect(warned).toEqual(['CACHEMESH_GOSSIP_REFUSED'])

@@ -1,6 +1,6 @@
 /**
  * One silence decides who is there (PROTOCOL M4): after 2.5 s a member counts for nothing, and nobody takes its place
- * before 3 s. These stories have lost writes or failed calls, when several rules answered the question.
+ * before 3 s. These scenarios have lost writes or failed calls, when several rules answered the question.
  */
 import { describe, expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
@@ -63,7 +63,7 @@ describe('a member whose last tick is just 2.5 s ago', () => {
   })
 })
 
-describe('a member that stands still', () => {
+describe('a member that pauses', () => {
   it.each([
     [3, '2400ms'],
     [5, '1200ms'],
@@ -127,7 +127,7 @@ it.each([
       calls.push(watch(t, i % 2 === 0 ? products(t, by).get(key) : products(t, by).set(key, key)))
       await t.run('25ms')
     }
-    // All of them are gone from all views within 5 s.
+    // All of them are removed from all views within 5 s.
     for (const index of live) expect(mesh(t, index).members).toHaveLength(live.length)
     await t.run('1s')
     expect(calls.filter(call => !isResolved(call))).toEqual([])

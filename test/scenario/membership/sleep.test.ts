@@ -1,5 +1,5 @@
 /**
- * Long runs of a calm mesh. Its members sleep while nothing happens, and an application must not notice that: each story
+ * Long runs of a calm mesh. Its members sleep while nothing happens, and an application must not notice that: each scenario
  * is the same as if they had been awake.
  */
 import { describe, expect, it } from 'vitest'
@@ -8,7 +8,7 @@ import { formed, mesh, primaryOfKey } from '../../support/scenario.ts'
 
 const HOUR_MS = 3_600_000
 
-/** The world itself lets nobody sleep, and takes a second of processor time for each member. */
+/** The world itself lets nobody sleep, and takes a second of CPU time for each member. */
 const WAYS = {
   asleep: { tags: [], pass: (t: Cluster, ms: number) => t.run(ms) },
   awake: { tags: ['long'], pass: (t: Cluster, ms: number) => t.world.run(ms) }

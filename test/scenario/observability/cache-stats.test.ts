@@ -1,4 +1,4 @@
-/** The numbers of a cache tell where answers came from, and each member can tell those of all. */
+/** The metrics of a cache tell where answers came from, and each member can tell those of all. */
 import { expect, it } from 'vitest'
 import type { Mesh } from '../../../lib/api/mesh.ts'
 import { READ_SOURCES } from '../../../lib/base/observe/cache-counters.ts'
@@ -23,7 +23,7 @@ it('counts each read of a caller once, by the source of its answer', async () =>
   expect(hitRatio).toBeCloseTo(1 - (KEYS.length + 11) / (4 * KEYS.length + 11))
 })
 
-it('counts a read that ends at its timeout as failed', async () => {
+it('counts a read that times out as failed', async () => {
   const t = await formed(2, { seed: 9611, start })
   const cache = products<string>(t, 0)
   const [key, other] = keysOf(t, 1, 2) as [string, string]
@@ -80,7 +80,7 @@ it('stays safe to stop while partitions get their first values', async () => {
 it.each([
   { which: 'first', before: 0 },
   { which: 'second', before: 1 }
-])('is not safe to stop if a backup stands still, and lacks the $which value of a partition', async ({ before }) => {
+])('is not safe to stop if a backup pauses, and lacks the $which value of a partition', async ({ before }) => {
   const t = await formed(2, { seed: 9605, start })
   const key = keyOf(t, 0)
   if (before > 0) await t.until(products(t, 0).set(key, 'old'))

@@ -24,16 +24,16 @@ function collectWarnings(size: number): { t: Cluster; warnings: Warning[] } {
 }
 
 /** A process with another secret. */
-function strangerAt(t: Cluster, address: string) {
-  return t.network.transport(new Process('stranger', 0), 'stranger', address, ['another secret'])
+function outsiderAt(t: Cluster, address: string) {
+  return t.network.transport(new Process('outsider', 0), 'outsider', address, ['another secret'])
 }
 
 describe('a member that looks for others', () => {
   it('warns within 5 s that it is alone, again after ten minutes, and soon for a new reason', async () => {
     const { t, warnings } = collectWarnings(2)
     t.crash(1)
-    const stranger = strangerAt(t, 'member-1:7700')
-    await stranger.start(NO_EVENTS)
+    const outsider = outsiderAt(t, 'member-1:7700')
+    await outsider.start(NO_EVENTS)
     await t.run('5s')
     expect(warnings).toMatchObject([
       { code: 'CACHEMESH_ALONE', message: expect.stringContaining("mesh 'sim' is alone") }
@@ -45,7 +45,7 @@ describe('a member that looks for others', () => {
     expect(warnings).toHaveLength(1)
     await t.run('1m')
     expect(warnings).toHaveLength(2)
-    t.network.stopListening(stranger)
+    t.network.stopListening(outsider)
     await t.run('10s')
     expect(warnings.slice(2)).toMatchObject([
       { message: expect.stringContaining('member-1:7700: nobody listens there') }
@@ -82,17 +82,17 @@ describe('a member that looks for others', () => {
   })
 })
 
-it('a member refuses a stranger, warns once with the reason, and counts each attempt', async () => {
+it('a member refuses an unauthenticated peer, warns once with the reason, and counts each attempt', async () => {
   const { t, warnings } = collectWarnings(1)
   await t.run('1s')
-  const stranger = strangerAt(t, 'stranger:1')
-  await stranger.start(NO_EVENTS)
+  const outsider = outsiderAt(t, 'outsider:1')
+  await outsider.start(NO_EVENTS)
   for (let i = 0; i < 5; i++)
-    await expect(t.until(stranger.connect('member-0:7700'))).rejects.toThrow(/another secret, or none/)
+    await expect(t.until(outsider.connect('member-0:7700'))).rejects.toThrow(/another secret, or none/)
   expect(warnings).toMatchObject([
     {
       code: 'CACHEMESH_AUTH_FAILED',
-      message: expect.stringMatching(/refused a process at stranger .*another secret.*mesh "sim".*same name and secret/)
+      message: expect.stringMatching(/refused a process at outsider .*another secret.*mesh "sim".*same name and secret/)
     }
   ])
   expect(mesh(t, 0).stats().authFailuresTotal).toBe(5)
@@ -118,10 +118,10 @@ describe('a member whose event loop runs late again and again', () => {
     ])
   })
 
-  it('warns of too little processor time if other programs have the processor', async () => {
+  it('warns of too little CPU time if other programs have the CPU', async () => {
     const warnings = await warningsWhileLate(2, 200, true)
     expect(warnings).toMatchObject([
-      { code: 'CACHEMESH_BUSY', message: expect.stringContaining('gets too little processor time') }
+      { code: 'CACHEMESH_BUSY', message: expect.stringContaining('gets too little CPU time') }
     ])
     expect(warnings[0]?.message).not.toContain('thread')
   })
@@ -137,7 +137,7 @@ describe('a member whose event loop runs late again and again', () => {
       return warnings.map(({ message }) => message)
     }
     expect(await warnedAfterStall()).toEqual([])
-    expect(await warnedAfterStall()).toEqual([expect.stringContaining('gets too little processor time')])
+    expect(await warnedAfterStall()).toEqual([expect.stringContaining('gets too little CPU time')])
   })
 
   it('does not warn if the delays are short, or if nobody else is there', async () => {
@@ -159,7 +159,7 @@ describe('a process with another secret', () => {
       ok: false,
       reasons: [expect.stringContaining('refused by 2 members: another secret')]
     })
-    // They look for member 2, and find the stranger.
+    // They look for member 2, and find the unauthenticated peer.
     await t.run('1m')
     expect(late.health().ready.ok).toBe(false)
     expect([0, 1].map(index => mesh(t, index).health().ready.ok)).toEqual([true, true])
@@ -211,7 +211,7 @@ describe('a process with another secret', () => {
   it('is ready if only addresses of its own machine refuse it, because any user may listen there', async () => {
     const t = await formed(1, { seed: 4_109 })
     const refusing = ['127.0.0.1:7701', 'late:7701']
-    for (const at of refusing) await strangerAt(t, at).start(NO_EVENTS)
+    for (const at of refusing) await outsiderAt(t, at).start(NO_EVENTS)
     const late = newcomer(t, seeds(refusing))
     await t.until(late.start())
     await t.run('5s')

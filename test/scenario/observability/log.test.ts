@@ -170,12 +170,12 @@ describe('the warnings of a split', () => {
     ])
   })
 
-  it('speak of no split if the processes have ended', async () => {
+  it('speak of no split if the processes have exited', async () => {
     const { t, warned } = await warningMesh(4, 9468)
     for (const index of [2, 3]) t.crash(index)
     await t.run('1m')
     const line =
-      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have ended without goodbye: member-2[3], member-3[4]. Values that only they had are lost. Look why they have ended. A process that calls leave() first hands its values over.'
+      'CACHEMESH_MEMBERS_LOST: 2 of 4 members have exited without goodbye: member-2[3], member-3[4]. Values that only they had are lost. Find out why they exited. A process that calls leave() first hands its values over.'
     expect(warned()).toEqual([[line], [line], [], []])
   })
 
@@ -187,7 +187,7 @@ describe('the warnings of a split', () => {
     await t.run('3s')
     for (const index of [2, 3]) t.crash(index)
     await t.run('1m')
-    expect(warned()[0]).toEqual([expect.stringContaining('3 of 4 members have ended without goodbye')])
+    expect(warned()[0]).toEqual([expect.stringContaining('3 of 4 members have exited without goodbye')])
   })
 
   it('do not come if one of five crashes, if all are killed one after the other, or if they leave', async () => {

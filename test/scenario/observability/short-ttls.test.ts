@@ -43,7 +43,7 @@ it('the warning comes once for each cache and option', async () => {
   expect(await warningsOf(use)).toEqual(expected)
 })
 
-it('no warning comes for a text, a second or more, zero, or a timeout', async () => {
+it('no warning comes for a string, a second or more, zero, or a timeout', async () => {
   const use = async (member: Mesh): Promise<void> => {
     const cache = member.cache('a', { ttl: '60ms', loadTimeout: 500, errorBackoff: 50, negativeTtl: 0 })
     await cache.set('k', 1, { ttl: 1_000, timeout: 500 })

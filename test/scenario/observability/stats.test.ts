@@ -31,7 +31,7 @@ it('loads, writes, deletes and records are counted at the member where they happ
   expect(t.meshes.reduce((sum, member) => sum + member.stats().records, 0)).toBe(6)
 })
 
-it('the numbers of all members add up, and no load is left running', { tags: ['long'] }, async () => {
+it('the metrics of all members add up, and no load is left running', { tags: ['long'] }, async () => {
   const t: Cluster = await withProducts(4, 902, { load: (id: string) => t.sleep('20ms').then(() => id) })
   await t.until(Promise.all(times(400, i => products(t, i % 4).get(`k${i % 97}`))))
   await t.run('100ms')
@@ -45,7 +45,7 @@ it('the numbers of all members add up, and no load is left running', { tags: ['l
   expect(sum('readsLoadTotal') + sum('readsPrimaryTotal') + sum('readsLocalTotal')).toBe(400)
 })
 
-it('all numbers of a new member are finite', async () => {
+it('all metrics of a new member are finite', async () => {
   const t = await formed(1, { seed: 903 })
   for (const [name, value] of Object.entries(mesh(t, 0).stats())) expect(value, name).toSatisfy(Number.isFinite)
 })

@@ -32,7 +32,9 @@ it('a primary fetches each value once after a split', async () => {
   expect(sent()).toBeLessThanOrEqual(24)
 })
 
-it('a primary keeps its partitions if the link has no room for all that it fetches', { tags: ['long'] }, async () => {
+it('a primary keeps its partitions if the link has no capacity for all that it fetches', {
+  tags: ['long']
+}, async () => {
   const t = await withProducts(2, 8, { maxValueBytes: '8mb' }, ROOMY)
   const keys = keysOf(t, 0, 8)
   t.cut([0], [1])
@@ -189,7 +191,7 @@ it.each([
   expect(mesh(t, 0).members.filter(({ relay }) => relay !== undefined)).toHaveLength(1)
 })
 
-/** Makes calls at a steady rate, whether or not earlier ones have ended. The outcomes come when all have. */
+/** Makes calls at a steady rate, whether or not earlier ones have completed. The outcomes come when all have. */
 async function steadily(t: Cluster, perSecond: number, seconds: number, call: (i: number) => Promise<unknown>) {
   const outcomes: Promise<string>[] = []
   for (let i = 0; i < perSecond * seconds; i++) {

@@ -152,7 +152,7 @@ it('a new process waits for its silent primary, even if it is the only backup it
   expect(loads).toBe(0)
 })
 
-it('a read waits for a primary that has no room for a second, and calls no loader', async () => {
+it('a read waits for a primary that has no capacity for a second, and calls no loader', async () => {
   const { t, loads } = await meshWithCachedKeys(8495)
   const key = KEYS[replicasOf(t, KEYS).indexOf(1)] as string
   const [{ serve }, untilMs] = [Server.prototype, t.now + 1_000]

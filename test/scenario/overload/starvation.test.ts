@@ -1,4 +1,4 @@
-/** A member that waits for the processor again and again gives its peers more time (PROTOCOL M4). */
+/** A member that waits for the CPU again and again gives its peers more time (PROTOCOL M4). */
 import { describe, expect, it, vi } from 'vitest'
 import { SimTransport } from '../../../lib/sim/network.ts'
 import type { Cluster } from '../../../lib/testing.ts'
@@ -6,7 +6,7 @@ import { formed, keysOf, mesh, orOurError, products, times, withProducts } from 
 
 const idsIn = (t: Cluster, index: number): string[] => mesh(t, index).members.map(({ id }) => id)
 
-/** The members stand still together. */
+/** The members pause together. */
 async function stall(t: Cluster, indexes: readonly number[], ms: number): Promise<void> {
   for (const index of indexes) t.pause(index)
   await t.run(ms)
@@ -23,8 +23,8 @@ async function starved(size: number, seed: number): Promise<Cluster> {
   return t
 }
 
-describe('members that share too little processor time', () => {
-  it('declare nobody dead and close no link, although each stands still for 5 s in turn', async () => {
+describe('members that share too little CPU time', () => {
+  it('declare nobody dead and close no link, although each pauses for 5 s in turn', async () => {
     const t = await starved(4, 7_330)
     const departed: string[] = []
     for (const member of t.meshes) member.on('leave', ({ id }) => departed.push(id))

@@ -1,4 +1,4 @@
-/** More writes at once than a link or a primary takes. They wait for room in order (PROTOCOL Q11). */
+/** More writes at once than a link or a primary takes. They wait for capacity in order (PROTOCOL Q11). */
 import { expect, it } from 'vitest'
 import type { Cluster } from '../../../lib/testing.ts'
 import { errorOf, keysOf, mesh, primaryOfKey, products, times, watch, withProducts } from '../../support/scenario.ts'
@@ -36,7 +36,7 @@ it('waiting writes go to the next primary after a crash', async () => {
   expect(await t.until(products(t, 2).size())).toBe(40)
 })
 
-it('a write that finds no room in time is never made, and other primaries get theirs', async () => {
+it('a write that finds no capacity in time is never made, and other primaries get theirs', async () => {
   const { t, spare, writes } = await burst(9303, { isFrozen: true })
   const other = watch(t, products(t, 0).set(keysOf(t, 2, 1)[0] as string, MEGABYTE))
   const beganMs = t.now
@@ -48,7 +48,7 @@ it('a write that finds no room in time is never made, and other primaries get th
   expect(await t.until(products(t, 2).has(spare))).toBe(false)
 })
 
-it('writes that wait for a frozen backup leave their room to others', async () => {
+it('writes that wait for a frozen backup leave their capacity to others', async () => {
   const t = await withProducts(3, 9304, {}, { options })
   const [spare, ...keys] = keysOf(t, 1, 21) as [string, ...string[]]
   t.pause(2)

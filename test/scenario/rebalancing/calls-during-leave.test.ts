@@ -13,9 +13,9 @@ describe.each([1, 3])('a write of several steps that began before leave(), with 
     ['update', false, (cache, key) => cache.update(key, () => 'new')],
     ['transaction', false, (cache, key) => cache.transaction(key, run => run('INCR'))],
     ['clear', false, cache => cache.clear()],
-    ['update with a store', true, (cache, key) => cache.update(key, () => 'new')],
-    ['setMany with a store', true, cache => cache.setMany(KEYS.map(key => [key, 'new']))],
-    ['deleteMany with a store', true, cache => cache.deleteMany(KEYS)]
+    ['update with a writer', true, (cache, key) => cache.update(key, () => 'new')],
+    ['setMany with a writer', true, cache => cache.setMany(KEYS.map(key => [key, 'new']))],
+    ['deleteMany with a writer', true, cache => cache.deleteMany(KEYS)]
   ])('is finished: %s', async (_, hasWriter, call) => {
     const origin = { load: () => t.sleep('200ms').then(() => 'row'), writer: () => t.sleep('200ms') }
     const t: Cluster = await withProducts(members, 7010, hasWriter ? origin : {})
@@ -49,7 +49,7 @@ describe.each([
     await t.until(Promise.all([call(products(t, 0), 'key'), mesh(t, 0).leave()]))
   })
 
-  it('is finished: the flush of a counter', async () => {
+  it('is finished: waitForBackups of a counter', async () => {
     const t = await withProducts(weights.length, 7013, {}, { options: weighing(weights) })
     const hits = mesh(t, 0).counter('hits', { ttl: '1h' })
     await t.until(hits.add('key'))

@@ -4,7 +4,7 @@ import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
 import { keysOfOnePartition } from '../../support/placed.ts'
 import { keyOf, mesh, primaryOfKey, products, times, withProducts } from '../../support/scenario.ts'
 
-/** The last member has left already. Member 0 has a write that is stored only after `finishWriter`. */
+/** The last member has left already. Member 0 has a write that reaches the origin only after `finishWriter`. */
 async function withSlowWriter(size: number, options: Partial<ClusterOptions> = {}, backups = 1) {
   const t: Cluster = await withProducts(size, 7020, { maxBytes: '2mb', backups }, options)
   await t.until(mesh(t, size - 1).leave())
@@ -15,7 +15,7 @@ async function withSlowWriter(size: number, options: Partial<ClusterOptions> = {
   return { t, finishWriter: () => finishWriter() }
 }
 
-it('gets the values of the last member, even if its store ends just then', async () => {
+it('gets the values of the last member, even if its origin write completes just then', async () => {
   const { t, finishWriter } = await withSlowWriter(2)
   await t.until(products(t, 0).setMany(times(100, i => [`key-${i}`, i])))
   const leaving = mesh(t, 0).leave()
@@ -26,7 +26,7 @@ it('gets the values of the last member, even if its store ends just then', async
   expect(await t.until(products(t, 1).size())).toBe(100)
 })
 
-it('gets the last write of a primary that has ended', async () => {
+it('gets the last write of a primary that has exited', async () => {
   const { t } = await withSlowWriter(3)
   const key = keyOf(t, 1)
   await t.until(products(t, 1).set(key, 'old', { backupAcks: 1 }))
@@ -43,7 +43,7 @@ it('gets the last write of a primary that has ended', async () => {
   expect(await t.until(products(t, 2).get(key))).toBe(last)
 })
 
-it('a member of weight 0 has no last changes, and ends before the slow member', async () => {
+it('a member of weight 0 has no last changes, and exits before the slow member', async () => {
   const { t } = await withSlowWriter(3, { options: index => ({ weight: index === 1 ? 0 : 1 }) })
   void mesh(t, 0).leave()
   await t.run('1s')
@@ -72,7 +72,7 @@ it('gets no old value from a slow member that has made room for the last changes
 describe('after the last primary has changed keys of which the slow member still has copies', () => {
   const KEYS = times(1_000, i => `key-${i}`)
 
-  /** Member 0 resigns, member 1 makes the change and ends, and member 2 gets the copies of member 0. */
+  /** Member 0 resigns, member 1 makes the change and exits, and member 2 gets the copies of member 0. */
   async function successorAfter(change: (t: Cluster) => Promise<unknown>, keys = KEYS): Promise<unknown[]> {
     const { t } = await withSlowWriter(3)
     await t.until(products(t, 0).setMany(keys.map(key => [key, 'old'])))

@@ -26,7 +26,7 @@ it.each(times(10, i => 200 + i))('a count goes on if its only holder leaves with
   expect(await t.until(left)).toMatchObject({ remaining: { records: 0 } })
 })
 
-it('a leave ends by its deadline if one link is broken and the other one is silent', async () => {
+it('a leave completes by its deadline if one link is broken and the other one is silent', async () => {
   const t = cluster(3, { seed: 1 })
   await t.run('5s')
   t.cut([0], [1, 2])

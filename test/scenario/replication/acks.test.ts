@@ -57,7 +57,7 @@ describe('a write that waits for a backup', () => {
     }
   })
 
-  it('resolves if its value ends before it is sent', async () => {
+  it('resolves if its value expires before it is sent', async () => {
     const t = await startCluster(8259, 2, { backupAcks: 1 })
     const key = keyOf(t, 0)
     // The backup follows the partition from now on.
@@ -207,9 +207,9 @@ describe('waitForBackups', () => {
     while (t.partsOf(1).store.size > 0) await t.run(1)
     t.pause(0)
     await t.until(left.promise)
-    const flushed = products(t, 0).waitForBackups()
+    const confirmation = products(t, 0).waitForBackups()
     t.resume(0)
-    expect(await t.until(flushed)).toEqual({ acked: 0 })
+    expect(await t.until(confirmation)).toEqual({ acked: 0 })
   })
 
   it('counts both backups, although the primary also has a cache with one', async () => {
@@ -220,17 +220,17 @@ describe('waitForBackups', () => {
     expect(await t.until(products(t, 0).waitForBackups())).toEqual({ acked: 2 })
   })
 
-  it('does not fail if a later flush is confirmed first, and the primary then leaves', async () => {
+  it('does not fail if a later call is confirmed first, and the primary then leaves', async () => {
     const t = await startCluster(8236, 3)
     await t.until(products(t, 0).setMany(KEYS.map((key, i) => [key, i])))
     const left = watch(t, mesh(t, 1).leave())
     while (t.partsOf(1).membership.self.status !== 'leaving') await t.run(1)
-    const flushes: Promise<unknown>[] = []
-    for (; left.state === 'pending'; await t.run(2)) flushes.push(products(t, 0).waitForBackups())
-    await t.until(Promise.all(flushes))
+    const confirmations: Promise<unknown>[] = []
+    for (; left.state === 'pending'; await t.run(2)) confirmations.push(products(t, 0).waitForBackups())
+    await t.until(Promise.all(confirmations))
   })
 
-  /** The first backup has written a key, and the second one stands still. */
+  /** The first backup has written a key, and the second one pauses. */
   async function withSilentSecondBackup(seed: number) {
     const t = await startCluster(seed, 3, { backups: 2 })
     const [primary, first, second] = rankedMembers(t)('key') as [number, number, number]
@@ -240,7 +240,7 @@ describe('waitForBackups', () => {
     return { t, cache, primary }
   }
 
-  it('does not wait for the ended tombstones of a cache without backups', async () => {
+  it('does not wait for the expired tombstones of a cache without backups', async () => {
     const start = (member: Mesh): unknown => times(2, backups => member.cache(`c${backups}`, { ttl: '1h', backups }))
     const t = await formed(2, { seed: 8239, start, options: { tombstoneTtl: '20s' } })
     const [copied, single] = [mesh(t, 0).cache('c1'), mesh(t, 0).cache('c0')]
@@ -266,7 +266,7 @@ describe('waitForBackups', () => {
     return { t, cache, primary }
   }
 
-  it('waits for a delete whose tombstone has ended before the backup got it', async () => {
+  it('waits for a delete whose tombstone has expired before the backup got it', async () => {
     const { t, cache, primary } = await withCopiedKeys(8240)
     const [, deleted, large] = keysOfOnePartition('sim', 'copied', 3) as [string, string, string]
     t.network.faults.bytesPerSecond = 10_000
@@ -287,7 +287,7 @@ describe('waitForBackups', () => {
     expect(await t.until(cache.waitForBackups({ timeout: '1s' }))).toEqual({ acked: 1 })
   })
 
-  it('waits for the second backup, although an earlier flush has confirmed the first', async () => {
+  it('waits for the second backup, although an earlier call has confirmed the first', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8238)
     await t.until(cache.waitForBackups({ backupAcks: 1 }))
     expect(await errorOf(t, cache.waitForBackups({ timeout: '300ms' }))).toMatchObject({ acked: 1, wanted: 2 })
@@ -295,12 +295,12 @@ describe('waitForBackups', () => {
     expect(await t.until(cache.waitForBackups({ backupAcks: 1 }))).toEqual({ acked: 1 })
   })
 
-  it('reports an unknown outcome after a crash, although a later flush has confirmed fewer backups', async () => {
+  it('reports an unknown outcome after a crash, although a later call has confirmed fewer backups', async () => {
     const { t, cache, primary } = await withSilentSecondBackup(8237)
-    const flushed = cache.waitForBackups({ backupAcks: 2 })
+    const confirmation = cache.waitForBackups({ backupAcks: 2 })
     await t.until(cache.waitForBackups({ backupAcks: 1 }), '100ms')
     t.crash(primary)
-    expect(await errorOf(t, flushed)).toMatchObject({ code: 'ERR_MESH_BACKUPS', outcome: 'unknown' })
+    expect(await errorOf(t, confirmation)).toMatchObject({ code: 'ERR_MESH_BACKUPS', outcome: 'unknown' })
   })
 
   it('reports an unknown outcome after a primary has left before its records had moved', async () => {
@@ -336,12 +336,12 @@ describe('waitForBackups', () => {
     )
     t.pause(2)
     await t.until(products(t, 0).setMany(late.map(key => [key, 1])))
-    const flushed = watch(t, products(t, 0).waitForBackups())
+    const confirmation = watch(t, products(t, 0).waitForBackups())
     await t.run('50ms')
     t.crash(1)
     await t.run('1s')
     t.resume(2)
-    expect(await t.until(flushed.promise)).toEqual({ acked: 1 })
+    expect(await t.until(confirmation.promise)).toEqual({ acked: 1 })
     t.crash(0)
     await t.run('8s')
     expect(await t.until(products(t, 2).getMany(confirmed))).toEqual(confirmed.map(() => 1))
@@ -353,24 +353,24 @@ describe('waitForBackups', () => {
     t.pause(1)
     await t.until(products(t, 0).set(keysHeldBy(t, 1, 0, 1)[0] as string, 1))
     const looks = vi.spyOn(Followers.prototype, 'copiesOf')
-    const flushed = watch(t, Promise.all(times(50, () => products(t, 0).waitForBackups())))
+    const confirmation = watch(t, Promise.all(times(50, () => products(t, 0).waitForBackups())))
     await t.run('50ms')
     t.resume(1)
-    await t.until(flushed.promise)
+    await t.until(confirmation.promise)
     expect(looks.mock.calls.length).toBeLessThan(10 * KEYS.length)
   })
 
-  it('waits while a backup stands still, and fails at its timeout', async () => {
+  it('waits while a backup is paused, and fails at its timeout', async () => {
     const t = await startCluster(8238, 2)
     t.pause(1)
     const [key] = keysHeldBy(t, 1, 0, 1) as [string]
     await t.until(products(t, 0).set(key, 1))
-    const flushed = watch(t, products(t, 0).waitForBackups())
+    const confirmation = watch(t, products(t, 0).waitForBackups())
     await t.run('200ms')
-    expect(flushed.state).toBe('pending')
+    expect(confirmation.state).toBe('pending')
     expect(await errorOf(t, products(t, 0).waitForBackups({ timeout: '300ms' }))).toMatchObject({ acked: 0, wanted: 1 })
     t.resume(1)
-    expect(await t.until(flushed.promise)).toEqual({ acked: 1 })
+    expect(await t.until(confirmation.promise)).toEqual({ acked: 1 })
   })
 })
 

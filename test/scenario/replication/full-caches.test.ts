@@ -1,5 +1,5 @@
 /**
- * Backups without room drop partitions. These must not count in `partitionsWithoutBackup`, because operators stop a
+ * Backups without free memory drop partitions. These must not count in `partitionsWithoutBackup`, because operators stop a
  * member only when that is 0.
  */
 import { expect, it } from 'vitest'
@@ -30,7 +30,7 @@ it.each([1, 2, 3])(
   }
 )
 
-it('a backup gets the partitions that it has given up when it has room again, although nobody writes to them', async () => {
+it('a backup gets the partitions that it has given up when it has free memory again, although nobody writes to them', async () => {
   const t = await formed(2, {
     seed: 1,
     options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
@@ -54,7 +54,7 @@ it('a backup gets the partitions that it has given up when it has room again, al
 })
 
 it.each([2, 4])(
-  'no older value comes back if a member needs room before its changes of a split are read (%i members)',
+  'no older value comes back if a member needs memory before its changes of a split are read (%i members)',
   async size => {
     const t = await formed(size, {
       seed: 1,
@@ -75,7 +75,7 @@ it.each([2, 4])(
     await t.until(products(t, 0).setMany(keys.map(key => [key, 'new'.repeat(750)])))
     t.heal()
     while (mesh(t, 0).members.length < size) await t.run(1)
-    // The next primary fetches slowly, and these values need the room first.
+    // The next primary fetches slowly, and these values need the memory first.
     const pages = keysOf(t, 0, 50, { cache: 'pages' })
     await t.until(
       mesh(t, 0)
@@ -179,25 +179,28 @@ it('primaries evict for the last member of a host only if its neighbour stays aw
   expect(sessionsIn(1)).toBe(SESSIONS.length)
 })
 
-it.each([1, 2, 3])('a backup gets its copies at once if its news of room crosses a change (seed %i)', async seed => {
-  const t = await formed(2, {
-    seed,
-    options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
-    start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d', backupAcks: 0 }))
-  })
-  const [carts, pages] = [mesh(t, 1).cache('carts'), mesh(t, 0).cache('pages')]
-  const [cartKeys, pageKeys] = [keysOf(t, 1, 55, { cache: 'carts' }), keysOf(t, 0, 30, { cache: 'pages' })]
-  await t.until(carts.setMany(cartKeys.map(key => [key, 'x'.repeat(1_000)])))
-  await t.run('1s')
-  await t.until(pages.setMany(pageKeys.map(key => [key, 'x'.repeat(1_000)])))
-  expect(mesh(t, 0).stats().backupPartitionsDroppedTotal).toBeGreaterThan(0)
-  await t.until(pages.deleteMany(pageKeys))
-  // The backup wakes, tells of its room, and then refuses the changes of the copies that it has given up.
-  t.pause(0)
-  await t.run('1s')
-  await t.until(carts.setMany(cartKeys.map(key => [key, 'new'])))
-  await t.run(100)
-  t.resume(0)
-  await t.run('5s')
-  expect(mesh(t, 0).cache('carts').stats().records).toBe(cartKeys.length)
-})
+it.each([1, 2, 3])(
+  'a backup gets its copies at once if its report of free memory crosses a change (seed %i)',
+  async seed => {
+    const t = await formed(2, {
+      seed,
+      options: index => ({ memory: index === 0 ? '64kb' : '256kb' }),
+      start: member => ['carts', 'pages'].map(name => member.cache(name, { ttl: '1d', backupAcks: 0 }))
+    })
+    const [carts, pages] = [mesh(t, 1).cache('carts'), mesh(t, 0).cache('pages')]
+    const [cartKeys, pageKeys] = [keysOf(t, 1, 55, { cache: 'carts' }), keysOf(t, 0, 30, { cache: 'pages' })]
+    await t.until(carts.setMany(cartKeys.map(key => [key, 'x'.repeat(1_000)])))
+    await t.run('1s')
+    await t.until(pages.setMany(pageKeys.map(key => [key, 'x'.repeat(1_000)])))
+    expect(mesh(t, 0).stats().backupPartitionsDroppedTotal).toBeGreaterThan(0)
+    await t.until(pages.deleteMany(pageKeys))
+    // The backup wakes, reports its free memory, and then refuses the changes of the copies that it has given up.
+    t.pause(0)
+    await t.run('1s')
+    await t.until(carts.setMany(cartKeys.map(key => [key, 'new'])))
+    await t.run(100)
+    t.resume(0)
+    await t.run('5s')
+    expect(mesh(t, 0).cache('carts').stats().records).toBe(cartKeys.length)
+  }
+)

@@ -1,5 +1,5 @@
 /**
- * A primary writes and stands still in the same moment: a suspended machine, a long garbage collection, a debugger. The
+ * A primary writes and pauses in the same moment: a suspended machine, a long garbage collection, a debugger. The
  * others declare it dead, and go on with its keys. When it wakes, its late writes meet newer records. They must replace
  * none of them, and each late write counts once or not at all (PROTOCOL P1).
  */
@@ -89,14 +89,14 @@ it.each(CASES)(
       const found = await t.until(lists(t, by).getMany(keys))
       for (const [i, kind] of KINDS.entries()) {
         const list = found[i] ?? []
-        const story = `${kind} was ${late[i]?.state}, and member ${by} reads ${list}`
+        const description = `${kind} was ${late[i]?.state}, and member ${by} reads ${list}`
         expect(
           list.filter(name => NAMES.includes(name)),
-          story
+          description
         ).toEqual(NAMES)
-        expect(new Set(list).size, story).toBe(list.length)
+        expect(new Set(list).size, description).toBe(list.length)
         const mustStay = (kind === 'update' || kind === 'compareAndSet') && backupAcks !== 0
-        if (mustStay && isMade(late[i] as Watched<unknown>)) expect(list, story).toContain('late')
+        if (mustStay && isMade(late[i] as Watched<unknown>)) expect(list, description).toContain('late')
         expect(found[i + KINDS.length] ?? [], `${kind} before a delete, read by ${by}`).not.toContain('old')
       }
       const sum = String(await t.until(counter(t, by, backupAcks).get(count))).padStart(NAMES.length + 1, '0')

@@ -125,10 +125,10 @@ describe('a write whose primary changes', () => {
     t.crash(3)
     await t.run('8s')
     const primary = primaryOfKey(t, movingKey)
-    const [writer] = [0, 1, 2].filter(index => index !== primary) as [number]
-    const written = watch(t, products(t, writer).set(movingKey, 'v'))
+    const [caller] = [0, 1, 2].filter(index => index !== primary) as [number]
+    const written = watch(t, products(t, caller).set(movingKey, 'v'))
     await t.run('12ms')
-    t.disconnect(writer, primary)
+    t.disconnect(caller, primary)
     t.restart(3)
     await t.run('6s')
     expect(written.state).toBe('fulfilled')
@@ -190,11 +190,11 @@ it.each(['1500ms', '2500ms', '4s'] as const)(
 )
 
 describe('a write whose primary crashes before the reply', () => {
-  it('is not applied again if the writer becomes the primary', async () => {
+  it('is not applied again if the caller becomes the primary', async () => {
     const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 2 })
     const t = await formed(4, { seed: 1160, start })
     const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
-    // The first backup is the writer, and gets nothing from the primary. The second backup has the record.
+    // The first backup is the caller, and gets nothing from the primary. The second backup has the record.
     t.cutOneWay([2], [1])
     const writing = watch(t, products(t, 1).compareAndSet(key, null, 'first', { timeout: '30s' }))
     await t.run(20)
@@ -204,7 +204,7 @@ describe('a write whose primary crashes before the reply', () => {
     while (mesh(t, 1).stats().partitionsSyncing > 0) await t.run(10)
     await t.until(products(t, 3).set(key, 'second'))
     await t.run('30s')
-    expect(writing.value, 'the write was applied, and its writer must learn that').toEqual(expect.any(String))
+    expect(writing.value, 'the write was applied, and its caller must learn that').toEqual(expect.any(String))
     expect(await t.until(products(t, 0).get(key))).toBe('second')
   })
 
@@ -212,10 +212,10 @@ describe('a write whose primary crashes before the reply', () => {
     const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 1 })
     const t = await formed(4, { seed: 1161, start })
     const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
-    const [lastPrimary, writer] = [0, 3]
-    // The replies of both primaries to the writer are lost, so it sends the write again and again.
-    t.cutOneWay([2, 1], [writer])
-    const writing = watch(t, products(t, writer).compareAndSet(key, null, 'first', { timeout: '30s' }))
+    const [lastPrimary, caller] = [0, 3]
+    // The replies of both primaries to the caller are lost, so it sends the write again and again.
+    t.cutOneWay([2, 1], [caller])
+    const writing = watch(t, products(t, caller).compareAndSet(key, null, 'first', { timeout: '30s' }))
     await t.run(20)
     t.crash(2)
     while (mesh(t, 1).members.length > 3) await t.run(10)
@@ -224,11 +224,11 @@ describe('a write whose primary crashes before the reply', () => {
     await t.run(20)
     t.crash(1)
     await t.run('30s')
-    expect(writing.value, 'the write was applied, and its writer must learn that').toEqual(expect.any(String))
+    expect(writing.value, 'the write was applied, and its caller must learn that').toEqual(expect.any(String))
     expect(await t.until(products(t, lastPrimary).get(key))).toBe('first')
   })
 
-  it('is not applied again if the process before the writer gave its writes more time', async () => {
+  it('is not applied again if the process before the caller gave its writes more time', async () => {
     const start = (member: Mesh): unknown => member.cache('products', { ttl: '1h', backups: 1 })
     const t = await formed(4, { seed: 1162, start })
     const [key] = keysHeldBy(t, 1, 2, 1, 0) as [string]
@@ -241,7 +241,7 @@ describe('a write whose primary crashes before the reply', () => {
     await t.run(20)
     t.crash(2)
     await t.run('8s')
-    expect(writing.value, 'the write was applied, and its writer must learn that').toEqual(expect.any(String))
+    expect(writing.value, 'the write was applied, and its caller must learn that').toEqual(expect.any(String))
   })
 })
 
@@ -261,8 +261,8 @@ describe('a write that reaches its primary late', () => {
   })
 })
 
-/** Its writer sends it again, and may hear that nothing was done. Then the first copy must not be made later. */
-it('a write that waits for the records of others ends with its link', async () => {
+/** Its caller sends it again, and may hear that nothing was done. Then the first copy must not be made later. */
+it('a write that waits for the records of others is cancelled when its link closes', async () => {
   const t = await formed(4, { seed: 9630 })
   const hits = (member: number) => mesh(t, member).counter('hits', { ttl: '1h' })
   const keys = times(60, i => `page-${i}`)

@@ -117,7 +117,7 @@ it('the primary keeps the older values if the other side has the better log, and
   expect(await t.until(cache('one').getMany([KEPT, CHANGED, DELETED]))).toEqual(['old', 'new', undefined])
 })
 
-it('the primary does not keep a value that the other side has deleted, even if the tombstone has ended', {
+it('the primary does not keep a value that the other side has deleted, even if the tombstone has expired', {
   tags: ['long']
 }, async () => {
   // In this partition, a second backup of the other side offers its log first.
@@ -141,7 +141,7 @@ it('the primary does not keep a value that the other side has deleted, even if t
   expect(await t.until(cache('one').get(deleted))).toBeUndefined()
 })
 
-it('a later value without backups at the primary wins, even if a tombstone of the other side has ended', {
+it('a later value without backups at the primary wins, even if a tombstone of the other side has expired', {
   tags: ['long']
 }, async () => {
   const [, deleted] = keysOfOnePartition('sim', 'none', 2) as [string, string]
@@ -184,14 +184,14 @@ it('a delete without backups lasts if a member of the other side comes over, and
   expect(await t.until(cache(loner).get(UNCOPIED))).toBeUndefined()
 })
 
-it('a loss that the second backup had in one split costs no value in the next one', async () => {
+it('a purge that the second backup had in one split costs no value in the next one', async () => {
   const t = await formed(4, { seed: 872, start })
   const [primary, , second, third] = ranksOf(t)
   const cache = (index: number, name: string) => mesh(t, index).cache<string>(name)
   await t.until(cache(second, 'two').set(COPIED_TWICE, 'old'))
   await cutOff(t, [second, third])
   await t.until(cache(second, 'one').set(KEPT, 'new'))
-  // The loss gets a position that the common log will not reach.
+  // The purge gets a position that the common log will not reach.
   for (let i = 0; i < 20; i++) await t.until(cache(second, 'one').set(DELETED, 'new', { tags: ['sale'] }))
   await t.until(cache(second, 'one').invalidateTag('sale'))
   await t.run('2s')
@@ -212,7 +212,7 @@ it('an invalidation that it has applied as first backup costs no value in a late
   await t.until(cache('one').set(KEPT, 'old'))
   await t.until(cache('one').set(DELETED, 'old', { tags: ['sale'] }))
   await t.until(cache('one').invalidateTag('sale'))
-  // With this read, the primary tells of the loss before the sweep of its backup.
+  // With this read, the primary tells of the purge before the sweep of its backup.
   await t.until(cache('one').get(DELETED))
   await t.run('3s')
   t.restart(newcomer)
@@ -282,7 +282,7 @@ it.each([1, 2, 3])('its delete lasts if it begins again with the log of its back
   await cutOff(t, [primary, first])
   await t.until(cache('none').delete(UNCOPIED))
   await t.until(cache('two').set(COPIED_TWICE, 'new'))
-  // The tombstone ends, and no later change tells the backups of that.
+  // The tombstone expires, and no later change tells the backups of that.
   await t.run('25s')
   t.pause(second)
   await t.run('8s')

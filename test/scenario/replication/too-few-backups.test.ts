@@ -97,8 +97,8 @@ describe('with too few backups', () => {
 
   it.each([
     ['the primary', undefined, 1],
-    ['the writer if the primary has no store', 1, 0]
-  ])('a write-behind value is stored once by %s', async (_, withoutWriter, stores) => {
+    ['the caller if the primary has no writer', 1, 0]
+  ])('a write-behind value is written to the origin once by %s', async (_, withoutWriter, writtenBy) => {
     const { t, origin } = await startMesh(8103, {
       behind: true,
       ...(withoutWriter === undefined ? {} : { withoutWriter })
@@ -108,6 +108,6 @@ describe('with too few backups', () => {
     reportTooFewBackups()
     expect(await errorOf(t, cache.set(key, 1))).toMatchObject({ code: 'ERR_MESH_BACKUPS', written: true })
     await t.run('5s')
-    expect(origin.stored).toMatchObject([{ key, value: 1, member: stores }])
+    expect(origin.stored).toMatchObject([{ key, value: 1, member: writtenBy }])
   })
 })

@@ -29,7 +29,7 @@ async function startWithLists(size: number, seed: number, load?: (key: string) =
   return t
 }
 
-/** Member 4 stands still while the others write `second`. When it wakes up, it can reach none of them. */
+/** Member 4 pauses while the others write `second`. When it wakes up, it can reach none of them. */
 async function wakeCutOff(seed: number, load?: (key: string) => string[]): Promise<Cluster> {
   const t = await startWithLists(5, seed, load)
   t.pause(4)
@@ -265,7 +265,7 @@ it('a member reads its own copy if no path leads to the new primary', async () =
   expect(await t.until(lists(t, 3).get(key))).toEqual(['only here'])
 })
 
-it('a member that stood still and is then cut off reads its own keys before its callers give up', {
+it('a member that paused and is then cut off reads its own keys before its callers give up', {
   tags: ['long']
 }, async () => {
   for (const [seed, size] of [
@@ -328,7 +328,7 @@ it.each([
   expect(await t.until(lists(t, 0).update(KEYS[0] as string, () => ['again']))).toEqual(['again'])
 })
 
-/** Members 0 and 1 share a machine. It stands still and is cut off, while the others write `second`. */
+/** Members 0 and 1 share a machine. It pauses and is cut off, while the others write `second`. */
 async function stallMachine(): Promise<Cluster> {
   const t = await withProducts(5, 1)
   await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))
@@ -447,7 +447,7 @@ it.each([1, 2])('one of three members refuses nothing after a stall and a split 
   expect(await refusedKeys(t, KEYS)).toEqual([])
 })
 
-/** Member 0 of four stands still, while the machines of members 2 and 3 lose their power. */
+/** Member 0 of four pauses, while the machines of members 2 and 3 lose their power. */
 async function loseHalfDuringStall(): Promise<Cluster> {
   const t = await withProducts(4, 1, { backups: 3 }, { newIds: true })
   await t.until(lists(t, 0).setMany(KEYS.map(key => [key, ['first']] as const)))

@@ -46,12 +46,15 @@ it('an overwritten value does not come back if the only member with the later on
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => undefined))
 })
 
-/** The last value outlives each tombstone before it. So no tombstone would end, and nothing would count as gone (P7). */
+/**
+ * The last value outlives each tombstone before it. So no tombstone would expire, and nothing would count as purged
+ * (P7).
+ */
 it.each([
   ['a tombstone', undefined],
   ['a value', '15s'],
   ['the tombstone of an expired value', '1s']
-] as const)('an old value stays gone after a long split, if a short-lived one replaces %s', async (_, ttl) => {
+] as const)('an old value does not come back after a long split, if a short-lived one replaces %s', async (_, ttl) => {
   const t = await withProducts(2, 8422, { backups: 1 }, { options: { tombstoneTtl: '10s' } })
   const [cache, keys] = [products(t, 0), times(20, i => `key-${i}`)]
   await t.until(cache.setMany(keys.map(key => [key, 'old'] as const)))
@@ -69,7 +72,7 @@ it.each([
   expect(await t.until(products(t, 1).getMany(keys))).toEqual(times(20, () => undefined))
 })
 
-it('a touch that prolongs a value does not undo a delete of the other side, although the value has a shadow', async () => {
+it('a touch that prolongs a value does not undo a delete of the other side, although the value supersedes older records', async () => {
   const t = await withProducts(2, 8423, { ttl: 'forever', backups: 1 }, { options: { tombstoneTtl: '1m' } })
   await t.until(products(t, 0).set('session', 'old'))
   await t.until(products(t, 0).set('session', 'new', { ttl: '10m' }))
@@ -84,7 +87,10 @@ it('a touch that prolongs a value does not undo a delete of the other side, alth
   expect(await t.until(products(t, 0).get('session'))).toBeUndefined()
 })
 
-/** The tombstone of the expired copy has the version of the prolonged value. It must not count that version as gone (P7). */
+/**
+ * The tombstone of the expired copy has the version of the prolonged value. It must not count that version as purged
+ * (P7).
+ */
 it('a touch outlasts a split in which the other side merges the value and lets it expire', async () => {
   const t = await withProducts(3, 8424, { ttl: 'forever', backups: 1 }, { options: { tombstoneTtl: '10s' } })
   const [cache, keys] = [products(t, 0), keysHeldBy(t, 20, 2, 0, 1)]
@@ -107,7 +113,7 @@ it.each([0, 1])('a touch of member %i outlasts the tombstone that the value leav
   const t = await withProducts(3, 8425, { ttl: '20s', backups: 1 })
   const pairs = times(20, partition => keysOfOnePartition('sim', 'products', 2, partition) as [string, string])
   const keys = pairs.map(([key]) => key)
-  // A silent machine may be the other side of a split, so the values get a shadow.
+  // A silent machine may be the other side of a split, so the values supersede older records.
   t.losePower(2)
   await t.run('6s')
   await t.until(products(t, 0).setMany(keys.map(key => [key, 'session'] as const)))
@@ -122,7 +128,7 @@ it.each([0, 1])('a touch of member %i outlasts the tombstone that the value leav
   expect(await t.until(products(t, 0).getMany(keys))).toEqual(times(20, () => 'session'))
 })
 
-it('an overwritten value stays gone, if its successor meets a later value of a third side, and both are over', async () => {
+it('an overwritten value does not come back, if its successor meets a later value of a third side, and both are over', async () => {
   const t = await withProducts(3, 8424, { backups: 1 })
   const [key, neighbour] = keysOfOnePartition('sim', 'products', 2) as [string, string]
   const [primary, backup, third] = rankedMembers(t)(key) as [number, number, number]

@@ -1,5 +1,5 @@
 /**
- * A tombstone ends after `tombstoneTtl`. After a longer split, a member may hold values that the others have deleted, and
+ * A tombstone expires after `tombstoneTtl`. After a longer split, a member may hold values that the others have deleted, and
  * no tombstone is left. So members must drop old records that only one side has (PROTOCOL P7).
  */
 import { afterEach, describe, expect, it, vi } from 'vitest'
@@ -92,7 +92,7 @@ describe('a value that is deleted while a member is cut off', () => {
 it.each([
   ['its tag', (cache: Cache<unknown>) => cache.invalidateTag('sale')],
   ['a clear', (cache: Cache<unknown>) => cache.clear()]
-])('a value that %s ends during a merge does not come back from a third side', async (_, end) => {
+])('a value that %s removes during a merge does not come back from a third side', async (_, end) => {
   const t = await withProducts(3, 8320, { backups: 2 }, { options: { tombstoneTtl: '20s' } })
   t.cut([0], [1, 2])
   await t.run('8s')
@@ -149,8 +149,8 @@ it('a near cache on the smaller side forgets values that the larger side has del
   expect(new Set(await readAll())).toEqual(new Set([undefined]))
 })
 
-/** Their tombstones end one after the other, some of them between the question of a new primary and the answer. */
-it('a value stays deleted everywhere if its tombstone ends while the sides meet again', {
+/** Their tombstones expire one after the other, some of them between the question of a new primary and the answer. */
+it('a value stays deleted everywhere if its tombstone expires while the sides meet again', {
   tags: ['long']
 }, async () => {
   const t = await formedWithShortTombstones(8306)
@@ -182,7 +182,7 @@ async function keysRevivedByCrashes(t: Cluster, ...members: readonly number[]): 
   return KEYS.filter((_, i) => before[i] === undefined && after[i] !== undefined)
 }
 
-it('a delete whose tombstone ends before a backup hears of it is not undone, even if the primary crashes later', {
+it('a delete whose tombstone expires before a backup hears of it is not undone, even if the primary crashes later', {
   tags: ['long']
 }, async () => {
   for (let seed = 8310; seed < 8314; seed++) {
@@ -222,7 +222,7 @@ describe('after a split longer than `tombstoneTtl`', () => {
     expect(keys.filter(key => holds(t, 1, key))).toEqual(keys)
   })
 
-  it('a member that wakes does not obey a clear that has ended meanwhile, so it takes all copies', async () => {
+  it('a member that wakes does not obey a clear that has expired meanwhile, so it takes all copies', async () => {
     const t = await formedWithShortTombstones(8307, 3)
     const keys = keysHeldBy(t, 20, 2, 1)
     t.cut([2], [0, 1])
@@ -293,7 +293,7 @@ describe('after a split longer than `tombstoneTtl`', () => {
   })
 })
 
-it('a clear lasts if only the backup of a value has heard of it before its tombstone ends', async () => {
+it('a clear lasts if only the backup of a value has heard of it before its tombstone expires', async () => {
   const t = await withProducts(3, 2, {}, { options: { tombstoneTtl: '20s' } })
   const keys = times(120, i => `k${i}`)
   t.cut([0], [1, 2])

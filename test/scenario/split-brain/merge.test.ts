@@ -170,7 +170,7 @@ describe('two values that meet after a split', () => {
   })
 })
 
-it('a merge that returns a rejected promise is logged, and does not end the process', async () => {
+it('a merge that returns a rejected promise is logged, and does not crash the process', async () => {
   const merge = (() => Promise.reject(new Error('no'))) as unknown as Merge
   const codes: string[] = []
   await valuesAfterSplit(merge, t => {

@@ -46,7 +46,7 @@ const OPERATIONS: readonly [string, (member: Mesh) => Promise<unknown>][] = [
   ['get of a counter', m => m.counter('hits', { ttl: '1m' }).get('k')],
   ['set of a counter', m => m.counter('hits', { ttl: '1m' }).set('k', 1)],
   ['reset', m => m.counter('hits', { ttl: '1m' }).reset('k')],
-  ['flush of a counter', m => m.counter('hits', { ttl: '1m' }).waitForBackups()]
+  ['waitForBackups of a counter', m => m.counter('hits', { ttl: '1m' }).waitForBackups()]
 ]
 
 const loadedCache = (member: Mesh) =>

@@ -34,7 +34,7 @@ it('an extended session outlasts its old TTL', async () => {
   expect([await sessionCount(t, 0), await sessionCount(t, 3)]).toEqual([200, 200])
 })
 
-it('a shortened session ends before its old TTL', async () => {
+it('a shortened session expires before its old TTL', async () => {
   const t = await touchDuringSplit('15s')
   await t.run('10s')
   expect([await sessionCount(t, 0), await sessionCount(t, 3)]).toEqual([0, 0])

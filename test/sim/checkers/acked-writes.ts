@@ -12,12 +12,12 @@ const TAKEOVER_MS = 3_000
  * newer one, or nothing after a delete.
  *
  * Only `safe` and `copied` are judged, because their reads return versions. The number k is what the write waited for,
- * or a later flush of its member. `all` counts only if the view was stable during the write.
+ * or a later `waitForBackups` of its member. `all` counts only if the view was stable during the write.
  *
  * Before the mesh has settled, a read is judged only under these conditions:
  *
  * - The primary answered in a stable view, and the mesh was in sync again after the last separation.
- * - The writer knew other members (`newcomers.ts`).
+ * - The caller knew other members (`newcomers.ts`).
  *
  * Some writes may be lost:
  *
@@ -61,19 +61,20 @@ export function ackedWritesSurvive(
   return {
     ...newcomers.hooks,
     memberDied: member => {
-      for (const write of [...writes.values()].flat()) if (write.member === member) write.isPastFlushes = true
+      for (const write of [...writes.values()].flat()) if (write.member === member) write.ignoresLaterWaits = true
     },
     callFailed: (error, { kind, cache, member }) => {
       if (kind !== 'waitForBackups' || (error as { outcome?: string }).outcome !== 'unknown') return
       for (const [name, writesOfKey] of writes)
-        for (const write of writesOfKey) write.isPastFlushes ||= write.member === member && name.startsWith(`${cache}/`)
+        for (const write of writesOfKey)
+          write.ignoresLaterWaits ||= write.member === member && name.startsWith(`${cache}/`)
     },
     callBegan: call => deletes.began(call),
     callEnded: call => {
       const name = nameOf(call)
       deletes.ended(call)
       newcomers.callEnded(call)
-      if (call.kind === 'waitForBackups' && call.failed === undefined) flushed(writes, call)
+      if (call.kind === 'waitForBackups' && call.failed === undefined) raiseAcks(writes, call)
       else if (isWrite(call) && call.version !== undefined && call.backups !== undefined && isJudged(call)) {
         const { member, beganMs, endedMs, version, backups } = call
         // A member that is alone confirms its writes alone.
@@ -92,7 +93,7 @@ export function ackedWritesSurvive(
             backups,
             acked,
             wasAlone,
-            isPastFlushes: false
+            ignoresLaterWaits: false
           }
         ])
       } else if (call.kind === 'get' && isJudged(call) && call.failed === undefined) {
@@ -115,24 +116,24 @@ export function ackedWritesSurvive(
 
 interface Acked extends Pick<ClientCall, 'member' | 'beganMs' | 'endedMs'> {
   readonly stableSinceMs: number
-  /** The writer did not know any other member yet. */
+  /** The caller did not know any other member yet. */
   readonly wasAlone: boolean
   readonly version: string
   readonly backups: number
-  /** Later flushes say nothing about this write. The writer has died, or a flush has reported a departed member. */
-  isPastFlushes: boolean
-  /** The number of backups that are known to have the write. A flush may raise it. */
+  /** A later `waitForBackups` says nothing about this write: its caller has died, or was told of a departed member. */
+  ignoresLaterWaits: boolean
+  /** The number of backups that are known to have the write. A `waitForBackups` may raise it. */
   acked: number
   ackedMs: number
 }
 
-/** All earlier writes of a member are at as many backups as its flush waited for. */
-function flushed(writes: ReadonlyMap<string, Acked[]>, waitForBackups: ClientCall): void {
+/** All earlier writes of a member are at as many backups as its `waitForBackups` waited for. */
+function raiseAcks(writes: ReadonlyMap<string, Acked[]>, wait: ClientCall): void {
   for (const [name, writesOfKey] of writes) {
-    if (!name.startsWith(`${waitForBackups.cache}/`)) continue
+    if (!name.startsWith(`${wait.cache}/`)) continue
     for (const write of writesOfKey)
-      if (write.member === waitForBackups.member && !write.isPastFlushes && write.endedMs < waitForBackups.beganMs)
-        write.acked = Math.max(write.acked, Math.min(write.backups, Number(waitForBackups.acks)))
+      if (write.member === wait.member && !write.ignoresLaterWaits && write.endedMs < wait.beganMs)
+        write.acked = Math.max(write.acked, Math.min(write.backups, Number(wait.acks)))
   }
 }
 

@@ -35,7 +35,7 @@ export function isInSyncAgain({ losses, lastSeparatedMs }: MeshHistory, ms: numb
 /** The deletes of each key, and whether one of them may have come after a given write. */
 export class Deletes {
   readonly #history: MeshHistory
-  /** Deletes that have not ended, or that have failed and may still arrive. */
+  /** Deletes that have not completed, or that have failed and may still arrive. */
   readonly #openCounts = new Map<string, number>()
   readonly #acknowledged = new Map<string, ClientCall[]>()
 

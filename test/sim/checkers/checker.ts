@@ -37,11 +37,11 @@ type LedgerCache = 'orders' | 'drafts'
 export type ShopCache = 'pages' | 'carts' | 'wishes' | 'sessions' | 'visits' | 'offers' | 'likes'
 
 /**
- * A call that has ended. A failed call has no `value`. The trace hash covers the names of these fields, so a new name
+ * A call that has completed. A failed call has no `value`. The trace hash covers the names of these fields, so a new name
  * changes every hash.
  */
 export interface ClientCall extends Span {
-  /** One key of a `getMany`. It ends when all keys are answered. */
+  /** One key of a `getMany`. It completes when all keys are answered. */
   readonly isPart?: boolean
   readonly kind:
     | 'get'
@@ -91,7 +91,7 @@ export interface OriginCall {
   readonly number: number
   readonly key: string
   readonly member: number
-  /** The result. It is known when the call ends. */
+  /** The result. It is known when the call completes. */
   row?: number
   /** The loader of a caller runs, so nobody aborts it. */
   readonly isLeased: boolean
@@ -138,7 +138,7 @@ export interface Checker {
   originCallBegan?(call: OriginCall): void
   originCallEnded?(call: OriginCall): void
   originCallAborted?(call: OriginCall): void
-  /** The process has ended, and its callers with it. */
+  /** The process has exited, and its callers with it. */
   memberDied?(member: number): void
   /** `isReady` is false while the member starts or leaves. */
   viewChanged?(state: { readonly member: string; readonly isReady: boolean; readonly view: readonly string[] }): void
@@ -202,7 +202,7 @@ export interface SettledState extends Views {
   readonly shopValues: readonly ShopValue[]
   /** The suspects of each live member. */
   readonly suspects: ReadonlyMap<string, readonly string[]>
-  /** The number of calls that have not ended. */
+  /** The number of calls that have not completed. */
   readonly pendingCalls: number
   /** When the final reads began. */
   readonly readsBeganMs: number

@@ -5,14 +5,14 @@ import { confirmedBackups, isDelete, isWrite, nameOf } from './changes.ts'
 import { type Checker, type ClientCall, type MeshHistory, Violation } from './checker.ts'
 
 const DELETES_KEPT = 64
-/** A tombstone may end this much earlier at some members. */
+/** A tombstone may expire this much earlier at some members. */
 const MARGIN_MS = 1_000
 
 /**
  * A deleted key stays deleted (T1). Once a delete is acknowledged, a read in a mesh in sync returns no older value.
  * This also holds after a split, after the end of the tombstone, and when a member comes back.
  *
- * A value is older if its write had ended and spread before the delete began (`isOrdered`). In the loaded cache, it is
+ * A value is older if its write had completed and spread before the delete began (`isOrdered`). In the loaded cache, it is
  * a lower row than the delete names, and was loaded before the delete.
  *
  * A delete is judged until all its tombstones may be lost. If a split outlasts tombstones, the delete must come from

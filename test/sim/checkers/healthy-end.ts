@@ -12,7 +12,7 @@ const LAG_MS_MAX = 3_000
 const LEAVE_MS_MAX = 2_500
 
 interface Excuses {
-  /** A backup may have no room, so a flush may fail. */
+  /** A backup may have no free memory, so `waitForBackups` may fail. */
   readonly pressure?: boolean
   /** Disks are slow or full, so they may lag, and a leave waits for its files. */
   readonly badDisks?: boolean
@@ -29,10 +29,10 @@ export async function expectHealthyEnd(t: Cluster, { pressure, badDisks }: Excus
       fail(index, { partitionsSyncing, diskLagMs, regionLagMs })
   }
   const isExcused = (error: unknown): boolean => pressure === true && isMeshError(error, 'ERR_MESH_BACKUPS')
-  const flushes = live.map(index =>
+  const backupWaits = live.map(index =>
     waitForBackups(t, index).catch(error => isExcused(error) || fail(index, `${error}`))
   )
-  await t.until(Promise.all(flushes))
+  await t.until(Promise.all(backupWaits))
   const [leaver, beganMs] = [live[t.random.fork('end').integer(live.length)] as number, t.now]
   if (live.length < 2) return
   const { remaining } = await t.until(mesh(t, leaver).leave())

@@ -11,11 +11,11 @@ const PAGE_MS_MAX = 3_000
 const LATE_MS_MAX = 2_000
 
 /**
- * Each read ends within 6 s, whatever fails meanwhile. The time begins anew when its member wakes, and when a call of the
- * origin for the key begins, ends or is aborted.
+ * Each read completes within 6 s, whatever fails meanwhile. The time begins anew when its member wakes, and when a call
+ * of the origin for the key begins, completes or is aborted.
  *
- * After the faults, all calls end, every read succeeds, and all members return the same value of a key. A member that waits
- * for a lost segment may load by itself, and the mesh does not store that.
+ * After the faults, all calls complete, every read succeeds, and all members return the same value of a key. A member
+ * that waits for a lost segment may load by itself, and the mesh does not store that.
  */
 export function liveness(
   history: Pick<MeshHistory, 'lateUntilMs' | 'lastSeparatedMs' | 'nowMs'>,

@@ -22,7 +22,7 @@ export function loadCheckers(history: MeshHistory, { loss }: Pick<Knobs, 'loss'>
  */
 function abortsWithLastWaiter(history: MeshHistory, noticeMs: number): Checker {
   const waiters = new Waiters()
-  /** Callers that still waited when their load was aborted. The call of the last waiter ends just after the abort. */
+  /** Callers that still waited when their load was aborted. The call of the last waiter completes just after the abort. */
   const abortedWaits = new Map<Wait, { call: OriginCall; abortedMs: number }>()
   const judge = (wait: Wait): void => {
     const found = abortedWaits.get(wait)

@@ -33,7 +33,7 @@ export class Newcomers {
     if (isWrite(call) && this.wasAlone(call.member, call.beganMs)) this.#writtenAlone.add(versionNameOf(call))
   }
 
-  /** True if the writer of this version did not know any other member. */
+  /** True if the member that wrote this version did not know any other member. */
   isWrittenAlone(read: Pick<ClientCall, 'cache' | 'key' | 'version'>): boolean {
     return this.#writtenAlone.has(versionNameOf(read))
   }

@@ -11,7 +11,7 @@ import { Newcomers } from './newcomers.ts'
  *
  * - The later version may be lost with its members (`losses.ts`), or evicted.
  * - The later version is from before the mesh was in sync again after a separation.
- * - The writer of a version did not know any other member yet (`newcomers.ts`).
+ * - The member that wrote a version did not know any other member yet (`newcomers.ts`).
  */
 export function readsGoForward(history: MeshHistory, { pressure }: Pick<Knobs, 'pressure'>): Checker {
   const seen = new Map<string, ClientCall & { readonly version: string }>()

@@ -24,7 +24,7 @@ interface Acked extends ClientCall {
 /**
  * The shop finds all its data at the end. A member never replaces a value that it has not seen, so carts and counters
  * keep each acknowledged change. Wish lists are merged, so they keep the changes of both sides of a split. Prolonged
- * sessions do not end. An offer that was replaced or cleared does not come back, although others have renewed it.
+ * sessions do not expire. An offer that was replaced or cleared does not come back, although others have renewed it.
  *
  * Some changes may be lost:
  *
@@ -32,7 +32,7 @@ interface Acked extends ClientCall {
  * - A split may have lasted longer than tombstones.
  * - Carts and counters may lose changes of one side, made during a split or just before it.
  * - A process that starts in a split and meets nobody knows of no loss (Q8). It begins a cart or a counter anew.
- * - A member may stand still before it has copied a change. That is like a crash, unless a backup has acknowledged the change.
+ * - A member may pause before it has copied a change. That is like a crash, unless a backup has acknowledged the change.
  * - With `minMembers`, no such change is lost if all backups have confirmed it.
  * - Wish lists may lose them too, unless there was only one split and its sides did not change.
  * - A value that is renewed during a clear may survive if its key moves at that moment.

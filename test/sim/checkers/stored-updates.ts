@@ -1,7 +1,7 @@
 import { nameOf } from './changes.ts'
 import { type Checker, type ClientCall, Violation } from './checker.ts'
 
-/** The origin has each acknowledged `update` of a cache with `store`, if members only join and leave (F7, F8, F11). */
+/** The origin has each acknowledged `update` of a cache with a `writer`, if members only join and leave (F7, F8, F11). */
 export function updatesAreStored(rows: ReadonlyMap<string, readonly number[]>): Checker {
   const updates: ClientCall[] = []
   return {
@@ -12,7 +12,7 @@ export function updatesAreStored(rows: ReadonlyMap<string, readonly number[]>): 
       const lost = updates.find(update => !rows.get(nameOf(update))?.includes(update.wrote as number))
       if (lost === undefined) return
       throw new Violation(
-        'no stored update is lost',
+        'no origin write is lost',
         `the origin has [${rows.get(nameOf(lost))}] as ${nameOf(lost)}, but the update ${lost.wrote} of member ${lost.member} from ${lost.beganMs} to ${lost.endedMs} was acknowledged`
       )
     }

@@ -1,10 +1,10 @@
-/** Texts for other purposes, made from the secret of a mesh. */
+/** Strings for other purposes, made from the secret of a mesh. */
 import { expect, it } from 'vitest'
 import { derivedSecrets, meshKeys } from '../../../lib/adapters/mesh-keys.ts'
 
 const [OLD, NEW] = ['an old secret of thirty-two bytes', 'a new secret of thirty-two bytes.']
 
-it('everybody with the same secret gets the same text, and each purpose and mesh has its own', async () => {
+it('everybody with the same secret gets the same string, and each purpose and mesh has its own', async () => {
   const [text] = await derivedSecrets('page', 'shop', [OLD])
   expect(text).toMatch(/^[0-9a-f]{32}$/)
   expect(await derivedSecrets('page', 'shop', [NEW, OLD])).toEqual([expect.not.stringMatching(text as string), text])
@@ -12,7 +12,7 @@ it('everybody with the same secret gets the same text, and each purpose and mesh
   expect((await Promise.all(others)).flat()).not.toContain(text)
 })
 
-it('the text is no part of the key that opens the mesh', async () => {
+it('the string is no part of the key that opens the mesh', async () => {
   const [[text], [key]] = await Promise.all([derivedSecrets('key', 'shop', [OLD]), meshKeys('shop', [OLD])])
   expect(key?.psk.toString('hex')).not.toContain(text)
   expect(key?.identity).not.toContain(text?.slice(0, 16))

@@ -1,4 +1,4 @@
-/** The timers that the clock asks Node for. Time stands still here, and no timer fires by itself. */
+/** The timers that the clock asks Node for. Time is paused here, and no timer fires by itself. */
 import { beforeEach, expect, it, vi } from 'vitest'
 import { drained, nodeClock } from '../../../lib/adapters/node-runtime.ts'
 

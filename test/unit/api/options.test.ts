@@ -48,7 +48,7 @@ describe('meshSettings', () => {
     [undefined, 'to be an object, got undefined. Write { name: … }.'],
     [
       {},
-      'Expected name to be a text of 1 to 200 bytes of UTF-8 without control characters, got undefined. Give the mesh a name'
+      'Expected name to be a string of 1 to 200 bytes of UTF-8 without control characters, got undefined. Give the mesh a name'
     ],
     [{ name: '店'.repeat(67) }, 'got a string of 67 characters'],
     [{ name: 'a\ud800' }, 'Expected name'],
@@ -200,7 +200,7 @@ describe('cacheDefinition', () => {
   it.each<[unknown, string]>([
     [{}, "Expected ttl of cache 'products', got nothing. Say how long values are kept"],
     [{ ttl: 0 }, "to be a duration above 0, or 'forever', got 0 (number)"],
-    [{ ttl: '60' }, "got '60' (string). Write milliseconds or a text like"],
+    [{ ttl: '60' }, "got '60' (string). Write milliseconds or a string like"],
     [{ ttl: null }, 'got null'],
     [{ ttl: 1, colour: 5 }, "Unknown option 'colour' of cache 'products'. Known are ttl, version"],
     [{ maxAge: 5 }, "'maxAge' of cache 'products'. Did you mean 'ttl'? Known are ttl, version"],
@@ -287,7 +287,7 @@ describe('cacheDefinition', () => {
 
   it.each([undefined, '', 42, null, 'x'.repeat(201), '店'.repeat(67), 'a\udc00'])('refuses %s as a name', name => {
     const error = refusalOf(() => cacheDefinition(name, { ttl: '1h' }))
-    expect(error.message).toContain('Expected the name of a cache to be a text of 1 to 200 bytes')
+    expect(error.message).toContain('Expected the name of a cache to be a string of 1 to 200 bytes')
   })
 
   it('gives each name and version its own namespace', () => {

@@ -92,7 +92,7 @@ describe('a ByteReader', () => {
     expect(bytes.buffer).toBe(input.buffer)
   })
 
-  it('tells repeated texts apart, also if they are more than it remembers', () => {
+  it('tells repeated strings apart, also if they are more than it remembers', () => {
     const names = ['käse', 'kase', '', '__proto__', '7', ...Array.from({ length: 3_000 }, (_, i) => `cache ${i}`)]
     const written = [...names, ...names].flatMap(name => [name, name])
     const to = new ByteWriter()
@@ -102,7 +102,7 @@ describe('a ByteReader', () => {
     expect(() => new ByteReader(Uint8Array.of(1, 0, 0, 0, 0xff)).repeatedText(9, 'name')).toThrow(/not UTF-8/)
   })
 
-  it('reads the right repeated text when its frame is overwritten', { tags: ['long'] }, () => {
+  it('reads the right repeated string when its frame is overwritten', { tags: ['long'] }, () => {
     const frame = Buffer.of(2, 0, 0, 0, 0, 0)
     for (let i = 0; i < 128 ** 2; i++) {
       frame.set([i >> 7, i & 127], 4)

@@ -40,7 +40,7 @@ describe('durations', () => {
     const { code, message } = refusalOf(() => durationMs(value, 'ttl of cache'))
     expect(code).toBe('ERR_MESH_OPTION')
     expect(message).toMatch(
-      /^Expected ttl of cache to be a duration above 0, got .+ Write milliseconds or a text like '500ms'/
+      /^Expected ttl of cache to be a duration above 0, got .+ Write milliseconds or a string like '500ms'/
     )
   })
 
@@ -70,7 +70,7 @@ describe('sizes', () => {
 
   it.each([0, '0kb', 0.5, -1, '1tb', '1KB', Number.NaN, null, {}])('%s is refused', value => {
     expect(() => byteCount(value, 'memory')).toThrow(
-      /^Expected memory to be a size above 0, got .+ Write bytes or a text like/
+      /^Expected memory to be a size above 0, got .+ Write bytes or a string like/
     )
   })
 })

@@ -55,7 +55,7 @@ it('finds the latest writes of a record in any order, and does not look at the o
   expect([...seen]).toEqual([8, 4, 9])
 })
 
-it('keeps the writes that one writer has under way to several primaries, up to its limit', () => {
+it('keeps the writes that one caller has under way to several primaries, up to its limit', () => {
   const log = new DedupTable()
   const idOf = (number: number) => ({ instanceId: 1, number, openFrom: 1, untilMs: 1_000 })
   for (let position = 1; position <= 131_073; position++)

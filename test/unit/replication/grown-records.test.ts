@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
-import { grownBy, withRoom } from '../../../lib/base/codec/growing-value.ts'
+import { grownBy, withHeadroom } from '../../../lib/base/codec/growing-value.ts'
 import { completed, SentRecords } from '../../../lib/replication/grown-records.ts'
 import type { Part } from '../../../lib/replication/state/entries.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 
-const newValue = (): Uint8Array => withRoom(new Uint8Array(1_000).fill(1), 500)
+const newValue = (): Uint8Array => withHeadroom(new Uint8Array(1_000).fill(1), 500)
 
 function recordOf(stamp: number, bytes: Uint8Array): StoredRecord {
   const fixed = {

@@ -7,7 +7,7 @@ import type { Partition } from '../../../lib/replication/state/partition.ts'
 import { fake } from '../../support/fake-context.ts'
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
 
-/** More than the stack has room for, if each fetch were to begin the next one. */
+/** More than the stack can hold, if each fetch were to begin the next one. */
 const MANY = 30_000
 const LACK = { after: 0, below: 0 }
 

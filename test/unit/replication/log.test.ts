@@ -64,7 +64,7 @@ test('a member drops exactly the records that another log no longer has, however
   expect(own.store.size).toBe(RECORDS - purged.length)
 })
 
-test('a member adopts no record that it has cleared, so that is no new loss', () => {
+test('a member adopts no record that it has cleared, so that is no new purge', () => {
   const { store, log, record } = logOf(0)
   store.addRangeTombstone({ kind: 'prefix', namespace: 'n', text: '', stamp: 5, atMs: 0 })
   const adopted = [1, 7].map(position => log.adopt(0, { position, record: record(position), writes: [] }))

@@ -29,7 +29,7 @@ function primary(log: ModelLog): Partition {
   return partition
 }
 
-test('a backup is complete, even if the last records end before they are sent', () => {
+test('a backup is complete, even if the last records expire before they are sent', () => {
   const log = emptyLog()
   const partition = primary(log)
   for (const key of ['k1', 'k2']) partition.changed(log.put(log.recordOf(key, ['w']), []))
@@ -124,7 +124,7 @@ test('a primary keeps the later value without backups of the log that it begins 
 test.each([
   [false, undefined],
   [true, []]
-])('a backup gets prints after a clear only if the tombstone has ended before (%s)', (isLate, digests) => {
+])('a backup gets digests after a clear only if the tombstone has expired before (%s)', (isLate, digests) => {
   const log = emptyLog()
   const partition = primary(log)
   partition.changed(log.put(log.recordOf('k', ['w']), []))
@@ -134,7 +134,7 @@ test.each([
   expect(partition.followers.partFor('b', 9)).toMatchObject({ digests })
 })
 
-test('a member without a rank is released if its empty log still knows of losses', () => {
+test('a member without a rank is released if its empty log still knows of purges', () => {
   const partition = primary(emptyLog())
   partition.followers.heldBy('c')
   const purged = { ...NOTHING_PURGED, position: 1, stamp: 1 }
@@ -156,10 +156,10 @@ test('a backup that has given its copy up gets no more parts', () => {
   write('k1')
   backup.dropped()
   write('k2')
-  expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['room', undefined])
+  expect([partition.followers.heldOf('b'), write('k3')]).toEqual(['full', undefined])
 })
 
-test('files that end without a partition leave no loss that would end the records of others', () => {
+test('files that end without a partition leave no purge that would remove the records of others', () => {
   const partition = partitionAt('a', emptyLog())
   partition.cleared(3, { backups: 1, namespace: 'n', stamp: 9 }, false)
   partition.restored(EMPTY_LOG)
@@ -168,8 +168,8 @@ test('files that end without a partition leave no loss that would end the record
 })
 
 test.each([
-  ['gets them back from the primary in between, although a later record is gone', false, ['kept']],
-  ['does not get them back after another loss, which may be of the same key', true, []]
+  ['gets them back from the primary in between, although a later record was purged', false, ['kept']],
+  ['does not get them back after another purge, which may be of the same key', true, []]
 ])('a primary that drops its records without backups %s', (_, hasLostMore, keys) => {
   const log = emptyLog()
   const partition = primary(log)
@@ -209,7 +209,7 @@ test('a previous primary begins anew as a backup if it has evicted a record sinc
   expect([partition.followed(part), partition.log.upTo]).toEqual(['behind', 0])
 })
 
-test('a half copy that takes over goes on behind the losses of its primary, so they do not count in the next split', () => {
+test('a half copy that takes over goes on behind the purges of its primary, so they do not count in the next split', () => {
   const log = emptyLog()
   const partition = partitionAt('a', log)
   const epoch = { stamp: 2, member: 'c', apartFrom: 0 }
@@ -221,7 +221,7 @@ test('a half copy that takes over goes on behind the losses of its primary, so t
   expect(partition.followers.partFor('b', 9)).toMatchObject({ position: 50, purged: { position: 50 } })
 })
 
-test('a backup gets prints if the primary begins with a log that has lost a record behind its end', () => {
+test('a backup gets digests if the primary begins with a log that has purged a record behind its end', () => {
   const partition = partitionAt('a', emptyLog())
   const history = [{ stamp: 2, member: 'c', apartFrom: 0, from: 0, lacksBelow: 0 }]
   const purged = { ...NOTHING_PURGED, position: 3, stamp: 2 }
@@ -233,19 +233,19 @@ test('a backup gets prints if the primary begins with a log that has lost a reco
   expect(partition.followers.partFor('b', 9)?.digests).toHaveLength(1)
 })
 
-test('a backup that still catches up counts an ended record only when a complete part has reached it', () => {
+test('a backup that still catches up counts an expired record only when a complete part has reached it', () => {
   const backup = partitionAt('b', emptyLog())
   const start = { fork: 0, depth: 1, history: [{ ...EPOCH, from: 0, lacksBelow: 0 }] }
   const part = { partition: 0, epoch: EPOCH, digests: undefined, evicted: [], entries: [], stamp: 1, purged: undefined }
   backup.followed({ ...part, start, position: 5, isComplete: true })
   backup.followed({ ...part, start: undefined, position: 9, isComplete: false })
-  for (const position of [5, 9]) backup.recordEnded(position, { backups: 1, namespace: 'n', stamp: position })
+  for (const position of [5, 9]) backup.recordPurged(position, { backups: 1, namespace: 'n', stamp: position })
   expect(backup.log.state().purged.caches).toEqual([{ namespace: 'n', stamp: 5, position: 5 }])
   backup.followed({ ...part, start: undefined, position: 9, isComplete: true })
   expect(backup.log.state().purged.caches).toEqual([{ namespace: 'n', stamp: 9, position: 9 }])
 })
 
-test('the losses of a half copy do not end a record that its primary brings later', () => {
+test('the purges of a half copy do not remove a record that its primary brings later', () => {
   const log = emptyLog()
   const partition = primary(log)
   const record = emptyLog().recordOf('kept', ['w'])

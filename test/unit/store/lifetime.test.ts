@@ -32,7 +32,7 @@ describe('the lifetime of a value', () => {
   it.each([
     [{ revalidateMs: 500, staleMs: 300 }, 1_600, 1_600],
     [{ revalidateMs: 300, staleMs: 500 }, 1_600, 1_400]
-  ])('ends with the longer of its windows, not with their sum: %j', (over, expiresAtMs, revalidateUntilMs) => {
+  ])('expires with the longer of its windows, not with their sum: %j', (over, expiresAtMs, revalidateUntilMs) => {
     const kept = lifetimeOf(over)
     expect(kept).toMatchObject({ expiresAtMs, lifetime: { freshUntilMs: 1_100, revalidateUntilMs } })
   })
@@ -70,7 +70,7 @@ it('a refresh ahead begins in the last share of the TTL', () => {
   expect([899, 901].map(ms => isPlainlyFresh(lifetime, ms))).toEqual([true, false])
 })
 
-describe('the shadow of a record', () => {
+describe('supersedesUntilMs of a record', () => {
   it('is stored with the value, and changes nothing else', () => {
     const plain = { expiresAtMs: 900, lifetime: undefined }
     expect(withSupersedesUntil(plain, 0)).toBe(plain)

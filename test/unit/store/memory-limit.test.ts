@@ -21,7 +21,7 @@ function record(key: string, over: Partial<StoredRecord> = {}): StoredRecord {
 }
 
 const stamped = (stamp: number) => ({ stamp })
-const shadowUntil = (expiresAtMs: number, untilMs: number) =>
+const supersedesUntil = (expiresAtMs: number, untilMs: number) =>
   withSupersedesUntil({ expiresAtMs, lifetime: undefined }, untilMs)
 const ONE = entryBytes(record('k00'))
 /** All keys have the same length, so all records cost the same. */
@@ -56,7 +56,7 @@ describe('a record from the primary', () => {
     const { store } = storeFor(10)
     for (const stamp of [5, 4]) expect(follow(store, record('k', stamped(stamp)))).toBe(true)
     expect(store.stampOf('n', 'k')).toBe(4)
-    const over = record('k', { ...stamped(6), ...shadowUntil(500, 800) })
+    const over = record('k', { ...stamped(6), ...supersedesUntil(500, 800) })
     expect(follow(store, over, 500)).toBe(true)
     expect(store.record('n', 'k')).toMatchObject({ kind: 'tombstone', expiresAtMs: 800, ...stamped(6), backups: 1 })
     expect([follow(store, over, 800), store.size]).toEqual([true, 0])
@@ -94,7 +94,7 @@ describe('room in a store with copies', () => {
     expect([setup.store.countOf(1, 0), setup.store.countOf(2, 0), setup.store.size]).toEqual([0, 10, 16])
   })
 
-  it('is made by single records of an unread log, and the reader of news hears that one is missing', () => {
+  it('is made by single records of an unread log, and the change feed hears that one is missing', () => {
     const [setup, forgotten] = [storeFor(20, { isUnread: () => true }), [] as number[]]
     const { store } = setup
     store.retainChangesFor({ isUnacknowledged: () => true, forgotten: (_, partition) => forgotten.push(partition) })
@@ -200,7 +200,7 @@ describe('room in a store with copies', () => {
 
 describe('a record that goes before a record that it has replaced would have expired', () => {
   const superseding = (key: string, over: Partial<StoredRecord> = {}): StoredRecord =>
-    record(key, { ...over, ...shadowUntil(200, 5_000) })
+    record(key, { ...over, ...supersedesUntil(200, 5_000) })
   const tombstone = {
     kind: 'tombstone',
     bytes: new Uint8Array(0),

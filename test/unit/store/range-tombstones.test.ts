@@ -62,7 +62,7 @@ describe('a range tombstone', () => {
     store.put({ ...record('sa', 5), isForRegions: true })
     store.addRangeTombstone(tombstone('sa', 9))
     for (const _ of [1, 2]) expect(store.record('n', 'sa')?.kind).not.toBe('value')
-    expect([store.size, cleared.mock.calls.map(([, , loss]) => loss)]).toEqual([
+    expect([store.size, cleared.mock.calls.map(([, , purge]) => purge)]).toEqual([
       1,
       [{ namespace: 'n', stamp: 5, backups: 0 }]
     ])
@@ -94,7 +94,7 @@ describe('a range tombstone', () => {
     expect(store.put(record('sa', 8))).toBe(false)
   })
 
-  it('ends after its time, and does not come back', () => {
+  it('expires after its time, and does not come back', () => {
     store.addRangeTombstone(tombstone('', 9))
     store.expire(1_099)
     expect(store.put(record('k', 8))).toBe(false)

@@ -32,7 +32,7 @@ describe('a store', () => {
     expect(stats.evictionsTotal).toBe(1)
   })
 
-  it('reports a tombstone that has ended on its way here, and no value that has merely expired', () => {
+  it('reports a tombstone that has expired on its way here, and no value that has merely expired', () => {
     const store = new Store({ bytesMax: 2_000, stats: new Stats(), random: seededRandom(1) })
     const ended: number[][] = []
     store.reportRemovalsTo({
@@ -67,7 +67,7 @@ describe('a store with several caches', () => {
     expect(stats.evictionsTotal).toBeGreaterThan(1_000)
   })
 
-  it('evicts from a cache over its own limit, although there is room', () => {
+  it('evicts from a cache over its own limit, although there is free memory', () => {
     const store = new Store({ bytesMax: 1e9, stats: new Stats(), random: seededRandom(1) })
     for (let i = 0; i < 100; i++) for (const namespace of ['n', 'm']) store.put(record(`k${i}`, 100, { namespace }))
     store.limit('n', 5_000)
@@ -147,12 +147,13 @@ it('takes an eighth more with headroom, and returns to its limit in steps', () =
   expect([megabytesAfter(10), megabytesAfter(200)]).toEqual([8.9, 8])
 })
 
-it('knows the shadow over a new record: the latest expiry of those that it replaces', () => {
+it('knows until when a new record supersedes older ones: the latest expiry of those that it replaces', () => {
   const store = new Store({ bytesMax: 1e6, stats: new Stats(), random: seededRandom(1) })
   store.put(record('plain', 10, { expiresAtMs: 900 }))
   store.put(record('shaded', 10, withSupersedesUntil({ expiresAtMs: 900, lifetime: undefined }, 2_000)))
-  const shadows = (key: string) => [500, 900, 2_000].map(expiresAtMs => store.supersedesUntilFor('n', key, expiresAtMs))
-  expect([shadows('none'), shadows('plain'), shadows('shaded')]).toEqual([
+  const untilMsOf = (key: string) =>
+    [500, 900, 2_000].map(expiresAtMs => store.supersedesUntilFor('n', key, expiresAtMs))
+  expect([untilMsOf('none'), untilMsOf('plain'), untilMsOf('shaded')]).toEqual([
     [0, 0, 0],
     [900, 0, 0],
     [2_000, 2_000, 0]

@@ -90,7 +90,7 @@ describe('a tag tombstone', () => {
     expect([cleared, store.size]).toEqual([[[0, 7, expect.objectContaining({ stamp: 5 }), false]], 0])
   })
 
-  it('is reported as late if it has ended before it removes a record', () => {
+  it('is reported as late if it has expired before it removes a record', () => {
     const cleared: unknown[][] = []
     store.reportRemovalsTo({ ...NO_LISTENER, cleared: (...record) => cleared.push(record) })
     store.put(record('one', 5, ['a']))
@@ -143,7 +143,7 @@ describe('a tag tombstone', () => {
     expect(store.rangeTombstonesSince(laid).tombstones.length).toBe(expected)
   })
 
-  it('ends after its time, and not before', () => {
+  it('expires after its time, and not before', () => {
     store.addRangeTombstone(tombstone('a', 9))
     store.expire(NOW_MS + 999)
     expect(store.put(record('one', 8, ['a']))).toBe(false)
@@ -152,7 +152,7 @@ describe('a tag tombstone', () => {
     expect(store.put(record('one', 8, ['a']))).toBe(true)
   })
 
-  it('ends while others keep coming, but only after it has removed its records', { tags: ['long'] }, () => {
+  it('expires while others keep coming, but only after it has removed its records', { tags: ['long'] }, () => {
     for (let i = 0; i < 25_000; i++) store.put(record(`k${i}`, 5, ['a']))
     store.addRangeTombstone(tombstone('a', 9))
     for (let atMs = 2_000; atMs < 12_000; atMs += 100) {
@@ -204,7 +204,7 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     [1e7, false],
     [1_000, true]
   ])(
-    'hurries after a clear of a small cache only if that needs the room: maxBytes %i',
+    'hurries after a clear of a small cache only if that needs the memory: maxBytes %i',
     { tags: ['long'] },
     (bytesMax, hurries) => {
       store.limit('small', bytesMax)
@@ -214,7 +214,7 @@ describe('in a steady stream of tombstones that cover few records, the sweep', (
     }
   )
 
-  it('hurries if a tombstone could end before its records are gone', { tags: ['long'] }, () => {
+  it('hurries if a tombstone could expire before its records are removed', { tags: ['long'] }, () => {
     const hurries = [300, 600].map(ms => {
       store.expire(NOW_MS + ms)
       return store.isBehind

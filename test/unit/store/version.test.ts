@@ -9,7 +9,7 @@ function clocks() {
 }
 
 describe('versions', () => {
-  it('have texts that sort in the same order', () => {
+  it('have strings that sort in the same order', () => {
     const version = fc.record({ stamp: fc.nat({ max: Number.MAX_SAFE_INTEGER }) })
     fc.assert(
       fc.property(version, version, (a, b) => {
@@ -145,8 +145,8 @@ describe('a mesh clock', () => {
   })
 })
 
-describe('a version as text', () => {
-  it('is parsed, and no other text is', () => {
+describe('a version as a string', () => {
+  it('is parsed, and no other string is', () => {
     for (const stamp of [1, 7_340_032_000_001, Number.MAX_SAFE_INTEGER])
       expect(parseVersion(versionText({ stamp }))).toBe(stamp)
     const text = versionText({ stamp: 5 })

@@ -3,11 +3,11 @@
  * all others are counted by host.
  */
 
-/** Up to this number, the page names each member, or each host. */
+/** Up to this number, the dashboard names each member, or each host. */
 export const NAMED_MAX = 12
 /** A member differs if it has so many times the usual number. */
 const FACTOR = 3
-/** Below these numbers, a difference is chance. */
+/** Below these numbers, a difference is random noise. */
 const READS_MIN = 50
 const BYTES_MIN = 1024 ** 2
 

@@ -37,7 +37,7 @@ export class Dots {
     const now = performance.now()
     for (const member of members) {
       for (const source of MOVING_SOURCES) {
-        // The part behind the point becomes a dot by chance, so that rare reads are seen sometimes.
+        // The fractional part becomes a dot at random, so that rare reads are seen sometimes.
         const count = Math.floor(member.readsPerSecond[source] / readsPerDot + Math.random())
         for (let i = 0; i < count && this.#dots.length < DOTS_MAX; i++) {
           const from =

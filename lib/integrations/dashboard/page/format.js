@@ -28,7 +28,7 @@ export function bytesText(bytes) {
 
 export const byId = id => document.getElementById(id)
 
-/** Makes an element. Texts are never read as HTML, because keys come from the users of the application. */
+/** Makes an element. Strings are never read as HTML, because keys come from the users of the application. */
 export function element(name, className, ...children) {
   const made = document.createElement(name)
   if (className) made.className = className

@@ -2,7 +2,7 @@
 import { byId, element, keyText, timeText } from './format.js'
 
 const form = byId('key-form')
-const [cacheChoice, keyInput, story] = [byId('key-cache'), byId('key-key'), byId('key-story')]
+const [cacheChoice, keyInput, report] = [byId('key-cache'), byId('key-key'), byId('key-report')]
 /** The cache that was last asked for a key, and its answer. */
 let example = { cache: undefined, key: '' }
 
@@ -49,12 +49,12 @@ async function explain() {
     if (!response.ok) throw new Error(await response.text())
     const { answer, details, events } = await response.json()
     const lines = events.map(({ at, text }) => element('li', '', `${timeText(at)}  ${text}`)).reverse()
-    story.replaceChildren(
+    report.replaceChildren(
       element('p', '', answer),
       ...details.map(text => element('p', '', text)),
       ...(lines.length === 0 ? [] : [element('ol', '', ...lines)])
     )
   } catch (error) {
-    story.replaceChildren(element('p', 'doubt', error.message))
+    report.replaceChildren(element('p', 'doubt', error.message))
   }
 }

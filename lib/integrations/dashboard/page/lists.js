@@ -1,4 +1,4 @@
-/** The parts of the page that are words and numbers: sources, members, events, hot keys. */
+/** The parts of the dashboard that are words and numbers: sources, members, events, hot keys. */
 import { isHeard, sortOut } from './crowd.js'
 import { bytesText, byId, countText, element, keyText, rateText, setText, shareText, timeText } from './format.js'
 
@@ -26,8 +26,8 @@ for (const [source, meaning] of Object.entries(SOURCES)) {
   rates.set(source, rate)
 }
 
-export function showNumbers({ mesh, members, total, perSecond }) {
-  // A process that only shows this page, or only reads, has no share.
+export function showMetrics({ mesh, members, total, perSecond }) {
+  // A process that only shows this dashboard, or only reads, has no share.
   const sharing = members.filter(({ weight }) => weight > 0).length
   const processes = sharing === 0 ? 'No process has' : sharing === 1 ? 'One process has' : `${sharing} processes share`
   setText(byId('title'), `${processes} the cache “${mesh}”`)
@@ -103,7 +103,7 @@ function filesText({ diskBytes, diskLagMs }) {
   return `${bytesText(diskBytes)} on the disk, ${lag} s behind`
 }
 
-/** Shows how far others are behind, or nothing if there are none. News always takes a moment, so only seconds are told. */
+/** Shows how far others are behind, or nothing if there are none. Some lag is normal, so only seconds are shown. */
 export function showLags(id, lags) {
   byId(id).hidden = lags.length === 0
   const rows = lags.map(({ name, lagMs }) => {

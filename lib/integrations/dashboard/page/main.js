@@ -3,7 +3,7 @@ import { showActions } from './buttons.js'
 import { Charts } from './charts.js'
 import { Dots } from './dots.js'
 import { ask, showCaches, showExample } from './key-box.js'
-import { addEvent, MemberList, showHotKeys, showLags, showNumbers } from './lists.js'
+import { addEvent, MemberList, showHotKeys, showLags, showMetrics } from './lists.js'
 import { Ring } from './ring.js'
 import { byId, countText, prefersStill, setText } from './format.js'
 
@@ -19,7 +19,7 @@ function show(sample) {
   // A new connection begins with the last sample, which may be on the page already.
   if (sample.at <= shownAt) return
   shownAt = sample.at
-  showNumbers(sample)
+  showMetrics(sample)
   ring.update(sample)
   setText(byId('legend'), legendOf(dots.spread(sample)))
   memberList.update(sample)
@@ -55,12 +55,12 @@ function connect() {
   })
 }
 
-/** Somebody has opened the address with the word again. It may be a new one, and must not stay in sight. */
-async function takeWord() {
-  const word = location.hash.slice(1)
-  if (word === '') return
+/** Somebody has opened the address with the access token again. It may be a new one, and must not stay in sight. */
+async function takeToken() {
+  const token = location.hash.slice(1)
+  if (token === '') return
   try {
-    await fetch('', { method: 'POST', headers: { 'cachemesh-word': encodeURIComponent(word) } })
+    await fetch('', { method: 'POST', headers: { 'cachemesh-token': encodeURIComponent(token) } })
   } finally {
     location.replace(location.pathname)
   }
@@ -71,6 +71,6 @@ function tellConnection(state) {
   byId('connection').classList.toggle('live', state === 'live')
 }
 
-addEventListener('hashchange', takeWord)
-void takeWord()
+addEventListener('hashchange', takeToken)
+void takeToken()
 connect()

@@ -2,8 +2,8 @@
  * The members as a ring around their database. An arc is a member's share of the keys, and the circle in front of it is
  * the application in that process, with its reads per second.
  *
- * The ring turns slowly to a new state, so that people see what has changed. A member that has gone keeps its place for
- * a moment. In a large mesh, the members of a host stand together, and the ring names the hosts.
+ * The ring turns slowly to a new state, so that people see what has changed. A member that has departed keeps its place
+ * for a moment. In a large mesh, the members of a host stand together, and the ring names the hosts.
  */
 import { byHost, NAMED_MAX, readsOf } from './crowd.js'
 import { countText, prefersStill, shortText } from './format.js'
@@ -11,21 +11,21 @@ import { countText, prefersStill, shortText } from './format.js'
 const TURN = 2 * Math.PI
 const TURN_MS = 700
 const NEW_MS = 6_000
-const GONE_MS = 8_000
-/** Members with less than this part of the mean share still get room for their names. */
+const DEPARTED_MS = 8_000
+/** Members with less than this part of the mean share still get space for their names. */
 const SMALL_PART = 0.25
 const SMALL_SLOT = 0.42
 /** In a narrow ring, a name takes a larger part of the circle. */
 const NARROW_SLOT = 0.9
-/** With more members, a narrow ring has no room for a second line. */
+/** With more members, a narrow ring has no space for a second line. */
 const NARROW_NOTES_MAX = 9
 const GAP = 0.1
 /** Among many members, a gap takes at most this part of a slot. */
 const GAP_PART = 0.3
-/** With more members, there is no room for their names. */
+/** With more members, there is no space for their names. */
 const NAMES_MAX = 20
 const CIRCLE = 22
-/** Below this radius, there is room for short words only. */
+/** Below this radius, there is space for short words only. */
 const NARROW = 130
 /** The width of a digit in a wide font. */
 const LETTER = 9
@@ -66,9 +66,9 @@ export class Ring {
     }
     const present = new Set(members.map(({ id }) => id))
     for (const [id, member] of this.#members) {
-      if (present.has(id)) member.goneAt = undefined
-      else member.goneAt ??= now
-      if (member.goneAt !== undefined && now - member.goneAt > GONE_MS) {
+      if (present.has(id)) member.departedAt = undefined
+      else member.departedAt ??= now
+      if (member.departedAt !== undefined && now - member.departedAt > DEPARTED_MS) {
         member.group.remove()
         this.#members.delete(id)
       }
@@ -86,8 +86,8 @@ export class Ring {
     const { x, y, radius, circleAt } = this.#measure()
     if (x === 0) return undefined
     const places = new Map()
-    for (const [id, { middle, goneAt }] of this.#members) {
-      if (goneAt !== undefined) continue
+    for (const [id, { middle, departedAt }] of this.#members) {
+      if (departedAt !== undefined) continue
       const [cos, sin] = [Math.cos(middle), Math.sin(middle)]
       places.set(id, { circle: [x + circleAt * cos, y + circleAt * sin], store: [x + radius * cos, y + radius * sin] })
     }
@@ -136,7 +136,7 @@ export class Ring {
 
   #measure() {
     const { width, height } = this.#size
-    // Beside the ring there must be room for the names, and above and below it for two lines.
+    // Beside the ring there must be space for the names, and above and below it for two lines.
     const radius = Math.max(70, Math.min(height / 2 - 54, width / 2 - (width < 480 ? 92 : 128)))
     const circleAt = radius - CIRCLE - (radius < NARROW ? 12 : 32)
     // Many members get small circles, without a number.
@@ -166,15 +166,15 @@ export class Ring {
     return new Map([...this.#hosts].map(([host, all]) => [all[all.length >> 1], { lines: 2, host, count: all.length }]))
   }
 
-  #drawMember({ facts, middle, span, joinedAt, goneAt, ...shapes }, { x, y, radius, circleAt, circle }, label) {
+  #drawMember({ facts, middle, span, joinedAt, departedAt, ...shapes }, { x, y, radius, circleAt, circle }, label) {
     const [cos, sin] = [Math.cos(middle), Math.sin(middle)]
     shapes.arc.setAttribute('d', arcPath(x, y, radius, middle - span / 2, middle + span / 2))
     place(shapes.node, 'c', x + circleAt * cos, y + circleAt * sin)
     shapes.node.setAttribute('r', circle)
     place(shapes.rate, '', x + circleAt * cos, y + circleAt * sin)
-    shapes.rate.textContent = goneAt === undefined && circle > 16 ? shortText(readsOf(facts)) : ''
+    shapes.rate.textContent = departedAt === undefined && circle > 16 ? shortText(readsOf(facts)) : ''
 
-    const state = stateOf(facts, joinedAt, goneAt)
+    const state = stateOf(facts, joinedAt, departedAt)
     shapes.group.setAttribute('class', `member ${state}`)
     const anchor = cos > 0.25 ? 'start' : cos < -0.25 ? 'end' : 'middle'
     const [textX, textY] = [x + (radius + 18) * cos, y + (radius + 28) * sin]
@@ -194,7 +194,7 @@ export class Ring {
 
 /** Each member gets a part of the circle by its share of the keys. The first one is at the top. */
 function slotsOf(members, isNarrow) {
-  const sharesOf = members.map(({ facts, goneAt }) => (goneAt === undefined ? facts.share : 0))
+  const sharesOf = members.map(({ facts, departedAt }) => (departedAt === undefined ? facts.share : 0))
   const isSmall = share => share * members.length < SMALL_PART
   const bigShare = sharesOf.filter(share => !isSmall(share)).reduce((sum, share) => sum + share, 0)
   const nameSlot = isNarrow ? NARROW_SLOT : SMALL_SLOT
@@ -211,8 +211,8 @@ function slotsOf(members, isNarrow) {
   })
 }
 
-function stateOf({ status, isSilent }, joinedAt, goneAt) {
-  if (goneAt !== undefined) return 'gone'
+function stateOf({ status, isSilent }, joinedAt, departedAt) {
+  if (departedAt !== undefined) return 'departed'
   if (status !== 'alive') return status
   if (isSilent) return 'suspect'
   return performance.now() - joinedAt < NEW_MS ? 'new' : ''
@@ -221,12 +221,12 @@ function stateOf({ status, isSilent }, joinedAt, goneAt) {
 function noteOf({ share, arriving, isSelf, weight }, state, letters) {
   const percent = `${countText(share * 100)} %`
   const notes = [
-    [state === 'gone', 'has gone', 'gone'],
+    [state === 'departed', 'has departed', 'departed'],
     [state === 'suspect', 'does not answer', 'silent'],
     [state === 'leaving', 'is leaving', 'leaving'],
     [arriving > 0, 'gets more keys', 'filling'],
     [state === 'new', 'has joined', 'new'],
-    [isSelf && weight === 0, 'shows this page', 'this page'],
+    [isSelf && weight === 0, 'this dashboard', 'dashboard'],
     [share === 0, 'has no keys', 'no keys'],
     [true, `${percent} of keys`, percent]
   ]

@@ -15,7 +15,7 @@ const acquire: KnownScript = (run, [token = '', ms = '']) => (run('SET', token, 
 
 const extendTo: KnownScript = (run, [token, ms = '']) => (isHeld(run, token) ? run('PEXPIRE', ms) : 0)
 
-/** The new time begins when the old one ends, or now. A lock without an end keeps none. */
+/** The new time begins when the old one expires, or now. A lock without an expiry keeps none. */
 const extendBy: KnownScript = (run, [token, ms, fromNow = '0']) => {
   const leftMs = isHeld(run, token) ? run('PTTL') : -1
   if (leftMs < 0) return 0

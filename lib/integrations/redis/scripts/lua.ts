@@ -5,7 +5,10 @@
 
 /** Tables in tables. A table may contain itself, and each one takes two places of the stack. */
 const DEPTH_MAX = 8
-/** An error or a status becomes a string. One string far beyond the memory of the thread would end the whole process. */
+/**
+ * An error or a status becomes a string. One string far beyond the memory of the thread would terminate the whole
+ * process.
+ */
 const MESSAGE_BYTES_MAX = 4_096
 
 /** A value of Lua, in a form that goes from one thread to another. A list ends before its first nil. */
@@ -68,7 +71,7 @@ const NO_WORD = { err: 'ERR Lua redis lib command arguments must be strings or i
  * Scripts of Redis expect these functions. None of them reaches the machine.
  *
  * In Redis, all numbers are floats. The integers of `fengari` wrap at 32 bits, so a script gets none from outside.
- * Arguments are texts, and `math.min` of Lua 5.3 would compare them by their letters.
+ * Arguments are strings, and `math.min` of Lua 5.3 would compare them by their letters.
  */
 const PRELUDE = `
 local run = run_command

@@ -1,14 +1,14 @@
 /**
- * The program of the thread that runs scripts. `script-thread.ts` starts and ends it.
+ * The program of the thread that runs scripts. `script-thread.ts` starts and stops it.
  *
- * Texts of Lua are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
+ * Lua strings are byte arrays, and `resourceLimits` counts none of them. So they are counted here: all that one script
  * makes, even if it needs them no more.
  */
 import { runInThisContext } from 'node:vm'
 import { type MessagePort, parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { type Fengari, type LuaScript, type LuaValue, runScript } from './lua.ts'
 
-/** From the thread to the door. */
+/** From the thread to the server. */
 export type ThreadMessage = 'ready' | { readonly call: readonly Uint8Array[] } | { readonly result: LuaValue }
 
 export interface ThreadData {
@@ -19,7 +19,7 @@ export interface ThreadData {
 }
 
 const TEXT_BYTES_MAX = 48 * 1024 ** 2
-/** Far above the limit of the door, because the time of a blocked application counts here. */
+/** Far above the limit of the server, because the time of a blocked application counts here. */
 const DENO_MS_MAX = 5_000
 
 const port = parentPort as NonNullable<typeof parentPort>
@@ -45,7 +45,7 @@ function countByteArrays(): void {
   globalThis.Uint8Array = counting
 }
 
-/** Waits until the door has run the command. */
+/** Waits until the server has run the command. */
 function call(words: readonly Uint8Array[]): LuaValue {
   const before = Atomics.load(signal, 0)
   port.postMessage({ call: words.map(exact) } satisfies ThreadMessage)
@@ -76,7 +76,7 @@ function withDeadline(work: () => LuaValue): LuaValue {
 function run(fengari: Fengari, script: LuaScript): LuaValue {
   textBytes = 0
   const result = withDeadline(() => runScript(fengari, script, call))
-  // The script may have caught the error. This one ends the thread, so the door drops the changes.
+  // The script may have caught the error. This one terminates the thread, so the server drops the changes.
   count(0)
   return result
 }

@@ -1,9 +1,9 @@
 /**
- * The thread that runs the scripts of a door, one after the other. A script that takes too long ends with its thread, and
- * the next one gets a new thread. So the application never waits for a script.
+ * The thread that runs the scripts of a server, one after the other. A script that takes too long is stopped with its
+ * thread, and the next one gets a new thread. So the application never waits for a script.
  *
  *   thread: redis.call(…) ─▶ sleeps ─────────────────────▶ goes on
- *   door:                    runs the command, and wakes it
+ *   server:                  runs the command, and wakes it
  */
 import { once } from 'node:events'
 import { MessageChannel, type MessagePort, Worker } from 'node:worker_threads'
@@ -19,7 +19,7 @@ const CHECK_MS = 50
 const WAITING_MAX = 1_024
 const MEMORY = { maxOldGenerationSizeMb: 32, maxYoungGenerationSizeMb: 8 }
 
-const CLOSED = 'ERR the door has closed'
+const CLOSED = 'ERR the server has closed'
 const NO_INTERPRETER = 'ERR scripts need the package fengari beside cachemesh. Write: npm install fengari'
 const NO_PROGRAM =
   'ERR scripts need a file of cachemesh that is not there. A bundler has probably left it out. Keep cachemesh out of the bundle (external).'
@@ -36,12 +36,12 @@ export class ScriptThread {
   #last: Promise<unknown> = Promise.resolve()
   #waiting = 0
   #isClosed = false
-  /** Ends the script that is running. */
+  /** Stops the script that is running. */
   #stop = (_why: Refusal): void => {}
 
   /** Returns the result of the script. It rejects with a `Refusal` if the script has not come to its end. */
   async run(script: LuaScript, call: CallCommand): Promise<Reply> {
-    if (this.#waiting >= WAITING_MAX) throw new Refusal('TRYAGAIN too many scripts are waiting at this door')
+    if (this.#waiting >= WAITING_MAX) throw new Refusal('TRYAGAIN too many scripts are waiting at this server')
     this.#waiting++
     const turn = this.#last.then(() => this.#run(script, call))
     // The caller of this turn gets its error. The next turn only waits for its end.
@@ -56,7 +56,7 @@ export class ScriptThread {
   async close(): Promise<void> {
     this.#isClosed = true
     this.#stop(new Refusal(CLOSED))
-    // A thread that has not started needs no end. The script that wanted it has got the error.
+    // A thread that has not started need not be stopped. The script that wanted it has got the error.
     const started = await this.#worker?.catch(() => undefined)
     await started?.worker.terminate()
   }
@@ -124,7 +124,7 @@ function reasonOf(error: NodeJS.ErrnoException): Refusal {
   if (error.code === 'ERR_WORKER_OUT_OF_MEMORY') return new Refusal(TOO_MUCH_MEMORY)
   if (/'fengari'/.test(error.message)) return new Refusal(NO_INTERPRETER)
   if (error.code?.endsWith('MODULE_NOT_FOUND') || error.code === 'ERR_INVALID_URL') return new Refusal(NO_PROGRAM)
-  return new Refusal(`ERR the thread of the scripts has ended: ${error.message}`)
+  return new Refusal(`ERR the thread of the scripts has exited: ${error.message}`)
 }
 
 /** A part of an array would take all of it to the other thread. */

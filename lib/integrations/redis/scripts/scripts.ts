@@ -1,4 +1,4 @@
-/** The scripts that the clients of a door have sent. */
+/** The scripts that the clients of a server have sent. */
 import { createHash } from 'node:crypto'
 import { Refusal, type Reply } from '../replies.ts'
 import { type KnownScript, knownScript } from './known.ts'
@@ -14,7 +14,7 @@ interface Script {
   readonly known: KnownScript | undefined
 }
 
-/** The scripts of a door. */
+/** The scripts of a server. */
 export class Scripts {
   readonly #thread = new ScriptThread()
   /** By their hash. If there are too many, the oldest goes. */

@@ -106,7 +106,7 @@ await prices.get([7, 'acme'])
 // @ts-expect-error a string is not that array
 await prices.get('acme')
 
-// `store` gets a value of the cache, or undefined after a delete. Its parameters need no annotation.
+// `writer` gets a value of the cache, or undefined after a delete. Its parameters need no annotation.
 const kept = mesh.cache('kept', {
   ttl: '1h',
   load: (id: string) => db.product(id),
@@ -132,12 +132,12 @@ const counted = mesh.cache('counted', {
   writer: ([tenant, sku], n) => console.log(tenant.length, sku.toFixed(), n?.toFixed())
 })
 same<LoadingCache<number, [string, number]>, typeof counted>(true)
-// `store` may return the result of its query. A query builder has only a `then`.
+// `writer` may return the result of its query. A query builder has only a `then`.
 declare function query<Result>(...args: unknown[]): PromiseLike<Result>
 mesh.cache<Product>('queried', { ttl: '1h', writer: async (id, p) => query<{ rowCount: number }>(id, p) })
 const built = mesh.cache('built', { ttl: '1h', load: (id: string) => query<Product>(id) })
 same<LoadingCache<Product, string>, typeof built>(true)
-// @ts-expect-error `store` must accept the values of the cache
+// @ts-expect-error `writer` must accept the values of the cache
 mesh.cache('other', { ttl: '1h', load: (id: string) => db.product(id), writer: saveNumber })
 
 // Without a loader a value may be missing.

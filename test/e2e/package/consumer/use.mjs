@@ -12,7 +12,7 @@ const discovery = [local({ dir: process.argv[2] })]
 const [first, second] = await Promise.all([
   createMesh({ name: 'real', discovery }),
   // A process has only one mesh of each name. So the second mesh has another name, and the two do not connect.
-  createMesh({ name: 'stranger', discovery, thread: true })
+  createMesh({ name: 'outsider', discovery, thread: true })
 ])
 const members = [first.members.length, second.members.length]
 const stored = second.cache('plain', { ttl: '1h' })

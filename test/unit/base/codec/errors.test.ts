@@ -11,7 +11,7 @@ class NotFound extends Error {
 }
 
 describe('a failure of a loader', () => {
-  it('keeps name, message, code, and fields that are text, number or boolean', () => {
+  it('keeps name, message, code, and fields that are strings, numbers or booleans', () => {
     const fields = { code: 'E_NONE', table: 'products', isFatal: false }
     const error = rebuilt(Object.assign(new NotFound('no product 42'), fields, { detail: { id: 42 }, ids: [42] }))
     expect(error).toBeInstanceOf(Error)
@@ -67,7 +67,7 @@ describe('a failure of a loader', () => {
     expect({ ...rebuilt(error) }).toEqual({ ok: 1 })
   })
 
-  it('is rebuilt from a text of nothing but brackets', () => {
+  it('is rebuilt from a string of nothing but brackets', () => {
     const depth = FAILURE_BYTES_MAX / 2 - 50
     const error = decodeFailure(`{"message":"x","deep":${'['.repeat(depth)}${']'.repeat(depth)}}`)
     expect([error.message, { ...error }]).toEqual(['x', {}])
@@ -124,7 +124,7 @@ describe('a failure of a loader', () => {
     '{"name":7,"message":[],"stack":{},"cause":"x","code":null}',
     '['.repeat(5000),
     `"${'x'.repeat(9000)}"`
-  ])('makes an error of any text: %#', text => {
+  ])('makes an error of any string: %#', text => {
     const error = decodeFailure(text)
     expect(error).toBeInstanceOf(Error)
     expect(error.name).toBe('Error')

@@ -113,7 +113,7 @@ describe('a prefix', () => {
     return keys.filter(key => isInRange(encodeKey(key, 'c'), range))
   }
 
-  it('of text is the beginning of text keys; of parts, the first parts of arrays, each whole', () => {
+  it('of a string is the beginning of string keys; of parts, the first parts of arrays, each whole', () => {
     const keys = ['a', 'ab', 'b', ['a'], ['a', 'b'], ['ab'], [1], [1, 2], [12], ['1'], [true], ['a,b'], ['a"']]
     expect(matches('a', keys)).toEqual(['a', 'ab'])
     expect(matches(['a'], keys)).toEqual([['a'], ['a', 'b']])

@@ -26,7 +26,7 @@ it('orders places in a log as PostgreSQL does', () => {
   fc.assert(fc.property(place, at => textOf(lsn(at)) === String(at)))
 })
 
-it('takes no text that is longer than a message allows', () => {
+it('takes no string that is longer than a message allows', () => {
   expect(rowVersionText('9'.repeat(ROW_DIGITS_MAX))).toHaveLength(ROW_DIGITS_MAX)
   expect(rowVersionText('9'.repeat(ROW_DIGITS_MAX + 1))).toBeUndefined()
   expect(rowVersionText(10n ** BigInt(ROW_DIGITS_MAX))).toBeUndefined()

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { decodeTags, encodeTags } from '../../../../lib/base/codec/tags.ts'
 
 describe('tags', () => {
-  it('come back each once, in the order of their text', () => {
+  it('come back each once, in string order', () => {
     expect(decodeTags(encodeTags(['b', 'ä', 'a', 'b'], 'tags'))).toEqual(['a', 'b', 'ä'])
     expect([encodeTags(undefined, 'tags').length, encodeTags([], 'tags').length]).toEqual([0, 0])
   })
@@ -12,7 +12,7 @@ describe('tags', () => {
   })
 
   it.each([
-    ['one text', 'a'],
+    ['one string', 'a'],
     ['an empty one', ['']],
     ['a number', [1]],
     ['half a character', ['\ud800']],

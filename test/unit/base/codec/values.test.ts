@@ -175,7 +175,7 @@ describe('a codec of the user', () => {
     expect(() => late.encode(1, AT)).toThrow(/expected a Uint8Array.*Promise/)
   })
 
-  it('is refused if it returns text, and the error does not quote the value', () => {
+  it('is refused if it returns a string, and the error does not quote the value', () => {
     const json = customCodec({ encode: JSON.stringify as never, decode: bytes => bytes })
     expect(() => json.encode({ password: 'hunter2' }, AT)).toThrow(/got a string: wrap it in Buffer.from\(\)$/)
   })
@@ -185,7 +185,7 @@ describe('a codec of the user', () => {
     expect(() => late.decode(late.encode(1, AT), AT)).toThrow(/got a Promise/)
   })
 
-  it('does not end the process with a promise that rejects', () => {
+  it('does not crash the process with a promise that rejects', () => {
     const rejected = () => Promise.reject(new Error('broken')) as never
     const bytes = customCodec({ encode: () => Uint8Array.of(1), decode: rejected }).encode(1, AT)
     const late = customCodec({ encode: rejected, decode: rejected })

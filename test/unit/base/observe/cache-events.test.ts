@@ -75,7 +75,7 @@ describe('events of keys', () => {
     expect(received.at(-1)).toBe('later')
   })
 
-  it('take no room if nobody listens to their cache', () => {
+  it('take no capacity if nobody listens to their cache', () => {
     listen('evict', ({ key }) => received.push(key))
     for (let i = 0; i < PENDING_EVENTS_MAX; i++) cacheEvents.tell('evict', 'other', { key: `${i}`, reason: 'size' })
     evict('a')

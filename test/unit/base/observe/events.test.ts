@@ -51,7 +51,7 @@ describe('events', () => {
     expect(seen).toEqual(['CACHEMESH_LISTENER', 'LATE'])
   })
 
-  it('do not end the process if a listener rejects, even in another realm', async () => {
+  it('do not crash the process if a listener rejects, even in another realm', async () => {
     const { errors, events } = setup()
     events.on('join', runInNewContext('async () => { throw new Error("mine") }'))
     events.emit('join', 1)

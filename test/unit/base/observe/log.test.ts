@@ -42,7 +42,7 @@ describe('a complaint about another member', () => {
 
   it('hides no complaint of another type, however many peers it is about', () => {
     const { lines, complain } = setup()
-    for (let i = 0; i < 1_000; i++) complain(`stranger ${i}`, 'handshake')
+    for (let i = 0; i < 1_000; i++) complain(`outsider ${i}`, 'handshake')
     complain('a', 'loads of products')
     expect(lines.at(-1)).toBe('a loads of products TypeError')
   })

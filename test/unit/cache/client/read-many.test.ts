@@ -45,7 +45,13 @@ async function readThree(end: Reply | CallFailed, loader?: ManyRequest['loader']
   })
   const ask: ManyRequest = {
     ...{ definition, signal: undefined, timeoutMs: undefined, beganMs: 0 },
-    ...{ ...STORED, keys: ['0', '1', '2'], encodedKeys: ['s0', 's1', 's2'], from: undefined, room: new ValueBudget() },
+    ...{
+      ...STORED,
+      keys: ['0', '1', '2'],
+      encodedKeys: ['s0', 's1', 's2'],
+      from: undefined,
+      budget: new ValueBudget()
+    },
     ...{ loader, keepsNear: true },
     cacheReads: fake({
       nearEntry: () => undefined,

@@ -28,7 +28,7 @@ function write(key: string, bytes: number, primary = 'a'): Claim {
 
 const fill = (primary = 'a') => [write('a', LARGE, primary), write('b', LARGE, primary)] as const
 
-it('a new write does not pass one that has just got room', async () => {
+it('a new write does not pass one that has just got capacity', async () => {
   const open = fill()
   write('c', LARGE)
   for (const claim of open) windows.ended(claim)

@@ -1,4 +1,4 @@
-/** Which answers are kept near. `scenario/freshness/near.test.ts` tells how entries end. */
+/** Which answers are kept near. `scenario/freshness/near.test.ts` tells how entries expire and are invalidated. */
 import { beforeEach, describe, expect, it, vi } from 'vitest'
 import { CacheCounters } from '../../../../lib/base/observe/cache-counters.ts'
 import { Stats } from '../../../../lib/base/observe/stats.ts'
@@ -79,7 +79,7 @@ describe('the answer to a read', () => {
 
 describe('a near entry', () => {
   it.each(['prefix', 'tag'] as const)(
-    'is compared once with each new tombstone of a %s, and ends if it is covered',
+    'is compared once with each new tombstone of a %s, and is invalidated if it is covered',
     async kind => {
       await kept({ tags: Uint8Array.of(1, 97) })
       const tombstone = { kind, namespace: 'all', text: 'x', stamp: 20, atMs: 0 }
@@ -111,7 +111,7 @@ describe('a near entry', () => {
     expect(find()).toBeUndefined()
   })
 
-  it('ends when this member becomes primary and changes the key', async () => {
+  it('is invalidated when this member becomes primary and changes the key', async () => {
     await kept()
     caches.changed(fake<StoredRecord>({ namespace: 'all', key: 'sk', stamp: 20, partition: 2 }))
     expect(find()).toBeUndefined()

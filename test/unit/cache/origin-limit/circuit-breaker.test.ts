@@ -3,7 +3,7 @@ import { type CallOutcome, CircuitBreaker } from '../../../../lib/cache/origin-l
 
 const TERMS = { breakerFailures: 10, breakerOpenMs: 1_000 }
 
-/** Ends this many calls. Returns whether one of them has opened the breaker. */
+/** Completes this many calls. Returns whether one of them has opened the breaker. */
 function end(breaker: CircuitBreaker, count: number, outcome: CallOutcome, nowMs: number, terms = TERMS): boolean {
   return Array.from({ length: count }, () => breaker.callEnded(outcome, false, terms, nowMs)).includes(true)
 }

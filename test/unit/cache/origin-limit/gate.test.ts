@@ -88,7 +88,7 @@ describe('a gate', () => {
     expect(gates.state(definition.namespace)).toEqual({ running: 2, queued: 1, retryAfterMs: 0 })
   })
 
-  it('gives a permit back when its call ends, or if no call waits', async () => {
+  it('gives a permit back when its call completes, or if no call waits', async () => {
     const first = call('a')
     call('b').abort()
     await answer()
@@ -99,7 +99,7 @@ describe('a gate', () => {
     expect(gates.state(definition.namespace).running).toBe(0)
   })
 
-  it('keeps the permit of an aborted call until the call has ended', async () => {
+  it('keeps the permit of an aborted call until the call has completed', async () => {
     const first = call('a')
     await answer()
     first.abort()

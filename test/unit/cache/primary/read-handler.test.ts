@@ -34,7 +34,7 @@ beforeEach(() => {
   })
 })
 
-function writer(key: string, over: Partial<StoredRecord> = {}): void {
+function store(key: string, over: Partial<StoredRecord> = {}): void {
   const rest = { namespace: 'n', key, partition: key.startsWith('x') ? 1 : 0, backups: 0, lifetime: undefined }
   const bytes = Uint8Array.of(1, 2)
   stored[key] = {
@@ -52,7 +52,7 @@ function writer(key: string, over: Partial<StoredRecord> = {}): void {
 
 describe('a read of a stored value', () => {
   it('is refused by a member that is not the primary of the key', () => {
-    writer('xk')
+    store('xk')
     expect(server.ask({ ...READ, key: 'xk' })).toEqual([{ type: 'notPrimary' }])
     expect(stats.requestsMisroutedTotal).toBe(1)
   })
@@ -75,10 +75,10 @@ describe('a read of many keys', () => {
   }
 
   it('is answered in the order of the keys, with the state of each', () => {
-    writer('a', { bytes: new Uint8Array(3) })
-    writer('nothing', { bytes: new Uint8Array(1), negative: true })
-    writer('huge', { bytes: new Uint8Array(52 * 1024 + 1) })
-    writer('x', { bytes: new Uint8Array(9) })
+    store('a', { bytes: new Uint8Array(3) })
+    store('nothing', { bytes: new Uint8Array(1), negative: true })
+    store('huge', { bytes: new Uint8Array(52 * 1024 + 1) })
+    store('x', { bytes: new Uint8Array(9) })
     const items = ['value 3', 'absent 0', 'elsewhere 0', 'negative 1', 'large 0', 'alone 0', 'value 3']
     expect(findMany(['a', 'b', 'x', 'nothing', 'huge', 'stale', 'a'])).toEqual([{ last: true, items }])
   })

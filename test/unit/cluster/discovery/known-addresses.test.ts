@@ -16,7 +16,7 @@ describe('an address from the record of another member', () => {
     expect(known.worthDialling([...LOOPBACK, ...LINK_LOCAL], false)).toEqual([...LOOPBACK, ...LINK_LOCAL])
   })
 
-  it('of a member that is gone is dialled only if a member has answered there', () => {
+  it('of a member that has departed is dialled only if a member has answered there', () => {
     const known = new KnownAddresses()
     known.answered('a:1', 'a')
     expect(known.worthDialling(['a:1', 'a:2'], true)).toEqual(['a:1'])

@@ -10,7 +10,7 @@ describe('seeds', () => {
     expect(source.addresses).toEqual(['a:1', '[::1]:7700', '[::1]:7701', '[::1]:7702'])
   })
 
-  it('may be a text, as from an environment variable', () => {
+  it('may be a string, as from an environment variable', () => {
     expect(seeds('a:1').addresses).toEqual(['a:1'])
     expect(seeds(' a:1, b:7-8,\n').addresses).toEqual(['a:1', 'b:7', 'b:8'])
   })

@@ -128,7 +128,7 @@ describe('a member that does not answer', () => {
     expect([t.status('a'), t.protocol.isSuspect('a')]).toEqual(['alive', false])
   })
 
-  it('makes this member ping all others that are idle, because their whole machine may be gone', () => {
+  it('makes this member ping all others that are idle, because their whole machine may be down', () => {
     const t = withSilent('b', 'c', 'd')
     t.until(effects => receivers(effects, 'probe').length > 0)
     t.nowMs += 300
@@ -231,7 +231,7 @@ describe('a probe for another member', () => {
     expect(sent(t.heard('a'), 'probed')).toEqual([])
   })
 
-  it('fails if the link of the peer ends or does not exist', () => {
+  it('fails if the link of the peer closes or does not exist', () => {
     const t = TestMember.linkedTo('a', 'b')
     t.message('b', probe)
     const failed = [{ type: 'probed', peer: 'a', heard: false }]
@@ -260,7 +260,7 @@ describe('a member whose link is down', () => {
 
   it('is dead as soon as its host refuses the redial, and no asked member reaches it', () => {
     const t = lost('b', 'c', 'd', 'e')
-    const asked = receivers(t.dialFailed('a', { hasEnded: true }), 'probe')
+    const asked = receivers(t.dialFailed('a', { hasExited: true }), 'probe')
     expect(asked).toHaveLength(3)
     for (const by of asked.slice(1)) t.message(by, { type: 'probed', peer: 'a', heard: false })
     expect(t.status('a')).toBe('alive')
@@ -271,7 +271,7 @@ describe('a member whose link is down', () => {
 
   it('is dead at once in that case if there is no other member to ask', () => {
     const t = lost()
-    t.dialFailed('a', { hasEnded: true })
+    t.dialFailed('a', { hasExited: true })
     expect(t.status('a')).toBe('dead')
   })
 
@@ -286,7 +286,7 @@ describe('a member whose link is down', () => {
 
   it('stays alive if another member reaches it, and is asked about again when the next dial fails', () => {
     const t = lost('b')
-    expect(receivers(t.dialFailed('a', { hasEnded: true }), 'probe')).toEqual(['b'])
+    expect(receivers(t.dialFailed('a', { hasExited: true }), 'probe')).toEqual(['b'])
     t.message('b', { type: 'probed', peer: 'a', heard: true })
     expect(receivers(t.pass(200), 'probe')).toEqual([])
     expect(receivers(t.dialFailed('a'), 'probe')).toEqual(['b'])
@@ -295,7 +295,7 @@ describe('a member whose link is down', () => {
 
   it('is no longer asked about when it is linked again', () => {
     const t = lost('b')
-    t.dialFailed('a', { hasEnded: true })
+    t.dialFailed('a', { hasExited: true })
     t.linkUp('a')
     t.message('b', { type: 'probed', peer: 'a', heard: false })
     t.pass(1_000, () => t.heard('a'))
@@ -304,7 +304,7 @@ describe('a member whose link is down', () => {
 })
 
 describe('a member that runs late', () => {
-  it('does not count the time in which it stood still as a silence of others', () => {
+  it('does not count the time in which it was paused as a silence of others', () => {
     const t = withSilent('b')
     t.until(effects => receivers(effects, 'probe').length > 0)
     for (let stalls = 0; stalls < 5; stalls++) {

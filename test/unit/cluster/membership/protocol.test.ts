@@ -272,7 +272,7 @@ describe('leaving', () => {
     expect(t.protocol.isLeaveAcknowledged()).toBe(true)
   })
 
-  it('ends all dials and inquiries about a member that has left', () => {
+  it('cancels all dials and inquiries about a member that has left', () => {
     const t = TestMember.meeting('b')
     t.up('a')
     t.pass(2_000, () => t.heard('a'))
@@ -285,7 +285,7 @@ describe('leaving', () => {
     expect(t.status('a')).toBe('left')
   })
 
-  it('ends all dials, inquiries and suspicions of the member that leaves', () => {
+  it('cancels all dials, inquiries and suspicions of the member that leaves', () => {
     const t = TestMember.linkedTo('a', 'b')
     t.pass(2_000, () => [...t.heard('a'), ...t.heard('b')])
     t.step(LEAVE)

@@ -12,7 +12,7 @@ describe('a dial', () => {
     t.pass(2_000, () => t.heard('a'))
     expect(only(t.linkDown('a'), 'dial')).toEqual([{ type: 'dial', peer: 'a', addresses: ['a:1'], hasDeparted: false }])
     expect(t.status('a')).toBe('alive')
-    const effects = t.dialFailed('a', { hasEnded: true })
+    const effects = t.dialFailed('a', { hasExited: true })
     expect(t.status('a')).toBe('dead')
     expect(only(effects, 'gossip')[0]?.records).toMatchObject([{ id: 'a', status: 'dead', firstHand: false }])
   })
@@ -97,7 +97,7 @@ describe('a dial', () => {
     const t = TestMember.linkedTo('z')
     t.pass(2_000, () => t.heard('z'))
     t.linkDown('z')
-    t.dialFailed('z', { hasEnded: true })
+    t.dialFailed('z', { hasExited: true })
     const dialsIn = (ms: number): number => {
       let dials = 0
       for (const untilMs = t.nowMs + ms; t.nowMs < untilMs; ) {
@@ -147,7 +147,7 @@ describe('a dial', () => {
     const t = TestMember.linkedTo('z')
     t.pass(1_200, () => t.heard('z'))
     t.linkDown('z')
-    t.dialFailed('z', { foundOther: true, hasEnded: true })
+    t.dialFailed('z', { foundOther: true, hasExited: true })
     expect(t.status('z')).toBe('dead')
     const more = (ms: number): number => {
       let dials = 0
@@ -225,7 +225,7 @@ describe('a member that has seen many crashes', () => {
     return t
   }
 
-  /** The machines are gone, so each dial fails only after 3 s. The last ones are still under way. */
+  /** The machines are down, so each dial fails only after 3 s. The last ones are still under way. */
   function inVain(t: TestMember, ms: number): string[] {
     const byTick: string[][] = []
     for (let tick = 0; tick < ms / 200; tick++) {
@@ -254,7 +254,7 @@ describe('a member that has seen many crashes', () => {
     expect(new Set(Array.from({ length: 500 }, failAtOnce).flat())).toEqual(new Set(ids('d', 1_500).slice(-1_024)))
   })
 
-  it('still dials after their records have ended during a dial', () => {
+  it('still dials after their records have expired during a dial', () => {
     const t = withDead(100)
     const dials = dialled(t.pass(1_000))
     t.nowMs += 25 * 3_600_000

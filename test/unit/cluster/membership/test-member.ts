@@ -104,9 +104,9 @@ export class TestMember {
     return this.step({ type: 'linkDown', peer })
   }
 
-  /** `hasEnded`: the host of the peer has refused the connection. */
-  dialFailed(peer: string, { foundOther = false, hasEnded = false } = {}): Effect[] {
-    return this.step({ type: 'dialFailed', peer, foundOther, hasEnded })
+  /** `hasExited`: the host of the peer has refused the connection. */
+  dialFailed(peer: string, { foundOther = false, hasExited = false } = {}): Effect[] {
+    return this.step({ type: 'dialFailed', peer, foundOther, hasExited })
   }
 
   tick(): Effect[] {

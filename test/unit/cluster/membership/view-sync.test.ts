@@ -35,7 +35,7 @@ describe('a view sync', () => {
     expect(a.protocol.view.get('q')?.incarnation).toBe(2)
   })
 
-  it('ends after the digest if the views are equal', () => {
+  it('completes after the digest if the views are equal', () => {
     const [m, a] = [new TestMember(), new TestMember({ id: 'a', addresses: ['a:1'] })]
     a.up('m')
     expect(exchangeMessages({ m, a }, m.linkUp('a'), 'm')).toEqual(['view', 'digest'])
@@ -79,7 +79,7 @@ describe('a view sync', () => {
     expect(t.status('z')).toBe('alive')
   })
 
-  it('ends at once if the digest differs in nothing that can be sent', () => {
+  it('completes at once if the digest differs in nothing that can be sent', () => {
     const t = new TestMember()
     t.linkUp('a')
     const digests = t.protocol.view.present().map(recordHashOf)
@@ -88,7 +88,7 @@ describe('a view sync', () => {
     expect(endedSyncs(effects)).toEqual(['a'])
   })
 
-  it('is answered with a digest: the same view, or the prints of present members', () => {
+  it('is answered with a digest: the same view, or the digests of present members', () => {
     const t = TestMember.linkedTo('a')
     t.gossip('a', record('y'), record('z'))
     t.gossip('a', record('z', { status: 'dead' }))
@@ -240,7 +240,7 @@ describe('view syncs', () => {
     expect(endedSyncs(t.agrees('a', effects))).toEqual(['a'])
   })
 
-  it('begin on request after a running one has ended', () => {
+  it('begin on request after a running one has completed', () => {
     const t = new TestMember()
     const first = t.linkUp('a')
     expect(t.step({ type: 'syncView', peer: 'a' })).toEqual([])
@@ -251,7 +251,7 @@ describe('view syncs', () => {
     expect(receivers(t.pass(200), 'view')).toEqual([])
   })
 
-  it('with a peer without a link end at once', () => {
+  it('with a peer without a link complete at once', () => {
     const t = new TestMember()
     expect(t.step({ type: 'syncView', peer: 'x' })).toEqual([{ type: 'viewSyncEnded', peer: 'x' }])
     t.up('a')
@@ -259,7 +259,7 @@ describe('view syncs', () => {
     expect(endedSyncs(t.step({ type: 'syncView', peer: 'a' }))).toEqual(['a'])
   })
 
-  it('that wait to begin end if the peer shows that it has the same view', () => {
+  it('that wait to begin complete if the peer shows that it has the same view', () => {
     const t = new TestMember()
     const peers = Array.from({ length: 11 }, (_, i) => `p${i}`)
     for (const peer of peers) t.up(peer)

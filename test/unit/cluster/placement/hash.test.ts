@@ -36,7 +36,7 @@ describe('HalfSipHash-2-4', () => {
     expect(hash64(input(bytes), KEY)).toEqual({ low, high })
   })
 
-  it('counts the length of a long text modulo 256, as the reference code does', () => {
+  it('counts the length of a long string modulo 256, as the reference code does', () => {
     expect(hash32('long text '.repeat(30), KEY)).toBe(2_405_822_354)
   })
 })

@@ -21,7 +21,7 @@ describe('buildTable', () => {
       expect(replicas.map(id => table.rankOf(id, partition))).toEqual([0, 1, 2])
       expect(table.primary(partition)).toBe(replicas[0])
       for (const { id } of members(5)) expect(table.rankOf(id, partition)).toBe(replicas.indexOf(id))
-      expect(table.rankOf('stranger', partition)).toBe(-1)
+      expect(table.rankOf('outsider', partition)).toBe(-1)
     }
   })
 

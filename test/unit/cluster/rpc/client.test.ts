@@ -24,7 +24,7 @@ async function end(call: Promise<Reply | CallFailed>): Promise<string> {
   return reply instanceof CallFailed ? `${reply.type}${reply.sent ? ' sent' : ''}` : reply.type
 }
 
-it('a transfer reports its peer after each 2 s without an answer, and ends after 150 s', () => {
+it('a transfer reports its peer after each 2 s without an answer, and times out after 150 s', () => {
   const { clock, client } = setup((): number => Math.min(clock.nowMs, beganMs + 10_000))
   const ends: unknown[] = []
   const reportsS: number[] = []
@@ -43,7 +43,7 @@ it('a transfer reports its peer after each 2 s without an answer, and ends after
 })
 
 describe('a call', () => {
-  it('ends with its reply, and leaves no timer behind', async () => {
+  it('completes with its reply, and leaves no timer behind', async () => {
     const { clock, client, ask } = setup()
     const call = ask()
     clock.endTurn()
@@ -53,7 +53,7 @@ describe('a call', () => {
     expect(clock.armed).toBe(0)
   })
 
-  it('ends at its deadline, and sends a cancel to the peer', async () => {
+  it('times out at its deadline, and stimes out a cancel to the peer', async () => {
     const { clock, transport, stats, ask } = setup()
     const call = ask()
     clock.endTurn()
@@ -68,7 +68,7 @@ describe('a call', () => {
     const { clock, client, ask } = setup()
     const [answered, silent] = [ask(), ask()]
     clock.endTurn()
-    clock.standStill(2_500)
+    clock.pause(2_500)
     client.reply('peer', 1, { type: 'absent' })
     expect(await end(answered)).toBe('absent')
     clock.pass(500)
@@ -86,7 +86,7 @@ describe('a call', () => {
     expect(await end(call)).toBe('absent')
   })
 
-  it('ends although the peer sends waiting replies again and again', async () => {
+  it('times out although the peer stimes out waiting replies again and again', async () => {
     const { clock, client, ask } = setup()
     const call = ask({ timeoutMs: 100, loadMs: 1_000 })
     let ended = ''
@@ -101,7 +101,7 @@ describe('a call', () => {
     expect(ended).toBe('timeout sent')
   })
 
-  it('ends with its link, and says whether the peer can have seen it', async () => {
+  it('fails when its link closes, and says whether the peer can have seen it', async () => {
     const { clock, transport, client, outbox, ask } = setup()
     const seen = ask()
     clock.endTurn()
@@ -122,7 +122,7 @@ describe('a call', () => {
     expect(clock.armed).toBe(0)
   })
 
-  it('does not end twice if another callback cancels it while the link is lost, nor does a new call in its slot', () => {
+  it('does not complete twice if another callback cancels it while the link is lost, nor does a new call in its slot', () => {
     const { client, outbox } = setup()
     outbox.open('other', { type: 'waiting' })
     const ends: string[] = []
@@ -167,7 +167,7 @@ describe('a call', () => {
     expect(await end(call)).toBe('absent')
   })
 
-  it('is refused beyond the limit for one peer, until another call has ended', async () => {
+  it('is refused beyond the limit for one peer, until another call has completed', async () => {
     const { client, stats, ask } = setup()
     const calls = Array.from({ length: 14_464 }, () => ask())
     expect(await end(ask())).toBe('overloaded')
@@ -179,7 +179,7 @@ describe('a call', () => {
     expect(await end(next)).toBe('absent')
   })
 
-  it('finds room beside the most reads of another cache', () => {
+  it('finds capacity beside the most reads of another cache', () => {
     const { client, stats, ask } = setup()
     for (let i = 0; i < 16_384; i++) void ask()
     stats.requestsOverloadedTotal = 0
@@ -187,7 +187,7 @@ describe('a call', () => {
     expect(stats.requestsOverloadedTotal).toBe(1)
   })
 
-  it('finds room beside the most reads if it is no read, up to a limit', () => {
+  it('finds capacity beside the most reads if it is no read, up to a limit', () => {
     const { client, stats } = setup()
     for (let i = 0; i < 16_384; i++) void client.ask('peer', { ...READ, namespace: `${i}` }, { timeoutMs: 100 })
     stats.requestsOverloadedTotal = 0
@@ -221,7 +221,7 @@ describe('a call', () => {
     expect(transport.kinds('data').flat()).toEqual(['waiting', 'read', 'cancel'])
   })
 
-  it('ends with the last part of its reply', async () => {
+  it('completes with the last part of its reply', async () => {
     const { clock, client } = setup()
     const parts: number[] = []
     const terms = { timeoutMs: 100, onPart: (part: MessageOf<'found'>) => parts.push(part.states.length) }
@@ -246,7 +246,7 @@ describe('a call', () => {
     expect(parts).toEqual([1])
   })
 
-  it('keeps its number while a hundred thousand other calls begin and end', { tags: ['long'] }, async () => {
+  it('keeps its number while a hundred thousand other calls begin and complete', { tags: ['long'] }, async () => {
     const { client } = setup()
     const ask = (onEnd: (end: unknown) => void) => client.begin('peer', READ, { timeoutMs: 100 }, onEnd)
     const ends: unknown[] = []
@@ -305,7 +305,7 @@ describe('a call that is answered at once by a healthy peer', () => {
     const { clock, told, ask } = watched()
     ask()
     clock.endTurn()
-    clock.standStill(40)
+    clock.pause(40)
     expect(told).toEqual(['call slow 40'])
     clock.pass(12.5)
     expect(told).toEqual(['call slow 40', 'call slow 52.5'])

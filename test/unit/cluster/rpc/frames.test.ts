@@ -61,13 +61,15 @@ describe('frames', () => {
   })
 
   it('refuse the highest incarnation, which no member could refute, and a negative or infinite weight', () => {
-    const newsOf = (over: Partial<MemberFields>): Message => ({ type: 'updates', records: [record('a', over)] })
+    const updatesOf = (over: Partial<MemberFields>): Message => ({ type: 'updates', records: [record('a', over)] })
     for (const over of [{ incarnation: 2 ** 32 - 1 }, { weight: Number.POSITIVE_INFINITY }, { weight: -1 }])
-      expect(() => readFrame(frameOf([newsOf(over)]))).toThrow(Malformed)
-    expect(readFrame(frameOf([newsOf({})])).messages).toHaveLength(1)
+      expect(() => readFrame(frameOf([updatesOf(over)]))).toThrow(Malformed)
+    expect(readFrame(frameOf([updatesOf({})])).messages).toHaveLength(1)
   })
 
-  it('refuse too many members in a ping or in news, and too many prints in a digest', { tags: ['long'] }, () => {
+  it('refuse too many members in a ping or in membership updates, and too many digests in a digest', {
+    tags: ['long']
+  }, () => {
     const records = (length: number) => Array(length).fill(record('a'))
     const digest = { type: 'digest', round: 1, same: false, certain: true } as const
     const ping = (length: number): Message => ({ type: 'ping', stateHash: 1, updates: records(length) })
@@ -75,7 +77,7 @@ describe('frames', () => {
     const digests = (length: number): Message => ({ ...digest, digests: Array(length).fill(1) })
     const expectLimit = (max: number, messageOf: (length: number) => Message): void => {
       expect(readFrame(frameOf([messageOf(max)])).messages).toStrictEqual([{ call: 0, message: messageOf(max) }])
-      expect(() => readFrame(frameOf([messageOf(max + 1)]))).toThrow(/(news|members|prints) of \d+, at most/)
+      expect(() => readFrame(frameOf([messageOf(max + 1)]))).toThrow(/(updates|members|digests) of \d+, at most/)
     }
     expectLimit(64, ping)
     expectLimit(4_096, updates)

@@ -211,7 +211,7 @@ describe('a link', () => {
     expect(clock.armed).toBe(0)
   })
 
-  it('that ends before its hello is told apart, so that it is dialled again', () => {
+  it('that closes before its hello is told apart, so that it is dialled again', () => {
     const { links, said } = setup()
     links.onUp('peer')
     links.onDown('peer', 'reset')

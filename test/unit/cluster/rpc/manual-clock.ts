@@ -19,7 +19,7 @@ export class ManualClock implements Clock {
     return this.wallMs
   }
 
-  processorMs(): number {
+  cpuMs(): number {
     return 0
   }
 
@@ -53,7 +53,7 @@ export class ManualClock implements Clock {
   }
 
   /** Acts like a blocked event loop: all timers that were due meanwhile fire late, at the end. */
-  standStill(ms: number): void {
+  pause(ms: number): void {
     this.nowMs += ms
     this.wallMs += ms
     this.pass(0)

@@ -99,7 +99,7 @@ describe('an outbox', () => {
     expect(departure?.sent).toBe(true)
   })
 
-  it('refuses more than 32 MiB for one peer and lane, until there is room', () => {
+  it('refuses more than 32 MiB for one peer and lane, until there is space', () => {
     const { clock, transport, outbox } = setup()
     transport.full.add('peer/bulk')
     let taken = 0
@@ -114,7 +114,7 @@ describe('an outbox', () => {
     expect(outbox.post('peer', 101, value(1024 ** 2))).toBeDefined()
   })
 
-  it('has room for replies to changes, and then for refusals, in a lane that is full', () => {
+  it('has space for replies to changes, and then for refusals, in a lane that is full', () => {
     const { transport, outbox } = setup()
     transport.full.add('peer/data')
     for (const message of [value(50_000), { type: 'absent' } as const]) while (outbox.post('peer', 1, message));
@@ -147,9 +147,9 @@ describe('an outbox', () => {
   it('refuses a message above the size of a frame, and any message to a peer without a link', () => {
     const { clock, transport, outbox } = setup()
     expect(outbox.post('peer', 1, value(16 * 1024 ** 2))).toBeUndefined()
-    expect(outbox.post('stranger', 1, { type: 'absent' })).toBeUndefined()
-    outbox.beat('stranger')
-    outbox.drained('stranger', 'data')
+    expect(outbox.post('outsider', 1, { type: 'absent' })).toBeUndefined()
+    outbox.beat('outsider')
+    outbox.drained('outsider', 'data')
     clock.endTurn()
     expect(transport.taken).toHaveLength(0)
   })

@@ -119,7 +119,7 @@ describe('a peer', () => {
     for (const _ of [1, 2]) {
       ask()
       latency.answered()
-      clock.standStill(400)
+      clock.pause(400)
     }
     expect(latency.answersWithinMs).toBe(2 * (400 - 150 / 4))
   })
@@ -127,9 +127,9 @@ describe('a peer', () => {
   it('is silent after four turns, however long each of them takes', () => {
     const { clock, latency, ask, late } = setup()
     ask()
-    for (const _ of [1, 2, 3]) clock.standStill(45)
+    for (const _ of [1, 2, 3]) clock.pause(45)
     expect([latency.isSilent, late]).toEqual([false, ['slow', 'slow', 'slow']])
-    clock.standStill(45)
+    clock.pause(45)
     expect(latency.isSilent).toBe(true)
   })
 

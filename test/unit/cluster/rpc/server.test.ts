@@ -49,7 +49,7 @@ describe('a server', () => {
     expect(replies()).toEqual(['5 waiting', '5 absent'])
   })
 
-  it('does not call a change refused if its reply finds no room, because it may still be made', () => {
+  it('does not call a change refused if its reply does not fit, because it may still be made', () => {
     const { server, outbox, replies } = setup(() => undefined)
     server.answer('change', () => ({ type: 'waiting' }))
     vi.spyOn(outbox, 'post').mockReturnValueOnce(undefined)

@@ -8,36 +8,36 @@ const held = (...ids: string[]): PartitionTable =>
 
 const sinceStallMs = (): number => Number.POSITIVE_INFINITY
 
-/** Members that are `lost`. The processes of those that have `ended` will not come back. */
-function lossesOf(lost: ReadonlySet<string>, ended: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
+/** Members that are `lost`. The processes of those that have `exited` will not come back. */
+function lossesOf(lost: ReadonlySet<string>, exited: ReadonlySet<string>, suspects = new Set<string>()): RecentLosses {
   const hasDeparted = (id: string): boolean => lost.has(id)
   const isSuspect = (id: string): boolean => suspects.has(id)
-  const hasEnded = (id: string): boolean => ended.has(id)
-  const deps = { self: 'us', hasDeparted, isSuspect, hasEnded, countMembers: () => 2, nowMs: () => 1_000 }
+  const hasExited = (id: string): boolean => exited.has(id)
+  const deps = { self: 'us', hasDeparted, isSuspect, hasExited, countMembers: () => 2, nowMs: () => 1_000 }
   return new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
 }
 
 const WANTED = { partition: 0, backups: 1, stamp: 0, lifeMs: Number.POSITIVE_INFINITY, isPersisted: false }
 
-it('a key is unknown while its last replica is lost, unless all of its replicas have certainly ended', () => {
-  const [lost, ended, suspects] = [new Set(['a']), new Set<string>(), new Set<string>()]
-  const losses = lossesOf(lost, ended, suspects)
+it('a key is unknown while its last replica is lost, unless all of its replicas have certainly exited', () => {
+  const [lost, exited, suspects] = [new Set(['a']), new Set<string>(), new Set<string>()]
+  const losses = lossesOf(lost, exited, suspects)
   losses.tableChanged(held('a', 'b', 'us'), held('us', 'b'))
   expect(losses.unknownMs(WANTED)).toBe(0)
   suspects.add('b')
   expect(losses.unknownMs(WANTED)).toBe(60_000)
-  ended.add('a')
+  exited.add('a')
   expect(losses.unknownMs(WANTED)).toBe(60_000)
-  ended.add('b')
+  exited.add('b')
   expect(losses.unknownMs(WANTED)).toBe(0)
-  ended.clear()
+  exited.clear()
   suspects.delete('b')
   expect(losses.unknownMs(WANTED)).toBe(0)
 })
 
 it('a key is unknown if a member that has got it between two losses is lost, and may come back', () => {
-  const [lost, ended] = [new Set(['a', 'b']), new Set(['a', 'b'])]
-  const losses = lossesOf(lost, ended)
+  const [lost, exited] = [new Set(['a', 'b']), new Set(['a', 'b'])]
+  const losses = lossesOf(lost, exited)
   losses.tableChanged(held('a', 'b', 'c', 'us'), held('b', 'c', 'us'))
   lost.add('c')
   losses.tableChanged(held('b', 'c', 'us'), held('us'))
@@ -47,7 +47,7 @@ it('a key is unknown if a member that has got it between two losses is lost, and
 it('a table is dropped when its departure is over, even if no other table follows', () => {
   let nowMs = 0
   const [yes, no] = [() => true, () => false]
-  const deps = { self: 'us', hasDeparted: yes, isSuspect: no, hasEnded: no, countMembers: () => 1, nowMs: () => nowMs }
+  const deps = { self: 'us', hasDeparted: yes, isSuspect: no, hasExited: no, countMembers: () => 1, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs })
   const before = held('a', 'b', 'us')
   losses.tableChanged(before, held('us'))
@@ -62,7 +62,7 @@ it('reads of old records share one look at the losses, until a new table comes o
   const [lost, suspects, no] = [new Set(['a']), new Set<string>(), () => false]
   const hasDeparted = vi.fn((id: string) => lost.has(id))
   const isSuspect = (id: string): boolean => suspects.has(id)
-  const deps = { self: 'us', hasDeparted, isSuspect, hasEnded: no, countMembers: () => 3, nowMs: () => nowMs }
+  const deps = { self: 'us', hasDeparted, isSuspect, hasExited: no, countMembers: () => 3, nowMs: () => nowMs }
   const losses = new RecentLosses({ ...deps, minMembers: 1, deathDelayMs: () => 0, sinceStallMs: () => 0 })
   losses.woke(false)
   expect(losses.mayBeReplaced(WANTED)).toBe(false)
