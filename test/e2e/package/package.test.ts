@@ -117,7 +117,7 @@ describe('the package', () => {
 
   it('shares code between its files without getters, which would slow down each call', () => {
     const code = join(consumer.installed, 'dist/commonjs')
-    const shared = Object.entries(Object.getOwnPropertyDescriptors(require(join(code, 'part-runtime.js'))))
+    const shared = Object.entries(Object.getOwnPropertyDescriptors(require(join(code, 'part-local-member.js'))))
     expect(shared.length).toBeGreaterThan(10)
     expect(shared.filter(([, { get }]) => get !== undefined).map(([name]) => name)).toEqual([])
   })
