@@ -27,6 +27,15 @@ export function keysOfOnePartition(mesh: string, cache: string, count: number, p
   return keys
 }
 
+/** Keys of a cache or a counter that all lie in the partitions below `partitions`. */
+export function keysOfFirstPartitions(mesh: string, namespace: string, count: number, partitions: number): string[] {
+  const salt = cacheSaltOf(namespace, saltOf(mesh))
+  const keys: string[] = []
+  for (let i = 0; keys.length < count; i++)
+    if (partitionOf(encodeKey(`${i}`, namespace), salt) < partitions) keys.push(`${i}`)
+  return keys
+}
+
 export function placedEncoded(
   mesh: string,
   members: readonly Member[],

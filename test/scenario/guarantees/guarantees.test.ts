@@ -1,0 +1,288 @@
+/**
+ * The table "One fault at a time" of `lib/docs/reference/guarantees.md`, with one test for each row. A row injects its fault
+ * under the workload, and names the harm that its cells admit. Any other harm fails the test.
+ */
+import { readFileSync } from 'node:fs'
+import { describe, expect, it } from 'vitest'
+import type { Cluster, ClusterOptions } from '../../../lib/testing.ts'
+import { formed, mesh } from '../../support/scenario.ts'
+import {
+  type Call,
+  type Change,
+  type Damage,
+  declareCaches,
+  describeCall,
+  describeDamage,
+  Workload,
+  type WrongRead
+} from './workload.ts'
+
+/** When the fault began and ended. */
+interface Period {
+  readonly startMs: number
+  readonly endMs: number
+}
+
+interface Row {
+  /** The first cell. */
+  readonly fault: string
+  readonly inject: (t: Cluster, app: Workload) => Promise<void>
+  /** Default: 3, each on its own machine. */
+  readonly members?: number
+  readonly options?: ClusterOptions['options']
+  /** It runs in `npm test`. */
+  readonly isQuick?: true
+  /** The damage that may remain after the fault. Default: none. */
+  readonly mayRemain?: (damage: Damage, fault: Period) => boolean
+  /** Damage that the page warns of, and that this test must therefore show. */
+  readonly shows?: Damage['kind']
+  /** The wrong results that a read of a session may have. Default: none. */
+  readonly mayRead?: (wrong: WrongRead, fault: Period) => boolean
+  /** The calls that may fail. Default: none. */
+  readonly mayFail?: (call: Call) => boolean
+  /** The longest that any call may take, in virtual time. */
+  readonly waitMsMax: number
+}
+
+/** A write reaches its backup within this time. */
+const REPLICATION_MS = 20
+/** Members have found each other again within this time after a split. */
+const RECONNECT_MS = 5_000
+/** The deadline of a call, and the way of its answer. */
+const DEADLINE_MS = 5_100
+/** A `get` with a loader waits about 100 ms for the mesh. */
+const LOAD_MS_MAX = 150
+
+const ROWS: readonly Row[] = [
+  { fault: 'Rolling deploy', inject: deploy, waitMsMax: 100 },
+  { fault: 'A process crashes', inject: crash, isQuick: true, mayRemain: wasNotReplicated, waitMsMax: 1_000 },
+  {
+    fault: 'A machine is lost',
+    inject: loseMachine,
+    members: 4,
+    options: index => ({ host: index < 2 ? 'lost' : 'other' }),
+    mayRemain: wasNotReplicated,
+    waitMsMax: DEADLINE_MS
+  },
+  { fault: 'A process hangs', inject: hang, mayRemain: wasNotReplicated, waitMsMax: DEADLINE_MS },
+  {
+    fault: 'Split of up to a minute',
+    inject: t => split(t, '55s'),
+    mayRemain: lacksAddsOfOneSide,
+    shows: 'lost',
+    mayRead: isReadInSplit,
+    mayFail: isAddOfSmallerSide,
+    waitMsMax: DEADLINE_MS
+  },
+  {
+    fault: 'Split of over a minute',
+    inject: t => split(t, '80s'),
+    mayRemain: followsLongSplit,
+    shows: 'restarted',
+    mayRead: isReadInSplit,
+    mayFail: isAddOfSmallerSide,
+    waitMsMax: DEADLINE_MS
+  },
+  {
+    fault: 'Split of over an hour (`tombstoneTtl`)',
+    inject: t => split(t, '70s'),
+    options: { tombstoneTtl: '20s' },
+    mayRemain: (damage, fault) => followsLongSplit(damage, fault) || followsExpiredTombstone(damage, fault),
+    shows: 'lost',
+    mayRead: ({ read, kind }, fault) => isInSplit(read, fault) || (kind === 'lost' && read.startMs > fault.endMs),
+    mayFail: isAddOfSmallerSide,
+    waitMsMax: DEADLINE_MS
+  },
+  {
+    fault: 'Any split, with `minMembers` above half',
+    inject: t => split(t, '20s'),
+    options: { minMembers: 2 },
+    mayRemain: (damage, fault) => wasNotReplicated(damage, fault) || wasWrittenBeforeRefusal(damage, fault),
+    mayRead: ({ kind, read }, fault) => kind === 'lost' && beganBeforeRefusal(read, fault),
+    mayFail: isOfSmallerSide,
+    waitMsMax: DEADLINE_MS
+  },
+  {
+    fault: 'All processes stop',
+    inject: killAndRestartAll,
+    mayRemain: ({ kind }) => kind === 'lost' || kind === 'restarted',
+    shows: 'restarted',
+    mayRead: ({ kind }) => kind === 'lost',
+    waitMsMax: 1_000
+  },
+  {
+    fault: 'All processes stop, with `persist`',
+    inject: killAndRestartAll,
+    options: { persist: 'cache' },
+    mayRemain: wasChangedInLastSecond,
+    mayRead: wasChangedInLastSecond,
+    waitMsMax: 1_000
+  },
+  {
+    fault: 'Regions are cut apart',
+    inject: t => split(t, '40s', [0, 1], [2, 3]),
+    members: 4,
+    options: index => ({ region: index < 2 ? 'eu' : 'us' }),
+    mayRead: isReadInSplit,
+    waitMsMax: 100
+  }
+]
+
+describe('one fault at a time', () => {
+  it('has a test for each row of the page', () => {
+    const page = readFileSync(new URL('../../../lib/docs/reference/guarantees.md', import.meta.url), 'utf8')
+    const section = page.split(/^## /m).find(text => text.startsWith('One fault at a time')) ?? ''
+    const faults = [...section.matchAll(/^\| \*\*(.+?)\*\* \|/gm)].map(([, fault]) => fault)
+    expect(faults).toEqual(ROWS.map(({ fault }) => fault))
+  })
+
+  for (const row of ROWS) it(row.fault, { tags: row.isQuick ? [] : ['long'] }, () => check(row))
+})
+
+async function check(row: Row): Promise<void> {
+  const { members = 3, options = {}, mayRemain, mayRead, mayFail } = row
+  const t = await formed(members, { seed: 1, newIds: true, options, start: declareCaches })
+  // A member is more patient with the others in its first 5 s.
+  await t.run('5s')
+  const app = new Workload(t)
+  await app.start()
+  await t.run('2s')
+  await app.burst()
+
+  const startMs = t.now
+  await row.inject(t, app)
+  const fault = { startMs, endMs: t.now }
+  await t.run('3s')
+  app.stop()
+  await t.run('10s')
+
+  for (const index of app.serving) {
+    expect(mesh(t, index).stats().partitionsWithoutBackup).toBe(0)
+    const damage = await app.damageSeenBy(index)
+    expect(damage.filter(each => !mayRemain?.(each, fault)).map(describeDamage)).toEqual([])
+    if (row.shows) expect(damage.map(({ kind }) => kind)).toContain(row.shows)
+  }
+  const wrongReads = app.wrongReads.filter(wrong => !mayRead?.(wrong, fault))
+  expect(wrongReads.map(wrong => `${describeCall(wrong.read)} saw ${describeDamage(wrong)}`)).toEqual([])
+  const limitOf = ({ operation }: Call): number => (operation === 'load' ? LOAD_MS_MAX : row.waitMsMax)
+  const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
+  expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call))).map(describeCall)).toEqual([])
+}
+
+// ── faults ──
+
+async function deploy(t: Cluster, app: Workload): Promise<void> {
+  for (const index of [0, 1, 2]) {
+    app.takeOut(index)
+    await t.until(mesh(t, index).leave())
+    t.restart(index)
+    await t.run('3s')
+    app.serving.add(index)
+  }
+}
+
+async function crash(t: Cluster, app: Workload): Promise<void> {
+  app.takeOut(0)
+  t.crash(0)
+  await t.run('1s')
+}
+
+async function loseMachine(t: Cluster, app: Workload): Promise<void> {
+  app.takeOut(0, 1)
+  t.losePower(0)
+  await t.run('6s')
+}
+
+async function hang(t: Cluster, app: Workload): Promise<void> {
+  app.takeOut(0)
+  t.pause(0)
+  await t.run('8s')
+  t.resume(0)
+  app.serving.add(0)
+}
+
+async function split(t: Cluster, duration: `${number}s`, one = [0], other = [1, 2]): Promise<void> {
+  t.cut(one, other)
+  await t.run(duration)
+  t.heal()
+}
+
+async function killAndRestartAll(t: Cluster, app: Workload): Promise<void> {
+  app.takeOut(0, 1, 2)
+  for (const index of [0, 1, 2]) t.crash(index)
+  await t.run('5s')
+  for (const index of [0, 1, 2]) t.restart(index)
+  await t.until(Promise.all(t.meshes.map(member => member.ready())))
+  for (const index of [0, 1, 2]) app.serving.add(index)
+}
+
+// ── what the cells admit ──
+
+/** Sessions have `backupAcks: 1`, and a delete or an invalidation always waits for the others. */
+function wasNotReplicated({ cache, kind, changes }: Damage, fault: Period): boolean {
+  if (cache === 'sessions' || (kind !== 'lost' && kind !== 'outdated')) return false
+  return changes.some(({ startMs }) => Math.abs(startMs - fault.startMs) <= REPLICATION_MS)
+}
+
+function wasWrittenBeforeRefusal({ cache, kind, changes }: Damage, fault: Period): boolean {
+  if (cache === 'sessions' || (kind !== 'lost' && kind !== 'outdated')) return false
+  return changes.some(change => beganBeforeRefusal(change, fault))
+}
+
+/** With `minMembers`, the smaller side accepts calls until it notices the split. */
+function beganBeforeRefusal(call: Call, { startMs }: Period): boolean {
+  return isOfSmallerSide(call) && beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: startMs + 2_500 })
+}
+
+function wasChangedInLastSecond({ kind, changes }: Damage, { startMs }: Period): boolean {
+  return kind !== 'overcounted' && changes.some(change => beganIn(change, { startMs: startMs - 1_000, endMs: startMs }))
+}
+
+/** An add that was not replicated before the split belongs to the side of its primary, whoever has called it. */
+function lacksAddsOfOneSide(damage: Damage, fault: Period): boolean {
+  if (damage.cache !== 'counts' || damage.kind !== 'lost') return false
+  return wasChangedOnBothSides(damage, fault) || wasNotReplicated(damage, fault)
+}
+
+function followsLongSplit(damage: Damage, fault: Period): boolean {
+  const afterMinute = { startMs: fault.startMs + 60_000, endMs: fault.endMs + RECONNECT_MS }
+  const { kind, changes } = damage
+  if (kind === 'restarted') return changes.some(add => isOfSmallerSide(add) && beganIn(add, afterMinute))
+  if (kind === 'outdated') return changes.some(set => hasShortTtl(set) && beganIn(set, afterMinute))
+  return lacksAddsOfOneSide(damage, fault)
+}
+
+function followsExpiredTombstone(damage: Damage, fault: Period): boolean {
+  const { cache, kind, changes } = damage
+  if (kind === 'lost') return cache !== 'counts'
+  if (kind === 'outdated') return changes.some(hasShortTtl)
+  return kind === 'undeleted' && (cache === 'pages' || wasChangedOnBothSides(damage, fault))
+}
+
+function wasChangedOnBothSides({ changes }: Damage, fault: Period): boolean {
+  return new Set(changes.filter(change => isInSplit(change, fault)).map(isOfSmallerSide)).size === 2
+}
+
+function isReadInSplit({ read }: WrongRead, fault: Period): boolean {
+  return isInSplit(read, fault)
+}
+
+function isInSplit(call: Call, { startMs, endMs }: Period): boolean {
+  return beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: endMs + RECONNECT_MS })
+}
+
+function isAddOfSmallerSide(call: Call): boolean {
+  return call.operation === 'add' && isOfSmallerSide(call)
+}
+
+function isOfSmallerSide({ by }: Call): boolean {
+  return by === 0
+}
+
+function hasShortTtl({ operation, value }: Change): boolean {
+  return operation === 'set' && value === undefined
+}
+
+function beganIn(call: Call, { startMs, endMs }: Period): boolean {
+  return startMs <= call.startMs && call.startMs <= endMs
+}
