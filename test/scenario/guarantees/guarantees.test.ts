@@ -39,7 +39,7 @@ interface Row {
   /** The wrong results that a read of a session may have. Default: none. */
   readonly mayRead?: (wrong: WrongRead, fault: Period) => boolean
   /** The calls that may fail. Default: none. */
-  readonly mayFail?: (call: Call) => boolean
+  readonly mayFail?: (call: Call, fault: Period) => boolean
   /** The longest that any call may take, in virtual time. */
   readonly waitMsMax: number
 }
@@ -71,7 +71,7 @@ const ROWS: readonly Row[] = [
     mayRemain: lacksAddsOfOneSide,
     shows: 'lost',
     mayRead: isReadInSplit,
-    mayFail: isAddOfSmallerSide,
+    mayFail: isAddInFirstMinute,
     waitMsMax: DEADLINE_MS
   },
   {
@@ -80,7 +80,7 @@ const ROWS: readonly Row[] = [
     mayRemain: followsLongSplit,
     shows: 'restarted',
     mayRead: isReadInSplit,
-    mayFail: isAddOfSmallerSide,
+    mayFail: isAddInFirstMinute,
     waitMsMax: DEADLINE_MS
   },
   {
@@ -90,7 +90,7 @@ const ROWS: readonly Row[] = [
     mayRemain: (damage, fault) => followsLongSplit(damage, fault) || followsExpiredTombstone(damage, fault),
     shows: 'lost',
     mayRead: ({ read, kind }, fault) => isInSplit(read, fault) || (kind === 'lost' && read.startMs > fault.endMs),
-    mayFail: isAddOfSmallerSide,
+    mayFail: isAddInFirstMinute,
     waitMsMax: DEADLINE_MS
   },
   {
@@ -166,7 +166,9 @@ async function check(row: Row): Promise<void> {
   expect(wrongReads.map(wrong => `${describeCall(wrong.read)} saw ${describeDamage(wrong)}`)).toEqual([])
   const limitOf = ({ operation }: Call): number => (operation === 'load' ? LOAD_MS_MAX : row.waitMsMax)
   const isLate = (call: Call): boolean => (call.endMs ?? t.now) - call.startMs > limitOf(call)
-  expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call))).map(describeCall)).toEqual([])
+  expect(app.calls.filter(call => isLate(call) || (call.error && !mayFail?.(call, fault))).map(describeCall)).toEqual(
+    []
+  )
 }
 
 // ── faults ──
@@ -271,8 +273,9 @@ function isInSplit(call: Call, { startMs, endMs }: Period): boolean {
   return beganIn(call, { startMs: startMs - REPLICATION_MS, endMs: endMs + RECONNECT_MS })
 }
 
-function isAddOfSmallerSide(call: Call): boolean {
-  return call.operation === 'add' && isOfSmallerSide(call)
+/** The larger side has a replica of each key. The minute begins when the smaller side has given up on the others. */
+function isAddInFirstMinute(call: Call, { startMs }: Period): boolean {
+  return call.operation === 'add' && isOfSmallerSide(call) && call.startMs <= startMs + DEADLINE_MS + 60_000
 }
 
 function isOfSmallerSide({ by }: Call): boolean {
