@@ -17,6 +17,7 @@ import type { DedupTable } from './dedup-table.ts'
 import type { RateLimiter } from './rate-limiter.ts'
 import type { SentTombstones } from './sent-tombstones.ts'
 import { EMPTY_LOG, type Lack, withPartition } from './state/entries.ts'
+import type { Other } from './state/followers.ts'
 import type { Partition } from './state/partition.ts'
 
 const RETRY_MS = 20
@@ -58,6 +59,11 @@ export class Inquiries {
   readonly #pausesMs = new Map<PeerId, number>()
   /** By member: the questions that wait until an earlier one has brought it many tombstones. */
   readonly #held = new Map<PeerId, (() => void)[]>()
+  /**
+   * After a lost link, a log is fetched from its start again, while the earlier fetch may still wait for its turn. That one
+   * must not go on: its last page would complete a copy that lacks the first ones.
+   */
+  readonly #latest = new WeakMap<Other, Fetch>()
   #waiting: Fetch[] = []
   #running = 0
   #isStopped = false
@@ -159,7 +165,9 @@ export class Inquiries {
 
   fetch(partition: Partition, peer: PeerId, lack: Lack): void {
     this.#moved.partitions++
-    this.#enqueue({ partition, peer, lack, stamp: partition.promised.stamp, from: 0 })
+    const fetch = { partition, peer, lack, stamp: partition.promised.stamp, from: 0 }
+    this.#latest.set(partition.followers.find(peer) as Other, fetch)
+    this.#enqueue(fetch)
   }
 
   #enqueue(fetch: Fetch, isFirst = false): void {
@@ -221,9 +229,11 @@ export class Inquiries {
     })
   }
 
-  #isWanted({ partition, peer, stamp }: Fetch): boolean {
-    const phase = partition.followers.phaseOf(peer)
-    return partition.promised.stamp === stamp && (phase === 'copying' || phase === 'merging')
+  #isWanted(fetch: Fetch): boolean {
+    const { partition, peer, stamp } = fetch
+    const other = partition.followers.find(peer)
+    if (other === undefined || this.#latest.get(other) !== fetch) return false
+    return partition.promised.stamp === stamp && (other.phase === 'copying' || other.phase === 'merging')
   }
 
   /** The fetch keeps its place during the pause. So a busy member gets few requests. */

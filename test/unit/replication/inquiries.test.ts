@@ -3,6 +3,7 @@ import { Stats } from '../../../lib/base/observe/stats.ts'
 import { CallFailed, type Client } from '../../../lib/cluster/rpc/client.ts'
 import { Inquiries, type InquiriesDeps } from '../../../lib/replication/inquiries.ts'
 import { RateLimiter } from '../../../lib/replication/rate-limiter.ts'
+import type { Other } from '../../../lib/replication/state/followers.ts'
 import type { Partition } from '../../../lib/replication/state/partition.ts'
 import { fake } from '../../support/fake-context.ts'
 import { ManualClock } from '../cluster/rpc/manual-clock.ts'
@@ -25,10 +26,11 @@ function start(begin: () => void) {
       hasCallers: () => false
     })
   )
-  const followers = fake<Partition['followers']>({ phaseOf: () => 'merging' })
-  const partitions = Array.from({ length: MANY }, (_, number) =>
-    fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
-  )
+  const partitions = Array.from({ length: MANY }, (_, number) => {
+    const other = fake<Other>({ phase: 'merging' })
+    const followers = fake<Partition['followers']>({ find: () => other })
+    return fake<Partition>({ number, promised: { stamp: 1, member: 'self' }, followers })
+  })
   for (const partition of partitions) inquiries.fetch(partition, 'peer', LACK)
   return { clock, inquiries, partitions }
 }
