@@ -32,7 +32,7 @@ import { assert } from '../base/assert.ts'
 import type { CacheEventBus } from '../base/observe/cache-events.ts'
 import type { Stats } from '../base/observe/stats.ts'
 import { type CacheUsage, LargestCache } from './cache-usage.ts'
-import { entryBytes, type StoredRecord, stillSupersedes, stubOf } from './record.ts'
+import { entryBytes, type StoredRecord, stillSupersedes, stubOf, tombstoneAfterTag } from './record.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD } from './rows.ts'
 import type { RecordKey } from './scan.ts'
@@ -68,6 +68,9 @@ interface GivenUp {
 /** The cache, the version and the number of backups of a purged record. */
 export type Purge = Pick<Evicted, 'namespace' | 'stamp' | 'backups'>
 
+/** Below all real stamps. A purge with this version moves the position of a purge mark, and removes no record in a merge. */
+export const VOID_STAMP = 1
+
 /** Hears of the records that the store removes by itself. */
 export interface RemovalListener {
   /** An own or unread record was evicted. A tombstone may have taken its place, or a record with fewer backups. */
@@ -78,7 +81,7 @@ export interface RemovalListener {
   ended(partition: number, position: number, purge: Purge): void
   /**
    * The same for a record that a range tombstone removes or keeps out. `isLate`: the tombstone has expired, so others
-   * refuse it.
+   * refuse it. If the record leaves a tombstone of its own, the purge has `VOID_STAMP`, and `ended` tells the version later.
    */
   cleared(partition: number, position: number, purge: Purge, isLate: boolean): void
   /** The change at this position has left no record of its key, so the log does not show it. */
@@ -239,6 +242,12 @@ export class Evictor {
     return !isNeeded
   }
 
+  /** Replaces a value whose tag was invalidated by a tombstone. */
+  invalidate(usage: CacheUsage, id: number, untilMs: number): void {
+    const { records } = this.#index
+    this.#replace(usage, id, tombstoneAfterTag(records.read(id, usage.name, records.key(id)), untilMs))
+  }
+
   /** Removes all records of a partition and returns their number. */
   dropPartition(partition: number): number {
     const index = this.#index
@@ -339,7 +348,12 @@ export class Evictor {
     const needsTombstone = (neededMs > 0 || stillSupersedes(records.supersedesUntilMs(id), nowMs)) && records.hasSpace()
     const record = needsTombstone ? records.read(id, usage.name, records.key(id)) : undefined
     const tombstone = record && stubOf(record, nowMs, this.#tombstoneTtlMs, neededMs)
-    if (tombstone === undefined) return index.remove(usage, id)
+    if (tombstone === undefined) index.remove(usage, id)
+    else this.#replace(usage, id, tombstone)
+  }
+
+  #replace(usage: CacheUsage, id: number, tombstone: StoredRecord): void {
+    const index = this.#index
     const isNew = !index.isTombstone(id) && !index.isCopy(tombstone.partition)
     if (isNew) this.#limitTombstones(usage, entryBytes(tombstone))
     index.replace(usage, id, tombstone)

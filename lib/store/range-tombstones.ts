@@ -20,6 +20,7 @@
 import { prefixWithLength } from '../base/codec/keys.ts'
 import { decodeTags } from '../base/codec/tags.ts'
 import type { Stats } from '../base/observe/stats.ts'
+import { stampMs } from './version.ts'
 
 /** For prefixes, and as many for tags. */
 export const TOMBSTONES_MAX = 32_768
@@ -154,6 +155,15 @@ export class RangeTombstones {
     if (ofPrefix !== undefined) return ofPrefix
     const ofCache = this.#tagOver(record.namespace, record, stamp, sinceMs)
     return this.#tagOver(ALL_CACHES, record, ofCache?.stamp ?? stamp, sinceMs) ?? ofCache
+  }
+
+  /**
+   * When the tombstone expires that `range` leaves in place of a value with this stamp (rule T1). Undefined if it leaves
+   * none: a prefix covers the older values of the key too, and an old value counts as purged (rule P7).
+   */
+  leftUntilMs(range: RangeTombstone, stamp: number, nowMs: number): number | undefined {
+    const untilMs = stampMs(stamp) + this.ttlMs
+    return range.kind !== 'prefix' && untilMs > nowMs ? untilMs : undefined
   }
 
   #prefixOver(record: TombstoneTarget, stamp: number, sinceMs: number): RangeTombstone | undefined {

@@ -32,6 +32,8 @@ export class RecordIndex {
   copyBytes = 0
   /** Set by the store. True if a range tombstone covers the record, which is removed later (`sweep.ts`). */
   isCovered: (id: number) => boolean = () => false
+  /** The same, if the record will leave no tombstone of its own. */
+  willBePurged: (id: number) => boolean = () => false
   /** The latest time that the store has seen. */
   nowMs = Number.NEGATIVE_INFINITY
   readonly #rows = this.records.rows

@@ -1,7 +1,7 @@
 /** A record, its cost in memory, and the tombstone that takes its place. */
 import { NO_BYTES } from '../base/bytes.ts'
 import { isWideKey } from './key-index.ts'
-import { type Lifetime, lifetimeBytes, withSupersedesUntil } from './lifetime.ts'
+import { type Lifetime, lifetimeBytes, supersedesUntilOf, withSupersedesUntil } from './lifetime.ts'
 import type { RegionMode } from './region-mode.ts'
 
 /** A value or a tombstone. The store does not decode the bytes: only the process that asks for the value does. */
@@ -85,6 +85,15 @@ export function stubOf(
     supersedesUntilMs > expiresAtMs ? supersedesUntilMs : 0
   )
   return { ...tombstoneFor(record, expiresAtMs), ...expiry }
+}
+
+/**
+ * The tombstone that takes the place of a value whose tag was invalidated (rule T1). Its version is one step higher: in a
+ * merge, a value wins over a tombstone of the same version, and the other side of a split may still have this value.
+ */
+export function tombstoneAfterTag(value: StoredRecord, expiresAtMs: number): StoredRecord {
+  const expiry = withSupersedesUntil({ expiresAtMs, lifetime: undefined }, supersedesUntilOf(value, expiresAtMs))
+  return { ...tombstoneFor(value, expiresAtMs), ...expiry, stamp: value.stamp + 1 }
 }
 
 /** A tombstone with the version of this record. */

@@ -101,7 +101,7 @@ export type RecordFilter = (record: TombstoneTarget) => boolean
 export function namesIn(index: RecordIndex, partition: number, rank: number, isWanted?: RecordFilter): RecordKey[] {
   const { records } = index
   const isListed = (id: number): boolean =>
-    records.backupsOf(id) >= rank && isWanted?.(new RowTarget(index, id)) !== false && !index.isCovered(id)
+    records.backupsOf(id) >= rank && isWanted?.(new RowTarget(index, id)) !== false && !index.willBePurged(id)
   const ids = index.idsIn(partition).filter(isListed)
   return ids.map(id => ({ namespace: index.usageOf(id).name, key: records.key(id) }))
 }

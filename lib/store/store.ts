@@ -29,10 +29,25 @@ import type { Random } from '../base/ports/runtime.ts'
 import { Signal } from '../base/signal.ts'
 import type { CacheUsage } from './cache-usage.ts'
 import { plainLifetime, supersedesUntilOf, withSupersedesUntil } from './lifetime.ts'
-import { type ChangeFeed, Evictor, type EvictorDeps, type RemovalListener, UNACKNOWLEDGED_MS } from './memory-limit.ts'
+import {
+  type ChangeFeed,
+  Evictor,
+  type EvictorDeps,
+  type RemovalListener,
+  UNACKNOWLEDGED_MS,
+  VOID_STAMP
+} from './memory-limit.ts'
 import type { RangeTombstone, TombstoneTarget } from './range-tombstones.ts'
 import { RangeTombstones } from './range-tombstones.ts'
-import { entryBytes, hidesOlder, IN_PLACE, type StoredRecord, stubOf, tombstoneFor } from './record.ts'
+import {
+  entryBytes,
+  hidesOlder,
+  IN_PLACE,
+  type StoredRecord,
+  stubOf,
+  tombstoneAfterTag,
+  tombstoneFor
+} from './record.ts'
 import { RecordIndex } from './record-index.ts'
 import { KEY_UNITS_MAX } from './records.ts'
 import { EXPIRES_AT, FLAG, FLAGS, NO_RECORD, PARTITIONS_MAX } from './rows.ts'
@@ -96,6 +111,7 @@ export class Store {
     })
     this.#sweep = new Sweep(this.#index, this.#tombstones, this.#evictor)
     this.#index.isCovered = id => this.#sweep.isCovered(id)
+    this.#index.willBePurged = id => this.#sweep.willBePurged(id)
     this.#records = this.#index.records
     this.#rows = this.#records.rows
     this.#usages = this.#index.usages
@@ -317,10 +333,18 @@ export class Store {
     this.#index.advance(nowMs)
     assertValid(record)
     const { listener } = this.#evictor
-    const isCleared = this.tombstoneOver(record, record.stamp) !== undefined
+    const range = this.tombstoneOver(record, record.stamp)
+    const untilMs = range && this.#tombstones.leftUntilMs(range, record.stamp, nowMs)
     // The sender has not swept yet, and may hand the partition on before it has noted the purge (PROTOCOL P7).
-    if (isCleared) listener.cleared(record.partition, position, record, false)
-    const lasting = this.#lasting(record, position, nowMs, isCleared)
+    if (range !== undefined)
+      listener.cleared(
+        record.partition,
+        position,
+        untilMs === undefined ? record : { ...record, stamp: VOID_STAMP },
+        false
+      )
+    if (untilMs !== undefined) return this.#put(tombstoneAfterTag(record, untilMs), position)
+    const lasting = this.#lasting(record, position, nowMs, range !== undefined)
     if (lasting !== undefined) return this.#put(lasting, position)
     if (this.drop(record.namespace, record.key)) listener.vanished(record, record.partition, position)
     // A tombstone may expire on its way. Other logs may still have the record that it has deleted.

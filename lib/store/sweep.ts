@@ -15,9 +15,10 @@
  * - for one lap after a first tombstone, and after one for all of a large cache,
  * - and if a tombstone could expire before its records are removed. A newcomer would get these records, but refuse the tombstone.
  *
- * A member that lags behind may have an older value of the key, without the tag. So each removal is reported (`cleared`).
+ * Another member may have an older value of the key, without the tag. So a value that a tag removes leaves a tombstone
+ * (PROTOCOL T1). Any other covered record counts as purged (P7).
  */
-import type { Evictor } from './memory-limit.ts'
+import { type Evictor, VOID_STAMP } from './memory-limit.ts'
 import type { RangeTombstone, RangeTombstones } from './range-tombstones.ts'
 import type { RecordIndex } from './record-index.ts'
 import { EXPIRES_AT, FLAG, NO_RECORD, STAMP } from './rows.ts'
@@ -31,10 +32,12 @@ const LAP_SHARE_MAX = 1 / 4
 const SPARE_ROWS_SHARE = 1 / 8
 const SPARE_ROWS_MIN = 2_048
 
+type Remover = Pick<Evictor, 'listener' | 'drop' | 'invalidate' | 'expire'>
+
 export class Sweep {
   readonly #index: RecordIndex
   readonly #tombstones: RangeTombstones
-  readonly #evictor: Pick<Evictor, 'listener' | 'drop' | 'expire'>
+  readonly #evictor: Remover
   /** The row that was looked at last. */
   #row = 0
   /** A tombstone may cover records until the sweep has come to the last row so many times. */
@@ -44,7 +47,7 @@ export class Sweep {
   #lapBeganMs = 0
   #fullLapBeganMs = 0
 
-  constructor(index: RecordIndex, tombstones: RangeTombstones, evictor: Pick<Evictor, 'listener' | 'drop' | 'expire'>) {
+  constructor(index: RecordIndex, tombstones: RangeTombstones, evictor: Remover) {
     this.#index = index
     this.#tombstones = tombstones
     this.#evictor = evictor
@@ -82,10 +85,26 @@ export class Sweep {
 
   /** With `nowMs`, a tombstone that has expired by then does not count. */
   isCovered(id: number, nowMs?: number): boolean {
-    if (!this.mayHaveCovered || id === NO_RECORD) return false
+    return this.#tombstoneOver(id, nowMs) !== undefined
+  }
+
+  /** The record is covered, and will leave no tombstone of its own. */
+  willBePurged(id: number): boolean {
+    return this.isCovered(id) && this.#leftUntilMs(id) === undefined
+  }
+
+  #tombstoneOver(id: number, nowMs?: number): RangeTombstone | undefined {
+    if (!this.mayHaveCovered || id === NO_RECORD) return undefined
     const stamp = this.#index.records.rows.getDouble(id, STAMP)
-    if (stamp >= this.#tombstones.highestStamp) return false
-    return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs) !== undefined
+    if (stamp >= this.#tombstones.highestStamp) return undefined
+    return this.#tombstones.tombstoneOver(new RowTarget(this.#index, id), stamp, nowMs)
+  }
+
+  /** When the tombstone expires that a covered record leaves. Undefined if it leaves none. */
+  #leftUntilMs(id: number): number | undefined {
+    const { records, nowMs } = this.#index
+    const range = this.#tombstoneOver(id)
+    return range && records.hasSpace() ? this.#tombstones.leftUntilMs(range, records.stampOf(id), nowMs) : undefined
   }
 
   /** Returns the id. If the record is covered, it is removed, and the result is `NO_RECORD`. Its tombstone may stay. */
@@ -97,6 +116,12 @@ export class Sweep {
     const usage = this.#index.usageOf(id)
     const name = { namespace: usage.name, key: records.key(id) }
     const purge = { namespace: usage.name, stamp: records.stampOf(id), backups: records.backupsOf(id) }
+    const untilMs = this.#leftUntilMs(id)
+    if (untilMs !== undefined) {
+      this.#evictor.invalidate(usage, id, untilMs)
+      this.#evictor.listener.cleared(partition, position, { ...purge, stamp: VOID_STAMP }, isLate)
+      return id
+    }
     const wasValue = !this.#index.isTombstone(id)
     const isRemoved = this.#evictor.drop(usage, id)
     if (isRemoved) this.#evictor.listener.vanished(name, partition, position)
@@ -124,8 +149,10 @@ export class Sweep {
       if (rows.getDouble(this.#row, EXPIRES_AT) <= nowMs) {
         this.#evictor.expire(this.#index.usageOf(this.#row), this.#row, nowMs)
         expired++
-      } else if (this.dropIfCovered(this.#row) === NO_RECORD) covered++
-      else if (this.#index.reorder(this.#row)) reordered++
+      } else if (this.isCovered(this.#row)) {
+        this.dropIfCovered(this.#row)
+        covered++
+      } else if (this.#index.reorder(this.#row)) reordered++
       else if (this.#row > lastKeptRow) this.#index.move(this.#row)
     }
     this.#hurriedRowsLeft = Math.max(0, this.#hurriedRowsLeft - countMax)

@@ -42,8 +42,6 @@ class SplitHistory implements History {
   readonly #knobs: SplitKnobs
   readonly #partition: number
   readonly #keys: Key[]
-  /** The caches in which this split has invalidated a tag. */
-  readonly #invalidated = new Set<string>()
   #calls = 0
 
   constructor(seed: number, knobs: Partial<SplitKnobs>) {
@@ -76,7 +74,6 @@ class SplitHistory implements History {
       await this.#split()
       await this.#heal()
       for (const key of this.#keys) await this.#judge(key, round)
-      this.#invalidated.clear()
     }
     // A new table brings all followers in sync. So only later changes show whether one stays behind.
     await this.#changeSome()
@@ -154,7 +151,6 @@ class SplitHistory implements History {
   async #setAndEnd(key: Key): Promise<void> {
     const [cache, tag] = [this.#cache(key), `tag${this.#calls}`]
     if (this.#knobs.longSplits || !this.#oneIn(3)) return void (await cache.set(key.key, this.#calls, { ttl: '1s' }))
-    this.#invalidated.add(key.cache)
     await cache.set(key.key, this.#calls, { tags: [tag] })
     await cache.invalidateTag(tag)
   }
@@ -168,8 +164,8 @@ class SplitHistory implements History {
 
   async #judge(key: Key, round: number): Promise<void> {
     const value = await this.#t.until(this.#cache(key).get(key.key))
-    // A value may be lost if it has no backup, or if a record of its cache was purged (PROTOCOL P7).
-    const mayBeLost = key.cache === 'none' || this.#knobs.longSplits || this.#invalidated.has(key.cache)
+    // A value may be lost if it has no backup, or if the split has outlasted tombstones (PROTOCOL P7).
+    const mayBeLost = key.cache === 'none' || this.#knobs.longSplits
     // An old value may come back if it has no backup, and members change sides (P6).
     const mayBeOld = key.cache === 'none' && this.#knobs.newSides
     const promise = value === undefined ? 'values survive a split' : 'no old value comes back'

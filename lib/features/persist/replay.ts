@@ -9,6 +9,7 @@ import { DamagedFile } from '../../base/ports/disk.ts'
 import type { Modules } from '../../member/build-member.ts'
 import { EMPTY_LOG, type Entry, type LogState, NOTHING_PURGED, withPartition } from '../../replication/state/entries.ts'
 import { joined, purgeMarkOf } from '../../replication/state/purge-marks.ts'
+import { VOID_STAMP } from '../../store/memory-limit.ts'
 import { entryBytes } from '../../store/record.ts'
 import { isFarAhead, stampMs } from '../../store/version.ts'
 import { type DiskFrame, type DiskPart, readDiskFrame, writeDiskFrame } from './frame.ts'
@@ -20,11 +21,6 @@ const SWEEP_EVERY_MS = 60_000
 /** Only new records need the memory of covered ones. So a sweep waits until they make up this share of the used memory. */
 const SWEEP_AFTER_SHARE = 1 / 64
 const SWEEP_AFTER_BYTES_MAX = 256 * 1024
-/**
- * Below all real stamps, so such a purge removes no record in a merge. Followers only drop the records
- * that their primary lacks.
- */
-const VOID_STAMP = 1
 
 export interface ReplayDeps extends Pick<Modules, 'clock' | 'meshClock' | 'store' | 'partitions' | 'dedupTable'> {
   /** The records of this cache must not come back. That may become true while the files are read. */

@@ -77,8 +77,8 @@ describe('invalidateTag', () => {
     expect(await remainingValues(t, 1)).toEqual([...BLUE_VALUES, 'plain'])
   })
 
-  it('frees the memory at primaries and backups, and causes no repairs', async () => {
-    const t = await withProducts(3, 9402, { backups: 1 })
+  it('frees the memory at primaries and backups within `tombstoneTtl`, and causes no repairs', async () => {
+    const t = await withProducts(3, 9402, { backups: 1 }, { options: { tombstoneTtl: '30s' } })
     await fill(t)
     await t.run('2s')
     const sent = t.meshes.map(member => member.stats().recordsPushedTotal)

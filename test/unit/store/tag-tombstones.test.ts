@@ -3,13 +3,15 @@ import { encodeTags } from '../../../lib/base/codec/tags.ts'
 import { Stats } from '../../../lib/base/observe/stats.ts'
 import { seededRandom } from '../../../lib/sim/world.ts'
 import { expiryWithTags, type LifetimeTerms } from '../../../lib/store/lifetime.ts'
-import { NO_LISTENER } from '../../../lib/store/memory-limit.ts'
+import { NO_LISTENER, VOID_STAMP } from '../../../lib/store/memory-limit.ts'
 import type { RangeTombstone } from '../../../lib/store/range-tombstones.ts'
 import { TOMBSTONES_MAX } from '../../../lib/store/range-tombstones.ts'
 import type { StoredRecord } from '../../../lib/store/record.ts'
 import { Store } from '../../../lib/store/store.ts'
+import { stampOf } from '../../../lib/store/version.ts'
 
-const NOW_MS = 100
+/** A value with a small stamp is older than `tombstoneTtl` by then, so a tag removes it without a tombstone. */
+const NOW_MS = 2_000
 const FOREVER_MS = 1e9
 
 let stats: Stats
@@ -127,8 +129,9 @@ describe('a tag tombstone', () => {
     const added: RangeTombstone[] = []
     const other = new Store({ bytesMax: 1e6, stats, random: seededRandom(1) })
     other.tombstoneAdded.on(one => added.push(one))
-    const [lower, latest] = [tombstone('a', 7, { atMs: 300 }), tombstone('a', 9, { atMs: 300 })]
-    other.mergeRangeTombstones([tombstone('a', 9), lower, tombstone('a', 8), latest], 300)
+    const atMs = NOW_MS + 200
+    const [lower, latest] = [tombstone('a', 7, { atMs }), tombstone('a', 9, { atMs })]
+    other.mergeRangeTombstones([tombstone('a', 9), lower, tombstone('a', 8), latest], atMs)
     expect(other.rangeTombstonesSince().tombstones).toEqual([latest])
     expect(added.map(({ stamp }) => stamp)).toEqual([9])
   })
@@ -171,6 +174,43 @@ describe('a tag tombstone', () => {
     expect(store.rangeTombstonesSince().tombstones.length).toBe(TOMBSTONES_MAX)
     expect(stats.rangeTombstonesFoldedTotal).toBe(2)
     expect([isThere('plain'), isThere('tagged'), isThere('later')]).toEqual([true, false, true])
+  })
+})
+
+describe('a value that is younger than `tombstoneTtl` when its tag is invalidated', () => {
+  const STAMP = stampOf(NOW_MS - 100)
+  const LEFT = { kind: 'tombstone', stamp: STAMP + 1, expiresAtMs: NOW_MS + 900 }
+  const invalidate = (): void => store.addRangeTombstone(tombstone('a', stampOf(NOW_MS)))
+
+  it('leaves the same tombstone, whether it arrives before or after the invalidation', () => {
+    store.put(record('before', STAMP, ['a']))
+    invalidate()
+    store.follow({ position: 7, record: record('after', STAMP, ['a']) }, NOW_MS)
+    expect(store.namesIn(0, 0).map(({ key }) => key)).toEqual(['before', 'after'])
+    expect([store.record('n', 'before'), store.record('n', 'after')]).toMatchObject([LEFT, LEFT])
+    expect(store.supersedesUntilFor('n', 'before', NOW_MS + 5_000)).toBe(FOREVER_MS)
+  })
+
+  it('counts as purged only when that tombstone expires', () => {
+    const stamps: number[] = []
+    const note = (_partition: number, _position: number, { stamp }: { stamp: number }) => void stamps.push(stamp)
+    store.reportRemovalsTo({ ...NO_LISTENER, cleared: note, ended: note })
+    store.put(record('one', STAMP, ['a']))
+    invalidate()
+    store.expire(LEFT.expiresAtMs - 1)
+    expect(stamps).toEqual([VOID_STAMP])
+    store.expire(LEFT.expiresAtMs)
+    expect([stamps, store.size]).toEqual([[VOID_STAMP, LEFT.stamp], 0])
+  })
+
+  it('shares an eighth of the memory with all other tombstones', { tags: ['long'] }, () => {
+    store = new Store({ bytesMax: 1e6, stats, random: seededRandom(1), tombstoneTtlMs: 1_000 })
+    for (let i = 0; i < 5_000; i++) store.put(record(`k${i}`, STAMP, ['a']))
+    expect(store.bytes).toBeGreaterThan(1e6 / 2)
+    invalidate()
+    while (store.mayHaveCovered) store.expire(NOW_MS)
+    expect(store.bytes).toBeLessThanOrEqual(1e6 / 8)
+    expect(store.size + stats.tombstonesEvictedTotal).toBe(5_000)
   })
 })
 
